@@ -23,8 +23,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     list_charts()
 }
 
-/// Whether this is a native build with glibc 2.36 or newer. An older glibc refuses to start such a program, and the linker
-/// does not check.
+/// Whether this is a native build with glibc 2.36 or newer. An older glibc refuses to start a program with packed
+/// relocations, and the linker does not check.
 fn reads_packed_relocations() -> bool {
     let version = || {
         let stdout = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;

@@ -25,7 +25,7 @@ pub struct TestCall {
     /// The cluster that must serve the call. Without it, the usual load balancing applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// The path of an HTTP GET; without it, nothing is sent.
+    /// The path of an HTTP GET to send over the test connection. Without it, the call connects but sends no request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_path: Option<String>,
     /// The pod whose proxy makes the call, as `NAMESPACE/NAME`. Without it, any suitable proxy does.
@@ -85,6 +85,6 @@ pub struct LogPart {
     pub program: String,
     /// The log lines, oldest first.
     pub lines: Vec<String>,
-    /// Why the program returned no lines; `null` if it did.
+    /// Why the program returned no log lines; `null` if it returned some.
     pub silent: Option<String>,
 }

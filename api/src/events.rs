@@ -18,11 +18,11 @@ pub struct FoundProblems {
     pub problems: Vec<Problem>,
 }
 
-/// The data of the event `traffic`: the figures of the route `traffic` changed.
+/// The data of the event `traffic`: the totals of `GET /api/v1/traffic` changed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct NewTraffic {
     /// The connections that callers in all clusters made in the last minute.
     pub connections: u64,
-    /// The connections that failed.
+    /// The number of connections that failed in the last minute.
     pub failures: u64,
 }

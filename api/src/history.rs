@@ -12,11 +12,12 @@ pub struct History {
     pub freshness: Freshness,
     /// The changes, oldest first. An entry with the code `gap` says that some are missing.
     pub entries: Vec<HistoryEntry>,
-    /// Since when the history is complete, apart from entries cut by the limit; `null` before anything was recorded.
+    /// The time since which the history is complete, apart from entries omitted because of the request's `limit`; `null`
+    /// before anything was recorded.
     pub complete_since: Option<String>,
-    /// Whether earlier entries were omitted because of the limit.
+    /// Whether earlier entries were omitted because of the request's `limit`.
     pub more: bool,
-    /// The server whose history this is: the one with the most complete one.
+    /// The id of the server that recorded these entries: the server with the most complete history.
     pub recorded_by: u64,
     /// The servers that did not respond and may have more entries.
     pub unanswered: Vec<u64>,
@@ -25,7 +26,8 @@ pub struct History {
 /// One entry of the change history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistoryEntry {
-    /// The resulting revision. For a server's observation of other servers, its revision at that time.
+    /// The revision that the change produced. If the entry is a server's observation of other servers, the observing
+    /// server's revision at that time.
     pub revision: String,
     /// The time of the change. Endpoint changes are aggregated for a minute and carry the time of the last one.
     pub at: String,

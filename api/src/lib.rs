@@ -77,7 +77,7 @@ pub struct Status {
     pub trust_domain: String,
     /// The version of this server's build.
     pub version: String,
-    /// The active command version, which every server supports; 0 from an older server.
+    /// The active version of the raft command format, which every server supports; 0 from an older server.
     #[serde(default)]
     pub command_version: u32,
     /// The id of the responding server.
@@ -95,7 +95,7 @@ pub struct Status {
     pub suspected_self: bool,
     /// The number of servers.
     pub servers: u32,
-    /// The number of clusters per standing.
+    /// The number of clusters per standing: `joining`, `live`, `suspect` or `withdrawn`.
     pub clusters: BTreeMap<String, u32>,
     /// The number of exported services.
     pub services: u32,
@@ -142,7 +142,7 @@ pub struct Server {
     pub id: u64,
     /// The server's gRPC address; `null` until it has recorded one.
     pub address: Option<String>,
-    /// The address of its status API.
+    /// The address of the server's status API.
     pub status_address: Option<String>,
     /// The server's raft role, as far as the responding server knows.
     pub role: ServerRole,
@@ -150,9 +150,9 @@ pub struct Server {
     pub voter: bool,
     /// The last log index that the leader knows the server has persisted. Only the leader and the server itself report it.
     pub matched: Option<u64>,
-    /// Whether the leader reaches it; only the leader knows.
+    /// Whether the raft leader reaches this server. Only the leader reports it.
     pub reachable: Option<bool>,
-    /// How long ago the leader last received a report from it; only the leader knows.
+    /// How long ago the raft leader last received a report from this server. Only the leader reports it.
     pub last_heard_ms: Option<u64>,
     /// Whether a snapshot is being sent to the server. Only the leader reports it.
     pub snapshot: Option<bool>,
@@ -186,18 +186,18 @@ pub struct Added {
     pub exports: Vec<String>,
     /// The import grant, as namespace patterns.
     pub imports: Vec<String>,
-    /// The required `iss` claim of its tokens; `null` accepts any.
+    /// The required `iss` claim of the cluster's tokens; `null` accepts any.
     pub issuer: Option<String>,
     /// Whether the servers fetch the issuer's keys. If false, the keys are static.
     pub fetched: bool,
-    /// The ids (`kid`) of the static keys. A key without an id has an empty one.
+    /// The ids (`kid`) of the issuer's static keys. A key without an id is listed as an empty string.
     pub keys: Vec<String>,
-    /// The required `sub` claim of its tokens.
+    /// The required `sub` claim of the cluster's tokens.
     pub subject: String,
     /// When the cluster last joined with a token from its issuer; `null` if never.
     pub last_joined: Option<String>,
-    /// Whether an Admission object in the servers' cluster declares this admission, which then ends with the object. Older
-    /// servers omit it.
+    /// Whether an Admission object in the servers' cluster declares this admission. Deleting that object then removes the
+    /// admission. Older servers omit this field.
     #[serde(default)]
     pub declared: bool,
 }
@@ -225,22 +225,22 @@ pub struct Cluster {
     pub uid: Option<String>,
     /// The cluster's standing: the servers' verdict on whether it is alive.
     pub standing: Standing,
-    /// The cluster's agent's liveness lease.
+    /// The liveness lease of the cluster's agent.
     pub lease: Lease,
-    /// How long ago its last heartbeat arrived, by the receiving server's clock; `null` if unknown.
+    /// How long ago the cluster's last heartbeat arrived, by the receiving server's clock; `null` if unknown.
     pub last_heard_ms: Option<u64>,
     /// When the cluster joined.
     pub joined: String,
     /// When the certificate of the cluster's agent expires.
     pub certificate_not_after: String,
-    /// Whether that certificate has expired.
+    /// Whether the certificate of the cluster's agent has expired.
     #[serde(default)]
     pub certificate_expired: bool,
     /// The session of the cluster's agent; `null` if it has never opened one.
     pub session: Option<Session>,
     /// The default network of the cluster's endpoints.
     pub network: String,
-    /// The cluster's pod CIDRs in that network; empty if its agent does not know them.
+    /// The cluster's pod CIDRs in its default network; empty if its agent does not know them.
     #[serde(default)]
     pub pod_ranges: Vec<String>,
     /// The cluster's default region and zone.
@@ -259,9 +259,9 @@ pub struct Cluster {
     pub imports: u32,
     /// The cluster's reports on whether it reaches other clusters.
     pub lanes: Vec<Lane>,
-    /// The clusters that could be its witnesses.
+    /// The other clusters that could be witnesses for this one: they probe it and report whether it is up.
     pub witnesses: Vec<Witness>,
-    /// The cluster's agent's last report on its view; `null` if there is none.
+    /// The last report from the cluster's agent on the view that it applied; `null` if there is none.
     pub view: Option<AppliedView>,
 }
 
@@ -298,7 +298,8 @@ impl FromStr for Standing {
 pub struct Lease {
     /// The lease's state.
     pub state: LeaseState,
-    /// How long the lease has had this state, by the log's time; `null` for a cluster that never opened a session.
+    /// How long the lease has had this state, measured by the timestamps in the raft log; `null` for a cluster that never
+    /// opened a session.
     pub since_ms: Option<u64>,
     /// When the lease entered this state; `null` if the cluster never opened a session.
     pub since: Option<String>,
@@ -329,7 +330,7 @@ pub struct Session {
     pub synced: bool,
     /// The sequence number of the last applied write.
     pub sequence: u64,
-    /// The other instance that this session fenced, if any.
+    /// The other agent instance that was fenced when this session took over, if any.
     pub fenced: Option<Fenced>,
     /// Whether the session's stream has ended, so that another agent instance may take over.
     pub closed: bool,
@@ -340,7 +341,7 @@ pub struct Session {
 /// An agent instance that was fenced or refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Fenced {
-    /// The id of the rejected agent instance.
+    /// The id of the fenced or refused agent instance.
     pub instance: String,
     /// The time of the fencing or refusal.
     pub at: String,
@@ -366,10 +367,10 @@ pub struct Gateway {
     pub locality: Locality,
     /// The gateway's load-balancing weight.
     pub weight: u32,
-    /// Whether it accepts new connections: its cluster reports it ready and is not withdrawn, and another cluster reaches it
-    /// or fewer than two fail to.
+    /// Whether the gateway accepts new connections: its cluster reports it ready and is not withdrawn, and either another
+    /// cluster reaches it or fewer than two clusters fail to.
     pub ready: bool,
-    /// Whether it is shutting down. Callers then use it only as a last resort.
+    /// Whether the gateway is shutting down. Callers then use it only as a last resort.
     #[serde(default)]
     pub draining: bool,
     /// The clusters that reach this gateway, or another gateway of its cluster.
@@ -380,7 +381,7 @@ pub struct Gateway {
     pub unreached_from: Vec<String>,
 }
 
-/// Whether a cluster reaches another.
+/// A lane: the result of one cluster's reachability probes of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Lane {
     /// The lane's destination cluster.
@@ -403,14 +404,14 @@ pub enum LaneVerdict {
     Down,
 }
 
-/// A cluster that could be a witness for another.
+/// A cluster that could be a witness for another: it probes that cluster and reports whether it is up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Witness {
     /// The witness's name.
     pub cluster: String,
     /// The witness's report.
     pub says: WitnessSays,
-    /// Since when the report holds, if it counts.
+    /// Since when the witness has reported this result; `null` if its report does not count.
     pub since: Option<String>,
 }
 
@@ -431,7 +432,7 @@ pub enum WitnessSays {
 /// An agent's report on its view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppliedView {
-    /// The last revision that the cluster's agent applied.
+    /// The last revision that the agent applied.
     pub revision: String,
     /// The agent's errors; empty if there were none.
     pub error: String,
@@ -505,7 +506,7 @@ pub struct Export {
     pub cluster: String,
     /// Whether the export is valid.
     pub valid: bool,
-    /// The standard reason if it is invalid.
+    /// The standard Multi-Cluster Services reason why the export is invalid; `null` if it is valid.
     pub reason: Option<String>,
     /// The export's rank in the order of first observation: smaller is older.
     pub observed: u64,
@@ -522,7 +523,7 @@ pub struct Export {
 pub struct Conflict {
     /// The standard reason of the condition, such as `PortConflict`.
     pub reason: String,
-    /// A message that names the conflicting field, the winning export and the count.
+    /// A message that names the conflicting field, the export that wins, and how many exports conflict.
     pub message: String,
 }
 
@@ -547,13 +548,13 @@ pub struct Endpoints {
 pub struct Candidate {
     /// The cluster that the candidate belongs to.
     pub cluster: String,
-    /// The candidate's tier.
+    /// The candidate's priority tier: local, remote or avoided.
     pub tier: Tier,
     /// Whether the candidate's pods or gateway are terminating. A draining candidate is listed only while no ready endpoint
     /// is left.
     #[serde(default)]
     pub draining: bool,
-    /// Whether no client can reach it; `/explain` says why.
+    /// Whether no client in the importing cluster can reach the candidate; `/explain` says why.
     #[serde(default)]
     pub unreached: bool,
     /// Whether the candidate is reached directly or through a gateway.
@@ -574,7 +575,7 @@ pub struct Candidate {
     pub hostname: Option<String>,
 }
 
-/// The tier of a candidate.
+/// The load-balancing priority tier of a candidate endpoint or gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Tier {
@@ -610,7 +611,7 @@ pub struct Explanation {
     pub from: String,
     /// Whether the cluster imports the service.
     pub imported: bool,
-    /// Why it does not import the service.
+    /// Why the cluster does not import the service.
     pub not_imported: Option<String>,
     /// Every exporting cluster, oldest export first.
     pub exports: Vec<ExplainedExport>,
@@ -638,8 +639,8 @@ pub struct Explanation {
     /// The agents' errors about the service, such as a refused export or a conflicting object.
     #[serde(default)]
     pub troubles: Vec<Trouble>,
-    /// The exporting clusters' AccessPolicies that apply, and the callers they recently denied or would deny. Also the
-    /// callers that the importer's own gateways refused.
+    /// Messages about the exporting clusters' AccessPolicies that apply to the service, the callers that they recently
+    /// denied or would deny, and the callers that the importer's own gateways refused.
     #[serde(default)]
     pub access: Vec<Trouble>,
     /// The view that the importing cluster actually holds. While it is outdated, connections there do not follow this
@@ -652,7 +653,7 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// Whether clients can still reach some pod that none of the causes affects.
+    /// Whether clients can still reach some pod that no entry of `causes` affects.
     #[must_use]
     pub fn others_serve(&self) -> bool {
         let used =
@@ -683,9 +684,9 @@ pub struct ExplainedExport {
     pub cluster: String,
     /// The export's rank in the order of first observation.
     pub observed: u64,
-    /// Whether the export counts for this importer.
+    /// Whether the importing cluster takes this export into account.
     pub counted: bool,
-    /// Why the export does not count.
+    /// Why the importing cluster ignores this export.
     pub reason: Option<String>,
     /// The exporting cluster's standing.
     pub standing: Standing,
@@ -697,12 +698,12 @@ pub struct ExplainedExport {
     pub liveness: String,
 }
 
-/// The decision on one endpoint or gateway.
+/// The routing decision for one endpoint or gateway: whether the importing cluster uses it, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Decision {
     /// The exporting cluster.
     pub cluster: String,
-    /// Endpoint or gateway.
+    /// Whether the decision is about an endpoint or a gateway.
     pub kind: SubjectKind,
     /// The endpoint's address, or the gateway's `host:port`.
     pub address: String,
@@ -712,9 +713,9 @@ pub struct Decision {
     pub locality: Locality,
     /// The endpoint's SPIFFE ID.
     pub spiffe_id: Option<String>,
-    /// Whether it was chosen.
+    /// Whether the endpoint or gateway was chosen for the importer's view.
     pub outcome: DecisionOutcome,
-    /// Whether no client can reach it although it was not rejected. `reason` says why.
+    /// Whether no client can reach the endpoint or gateway although it was not rejected. `reason` says why.
     #[serde(default)]
     pub unreached: bool,
     /// The reason for the outcome.

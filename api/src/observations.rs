@@ -29,7 +29,7 @@ pub struct Cause {
 }
 
 impl Cause {
-    /// Whether a call may also succeed, but at the wrong pod.
+    /// Whether this cause can also make a call succeed at the wrong pod, as overlapping pod addresses do.
     #[must_use]
     pub fn misleads(&self) -> bool {
         self.code == Code::PodAddressesOverlap.as_str()
@@ -47,7 +47,7 @@ impl Cause {
 pub struct SeenFailure {
     /// The cluster whose proxies observed the failure.
     pub cluster: String,
-    /// The side of the calls that these proxies are on.
+    /// Whether the reporting proxies are on the caller's side or the called application's side.
     pub side: CallSide,
     /// The cluster at the other end of the calls, if known.
     pub other: Option<String>,
@@ -81,13 +81,13 @@ pub enum CallSide {
 pub enum FailureReason {
     /// Nothing listens at the application's address.
     ApplicationRefused,
-    /// The application does not accept in time, or accepts and never responds.
+    /// The application does not accept the connection in time, or accepts it and never responds.
     ApplicationHangs,
     /// The caller's view has no endpoint or gateway for the service.
     NowhereToGo,
     /// A gateway or pod of the called cluster is unreachable.
     PlaceUnreachable,
-    /// The called proxy refused the connection. Only its own cluster knows why.
+    /// The called proxy refused the connection. Only the called cluster knows why.
     FarEnd,
     /// The caller may not call the service.
     NotAllowed,

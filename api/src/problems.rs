@@ -13,7 +13,7 @@ pub struct Problems {
     pub freshness: Freshness,
     /// The current problems, most severe first.
     pub problems: Vec<Problem>,
-    /// The servers that did not report in time. Reports from their agents may be missing here.
+    /// The servers that did not report in time. Problems reported by their agents may be missing from this response.
     pub unanswered: Vec<u64>,
 }
 

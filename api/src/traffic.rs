@@ -31,7 +31,7 @@ pub struct Pair {
     pub failures: u64,
     /// The bytes sent to the called applications.
     pub sent: u64,
-    /// Bytes from the applications.
+    /// The bytes received from the called applications.
     pub received: u64,
     /// The p50 connect latency in microseconds; `null` without connections.
     pub p50_us: Option<u64>,

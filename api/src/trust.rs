@@ -27,7 +27,7 @@ pub struct Root {
     pub sha256: String,
     /// When the certificate expires; `null` if it cannot be parsed.
     pub not_after: Option<String>,
-    /// Whether it has expired or expires soon.
+    /// Whether the root certificate has expired or expires soon.
     pub ending: bool,
 }
 
@@ -38,7 +38,7 @@ pub struct ServerCertificates {
     pub id: u64,
     /// When the server's leaf certificate expires. The server renews it.
     pub certificate_not_after: String,
-    /// When its issuer certificate expires.
+    /// When the server's issuer certificate expires.
     pub issuer_not_after: String,
 }
 
@@ -49,7 +49,7 @@ pub struct ClusterRoots {
     pub cluster: String,
     /// The cluster's trust domain.
     pub trust_domain: String,
-    /// The sequence number of its trust bundle; `null` before it published one.
+    /// The sequence number of the cluster's trust bundle; `null` before it published one.
     pub sequence: Option<u64>,
     /// The cluster's root certificates.
     pub roots: Vec<Root>,

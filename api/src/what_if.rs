@@ -13,12 +13,12 @@ pub struct WhatIf {
     pub freshness: Freshness,
     /// The callers that would be routed to other clusters. Those that would lose a service come first.
     pub changes: Vec<CallersMoved>,
-    /// The number of imports skipped because of the limit. Those of services with the most remaining exporters are skipped
-    /// first.
+    /// The number of imports that were not simulated because of the limit on imports per request. Imports of services with
+    /// the most remaining exporters are skipped first.
     pub left_out: u32,
 }
 
-/// The callers of a service in one cluster.
+/// How the simulated changes would reroute one cluster's callers of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CallersMoved {
     /// The callers' cluster.
@@ -27,9 +27,9 @@ pub struct CallersMoved {
     pub service: String,
     /// The clusters that the callers currently try first; empty if they cannot call the service.
     pub before: Vec<String>,
-    /// The clusters that the callers would try first.
+    /// The clusters that the callers would try first after the simulated changes.
     pub after: Vec<String>,
-    /// Whether the callers would lose the service.
+    /// Whether the callers would no longer be able to call the service.
     pub loses: bool,
 }
 
@@ -47,11 +47,11 @@ pub struct Supposition {
 pub struct SupposedCluster {
     /// Whether the whole cluster is assumed to be down.
     pub down: bool,
-    /// The gateways that are not ready, by address.
+    /// The gateways that are assumed not to be ready, by address.
     pub gateways_not_ready: Vec<String>,
-    /// The endpoints that are not ready, by service and address.
+    /// The endpoints that are assumed not to be ready, by service and address.
     pub endpoints_not_ready: BTreeMap<String, Vec<String>>,
-    /// The services that are no longer exported.
+    /// The services that are assumed to be no longer exported.
     pub not_exported: Vec<String>,
     /// Services and ServiceExports to add or replace, as Kubernetes objects.
     #[schema(value_type = Vec<Object>)]

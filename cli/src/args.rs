@@ -63,8 +63,8 @@ impl Args {
     }
 }
 
-/// Builds all commands, each with its description from the command list. A deferred command gets its arguments last, and the
-/// doc comment of their struct would replace its description.
+/// Builds all commands, each with the description that the command list shows. Without this, clap would replace a deferred
+/// command's description with the doc comment of its arguments struct.
 pub(crate) fn command_with_descriptions() -> clap::Command {
     let mut root = Args::command();
     let about = |command: &clap::Command| {
@@ -99,8 +99,8 @@ fn after_help() -> String {
 }
 
 /// The subcommands.
-// Deferred, so that a sidecar, which runs in every pod, does not keep the argument definitions of all other commands in
-// memory.
+// Arguments are defined lazily (`defer`), so that a sidecar, which runs in every pod, does not keep the argument definitions
+// of all other commands in memory.
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub enum Command {

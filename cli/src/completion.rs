@@ -1,8 +1,8 @@
 //! `sealane completion`: shell completion.
 //!
-//! The shell scripts are small: they pass the words to this program, which knows its commands. [`next`] finds the kind of
-//! the next word, and is pure. This file looks up names from the kubeconfig and the servers. If they are not available
-//! quickly, nothing is offered, since a completion cannot show errors.
+//! The shell scripts are small: they pass the command line to this program, which knows its own commands. [`next`]
+//! determines what kind of value the last word is, without I/O. This file looks up names from the kubeconfig and the
+//! servers. If a lookup fails or is slow, nothing is offered, since a completion cannot show errors.
 
 mod candidates;
 
@@ -75,7 +75,8 @@ pub async fn complete(root: &clap::Command, words: &[String]) -> Result<()> {
     output::write(&lines.collect::<String>()).map(drop)
 }
 
-/// Names without descriptions. They are untrusted, so those with shell metacharacters are dropped.
+/// Turns names into completions without descriptions. The names are untrusted, so those with shell metacharacters are
+/// dropped.
 fn plain_names(names: Vec<String>) -> Vec<(String, String)> {
     let is_plain = |name: &String| name.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@+,".contains(c));
     names.into_iter().filter(is_plain).map(|name| (name, String::new())).collect()

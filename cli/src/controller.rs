@@ -1,12 +1,12 @@
-//! The commands that the charts run next to the components.
+//! The `sealane kubernetes` commands, which the Helm charts run next to Sealane's components.
 //!
 //! `enter` bootstraps a federation server's pod: it creates the federation, joins it, restores it from a backup, or keeps
 //! its disk. `attend` is the controller that runs next to the server. `crds` installs CustomResourceDefinitions when Helm
 //! has no cluster access.
 //!
-//! Invariant of `enter`: a federation is created once. A Secret records which one it is; the creating server writes it
-//! with the resourceVersion that it read. Once one is recorded, an empty disk can only join, and another federation's
-//! disk is refused. The decision is a pure function of the disk and the Secret.
+//! Invariant of `enter`: a federation is created only once. A Secret records the federation's id; the creating server writes
+//! the Secret with the resourceVersion that it read. Once a federation is recorded, a server with an empty disk can only
+//! join it, and another federation's disk is refused. The decision is a pure function of the disk and the Secret.
 
 mod bootstrap;
 mod bootstrap_plan;

@@ -95,8 +95,8 @@ fn runs_locally(command: &Command) -> bool {
     }
 }
 
-/// Rejects global options before a command that queries no server. A user who means kubectl's --context would otherwise act
-/// on the wrong cluster.
+/// Rejects global options that precede a command that queries no server. A user who means kubectl's `--context` would
+/// otherwise act on the wrong cluster.
 fn reject_global_options(global: &GlobalArgs, has_format: bool) -> Result<()> {
     ensure!(
         !has_context_flag(global) && global.federation_context.is_none(),
@@ -188,7 +188,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
         Command::Server(ServerCommand::Remove { id }) => commands::remove::server(&context, id, format).await,
         command => return show(client.consistent(global.consistent), command, format).await,
     };
-    // Refresh afterwards, because the command may have changed the members.
+    // Refresh the saved server addresses afterwards, because the command may have changed the federation's members.
     if !matches!(
         result.as_ref().map_err(anyhow::Error::downcast_ref),
         Err(Some(CommandFailure::Unreachable(_)))
@@ -206,7 +206,8 @@ async fn show(mut client: StatusClient, command: Command, format: OutputFormat) 
     let watch = command.watch();
     let show = async || {
         let result = once(client.clone(), &command, format).await;
-        // `status` saves the members itself, but only in its own copy of the client.
+        // Refresh the server addresses. `status` saves them itself, but only in its own copy of the client, so it needs this
+        // refresh only with `--watch`.
         if client.last_responder().is_some() && (watch.watch || !matches!(command, Command::Status(_))) {
             client.refresh_members().await;
         }

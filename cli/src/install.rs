@@ -58,7 +58,7 @@ pub struct InstallOptions {
 impl InstallOptions {
     /// Rejects unreadable values files before anything changes.
     fn ensure_readable(&self) -> Result<()> {
-        // Helm also accepts URLs.
+        // Skip URLs, which Helm also accepts as values files.
         let files = self.values.iter().filter(|path| !path.to_string_lossy().contains("://"));
         for path in files {
             readable(path).with_context(|| format!("--values {}", path.display()))?;
@@ -107,7 +107,7 @@ async fn ensure_namespace(cluster: &KubectlCluster) -> Result<()> {
     }
     let already_exists = |refused: &ProgramFailure| refused.stderr.contains("(AlreadyExists)");
     match cluster.kubectl(&["create", "namespace", NAMESPACE], b"").await {
-        // Another command created it first.
+        // A concurrent command created the namespace first.
         Err(error) if error.downcast_ref().is_some_and(already_exists) => Ok(()),
         made => made.map(drop),
     }
@@ -158,7 +158,8 @@ async fn print_plan(
     output::print(format, &planned, |planned| manifests(planned, admission_yaml.as_deref()))
 }
 
-/// One text that `kubectl apply` accepts. The object for the servers' cluster is commented out.
+/// Joins the rendered releases into one YAML stream that `kubectl apply` accepts. The Admission belongs in the servers'
+/// cluster, so it is commented out.
 fn manifests(planned: &[PlannedRelease], admission_yaml: Option<&str>) -> String {
     let comment = |yaml: &str| -> String { yaml.lines().map(|line| format!("#   {line}\n")).collect() };
     let mut text = format!("apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAMESPACE}\n");

@@ -1,7 +1,7 @@
 //! The operator CLI: commands, installation, backups, and the controller that runs next to a server on Kubernetes.
 //!
-//! Invariant: it shows what the servers respond, and makes changes only through their admin API. It decides nothing about
-//! the federation itself. It has only the entry points of the components.
+//! Invariant: the CLI shows what the servers respond, and makes changes only through their admin API. It decides nothing
+//! about the federation itself. Of the server, agent and proxy, it contains only the entry points.
 
 pub mod args;
 pub mod backup;

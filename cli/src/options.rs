@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 /// The environment variable for `--credentials`.
 const CREDENTIALS_ENV: &str = "SEALANE_CREDENTIALS";
-/// The released name of [`CREDENTIALS_ENV`]. It still works, but the help does not show it.
+/// The legacy name of [`CREDENTIALS_ENV`]. It still works, but the help does not show it.
 const LEGACY_CREDENTIALS_ENV: &str = "SEALANE_CONTEXT";
 
 /// The options of every operator command.
@@ -17,7 +17,7 @@ const LEGACY_CREDENTIALS_ENV: &str = "SEALANE_CONTEXT";
 pub struct GlobalArgs {
     /// The administrator's context: a directory with a client certificate, its key and the server addresses [default:
     /// ~/.sealane].
-    // `--context` is the released name. Charts and scripts still use it.
+    // `--context` is a legacy alias of `--credentials`. Charts and scripts still use it.
     #[arg(long = "credentials", alias = "context", global = true, env = CREDENTIALS_ENV, value_name = "DIR")]
     pub context: Option<PathBuf>,
     /// Query the federation whose servers run in the Kubernetes cluster of this kubeconfig context. The command runs in a

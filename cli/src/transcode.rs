@@ -16,10 +16,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// The largest file that is copied. Helm stores a release, with its values, in a Secret of at most 1 MiB.
+/// The size limit of a file that is converted to UTF-8. Helm stores a release, with its values, in a Secret of at most 1
+/// MiB.
 const MAX_FILE_SIZE: u64 = 16 * 1024 * 1024;
 
-/// The value of KUBECONFIG for kubectl and Helm, if any kubeconfig needs a copy.
+/// The value of KUBECONFIG for kubectl and Helm, if any kubeconfig needs a UTF-8 copy.
 static KUBECONFIG: LazyLock<Option<OsString>> = LazyLock::new(|| {
     let paths = kubeconfig_paths();
     let usable: Vec<PathBuf> = paths.iter().map(|path| kubeconfig_for_kubectl(path)).collect();

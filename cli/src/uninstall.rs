@@ -1,9 +1,9 @@
 //! `sealane uninstall`: removes what a cluster's agents wrote there.
 //!
-//! Invariant: only objects that we manage are touched, which needs both our label and our entry in `managedFields`. For
-//! objects with fixed names in our own namespace the label is enough, because people may restore them from a copy. Users'
-//! objects (ServiceExports, AccessPolicies, the join token) stay. The command is idempotent and needs no working agent. The
-//! agents are stopped first, because they would recreate everything.
+//! Invariant: only objects that Sealane manages are touched, which needs both Sealane's label and its entry in
+//! `managedFields`. For objects with fixed names in Sealane's namespace the label is enough, because people may restore them
+//! from a copy. Users' objects (ServiceExports, AccessPolicies, the join token) stay. The command is idempotent and needs no
+//! working agent. The agents are stopped first, because they would recreate everything.
 
 mod kinds;
 mod ownership;
@@ -28,9 +28,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long the agents may take to stop. This exceeds the longest linger time that the chart allows.
+/// How long the agents may take to stop. This exceeds the longest shutdown delay (linger time) that the chart allows.
 const AGENT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
-/// The interval between checks for that.
+/// The interval between checks of whether the agents have stopped.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `sealane uninstall`.
@@ -71,8 +71,8 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
     let client = sealane_agent_k8s::client(&kubernetes).await?;
     let cleaner = Uninstaller { client, namespace: args.namespace };
     if is_remote {
-        // Check only with a kubeconfig. The chart's pod is in the agents' namespace, and anyone could label pods elsewhere
-        // like them.
+        // Check the agents' namespace only with `--kubeconfig`. The chart's uninstall pod already runs in that namespace,
+        // and anyone could block it by giving pods elsewhere the agents' labels.
         cleaner.ensure_agents_in_namespace().await?;
         if !args.yes {
             return cleaner.print_dry_run().await;
@@ -183,7 +183,7 @@ impl Uninstaller {
         Ok(())
     }
 
-    /// Removes our conditions from exports and policies, which belong to users.
+    /// Removes the status conditions that the agents wrote from ServiceExports and AccessPolicies, which belong to users.
     async fn remove_conditions(&self) -> Result<()> {
         for kind in &WITH_OUR_CONDITIONS {
             let Some(resource) = kind.served(&self.client).await? else { continue };
@@ -200,7 +200,7 @@ impl Uninstaller {
 
     async fn remove_conditions_of(&self, resource: &ApiResource, object: &ObjectMeta) -> Result<()> {
         let (Some(namespace), Some(name)) = (&object.namespace, &object.name) else { return Ok(()) };
-        // Applying an empty object releases all fields that we applied before.
+        // A server-side apply of an empty object removes all fields that the agents applied before.
         let nothing = json!({
             "apiVersion": resource.api_version,
             "kind": resource.kind,

@@ -1,4 +1,4 @@
-//! The composition root: the agent's components, their startup order and shutdown.
+//! Wires the agent's components together, and defines their startup order and shutdown.
 
 mod bootstrap;
 mod channels;
@@ -235,7 +235,8 @@ impl Agent {
             receivers: channels.status_receivers(),
             store: store.clone(),
             serving: serving.clone(),
-            // Per process, not per directory: an agent with a copied directory must not pass for this one.
+            // Generate the instance ID per process, not per state directory: an agent with a copied directory must not pass
+            // for this one.
             instance: InstanceId(sealane_trust::random()?),
             cached_view: channels.cached_view.subscribe(),
             catalog: channels.catalog.subscribe(),

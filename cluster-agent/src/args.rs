@@ -192,8 +192,8 @@ pub struct RunArgs {
     /// tls.crt is used. When the files change, the agent rotates the root automatically.
     #[arg(long, value_name = "DIR")]
     pub root_dir: Option<PathBuf>,
-    /// How long the agent continues to work after SIGTERM. Meanwhile /readyz reports that it is not ready, so that
-    /// kube-proxy and others stop sending connections here. SIGINT or a second signal ends the wait [default: stop at
+    /// How long the agent continues to work after SIGTERM. During this time /readyz reports that it is not ready, so that
+    /// kube-proxy and others stop sending connections to it. SIGINT or a second signal ends the wait [default: stop at
     /// once].
     #[arg(long, value_name = "SPAN", value_parser = parse_bounded_duration)]
     pub linger: Option<Duration>,

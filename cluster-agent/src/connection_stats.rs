@@ -33,8 +33,8 @@ use tokio::time::{sleep, sleep_until};
 
 /// How often a summary is sent.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
-/// How soon a summary is sent after a new failure. Manifest errors wait as long, because a half-written file has transient
-/// ones.
+/// How soon a summary is sent after a new connection failure. Manifest errors are reported with the same delay, because a
+/// half-written file has transient errors.
 const URGENT_SUMMARY_DELAY: Duration = Duration::from_secs(1);
 
 /// Collects the proxies' recent stats. Clones share the state.
@@ -65,7 +65,8 @@ impl ProxyStatsCollector {
         self.window().disconnected(proxy, now_ms());
     }
 
-    /// Records that a proxy stopped responding, and schedules a summary for the end of its grace period.
+    /// Records that a proxy stopped responding, and schedules a summary for when its time to reconnect
+    /// (`PROXY_GRACE_PERIOD_MS`) ends.
     pub(crate) fn timed_out(&self, proxy: u64) {
         self.window().timed_out(proxy, now_ms());
         let new_failures = self.new_failures.clone();
@@ -134,14 +135,15 @@ pub struct SummarySources {
 }
 
 impl SummarySources {
-    /// Builds the current summary. Only the leader includes what all replicas see.
+    /// Builds the current health summary. Only the leader includes the source's errors, which all replicas see.
     #[must_use]
     pub fn summary(&self, cached_view: &CachedView, is_leader: bool) -> ClusterHealthSummary {
         let now = now_ms();
         let proxies = self.proxies.borrow().clone();
         let unread = if is_leader { self.sync_state.borrow().unread() } else { Vec::new() };
         let mut unknown = self.dns.unknown_services.report(now);
-        // Skip existing imports: one may have appeared since, and a headless one without endpoints has no name.
+        // Do not report lookups of services that are imported: the import may have appeared since the query, and a headless
+        // import without endpoints has no DNS name.
         unknown.retain(|lookup| cached_view.import(&lookup.service).is_none());
         let pod_ranges = self.index.read().unwrap_or_else(PoisonError::into_inner).pod_ranges(&self.network);
         let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();

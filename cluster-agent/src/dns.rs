@@ -36,7 +36,8 @@ use tokio_util::sync::CancellationToken;
 /// The inputs of the zone.
 #[derive(Debug)]
 pub struct ZoneInputs {
-    /// The shared proxy configuration, with the addresses of imports; `None` until the view is loaded.
+    /// The shared proxy configuration, with the addresses of imports; `None` until the agent has loaded its view of the
+    /// federation.
     pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// The known addresses of the name servers.
     pub nameservers: Vec<IpAddr>,

@@ -48,7 +48,7 @@ pub struct AgentStatusReport {
     pub instance: String,
     /// Why the agent is not ready; null if it is.
     pub not_ready: Option<String>,
-    /// Advice, if the servers removed this cluster.
+    /// Advice for the operator, if the federation servers removed this cluster.
     pub removed: Option<String>,
     /// If the federation certificate has expired: what happens next, or what to do.
     pub expired: Option<String>,
@@ -58,12 +58,12 @@ pub struct AgentStatusReport {
     pub view: ViewReport,
     /// The state of the source: manifests or API server.
     pub source: SourceReport,
-    /// The leader election, if there may be several replicas.
+    /// The leader election state, if the agent may have several replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseStatus>,
     /// Every export, with the servers' rejection and any omitted parts.
     pub exports: BTreeMap<String, ExportReport>,
-    /// Rejected changes that belong to no service.
+    /// Catalog changes that the federation servers rejected and that belong to no service.
     pub refused: Vec<String>,
     /// The health of each lane, by target cluster.
     pub lanes: BTreeMap<String, LaneReport>,
@@ -84,7 +84,7 @@ pub struct AgentStatusReport {
 pub struct StatusReceivers {
     /// The state of the catalog stream.
     pub catalog_stream: watch::Receiver<CatalogStreamState>,
-    /// Advice, if the servers removed this cluster.
+    /// Advice for the operator, if the federation servers removed this cluster.
     pub removal: watch::Receiver<Option<String>>,
     /// Whether the servers accept the agent's certificate.
     pub standing: watch::Receiver<CertificateStanding>,
@@ -94,7 +94,7 @@ pub struct StatusReceivers {
     pub on_disk: watch::Receiver<ViewDiskStatus>,
     /// The source's sync state.
     pub sync_state: watch::Receiver<SourceSyncState>,
-    /// The leader election, if there may be several replicas.
+    /// The leader election state, if the agent may have several replicas.
     pub lease: watch::Receiver<Option<LeaseStatus>>,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
@@ -250,7 +250,8 @@ impl StatusReporter {
         if let Some(removed) = read(&self.receivers.removal, Option::clone) {
             return Some(removed);
         }
-        // An agent that can renew by itself stays ready and serves its stored view, as during a server outage.
+        // With an expired certificate that it can renew by itself, the agent stays ready and serves its stored view, as
+        // during a server outage.
         if let CertificateStanding::NeedsOperator(message) =
             read(&self.receivers.standing, CertificateStanding::clone)
         {
@@ -264,7 +265,8 @@ impl StatusReporter {
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             return Some(format!("no federation server has sent a view yet, and there is none on disk{why}"));
         }
-        // If the addresses cannot be read, that is reported elsewhere, and exports and headless imports are still served.
+        // Wait only while the import addresses are pending. A failure to read them is reported elsewhere, and exports and
+        // headless imports are still served.
         if read(&self.receivers.outcome, SinkStatus::is_pending) {
             return Some("the agent has not read the addresses of imports yet".to_owned());
         }

@@ -33,7 +33,7 @@ const INITIAL_RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(5);
 /// How long a server may take to answer the first message of a stream.
 const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest message accepted from a server. One delta has 256 KiB or one large item.
+/// The largest message accepted from a server. One view delta holds up to 256 KiB, or a single larger item.
 const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 /// The lifetime of a cluster's lease. After being fenced by another instance, the agent waits this long.
 const CLUSTER_LEASE_TTL: Duration = Duration::from_secs(5);
@@ -89,7 +89,8 @@ pub enum UplinkError {
 
 impl From<tonic::Status> for UplinkError {
     fn from(status: tonic::Status) -> Self {
-        // The servers send these prefixes when a session is opened, and to a session that was replaced.
+        // The servers prefix the error with `held`, `fenced` or `other-cluster` when they refuse to open a session or
+        // replace one.
         match (status.code(), status.message().split_once(": ")) {
             (tonic::Code::FailedPrecondition, Some(("held", by))) => UplinkError::SessionHeld(by.to_owned()),
             (tonic::Code::FailedPrecondition, Some(("fenced", by))) => UplinkError::Fenced(by.to_owned()),

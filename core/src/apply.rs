@@ -1,4 +1,5 @@
-//! `apply` is the only way to change the replicated state. It is total and deterministic on every replica.
+//! The Raft state machine: `apply` is the only way to change the replicated state. It handles every command, with the same
+//! result on every replica.
 //!
 //! Invariant: a command changes a draft that is then committed, so a refusal changes nothing except the revision and the log
 //! time, which always advance. A replica that cannot understand a command stops with a [`FatalApplyError`], because
@@ -38,7 +39,7 @@ use std::collections::BTreeSet;
 pub struct ApplyOutcome {
     /// The reply to the proposer.
     pub reply: Reply,
-    /// The records to rewrite, or to delete if [`State::record`] no longer has them.
+    /// The records to rewrite on disk, or to delete if [`State::record`] no longer has them.
     pub dirty: BTreeSet<RecordKey>,
     /// The change events that views depend on.
     pub events: StateEvents,
@@ -171,7 +172,7 @@ fn dispatch_action(draft: &mut StateDraft, command: &Command) -> Result<Reply, R
             meta.limits = *limits;
             // Take the version from the command, not from this build: every replica must reach the same version.
             meta.cluster_version = command.min_version.max(1);
-            // This is generation 1, unless a recovery before the founding already set a generation.
+            // A new federation starts at generation 1, unless an earlier recovery already set a generation.
             meta.revision.generation += 1;
             Ok(Reply::Done)
         }

@@ -1,4 +1,4 @@
-//! Commands of the replicated log. Only commands change the state.
+//! Commands of the Raft log. Only commands change the replicated state.
 
 use crate::identity::{ClusterId, FederationId, InstanceId, Principal, ServerId, SessionId};
 use crate::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
@@ -32,7 +32,7 @@ pub const LONG_NAMES_VERSION: u32 = 4;
 const READMISSION_VERSION: u32 = 4;
 /// First command version with the endpoint flags [draining](Endpoint::draining) and [stray](Endpoint::stray).
 const DRAINING_VERSION: u32 = 4;
-/// First command version in which gateways skip stray endpoints of new exports.
+/// First command version in which gateways skip the stray endpoints (addresses that belong to no pod) of new exports.
 pub(crate) const STRICT_EXPORTS_VERSION: u32 = 4;
 
 /// First command version with [declared admissions](AddCluster::declared).
@@ -85,7 +85,7 @@ pub enum Action {
     PutCapacity {
         /// The server's raft id.
         id: ServerId,
-        /// Approximate bytes of memory.
+        /// The server's capacity, in approximate bytes of memory.
         bytes: u64,
     },
     /// Raises the federation's command version. A lower version is ignored.
@@ -106,7 +106,7 @@ pub enum Action {
         /// The admin action to apply.
         action: AdminAction,
     },
-    /// Consumes a join token. A retry with the same key succeeds; a different key is refused.
+    /// Consumes a join token. A retry with the same public key succeeds; a different key is refused.
     Join {
         /// The SHA-256 of the token's secret.
         token: Hash,
@@ -144,8 +144,9 @@ pub enum Action {
         /// The new certificate's expiry.
         not_after: Millis,
     },
-    /// Opens a session: revives the lease, fences the previous session and clears the lanes. Refused while another agent
-    /// instance has an open session with a live lease.
+    /// Opens a catalog session: revives the cluster's lease, fences the previous session and clears the lane verdicts,
+    /// unless the same agent instance reconnects with a live lease. Refused while another agent instance has an open session
+    /// with a live lease.
     OpenSession {
         /// The cluster that opens the session.
         cluster: ClusterId,
@@ -263,8 +264,8 @@ impl Action {
 }
 
 impl CatalogChange {
-    /// Downgrades the change for a federation at `version`, because agents may be newer. There, a draining endpoint is
-    /// simply not ready, and no endpoint is stray.
+    /// Downgrades the change for a federation at command version `version`, because agents may be newer than the servers.
+    /// Before `DRAINING_VERSION`, a draining endpoint is simply not ready, and no endpoint is stray.
     #[must_use]
     pub fn downgrade_to(mut self, version: u32) -> Self {
         if let CatalogChange::PutEndpoints { endpoints, .. } = &mut self
@@ -345,11 +346,13 @@ pub enum AdminAction {
 pub struct AddCluster {
     /// The cluster's name.
     pub name: ClusterName,
-    /// The cluster's trust domain. `None` means the default, or the member's current one.
+    /// The cluster's trust domain. `None` means the default, or the current one if the cluster is already a member.
     pub trust_domain: Option<TrustDomain>,
-    /// The export grant. `None` means the default, or the member's current one.
+    /// The namespaces that the cluster may export from. `None` means the default, or the current grant if it is already a
+    /// member.
     pub exports: Option<NamespaceGrant>,
-    /// The import grant. `None` means the default, or the member's current one.
+    /// The namespaces that the cluster may import into. `None` means the default, or the current grant if it is already a
+    /// member.
     pub imports: Option<NamespaceGrant>,
     /// The issuer that must sign the tokens.
     pub issuer: TokenIssuer,
@@ -366,7 +369,7 @@ pub enum CatalogChange {
     PutProfile {
         /// The default network of the cluster's endpoints.
         network: NetworkName,
-        /// The default locality of its endpoints.
+        /// The default locality of the cluster's endpoints.
         locality: Locality,
         /// The addresses at which other clusters probe this cluster.
         probes: Vec<GatewayAddress>,
@@ -397,7 +400,7 @@ pub enum CatalogChange {
         /// The endpoint ids.
         ids: BTreeSet<EndpointId>,
     },
-    /// Removes all endpoints of a service except the listed ones. Ends a shard's resync.
+    /// Removes all endpoints of a service except the listed ones. Used when a service is resent in full.
     RetainEndpoints {
         /// The service that the endpoints belong to.
         service: ServiceKey,

@@ -37,7 +37,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Computes views over one state, and caches the standings and import relations that many items share.
+/// Computes views over one state, and caches what many view items share: each cluster's standing (live, suspect or
+/// withdrawn) and which cluster imports from which.
 ///
 /// Create one for each batch of view items of one revision. It lives as long as it borrows the state.
 #[derive(Debug)]
@@ -124,7 +125,7 @@ impl<'a> ViewComputation<'a> {
     }
 
     /// The clusters that the importer's callers try first for a service, among those that some client can reach. With zone
-    /// preference, any of them may be the nearest.
+    /// preference, each caller's zone decides which of these clusters is nearest.
     pub(crate) fn preferred_clusters(
         &self,
         importer: &Cluster,
@@ -163,7 +164,7 @@ impl<'a> ViewComputation<'a> {
         imports.chain(exports).chain(peers).collect()
     }
 
-    /// A cluster's standing, cached for this computation.
+    /// A cluster's standing (live, suspect or withdrawn), cached for this computation.
     #[must_use]
     pub fn standing(&self, cluster: ClusterId) -> Standing {
         if let Some(cached) = self.standings.borrow().get(&cluster) {

@@ -70,8 +70,8 @@ id128!(
     "federation id"
 );
 id128!(
-    /// Identifies one run of an agent's uplink. Writes carry it, and a newer session fences an older one. The sessions of
-    /// one instance are ordered, so a delayed duplicate of an older open request is recognized.
+    /// Identifies one catalog session of an agent. Writes carry it, and a newer session fences an older one. The sessions of
+    /// one agent instance are ordered, so a delayed duplicate of an older open request is recognized.
     SessionId,
     "session id"
 );

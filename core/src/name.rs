@@ -94,7 +94,7 @@ macro_rules! name {
 
 name!(
     /// The name of a cluster: an RFC 1123 label, because it is a DNS label in `<hostname>.<cluster>.<service>…` and a label
-    /// value on every slice.
+    /// value on every EndpointSlice.
     ClusterName,
     "cluster name",
     "must have 1 to 63 characters, only a-z, 0-9 and '-', and begin and end with a letter or digit",

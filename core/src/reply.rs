@@ -26,15 +26,15 @@ pub enum Reply {
 /// The identity that a joining cluster or server receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JoinOutcome {
-    /// A member cluster.
+    /// A cluster joined as a member.
     Cluster {
         /// The cluster id.
         id: ClusterId,
-        /// The pod's name.
+        /// The cluster's name.
         name: ClusterName,
-        /// The peer cluster's trust domain.
+        /// The cluster's trust domain.
         trust_domain: TrustDomain,
-        /// The key generation to put in its certificate.
+        /// The key generation to put in the agent's certificate.
         generation: u32,
     },
     /// A federation server joined.
@@ -50,7 +50,7 @@ pub enum JoinOutcome {
 pub struct Refusal {
     /// The stable, machine-readable refusal code.
     pub code: RefusalCode,
-    /// Names the offending input and the fix.
+    /// A message that names the offending input and the fix.
     pub message: String,
 }
 
@@ -95,7 +95,7 @@ pub enum SessionError {
     Fenced {
         /// The agent instance that currently holds the session.
         by: InstanceId,
-        /// The age of that session.
+        /// The age of the current session, in milliseconds.
         since_ms: u64,
     },
     /// The agent runs in a different Kubernetes cluster than the member with this name.

@@ -40,7 +40,7 @@ pub struct State {
     pub meta: FederationMeta,
     /// The federation servers, by ID.
     pub servers: OrdMap<ServerId, Arc<ServerRecord>>,
-    /// Join tokens that are unused, or that the key that used them may still retry.
+    /// Join tokens, by hash: unused ones, and used ones that their consumer may still retry.
     pub tokens: OrdMap<Hash, Arc<JoinTokenRecord>>,
     /// The clusters, members or not, that may join with tokens from their own issuers.
     pub admissions: OrdMap<ClusterName, Arc<Admission>>,
@@ -85,8 +85,8 @@ pub struct FederationMeta {
     pub next_observed: u64,
     /// The log time: the latest timestamp of any command.
     pub now: Millis,
-    /// Admin commands issued before this time get [`crate::reply::RefusalCode::Forgotten`], because a result of that
-    /// age was evicted.
+    /// Admin commands issued before this time get [`crate::reply::RefusalCode::Forgotten`], because their cached results may
+    /// have been evicted.
     pub admin_floor: Millis,
     /// Per-cluster catalog limits.
     pub limits: CatalogLimits,
@@ -105,7 +105,7 @@ pub struct CatalogLimits {
     pub label_bytes: u32,
     /// The maximum number of gateways per cluster.
     pub gateways: u32,
-    /// The maximum number of namespaces in a cluster's interest.
+    /// The maximum number of namespaces that a cluster imports into.
     pub namespaces: u32,
 }
 
@@ -157,9 +157,9 @@ pub enum TokenScope {
         name: ClusterName,
         /// The new cluster's trust domain.
         trust_domain: TrustDomain,
-        /// The export grant.
+        /// The namespaces that the cluster may export from.
         exports: NamespaceGrant,
-        /// The import grant.
+        /// The namespaces that the cluster may import into.
         imports: NamespaceGrant,
     },
     /// The token admits a federation server.
@@ -201,9 +201,9 @@ pub struct Cluster {
     pub trust_domain: TrustDomain,
     /// The Kubernetes cluster UID, once the agent has reported it.
     pub uid: Option<ClusterUid>,
-    /// The export grant.
+    /// The namespaces that the cluster may export from.
     pub exports: NamespaceGrant,
-    /// The import grant.
+    /// The namespaces that the cluster may import into.
     pub imports: NamespaceGrant,
     /// The time when the cluster joined.
     pub joined: Millis,
@@ -224,8 +224,8 @@ pub struct Cluster {
     pub bundle: Option<Arc<Bundle>>,
     /// The cluster's gateways.
     pub gateways: Arc<Vec<Gateway>>,
-    /// The addresses at which other clusters probe this cluster, also in a flat network. They present the cluster's gateway
-    /// identity.
+    /// The addresses at which other clusters probe this cluster, also in a flat network. The proxies at these addresses
+    /// present the cluster's gateway identity.
     pub probes: Arc<Vec<crate::model::endpoint::GatewayAddress>>,
     /// The namespaces that exist in the cluster and that it imports into.
     pub interest: Arc<BTreeSet<Namespace>>,
@@ -255,17 +255,17 @@ pub struct Session {
     pub synced: bool,
     /// The sequence of the last applied write, 0 before the first.
     pub sequence: u64,
-    /// The cached result of that write.
+    /// The cached result of the last applied write, returned to a retry.
     pub last_result: Arc<crate::reply::CatalogResult>,
-    /// The other instance that this session fenced, and when. Shown in status.
+    /// The agent instance that this session fenced, and when. Shown in the status API.
     pub fenced: Option<(InstanceId, Millis)>,
     /// Whether the session's stream has ended. If so, another instance may open a session even though the lease is live.
     pub closed: bool,
-    /// The last instance that was refused because this one holds the session, and since when. Shown in the status.
+    /// The last agent instance that was refused because another holds the session, and since when. Shown in the status API.
     pub refused: Option<(InstanceId, Millis)>,
 }
 
-/// A cluster's liveness lease in the store.
+/// A cluster's liveness lease, which its agent renews with heartbeats to the federation servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
     /// The cluster never opened a session.
@@ -275,7 +275,7 @@ pub enum Lease {
         /// When the lease became live.
         since: Millis,
     },
-    /// The leader received no heartbeat for a whole TTL.
+    /// The raft leader received no heartbeat from the agent for a whole lease TTL.
     Lapsed {
         /// When the lease expired.
         since: Millis,
@@ -307,13 +307,15 @@ pub enum LaneVerdict {
 pub struct Shard {
     /// The cluster's export of the service.
     pub export: Arc<Export>,
-    /// The export's rank in first-observed order; smaller is older. Preserved across resync and restore.
+    /// The export's position in the order in which the servers first saw exports; smaller is older. Preserved across resync
+    /// and restore.
     pub observed: u64,
     /// The exporter's endpoints, by id.
     pub endpoints: OrdMap<EndpointId, Arc<Endpoint>>,
     /// The revision of the last semantic change to this shard.
     pub changed: Revision,
-    /// Whether gateways skip the export's stray endpoints. False for exports created before command version 4.
+    /// Whether gateways skip the export's stray endpoints (addresses that belong to no pod). False for exports created
+    /// before command version 4.
     pub strict: bool,
 }
 

@@ -73,7 +73,8 @@ pub struct Import {
     pub clusters: BTreeSet<ClusterName>,
     /// The possible targets for connections, best tier first, in a stable order.
     pub candidates: Vec<Candidate>,
-    /// The exporters that are not withdrawn and have ready endpoints, but yield no candidate.
+    /// The exporting clusters that contribute no candidate although their endpoints are, or may be, ready, each with the
+    /// reason.
     pub unreached: BTreeMap<ClusterName, UnreachableReason>,
 }
 
@@ -93,7 +94,7 @@ pub const MILLI_WEIGHT: u32 = 1_000;
 pub struct Candidate {
     /// Whether the candidate's pods or gateway are terminating. It is used only if no other candidate is left.
     pub draining: bool,
-    /// The candidate's tier.
+    /// The candidate's tier: local, remote, or avoided because its lane is down.
     pub tier: Tier,
     /// The candidate's cluster.
     pub cluster: ClusterName,
@@ -137,7 +138,8 @@ pub enum CandidateRoute {
         milli_weights: BTreeMap<PortName, u32>,
         /// The identities that may appear behind the gateway: those that its endpoints publish.
         identities: BTreeSet<SpiffeId>,
-        /// The TLS terminator for each Service port name, if the gateway has endpoints both with and without a sidecar.
+        /// For each Service port name, how many endpoints terminate TLS in their sidecar and how many at the gateway. Set
+        /// only if the gateway has endpoints both with and without a sidecar.
         answered: BTreeMap<PortName, TlsTerminationCounts>,
         /// The endpoints that a caller can request by name, with their hostnames. Set for headless imports and imports with
         /// session affinity.
@@ -166,7 +168,8 @@ pub struct ExportStatus {
     pub conflicts: Vec<Conflict>,
     /// The clusters that import the service. Inbound proxies accept callers from these clusters and from their own.
     pub importers: BTreeSet<ClusterName>,
-    /// Whether proxies skip the export's stray endpoints: see [`crate::state::Shard::strict`].
+    /// Whether proxies skip the export's stray endpoints (addresses that belong to no pod): see
+    /// [`crate::state::Shard::strict`].
     pub strict: bool,
 }
 
@@ -242,7 +245,7 @@ pub struct Peer {
     pub exports_to_us: bool,
     /// Whether the peer imports from this cluster.
     pub imports_from_us: bool,
-    /// The peer cluster's standing.
+    /// Whether the peer cluster is live, suspect or withdrawn.
     pub standing: Standing,
 }
 
@@ -259,8 +262,9 @@ impl Peer {
 pub enum Standing {
     /// The cluster's lease is live.
     Live,
-    /// The lease expired, but the witnesses do not confirm that the cluster is down. It stays in use.
+    /// The cluster's lease expired, but the clusters that probe it do not confirm that it is down. It stays in use.
     Suspect,
-    /// The lease expired and more witnesses report down than up. Other clusters stop using it.
+    /// The cluster's lease expired, and more of the clusters that probe it report down than up. Other clusters stop using
+    /// it.
     Withdrawn,
 }

@@ -83,7 +83,7 @@ impl AdvertisedAddresses {
     /// Checks that the two addresses differ.
     ///
     /// # Errors
-    /// Fails if they are the same.
+    /// Fails if the gRPC address and the status API address are the same.
     pub fn check(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.address != self.status_address,

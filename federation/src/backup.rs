@@ -1,7 +1,8 @@
 //! Backups: the whole replicated state in one file, signed by the server that writes it.
 //!
-//! A backup is a [`stream`](sealane_federation_consensus::store::record_stream) that begins with "SLBKUP1\n". Its head says who can read it. After the
-//! records comes the seal: the signature of everything before it.
+//! A backup is a [`stream`](sealane_federation_consensus::store::record_stream) that begins with "SLBKUP1
+//! ". Its header gives the minimum version that can read it. After the records comes the seal: the signature of everything
+//! before it.
 //!
 //! Invariant: a backup contains no secret. The state holds only hashes of join tokens and public keys, and the root key
 //! stays with its owners. A backup that no server of the federation signed, or that was modified, is refused as a whole.
@@ -163,14 +164,15 @@ impl VerifiedBackup {
         input.finish()?;
         let roots = certificates(head.roots);
         if roots.len() > 1 {
-            // The operator has the key of only one root. A second root could be an attacker's, and could sign the whole
-            // backup.
+            // Reject several roots: the operator has the key of only one. A second root could be an attacker's, and could
+            // sign the whole backup.
             return Err(BackupError::Damaged("it has several root certificates"));
         }
         let bundle = Bundle::from_roots(roots.clone())?;
         let signed =
             SignedStatement { statement, signature: seal.signature, chain: certificates(seal.chain) };
-        // Accept an expired certificate: the server may be gone for years, and only its identity at that time matters.
+        // Accept an expired signer certificate: the server may have been gone for years, and only its identity at backup
+        // time matters.
         let signer = signed.verify_expired(&bundle, BACKUP_PURPOSE, clock::now())?;
         if !matches!(signer.spiffe_id.principal(bundle.trust_domain()), Some(Principal::Server(_))) {
             return Err(BackupError::Signer);

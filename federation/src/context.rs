@@ -40,7 +40,7 @@ pub struct ServerContext(Arc<ServerComponents>);
 pub struct ServerComponents {
     /// The federation's id.
     pub federation: FederationId,
-    /// The peer cluster's trust domain.
+    /// The federation's trust domain.
     pub trust_domain: TrustDomain,
     /// This server's id.
     pub id: ServerId,
@@ -48,7 +48,7 @@ pub struct ServerComponents {
     pub pki: Arc<ServerPki>,
     /// This server's raft replica.
     pub replica: Replica<FederationMachine>,
-    /// The write path.
+    /// Submits commands to the raft leader.
     pub writer: CommandWriter,
     /// The channels to other servers.
     pub peers: Arc<PeerChannels>,
@@ -58,7 +58,7 @@ pub struct ServerComponents {
     pub leasing: LeaseManager,
     /// Agent summaries and server health.
     pub summaries: SummaryService,
-    /// The cached diagnosis.
+    /// The cached list of the federation's current problems.
     pub(crate) problem_cache: ProblemCache,
     /// The change history.
     pub history: ChangeHistory,
@@ -68,11 +68,11 @@ pub struct ServerComponents {
     pub metrics: Arc<ServerMetrics>,
     /// Limits concurrent status API reads, each of which may compute many views.
     pub reads: Arc<Semaphore>,
-    /// Limits concurrent backups, each of which lasts as long as its client needs.
+    /// Limits concurrent backup downloads, each of which lasts as long as its client takes to read it.
     pub backups: Arc<Semaphore>,
     /// Serializes changes of the servers' membership.
     pub changes: Arc<Semaphore>,
-    /// This server's start time, by the wall clock that dates sessions and by the monotonic clock.
+    /// This server's start time, by the wall clock (to compare with session timestamps) and by the monotonic clock.
     pub started_at: (Millis, Instant),
     /// Cancelled to end the agents' streams.
     pub drain: CancellationToken,

@@ -1,8 +1,8 @@
 //! The change history: what changed, when, and by whom. Each server records what it applies in its own files (`history/`).
 //!
-//! Invariant: the history is not part of the replicated state, and nothing waits for it. The state machine pushes notes to a
-//! bounded queue; a task turns them into entries and writes them. Missing changes get a gap entry, so a gap never looks like
-//! inactivity. A full disk or damaged files interrupt the history, never the server.
+//! Invariant: the history is not part of the replicated state, and nothing waits for it. The state machine pushes a note of
+//! each command's changes to a bounded queue; a task turns the notes into entries and writes them. Missing changes get a gap
+//! entry, so a gap never looks like inactivity. A full disk or damaged files interrupt the history, never the server.
 //!
 //! `NoteQueue` is the queue, `HistoryLedger` turns notes into entries, `HistorySegments` has the files, and
 //! `HistoryWriter` connects the three. Queries also go to other servers, whose history may be longer. Server starts,
@@ -32,17 +32,17 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum entries per response.
+/// Maximum number of entries in one history response.
 pub(crate) const MAX_HISTORY_ENTRIES: usize = 10_000;
 /// How long entries are batched before they are written.
 const WRITE_BATCH_DELAY: Duration = Duration::from_millis(250);
-/// How often the writer runs without changes, to flush aggregated endpoint changes.
+/// How often the history writer runs when no command is applied, to flush aggregated endpoint changes.
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A history filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryQuery {
-    /// The earliest time.
+    /// Return only the entries at or after this time.
     pub since: Millis,
     /// Return only the entries about this cluster.
     pub cluster: Option<ClusterName>,
@@ -71,19 +71,19 @@ pub struct ChangeHistory(Arc<HistoryShared>);
 struct HistoryShared {
     directory: PathBuf,
     written: Mutex<HistoryReadState>,
-    /// This server's unwritten observations, and the notification that wakes the writer.
+    /// Server events that this server observed but has not written yet.
     pending_observations: Mutex<Vec<HistoryLogEntry>>,
     wakeup: Notify,
 }
 
-/// The readable part of the history.
+/// A snapshot of what has been written to the history, for readers.
 #[derive(Debug, Clone, Default)]
 struct HistoryReadState {
     segments: Vec<HistorySegment>,
-    /// This server's latest observations.
+    /// The latest server events (starts, losses, elections) that this server observed.
     observed: Arc<Vec<HistoryLogEntry>>,
     complete_since: Option<Millis>,
-    /// Older entries are past retention and hidden.
+    /// The start of the retention period. Queries do not return older entries.
     retained_since: Millis,
 }
 
@@ -126,7 +126,8 @@ impl ChangeHistory {
                 () = sleep(IDLE_FLUSH_INTERVAL) => {}
                 () = self.0.wakeup.notified() => {}
                 () = async {
-                    // A stopped replica changes nothing more. The rest is written at shutdown.
+                    // A stopped replica applies no more commands, so stop waiting for it. The remaining entries are written
+                    // at shutdown.
                     if applied.changed().await.is_err() {
                         std::future::pending::<()>().await;
                     }
@@ -151,7 +152,7 @@ impl ChangeHistory {
         HistoryPage { complete_since, entries, more }
     }
 
-    /// The matching entries among this server's latest observations. Reads no file.
+    /// The matching entries among the latest server events that this server observed. Reads no file.
     pub(crate) fn observed(&self, query: &HistoryQuery) -> Vec<HistoryLogEntry> {
         let written = self.written();
         written
@@ -162,7 +163,7 @@ impl ChangeHistory {
             .collect()
     }
 
-    /// Queues an observation for writing. The queue is bounded, in case the disk is full.
+    /// Queues an observed server event for writing. The queue is bounded, in case the disk is full.
     pub(crate) fn record_observation(&self, entry: HistoryLogEntry) {
         let mut seen = self.pending_observations();
         if seen.len() < server_events::MAX_CACHED_OBSERVATIONS {

@@ -2,8 +2,8 @@
 //!
 //! Only the leader tracks leases, by its own monotonic clock. Invariant: silence counts only while this server could have
 //! received heartbeats, so a new or stalled leader grants every lease a full TTL. If more than half of the live leases (and
-//! at least two) go silent at once, the fault is more likely here. No lapse is then proposed until enough of them return or
-//! an operator confirms.
+//! at least two) go silent at once, the leader suspects that it is the one cut off (self-suspicion). It then lets no lease
+//! lapse until enough clusters return or an operator confirms that they are gone.
 
 mod monitor;
 
@@ -18,13 +18,14 @@ use std::time::Duration;
 pub const LEASE_TTL: Duration = Duration::from_secs(5);
 /// How often an agent sends a heartbeat.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// A loop that paused for longer has missed heartbeats.
+/// A pause of the lease loop longer than this is a stall, during which heartbeats were missed.
 pub const STALL_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the lease loop runs, and a follower relays the heartbeats it received.
 const LEASE_TICK_INTERVAL: Duration = Duration::from_millis(250);
-/// Silence for this long is more than jitter, and counts towards self-suspicion.
+/// After this long without a heartbeat, a cluster counts as silent when the leader decides whether it is itself cut off.
+/// Shorter gaps are jitter.
 const SELF_SUSPICION_TIMEOUT: Duration = Duration::from_secs(3);
-/// A proposal without effect is repeated after this delay.
+/// A proposed lease command that had no effect is proposed again after this delay.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A lease command to propose.
@@ -42,7 +43,7 @@ pub enum LeaseAction {
 /// An instant of the monotonic clock, counted from the start of the process.
 pub type MonotonicTime = Duration;
 
-/// Detects process stalls. After one, the sockets hold old heartbeats, including those of agents that have since died.
+/// Detects process stalls. After a stall, the sockets hold old heartbeats, including those of agents that have since died.
 #[derive(Debug, Default)]
 struct StallDetector {
     last: MonotonicTime,
@@ -74,7 +75,7 @@ impl StallDetector {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct LeaseEntry {
     session: SessionId,
-    /// The time of the last heartbeat or grant.
+    /// The time of the last heartbeat, or when the leader last granted a full TTL.
     renewed_at: MonotonicTime,
     /// The time of the last heartbeat.
     last_heartbeat: Option<MonotonicTime>,
@@ -82,10 +83,11 @@ struct LeaseEntry {
     live: bool,
     /// Whether the replicated log records the session's stream as closed.
     closed: bool,
-    /// The time when the lease expired, kept while the expiry counts towards the leader's self-suspicion.
+    /// When the lease expired. For one more TTL, the cluster counts as silent when the leader decides whether it is itself
+    /// cut off.
     lapsed_at: Option<MonotonicTime>,
     proposed: Option<MonotonicTime>,
-    /// An operator confirmed that the cluster is gone, so its silence does not count towards self-suspicion.
+    /// An operator confirmed that the cluster is gone, so its silence is no evidence that the leader is cut off.
     confirmed: bool,
 }
 
@@ -136,7 +138,7 @@ impl LeaseTable {
         self.term
     }
 
-    /// The time when this server began to suspect that it is the one that is cut off.
+    /// When this leader began to suspect that it is cut off, because most clusters went silent at once.
     #[must_use]
     pub fn suspected(&self) -> Option<MonotonicTime> {
         self.suspected
@@ -222,7 +224,7 @@ impl LeaseTable {
         let overdue = evidence().any(|k| k.live && now >= k.renewed_at + LEASE_TTL);
         let majority_silent = silent >= 2 && silent * 2 > counted;
         self.suspected = match (majority_silent, self.suspected) {
-            // Self-suspicion begins when a lease would expire, not at the first late heartbeat.
+            // The leader begins to suspect itself only when a lease would expire, not at the first late heartbeat.
             (true, None) => overdue.then_some(now),
             (true, since) => since,
             (false, _) => None,
@@ -244,7 +246,8 @@ impl LeaseTable {
         .collect()
     }
 
-    /// Closes silent sessions. Left open, they would fence every agent that restarted together with the servers.
+    /// Closes the sessions without heartbeats while lease expiry is suspended. Left open, they would lock out every agent
+    /// that restarted together with the servers.
     fn closes(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
         let due = self.entries.iter_mut().filter(|(_, k)| !k.closed && k.overdue(now));
         due.map(|(id, entry)| {

@@ -263,7 +263,7 @@ impl ServerMetrics {
         self.stalls.set(number(raft.stalls));
         self.full.set(i64::from(raft.disk_full.is_some()));
         self.watchers.set(i64::try_from(published.watchers).unwrap_or(i64::MAX));
-        // The publisher keeps this counter, and it only grows.
+        // Copy the value: the view publisher owns this counter and only increases it.
         self.recomputed.inner().store(published.recomputed, Ordering::Relaxed);
         self.suspected.set(i64::from(suspected));
         self.federation.refresh(Instant::now());

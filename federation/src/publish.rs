@@ -1,10 +1,10 @@
 //! Publishes views to the clusters connected to this server. Views are computed item by item from applied states, and stored
 //! once for all watchers.
 //!
-//! Invariant: a channel is always complete up to the publisher's head, and knows the view at each published head but not
-//! between two. A watcher is only a position in its channel, so a slow one pins no memory and blocks no one. Views of
-//! unconnected clusters are not computed, but their last change is tracked, so that an agent from another server can resume.
-//! A channel without watchers is kept for a minute.
+//! Each cluster's view is stored in a channel. Invariant: a channel is always complete up to the publisher's head (its
+//! latest published revision), and knows the view at each published head but not between two. A watcher is only a position
+//! in its channel, so a slow one pins no memory and blocks no one. Views of unconnected clusters are not computed, but their
+//! last change is tracked, so that an agent from another server can resume. A channel without watchers is kept for a minute.
 //!
 //! View computation can be slow. It runs on blocking threads, apart from raft messages and streams, and holds no lock that
 //! they need.
@@ -59,12 +59,13 @@ pub struct ViewPublisher(Arc<PublisherShared>);
 
 #[derive(Debug)]
 struct PublisherShared {
-    /// Serializes blocking computations. Waiters hold no thread, because hundreds may arrive at once.
+    /// Serializes the blocking view computations. The lock is async so that waiters hold no thread, because hundreds may
+    /// arrive at once.
     compute_permit: Arc<tokio::sync::Mutex<()>>,
-    /// Held during a computation, so that advances are serial and no channel starts in the middle of one. Lock it before
-    /// `inner`.
+    /// The interned encodings of view items. Locked during a view computation, so that advances are serial and no channel
+    /// starts in the middle of one. Lock it before `inner`.
     encodings: Mutex<EncodingInterner>,
-    /// Held only briefly.
+    /// The published state. Locked only briefly, never during a view computation.
     inner: Mutex<PublisherState>,
 }
 
@@ -86,8 +87,8 @@ struct PublisherState {
     heads: PublishedRevisions,
 }
 
-/// The latest revisions at which this server published. A round can skip several revisions, and a view may change and change
-/// back within them. So a watcher cannot resume from a skipped revision.
+/// The latest revisions at which this server published. One publish can skip several revisions, and a view may change and
+/// change back within them. So a watcher cannot resume from a skipped revision.
 #[derive(Debug)]
 struct PublishedRevisions(VecDeque<Revision>);
 
@@ -108,7 +109,7 @@ impl PublishedRevisions {
 #[derive(Debug)]
 struct ViewChangeRevisions {
     touched: BTreeMap<ClusterId, Revision>,
-    /// The revision assumed for all other clusters.
+    /// The revision assumed for clusters that are not in `touched`.
     rest: Revision,
 }
 
@@ -139,7 +140,7 @@ struct WatchedView {
 }
 
 impl ViewPublisher {
-    /// Creates a publisher at a state.
+    /// Creates a publisher that starts at the state `head`.
     #[must_use]
     pub fn new(head: FederationMachine) -> Self {
         let (view_revisions, heads) =
@@ -313,7 +314,8 @@ impl ViewUpdate {
                 });
                 ViewUpdate::Items { touched, items: items.collect() }
             }
-            // Without watchers, skip the incremental analysis. After a journal gap, the changes are unknown.
+            // Recompute whole views in two cases: without watchers, to skip the incremental analysis, and when the change
+            // journal has a gap, so that the changes are unknown.
             _ => {
                 let views = watched.iter().map(|cluster| {
                     let items = computation.view(*cluster).items.into_iter();
@@ -415,7 +417,7 @@ pub struct ViewSubscription {
     cluster: ClusterId,
     changed: watch::Receiver<()>,
     cursor: Option<ViewCursor>,
-    /// The cluster's last own write that the sent view covers.
+    /// The cluster's latest catalog write that the view sent so far includes.
     covered: Option<CatalogWriteId>,
 }
 

@@ -51,9 +51,9 @@ use tokio::time::{Instant, timeout};
 /// How long a consistent read may wait for a leader.
 const CONSISTENT_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum concurrent reads. They compute on blocking threads, and streams have priority.
+/// Maximum number of concurrent status API reads. They compute on blocking threads, and the agents' streams have priority.
 pub const MAX_CONCURRENT_READS: usize = 8;
-/// How long a read may wait for a permit.
+/// How long a status API read may wait for a concurrency permit before it fails as busy.
 const READ_PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Builds the router of the status API.
@@ -227,7 +227,7 @@ impl ReadContext {
         Ok(ReadContext { serving, state, raft, freshness, _permit: permit })
     }
 
-    /// The later of the log time and this server's clock, for computing the ages of log timestamps.
+    /// The later of the replicated state's time and this server's clock, for computing the ages of timestamps in the state.
     pub(crate) fn now(&self) -> Millis {
         self.state.meta.now.max(clock::now())
     }

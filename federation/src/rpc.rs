@@ -30,11 +30,13 @@ use sealane_proto::federation::v1::Hello;
 use sealane_proto::{InvalidMessage, hello};
 use tonic::Status;
 
-/// The largest request: a command of 1 MiB in its message, or the digests of a whole catalog.
+/// The maximum size of a gRPC request. It fits a 1 MiB command with its enclosing message, or the digests of a whole
+/// catalog.
 pub const MAX_REQUEST_BYTES: usize = 4 << 20;
 
 impl ServerContext {
-    /// Sends agents to other servers while this one's disk is full, because it can neither write nor replicate.
+    /// Fails while this server's disk is full, so that agents move to another server. A server with a full disk can neither
+    /// write nor replicate.
     pub(crate) fn check_disk_space(&self) -> Result<(), Status> {
         let status = self.replica.status();
         let raft = status.borrow();
@@ -49,7 +51,7 @@ impl ServerContext {
         let theirs = theirs.ok_or_else(|| Status::invalid_argument("hello: is missing"))?;
         let mut ours = hello::hello(Some(self.federation));
         ours.features.extend([hello::FEATURE_SUMMARIES, hello::FEATURE_DRAINING_GATEWAYS].map(str::to_owned));
-        // Older servers of the same federation cannot decode long names.
+        // Do not offer long cluster names until every server supports them: older servers cannot decode them.
         if !self.supports_long_names() {
             ours.features.retain(|feature| feature != hello::FEATURE_LONG_NAMES);
         }
@@ -81,7 +83,7 @@ pub(crate) fn refused(refusal: &Refusal) -> Status {
     }
 }
 
-/// The error for a reply of the wrong kind. That is a bug, but not a fatal one.
+/// The error for a state machine reply that does not match the request. That is a bug, but not a fatal one.
 pub(crate) fn unexpected() -> Status {
     Status::internal(
         "the store's reply does not match the request: this is a bug in Sealane, please report it",

@@ -1,8 +1,8 @@
 //! Agent summaries, server health, and diagnostic queries to agents.
 //!
 //! Each server keeps its connected agents' summaries in memory, and collects the rest from its peers on demand. Invariant:
-//! none of this is in the log, and no decision depends on it. No server waits for a peer longer than [`COLLECT_TIMEOUT`],
-//! however many clients ask.
+//! summaries and health reports are not in the raft log, and no decision depends on them. No server waits for a peer longer
+//! than [`COLLECT_TIMEOUT`], however many clients ask.
 
 mod agent_connection;
 mod agent_queries;
@@ -40,17 +40,17 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use view_lag::SentRevisionTracker;
 
-/// Timeout for collecting from the other servers.
+/// Timeout for collecting agent summaries and health reports from the other servers.
 pub const COLLECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a collected result is reused.
+/// How long the summaries and health reports collected from the other servers are cached.
 pub const COLLECT_CACHE_TTL: Duration = Duration::from_secs(1);
 /// Maximum concurrent agent queries relayed by this server.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
-/// The observations of all servers, merged.
+/// The agent summaries and server health reports of all servers, merged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CollectedObservations {
-    /// The observations of each cluster, outside the replicated state.
+    /// What is known about each cluster outside the replicated state: its last heartbeat, applied revision and summary.
     pub clusters: BTreeMap<ClusterId, ClusterObservation>,
     /// The health of each server.
     pub servers: BTreeMap<ServerId, ServerObservation>,
@@ -84,8 +84,8 @@ struct SummaryServiceInner {
     store: Mutex<SummaryStore>,
     queries: Mutex<AgentQueryRouter>,
     sent: Mutex<SentRevisionTracker>,
-    /// The last connection number. It starts at a random value, so that it cannot collide with numbers that peers cached
-    /// from an earlier run.
+    /// The counter that numbers agent connections. It starts at a random value, so that it cannot collide with numbers that
+    /// peers cached from an earlier run of this server.
     connections: AtomicU64,
     /// Why this server does not serve the web UI with sign-in.
     ui_error: Mutex<Option<String>>,
@@ -126,7 +126,7 @@ impl SummaryService {
         self.0.store().put(Instant::now(), (cluster, connection), summary, clock_ms);
     }
 
-    /// Handles the end of a connection. Its summary is kept for a minute.
+    /// Handles the end of an agent's connection. The agent's last summary is kept for a minute.
     pub fn on_disconnect(&self, cluster: ClusterId, connection: u64) {
         self.0.store().on_disconnect(Instant::now(), (cluster, connection));
         self.0.queries().on_disconnect((cluster, connection));

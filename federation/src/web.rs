@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum size of a certificate or key file.
 const MAX_PEM_FILE_BYTES: u64 = 256 * 1024;
-/// How often the certificate files are polled. A renewal sends no notification.
+/// How often the web certificate's files are checked for changes. Polling is needed because a renewal sends no notification.
 const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The header size limit. It fits the longest ID token plus the session cookies of a sign-in proxy, which hold the ID token
 /// again and an access token.
@@ -154,7 +154,8 @@ impl WebListener {
         let acceptor = BoundedAcceptor {
             listener,
             tls: web_server_config(&served.certificate, &[ALPN_H2, ALPN_HTTP1]),
-            // Clients present no certificate here, and a whole team may connect through one proxy.
+            // Raise the anonymous and per-source connection limits: web clients present no certificate, and a whole team may
+            // connect through one proxy.
             limits: AcceptorLimits {
                 anonymous: 512,
                 per_source: 512,
@@ -228,7 +229,7 @@ async fn reload_certificate_loop(served: LoadedWebCertificate, config: WebListen
                 not_after = certificate.not_after().map(rfc3339),
                 "loaded a new web certificate"
             ),
-            // Only one of the two files may have been replaced so far.
+            // Try again at the next poll: only one of the certificate and key files may have been replaced so far.
             Err(error) => {
                 tracing::warn!(%error, "cannot use the new web certificate");
                 continue;

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
-/// Formats an event's message and fields, escaped. Colour codes appear only around them.
+/// Formats an event's message and fields, escaped. Colour codes appear only around the escaped text, never inside it.
 pub(crate) struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {

@@ -18,8 +18,8 @@ const LOG_ENV_VAR: &str = "SEALANE_LOG";
 /// The default log filter.
 const DEFAULT_FILTER: &str = "info";
 
-/// Log targets that are turned off. Callers of the Kubernetes client report its errors themselves, once. A peer could flood
-/// the log with unsolicited HTTP/2 PING acknowledgements.
+/// Log targets that are turned off. `kube_client`: its callers report its errors themselves, once. `h2::proto::ping_pong`: a
+/// peer could flood the log with unsolicited HTTP/2 PING acknowledgements.
 const MUTED_TARGETS: &str = "kube_client=off,h2::proto::ping_pong=off";
 
 /// Command-line options for logging.

@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// The maximum number of buffered log lines.
 pub const MAX_RECENT_LINES: usize = 2_000;
-/// The maximum total size of the buffer. It is small because every pod has a sidecar.
+/// The maximum total size of the buffered log lines. It is small because every pod's sidecar has such a buffer.
 const MAX_BUFFER_BYTES: usize = 512 * 1024;
 /// The maximum size of one line.
 const MAX_LINE_BYTES: usize = 8 * 1024;
@@ -123,7 +123,7 @@ mod tests {
             .write_all(b"\x1b[2mnow\x1b[0m \x1b[33m WARN\x1b[0m a mistake 7f3a\n")
             .unwrap();
         assert!(written.starts_with(b"\x1b[2m"));
-        // Other tests of this process may log meanwhile.
+        // Search all buffered lines, because other tests in this process may log at the same time.
         assert!(last(MAX_RECENT_LINES).contains(&"now  WARN a mistake 7f3a".to_owned()));
     }
 }

@@ -3,7 +3,7 @@
 use crate::summary::v1::answer::Kind;
 use crate::summary::v1::{Answer, LogLines};
 
-/// The approximate maximum size of one part.
+/// The approximate maximum size of one part of an answer to a diagnostic request.
 const MAX_PART_BYTES: usize = 32 * 1024;
 
 /// An answer that refuses the request with a reason.

@@ -1,5 +1,5 @@
 //! Downgrades messages for version 1 peers, which reject a whole message if a cluster name has more than 40 characters.
-//! Peers that accept long names announce it in their hello ([`crate::hello::LONG_NAMES`]).
+//! Peers that accept long names announce it in their hello ([`crate::hello::FEATURE_LONG_NAMES`]).
 //!
 //! Invariant: the downgraded message is what the peer would receive if the clusters with long names did not exist.
 //!
@@ -185,7 +185,8 @@ mod tests {
                 item(export(&["west"])),
                 item(peer("west")),
             ]),
-            // The import is deleted, because other clusters may have exported it before.
+            // An import left without exporters becomes a delete, because the agent may still hold it from other clusters'
+            // earlier exports.
             deletes: vec![key(Key::Peer("east".to_owned())), key(Key::Import(service("one")))],
             ..Default::default()
         };

@@ -1,4 +1,4 @@
-//! Digests, with which an agent and the store find differences without sending the data.
+//! Digests, with which an agent and the federation servers find differences in a catalog or view without sending the data.
 //!
 //! Each is a SHA-256 over the canonical encoding. The agent computes them from its catalog and the store from its records,
 //! with the same functions. They exclude store-only data (observation order, revisions) and the order of unordered lists.
@@ -39,7 +39,7 @@ pub fn shard<'a>(export: &Export, endpoints: impl IntoIterator<Item = &'a Endpoi
     hash_parts("shard", std::iter::once(export.encode()).chain(endpoints))
 }
 
-/// The digest of a stored shard, equal to that of its export and endpoints.
+/// The digest of a stored shard (one cluster's export of a service), equal to the digest of its export and endpoints.
 #[must_use]
 pub fn of_shard(record: &Shard) -> Hash {
     shard(&record.export, record.endpoints.values().map(AsRef::as_ref))

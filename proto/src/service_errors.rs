@@ -11,10 +11,11 @@ use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The maximum size of a report. Servers keep little more, and those of the first release only a quarter of it.
+/// The maximum size of an agent's error report. Servers store only slightly more than this, and servers of the first release
+/// only a quarter of it.
 pub const MAX_REPORT_BYTES: usize = 4_000;
-/// The maximum and minimum length that messages are truncated to. With many errors, a short line for each is more useful
-/// than the full first one.
+/// The maximum length of one message in a report. With many errors, messages are truncated further, down to
+/// `MIN_MESSAGE_BYTES`, because a short line for each error is more useful than one full message.
 const MAX_MESSAGE_BYTES: usize = 400;
 const MIN_MESSAGE_BYTES: usize = 100;
 /// How much all messages are shortened per step until the report fits.
@@ -22,9 +23,9 @@ const TRUNCATION_STEP: usize = 20;
 
 /// The prefix of a line about access decisions.
 const ACCESS_PREFIX: &str = "access ";
-/// The marker line for truncated access lines.
+/// The marker line that ends a report when not all access lines fit.
 const ACCESS_TRUNCATED_LINE: &str = "access cut";
-/// The text shown to users in place of that marker.
+/// The text shown to users in place of `ACCESS_TRUNCATED_LINE`.
 const ACCESS_TRUNCATED_NOTICE: &str = "the list is truncated: this cluster has more policies and refused callers than its agent can report \
      here. See the conditions of its AccessPolicies";
 
@@ -63,7 +64,7 @@ pub fn format_report(unread: &[String], errors: &BTreeMap<ServiceKey, String>, o
     report
 }
 
-/// Appends access lines in order, as many as fit.
+/// Appends lines about AccessPolicy decisions and refused callers to a report, in order, as many as fit.
 #[must_use]
 pub fn append_access_lines(mut report: String, access: &[(ServiceKey, String)]) -> String {
     for (service, sentence) in access {
@@ -86,14 +87,14 @@ pub fn access_messages<'a>(report: &'a str, service: &ServiceKey) -> impl Iterat
         .chain(report.lines().any(|line| line == ACCESS_TRUNCATED_LINE).then_some(ACCESS_TRUNCATED_NOTICE))
 }
 
-/// The callers that an importing cluster's gateways refused, from its agent's report. These lines come first, so truncation
-/// of later lines does not matter.
+/// The callers that an importing cluster's gateways refused, from its agent's report. These are the first access lines, so
+/// truncation of later ones does not matter.
 pub fn refusal_messages<'a>(report: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
     let start = format!("{ACCESS_PREFIX}{service}: ");
     report.lines().filter_map(move |line| line.strip_prefix(start.as_str()))
 }
 
-/// The report's errors, without the access lines.
+/// The report's errors, without the lines about AccessPolicy decisions and refused callers.
 #[must_use]
 pub fn without_access(report: &str) -> String {
     let errors: Vec<&str> = report.lines().filter(|line| !line.starts_with(ACCESS_PREFIX)).collect();

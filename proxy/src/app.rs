@@ -93,7 +93,7 @@ async fn run_until_signal(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps accepting connections for `time`, so that load balancers cannotice the shutdown.
+/// Keeps accepting connections for `time`, so that load balancers can notice the shutdown.
 async fn linger(drain: &Drain, time: Duration, signal: impl Future<Output = ()>) {
     if time.is_zero() {
         return;
@@ -232,7 +232,8 @@ impl TrafficListeners {
             }
         }
         if let Some(listener) = self.capture_inbound {
-            // A separate limiter, so that callers without a proxy cannot use up the slots of callers with one.
+            // Use a separate connection limiter, so that plaintext callers cannot use up the connection slots of callers
+            // with a proxy.
             let limiter = ConnectionLimiter::new(limits(args));
             background.spawn(inbound_capture::serve(Arc::clone(context), limiter, listener));
         }
@@ -257,7 +258,8 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     tracing::info!(address = %admin_address, "admin listener started");
     background.spawn(admin::serve(Arc::clone(&admin_state), listeners.admin, admin_proxy_header(&args)));
     if let Some(listener) = listeners.probes {
-        // Serve app probes even without an identity, which does not affect the application's health.
+        // Serve the application's health probes before the proxy has an identity, because the application's health does not
+        // depend on it.
         background.spawn(app_health::serve(args.app_probe.clone(), listener));
     }
 
@@ -381,8 +383,8 @@ fn lock_state_dir(directory: &Path) -> anyhow::Result<File> {
     file::lock(directory).context("--dir")
 }
 
-/// Raises the file descriptor limit to the hard limit. A connection needs two descriptors, one more for each side that was
-/// ever full, and two for each pipe.
+/// Raises the file descriptor limit to the hard limit. A connection needs two descriptors, one more for each side whose send
+/// buffer was ever full, and two for each splice pipe.
 fn raise_descriptor_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

@@ -31,7 +31,7 @@ pub(crate) enum AuthzError {
     /// The trust domain belongs to no known cluster.
     #[error("the trust domain {0} belongs to no peer of this cluster")]
     UnknownDomain(TrustDomain),
-    /// The identity is neither a workload's nor a delegated one.
+    /// The identity is neither a workload's own nor one that a gateway holds on behalf of a workload.
     #[error("{0} is neither a workload nor a gateway acting for a workload")]
     NoCaller(SpiffeId),
     /// The caller's cluster does not import the service.

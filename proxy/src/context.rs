@@ -34,7 +34,8 @@ pub(crate) struct ProxyContext {
     pub(crate) memory_budget: Arc<MemoryBudget>,
     /// The streams that callers may migrate to a dedicated connection.
     pub(crate) pending_migrations: Arc<MigrationRegistry>,
-    /// The limit for connections of local applications. It applies separately to imports and to passthrough.
+    /// The limit on open connections from local applications. Connections to imports and passthrough connections each have
+    /// this limit.
     pub(crate) max_outbound: usize,
 }
 

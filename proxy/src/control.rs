@@ -1,4 +1,4 @@
-//! The client of the agent: configuration discovery, lane probes and diagnostic queries.
+//! The proxy's client for its agent: configuration discovery, probes of other clusters, and diagnostic queries.
 
 pub(crate) mod discovery;
 pub(crate) mod lane_probe;

@@ -1,8 +1,9 @@
 //! The proxy's SVID. It is issued for a single-use workload token and renews itself at half-life, or it is issued and
 //! renewed with the pod's ServiceAccount token. Rotation does not affect open connections.
 //!
-//! The key is generated here and never leaves. With a state directory it is saved there (0600), so that a restarted proxy
-//! needs neither token nor agent. The agent is verified by the roots in the token and by its identity `sealane/agent`.
+//! The private key is generated in the proxy and never sent. With a state directory the key is saved there (0600), so that a
+//! restarted proxy needs neither token nor agent. The proxy verifies the agent by the roots in the token and by the agent's
+//! identity `sealane/agent`.
 //!
 //! A certificate that expired during an agent outage can still be used to renew itself.
 
@@ -43,7 +44,7 @@ use tonic::transport::Channel;
 use wait_reason::IdentityWaitReason;
 use zeroize::Zeroizing;
 
-/// The file with the key that the token is bound to, until there is an SVID.
+/// The file with the private key that the workload token is bound to, used until the proxy has an SVID.
 const TOKEN_KEY_FILE: &str = "token.key";
 /// The file with the SVID. Chain and key share one file, so that they always match.
 const SVID_FILE: &str = "svid.pem";
@@ -51,7 +52,8 @@ const MAX_CHAIN_FILE_SIZE: u64 = 128 * 1024;
 const AGENT_RPC_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long startup waits for a new identity before it falls back to the saved one.
 const IDENTITY_EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shorter wait at startup if the saved identity is still valid. Connections are delayed meanwhile.
+/// How long startup waits for a new identity if the saved one is still valid. It is short, because connections are delayed
+/// during the wait.
 const RESTART_ISSUE_TIMEOUT: Duration = Duration::from_millis(500);
 const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(10);
@@ -162,7 +164,7 @@ fn policy(bundle: Bundle) -> Arc<TrustDomainPolicy> {
     Arc::new(TrustDomainPolicy::matching(bundle, move |svid| svid.spiffe_id == agent))
 }
 
-/// How long startup waits for a new identity before it falls back to this one.
+/// How long startup waits for a new identity before it falls back to the `saved` one.
 fn issue_timeout(saved: &TlsIdentity, policy: &TrustDomainPolicy) -> Duration {
     if expiry::is_trusted_by(saved, &policy.bundle()) {
         RESTART_ISSUE_TIMEOUT
@@ -227,7 +229,8 @@ impl IdentityManager {
             (Ok(token), Some(saved), Some(directory)) if has_expired(&saved) && token.is_new(directory) => {
                 (None, None)
             }
-            // A new token asks for a new identity, as for another account or a cluster that joined again.
+            // A new token requests a new identity, for example for another ServiceAccount, or after the cluster rejoined the
+            // federation.
             (Ok(token), Some(saved), Some(directory)) if token.is_new(directory) => {
                 match exchange(token, &addresses, directory, (mark, &wait_reason)).await {
                     Ok(issued) => (Some(issued), None),
@@ -265,7 +268,7 @@ impl IdentityManager {
                     "it is missing, damaged, too old to be renewed or from another trust domain",
                 ));
             }
-            // The file exists, so its own error is more useful than "no token".
+            // The token file exists, so report why it is unusable instead of "no token".
             (None, Err(error)) => return Err(error.into()),
         };
         let channel = dial(&agent, Some(&identity), &policy, mark)?;
@@ -282,7 +285,7 @@ impl IdentityManager {
         DelegatedCertCache::from_agent(self.channel(), self.identity.clone(), Arc::clone(&self.policy))
     }
 
-    /// Renews the certificate at half-life, forever, and saves the agent's address once the agent has answered there. A
+    /// Renews the certificate at half its lifetime, forever. Saves the agent's address once the agent has answered at it. A
     /// pod's certificate is also renewed as soon as the cluster drops the root that signed it.
     pub(crate) async fn run_renewal(self, metrics: Arc<ProxyMetrics>, answered: CancellationToken) {
         let mut failures = 0u32;
@@ -368,8 +371,8 @@ impl IdentityManager {
 
     /// Renews by authenticating with the current certificate.
     async fn renew_with_certificate(&self, csr: &Csr) -> Result<wire::IssueReply, String> {
-        // Use a separate channel: the agent closes connections of expired certificates, and other requests on the shared one
-        // must not interfere.
+        // Use a separate channel: the agent closes connections whose client certificate has expired, and other requests on
+        // the shared channel must not interfere with the renewal.
         let channel = dial(&self.agent, Some(&self.identity), &self.policy, self.mark);
         let mut client = IdentityClient::new(channel.map_err(|e| e.to_string())?);
         let call = client.renew(wire::RenewRequest { csr: csr.der().to_vec(), behalf: None });
@@ -422,8 +425,8 @@ impl IdentityManager {
     }
 }
 
-/// Saves the agent's addresses and roots for a start without a token. Call it only after the agent has answered there, so
-/// that a mistyped address does not outlive its flag.
+/// Saves the agent's addresses and roots, so that the proxy can restart without a token. Call it only after the agent has
+/// answered at these addresses, so that a mistyped address is never saved.
 async fn save_agent_info(agent: &AgentContact, policy: &TrustDomainPolicy, directory: &Path) {
     let (agent, directory) = (agent.clone().with_roots(&policy.bundle()), directory.to_owned());
     let saved = run_blocking(move || agent.save(&directory)).await;

@@ -91,7 +91,8 @@ pub(crate) async fn accept_hello(
     };
     let alert = match read {
         Ok(hello) if !hello.parsed.tls13 => TlsAlert::ProtocolVersion,
-        // A forwarded ALPN protocol need not be known here. For terminated connections the handshake negotiates it.
+        // Accept any Sealane ALPN protocol, even an unknown one: the connection may only be forwarded. If TLS is terminated
+        // here, the handshake negotiates the protocol.
         Ok(hello) if !hello.parsed.offers_sealane_protocol() => TlsAlert::NoApplicationProtocol,
         Ok(hello) => return Some((permit, stream, hello)),
         Err(error) => {
@@ -115,12 +116,12 @@ pub(crate) async fn evicted(context: &ProxyContext, permit: &ConnectionPermit) -
     io::Error::other("closed, because its source address opened too many connections")
 }
 
-/// Terminates TLS here. The application is dialled before the handshake finishes, so a dead application fails the handshake
-/// and the caller can retry elsewhere. The handshake comes first if the pre-authentication limit is reached, or if access
-/// policies deny the caller at the dialled backend. Returns the connection if no application answers, or if our certificate
-/// has expired.
+/// Terminates TLS in this proxy. The application is dialled before the handshake finishes, so a dead application fails the
+/// handshake and the caller can retry elsewhere. The handshake comes first if the limit on connections for unauthenticated
+/// callers is reached, or if access policies deny the caller at the dialled backend. Returns the connection if no
+/// application answers, or if our certificate has expired.
 ///
-/// A connection that migrates a stream is handed to that stream.
+/// If the caller opened the connection to migrate a stream out of its session, the connection is handed to that stream.
 pub(crate) async fn terminate(
     context: &Arc<ProxyContext>,
     permit: &ConnectionPermit,
@@ -177,7 +178,8 @@ pub(crate) async fn terminate(
         }
     };
     permit.end_handshake();
-    // Use the peer that verified the caller: its root may have been replaced during the handshake.
+    // Use the peer cluster entry that verified the caller's certificate: the cluster's root may have been replaced during
+    // the handshake.
     let verified = |_| service.verifier.cluster_of(&tls::server::peer(&stream)?).cloned();
     let Some(peer) = identify(context, &stream, &connection).and_then(verified) else {
         let why = "the peer's cluster was removed during the handshake";
@@ -275,7 +277,7 @@ struct AppConnection {
 /// An error connecting to an application.
 #[derive(Debug, thiserror::Error)]
 enum AppConnectError {
-    /// The pre-authentication limit is reached.
+    /// The limit on application connections for unauthenticated callers is reached.
     #[error("the caller must authenticate first")]
     AuthRequired,
     /// No backend answers.
@@ -367,7 +369,8 @@ async fn connect_once(to: SocketAddr, mark: Option<u32>) -> Option<io::Result<Tc
 
 /// Waits until the caller closes its connection or is evicted, while a slow application is being connected.
 async fn caller_gone(context: &ProxyContext, caller: &TcpStream, permit: &ConnectionPermit) -> io::Error {
-    // Never cancel a fast connect: the application would get an empty connection that is not counted.
+    // Wait first, so that a fast connect is never cancelled: the application would get an empty connection that the
+    // pre-authentication limit does not count.
     sleep(APP_HEDGE_DELAY).await;
     tokio::select! {
         Err(error) = more_from_caller(caller) => error,

@@ -27,12 +27,13 @@ pub(crate) fn accept_if_local(context: &ProxyContext, stream: &TcpStream, from: 
     is_local_client
 }
 
-/// Whether a connection to one of our addresses started in this network namespace. Only then is its source address also the
-/// source of the route to it. A secondary address of an interface can at least be bound here.
+/// Whether a connection to one of our addresses started in this network namespace. It did if its source address is one of
+/// ours: the kernel picks that address as the source of the route to itself or, for a secondary address of an interface,
+/// lets us bind it.
 fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
     // A listener on `[::]` also gets IPv4 connections, with mapped addresses.
     let ip = from.ip().to_canonical();
-    // A link-local address keeps its interface.
+    // Keep an IPv6 address as it is, so that a link-local one keeps its scope ID.
     let from = if ip.is_ipv4() { SocketAddr::new(ip, from.port()) } else { from };
     let binds = |mut address: SocketAddr| {
         address.set_port(0);

@@ -1,16 +1,18 @@
-//! Outbound connections: look up the import, pick a candidate, connect, handshake, relay.
+//! Outbound connections: look up the import, pick a candidate by load balancing, connect with retries and hedging,
+//! handshake, relay.
 //!
-//! Nothing is read from the client until the handshake with a peer has finished. TLS 1.3 lets a server refuse after that, so
-//! the next candidate is still tried until the first byte has moved in either direction. A peer that rejects our certificate
-//! has forwarded nothing, so the client's first bytes are replayed to the next one.
+//! Nothing is read from the client until the TLS handshake with a peer has finished. TLS 1.3 lets a server refuse after the
+//! client has finished its handshake, so the next candidate is still tried until the first byte has moved in either
+//! direction. A peer that rejects our certificate has forwarded nothing, so the client's first bytes are replayed to the
+//! next candidate.
 //!
-//! If the peer supports sessions, a connection is a stream of one. It sends at once, but until the peer accepts it, reads
-//! from the client are limited to the replay buffer.
+//! If the peer supports multiplexed sessions, a client connection becomes a stream of a session. The stream sends at once,
+//! but until the peer accepts it, reads from the client are limited to the replay buffer.
 //!
-//! A slow attempt keeps running while the next candidate is tried. A failed or overtaken attempt counts against its
-//! candidate, unless the fault is local or it was a stream of a pooled session.
+//! A slow attempt keeps running while the next candidate is tried (hedging). Outlier detection ejects a candidate whose
+//! attempt fails or loses to a later one, unless the fault is local or the attempt was a stream of a pooled session.
 //!
-//! A gateway forwards connections of pods without a proxy the same way, with delegated certificates.
+//! A gateway forwards the connections of pods without a proxy as a sidecar does, but with delegated certificates.
 
 pub(crate) mod capture;
 pub(crate) mod listeners;
@@ -52,7 +54,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use upstream::{OpenedUpstream, PoolPolicy, PreparedAttempt, Upstream};
 
-/// The maximum number of attempts for one connection.
+/// The retry limit: the maximum number of connect attempts for one outbound connection.
 const MAX_ATTEMPTS: usize = 8;
 
 /// The caller's source address was released or reassigned.
@@ -64,7 +66,7 @@ const SOURCE_REASSIGNED: RevocationReason = RevocationReason {
 /// The parameters of one connection to an import.
 #[derive(Debug)]
 pub(crate) struct OutboundCall<'a> {
-    /// The candidates.
+    /// The upstream candidates to choose from.
     pub(crate) choices: &'a [Arc<UpstreamChoice>],
     /// The client's hash, with ClientIP affinity.
     pub(crate) client: Option<u64>,
@@ -79,7 +81,7 @@ pub(crate) struct DelegatedCaller {
     pub(crate) identity: TlsIdentity,
     /// The pod's address; `None` for a test call.
     pub(crate) source: Option<IpAddr>,
-    /// Cancelled when the address is released or reassigned.
+    /// Cancelled when the pod's address is released or reassigned.
     pub(crate) revoked: CancellationToken,
 }
 
@@ -152,8 +154,8 @@ pub(crate) async fn serve(
     }
 }
 
-/// The affinity hash of an application: that of its pod's address. The loopback address is the same in every pod, so a
-/// random number of this proxy replaces it.
+/// The ClientIP affinity hash of a local application: the hash of its pod's address. The loopback address is the same in
+/// every pod, so it is replaced by a random number that is fixed for this process.
 fn client_hash(application: IpAddr) -> u64 {
     static OWN: LazyLock<u64> = LazyLock::new(rand::random);
     let address = application.to_canonical();
@@ -174,7 +176,7 @@ pub(crate) async fn proxy_opaque(
             Ok(next) => next,
             Err(why) => return connection.end(ConnectionResult::Failed, why),
         };
-        // Keep only the address, so that the connection stays small.
+        // Of the peer's details keep only the address, so that the connection's future stays small.
         let next = next.map(|(opened, choice, dial)| {
             (opened.upstream, opened.lease, opened.reached.address, choice, dial)
         });
@@ -236,7 +238,8 @@ async fn relay_upstream(
         Ok(result) => result,
         Err(over) => {
             upstream.abort();
-            // Only the called side reports authorization failures.
+            // Only the called proxy reports authorization failures, so record a revoked authorization as a broken connection
+            // here.
             let reason = if over.reason == CallFailureReason::NotAllowed {
                 CallFailureReason::Broken
             } else {
@@ -265,7 +268,8 @@ async fn relay_upstream(
         FailureCause::Application => None,
         FailureCause::CertExpired => Some(CallFailureReason::Certificate),
         FailureCause::CertRejected => Some(CallFailureReason::FarEnd),
-        // From the peer's side this is still the handshake. It refuses for a reason other than our certificate.
+        // A TLS alert here means that the peer is still in its handshake, and refuses for a reason other than our
+        // certificate.
         FailureCause::Peer if tls::alert_of(&broken.source).is_some() => Some(CallFailureReason::FarEnd),
         FailureCause::SessionClosed | FailureCause::Peer => Some(CallFailureReason::Broken),
     };
@@ -308,7 +312,8 @@ struct ConnectAttempts<'a> {
     first_failure: Option<Box<FailedAttempt<'a>>>,
     /// The TCP connect time of the successful attempt.
     connect_time: Duration,
-    /// A pooled session refused the stream. Others may be just as stale, so open a new one.
+    /// Whether a pooled session refused the stream. Other pooled sessions may be just as stale, so the next attempt opens a
+    /// new one.
     needs_new_session: bool,
 }
 
@@ -428,12 +433,13 @@ impl<'a> ConnectAttempts<'a> {
         first: (DialCandidate<'a>, PreparedAttempt),
     ) -> Option<(OpenedUpstream, DialCandidate<'a>)> {
         let (mut attempts, mut next) = (RunningAttempts::new(), Some(first));
-        // Hedge a stalled stream with a new connection to the same candidate and slot. That shows whether the candidate
-        // itself or only an endpoint behind it is unresponsive, and lets a gateway eject that endpoint.
+        // Hedge a stalled stream with a new connection to the same candidate and gateway slot. That shows whether the
+        // candidate itself or only an endpoint behind it is unresponsive, and lets a gateway eject that endpoint.
         let (mut reconnect, mut has_stream) = (None, false);
         // The candidate of a stream that failed after it was hedged. It is retried when no other attempt is running.
         let mut deferred: Option<(DialCandidate<'a>, String)> = None;
-        // Another slot of a slow gateway, tried once when no other candidate is left. Released gateways do not hedge.
+        // When a gateway is slow and no other candidate is left, try another of its endpoint slots, once. Gateways of
+        // earlier releases do not hedge by themselves.
         let (mut other_slot, mut has_changed_slot) = (None, false);
         loop {
             if let Some((candidate, prepared)) = next.take() {
@@ -597,7 +603,8 @@ impl<'a> ConnectAttempts<'a> {
             )?;
             let choice = &self.call.choices[at];
             if states[at].state == EjectionState::HalfOpen && !choice.health.claim_trial(now) {
-                // Another connection has the trial. The candidate counts as ejected until that ends.
+                // Another connection is making the trial attempt on this half-open candidate. The candidate counts as
+                // ejected until that trial ends.
                 continue;
             }
             (self.tried[at], self.began) = (true, now);
@@ -618,7 +625,7 @@ impl<'a> ConnectAttempts<'a> {
         self.record_failure(choice, why, failure);
     }
 
-    /// Allows a retry of this candidate on a new session. The end of the last session is not its fault.
+    /// Allows a retry of this candidate on a new session: a closed session does not count as a failure of the candidate.
     fn allow_retry(&mut self, choice: &UpstreamChoice, why: &str) {
         append_reason(&mut self.reasons, &format!("{} {}: {why}", choice.cluster, choice.via));
         self.needs_new_session = true;

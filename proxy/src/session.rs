@@ -1,4 +1,4 @@
-//! Sessions between proxies: HTTP/2 over mTLS, with one stream for each client connection.
+//! Sessions between proxies: connection multiplexing by HTTP/2 over mTLS, with one stream for each client connection.
 //!
 //! Invariant: a session serves one caller with one certificate, one service port and one destination, as named by its SNI.
 //! The called proxy authorizes each stream separately. A slow stream delays no other: each has its own flow control window,
@@ -34,9 +34,11 @@ pub(crate) const TUNNEL_PROTOCOL: &str = "sealane-tunnel";
 pub(crate) const MAX_STREAMS: u32 = 64;
 /// How long a session without streams stays pooled.
 pub(crate) const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a direct session to a proxy accepts new streams. That proxy can announce its own shutdown.
+/// How long a direct session to another proxy accepts new streams. It can be long, because that proxy can announce its own
+/// shutdown, which a gateway cannot.
 pub(crate) const MAX_SESSION_AGE: Duration = Duration::from_secs(600);
-/// The number of gateway slots that a caller keeps sessions with, unless its connections need more.
+/// The number of gateway slots, each mapped to one endpoint, that a caller keeps sessions with, unless its connections need
+/// more.
 pub(crate) const DEFAULT_SLOTS: usize = 3;
 
 /// The flow control window of a stream: 10 MB/s at a round trip of 50 ms.
@@ -52,19 +54,20 @@ const MAX_SEND_BUFFER_SIZE: usize = 2 * MAX_PLAINTEXT_CHUNK;
 /// The size limit for the headers of a stream.
 const MAX_HEADER_LIST_SIZE: u32 = 16 * 1024;
 
-/// The budget for small DATA frames that wait in h2 until the stream tasks read them. Each frame costs its shortfall from
-/// 256 bytes, about the memory that h2 needs for it. Exceeding the budget ends the session. The tasks drain their frames
-/// after each read turn of the transport, whatever their applications do. The margin is for a task whose thread is
-/// descheduled for a while.
+/// The memory budget for small DATA frames that wait in h2 until the stream tasks read them. A frame costs 256 bytes minus
+/// its length, about the overhead that h2 has for it. Exceeding the budget ends the session. The tasks drain their frames
+/// after each batch that the transport reads, even if their applications do not read. The margin is for a task whose thread
+/// is descheduled for a while.
 const DATA_FRAME_BUDGET: usize = 64 * transport::MAX_FRAMES_PER_TURN * 256;
 
 /// The number of reset streams whose late frames h2 still recognizes for a second.
 const MAX_RESET_STREAMS: usize = 512;
 /// The maximum number of resets that the HTTP/2 library sends for late frames in a session's lifetime before it ends the
-/// session. The limit bounds the memory for resets that a peer does not read. Earlier versions use 1,024.
+/// session. The limit bounds the memory for resets that a peer does not read. Peers of earlier releases have a limit of
+/// 1,024.
 const MAX_LIBRARY_RESETS: usize = 4 * 1024;
-/// After this many aborted streams a caller opens no new ones in a session. So all fit into [`MAX_RESET_STREAMS`], including
-/// those still open, and the session stays below [`MAX_LIBRARY_RESETS`].
+/// After this many aborted streams a caller opens no new ones in a session. So the aborted streams and those still open all
+/// fit into [`MAX_RESET_STREAMS`], and the session stays below [`MAX_LIBRARY_RESETS`].
 pub(crate) const MAX_ABORTED_STREAMS: usize = MAX_RESET_STREAMS - MAX_STREAMS as usize;
 /// The limit for streams that were reset before this proxy accepted them. A proxy short of CPU sees many at once from
 /// well-behaved callers; the rapid reset guard detects the abusive ones.

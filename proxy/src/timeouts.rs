@@ -24,9 +24,10 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for the first DNS lookup of a name. The system resolver waits 5 s for each silent name server.
 pub(crate) const DNS_TIMEOUT: Duration = Duration::from_secs(12);
-/// The timeout for trying endpoints when the connection has a fallback. It allows one SYN retransmit.
+/// The timeout for trying one group of endpoints when the connection can still fall back to another group, or be retried by
+/// its caller. It allows one SYN retransmit.
 pub(crate) const FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for the response to a new stream on an established session. Released versions use the same value.
+/// The timeout for the response to a new stream on an established session. Proxies of earlier releases use the same value.
 pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connect timeout for a candidate that is known to be unresponsive. Such a candidate is tried only if no other
 /// responds.

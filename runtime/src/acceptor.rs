@@ -1,9 +1,9 @@
 //! The TLS acceptor with connection limits that every Sealane service uses.
 //!
 //! Unauthenticated peers can hold only bounded resources, and never at the cost of other peers. A handshake times out after
-//! 5 s. If too many handshakes or anonymous connections are open, the OLDEST one of the busiest source is evicted, so a
-//! flood evicts itself and a prompt client gets through. Connections of verified peers are never evicted; above their
-//! limits, new ones are refused. An accept error never ends the loop.
+//! 5 s. If too many handshakes or anonymous connections are open, the oldest one of the source with the most is evicted, so
+//! a flood evicts its own connections and a fast client gets through. Connections of verified peers are never evicted; above
+//! their limits, new ones are refused. An accept error never ends the loop.
 //!
 //! A connection is closed when the peer's certificate expires or is revoked, even if streams are still open.
 

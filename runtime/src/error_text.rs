@@ -24,7 +24,7 @@ pub fn error_chain(error: &(dyn Error + 'static)) -> String {
     let mut next = Some(error);
     while let Some(cause) = next {
         next = cause.source();
-        // The outer error may already end with this source's raw text.
+        // The outer error's text may already end with this source's text. Cut that off, so that it appears only once.
         let raw = cause.to_string();
         let repeated_at = text.strip_suffix(&raw).map(str::len).filter(|_| !raw.is_empty());
         text.truncate(repeated_at.unwrap_or(text.len()));

@@ -1,4 +1,5 @@
-//! The eviction order of the connection limiters: the oldest connection of the source that has the most.
+//! The eviction order of the connection limiters: the oldest connection of the source address with the most connections goes
+//! first.
 //!
 //! So a flood evicts its own connections, and other clients keep theirs.
 
@@ -8,7 +9,7 @@ use std::net::IpAddr;
 /// Connections by source, and then by age. The caller gives ids in ascending order, so the lowest id is the oldest.
 #[derive(Debug)]
 pub struct EvictionQueue<T> {
-    /// No source has an empty map.
+    /// The connections of each source address, by id. A source without connections has no entry.
     by_source: HashMap<IpAddr, BTreeMap<u64, T>>,
     len: usize,
 }
@@ -26,7 +27,7 @@ impl<T> EvictionQueue<T> {
         self.len
     }
 
-    /// Whether it holds neither a connection nor a source.
+    /// Whether the queue has no connections, and so no sources.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_source.is_empty()

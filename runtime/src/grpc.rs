@@ -121,7 +121,7 @@ fn builder(limits: &AcceptorLimits, http2: bool) -> Builder<TokioExecutor> {
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(limits.keepalive_timeout)
-        // hyper's minimum is 8 KiB.
+        // hyper's minimum read buffer size is 8 KiB.
         .max_buf_size(usize::try_from(limits.header_list).unwrap_or(usize::MAX).max(8192));
     if http2 { builder.http2_only() } else { builder.http1_only() }
 }

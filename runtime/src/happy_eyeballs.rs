@@ -1,6 +1,6 @@
 //! Connects to a host and completes a handshake, with failover between the addresses of its name.
 //!
-//! The kernel of a frozen server still accepts TCP connections. So an address wins only when its handshake is complete.
+//! The kernel of a frozen server still accepts TCP connections. So an address is chosen only when its handshake is complete.
 
 use crate::egress::{DnsCache, Egress, EgressStream, EgressTarget, first_success};
 use std::io;

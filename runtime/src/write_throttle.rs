@@ -3,7 +3,7 @@
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Frequent disk writes take at most one part in this many of the time.
+/// Throttled disk writes take at most the fraction 1/N of the time, where N is this value.
 const WRITE_DUTY_CYCLE_DIVISOR: u32 = 20;
 /// The longest that throttling delays a pending change.
 const MAX_THROTTLE_DELAY: Duration = Duration::from_secs(1);
@@ -15,7 +15,7 @@ pub struct WriteThrottle {
 }
 
 impl WriteThrottle {
-    /// Starts the pause after a write that lasted `took`. It is at least `min_delay`.
+    /// Starts the pause after a write that lasted `took`. The pause is at least `min_delay`.
     #[must_use]
     pub fn begin(took: Duration, min_delay: Duration) -> Self {
         let delay = took.saturating_mul(WRITE_DUTY_CYCLE_DIVISOR - 1).min(MAX_THROTTLE_DELAY);

@@ -24,8 +24,8 @@ const DATABASE: &str = "database";
 
 /// Runs a server as the user `daemon`. PostgreSQL refuses to run as root and needs a user that the system knows.
 ///
-/// `unshare` (from util-linux) maps the user who runs the tests to that name, so all files stay theirs. Its IPC namespace
-/// frees a killed server's shared memory. `setpriv` kills the server when this process ends.
+/// `unshare` (from util-linux) maps the user who runs the tests to `daemon`, so that user still owns all files. The separate
+/// IPC namespace frees a killed server's shared memory. `setpriv` kills the server when the test process ends.
 const AS_USER: [&str; 9] = [
     "--user",
     "--map-user=daemon",
@@ -101,7 +101,7 @@ impl ApplicationPrograms {
             site.serve("shop", service, port)?;
             let pod = LocalPodSpec::server(service, service, lab.address(9, host), port, 15_008).of(service);
             site.start_pod(pod).await?;
-            // Replace the demo application, which has no callers yet.
+            // Replace the pod's demo application with the third-party server. The pod has no callers yet.
             site.pod_mut(service)?.kill_app()?;
             let name = format!("{service}-app");
             let mut process = launcher(lab, program).start(&name, &arguments(program, &args))?;
@@ -183,7 +183,7 @@ fn cache(listen: SocketAddr, folder: &Path) -> Vec<String> {
 }
 
 fn mail(listen: SocketAddr, folder: &Path) -> Vec<String> {
-    // msmtpd appends the recipients to the command.
+    // msmtpd appends the recipients to the delivery command as arguments.
     let keep = format!("sh -c '{{ echo \"for $*\"; cat; }} >>\"$0\"' '{}'", folder.join("letters").display());
     vec![
         format!("--interface={}", listen.ip()),

@@ -1,4 +1,4 @@
-//! Wall-clock limits. A busy machine can exceed any of them, so they fail a test only in a benchmark run.
+//! Wall-clock limits for tests. A busy machine can exceed any of them, so they fail a test only in a benchmark run.
 //!
 //! `./test nightly` runs the tests with such limits again, one at a time and with `SEALANE_BENCHMARK` set. `tests/tiers` lists them.
 

@@ -62,7 +62,7 @@ fn newest(root: &Path) -> Option<SystemTime> {
     let folders = std::fs::read_dir(root).ok()?.flatten().map(|entry| entry.path());
     folders
         .filter(|folder| folder.join("Cargo.toml").exists() && !folder.ends_with("tests"))
-        // The charts are embedded in the binary.
+        // Include the Helm charts, because they are embedded in the binary.
         .chain([root.join("charts")])
         .filter_map(|d| in_tree(&d))
         .max()
@@ -97,7 +97,7 @@ pub(crate) fn cargo() -> Command {
             cargo.env_remove(name);
         }
     }
-    // `./test` sets it to get the duration of each test. Some build scripts would run again because of it.
+    // `./test` sets `RUSTC_BOOTSTRAP` to get the duration of each test. Remove it, or some build scripts would run again.
     cargo.env_remove("RUSTC_BOOTSTRAP");
     // Do not run the linter in this nested build.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").stdin(Stdio::null());

@@ -138,7 +138,7 @@ impl HeadlessBrowser {
     /// Fails on timeout, with the page's text.
     pub async fn until(&mut self, expression: &str, limit: Duration) -> Result<()> {
         let start = Instant::now();
-        // Evaluation fails during a navigation, so retry on errors.
+        // JavaScript evaluation fails while the page navigates, so retry on errors.
         while !self.evaluate(expression).await.is_ok_and(|value| value == true) {
             if start.elapsed() > limit {
                 let text = self.evaluate("document.body.innerText").await?;
@@ -220,7 +220,7 @@ impl HeadlessBrowser {
             Some("Page.lifecycleEvent") if params["name"] == "load" => {
                 self.loaded.extend(params["loaderId"].as_str().map(str::to_owned));
             }
-            // A dialog blocks the page until a user answers.
+            // Fail on a JavaScript dialog, because it blocks the page until a user answers.
             Some("Page.javascriptDialogOpening") => bail!("the page opened a dialog: {}", params["message"]),
             Some(method) => self.errors.extend(event_error(method, params)),
             None => {}

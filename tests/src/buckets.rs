@@ -18,7 +18,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-/// The names and contents of the files that pin the installation.
+/// The names and contents of the files that pin the emulators' versions, and of the script that creates the buckets.
 const SOURCES: [(&str, &str); 4] = [
     ("package.json", include_str!("../buckets/package.json")),
     ("package-lock.json", include_str!("../buckets/package-lock.json")),

@@ -1,9 +1,9 @@
 //! Runs several real Kubernetes clusters on one machine, without a container engine. Each node has its own network, mount
 //! and PID namespaces and its own containerd. All programs are built from source.
 //!
-//! Invariant: everything of an environment is in its folder, in namespaces mounted there, and in cgroups with its name. So
-//! it can be removed completely, even if the process that started it died. The machine's own network, mounts and settings
-//! are not changed.
+//! Invariant: all state of an environment is in its directory, in namespaces mounted there, and in cgroups with its name. So
+//! the environment can be removed completely, even if the process that started it died. The machine's own network, mounts
+//! and settings are not changed.
 
 mod cgroup;
 pub mod command;
@@ -86,7 +86,7 @@ impl Environment {
     /// Fails like [`Environment::up`], and if Sealane does not become ready.
     pub async fn up_with(env_dir: Place, plans: &[Plan], product: &Product) -> Result<Self> {
         let progress = ProgressLog::begin();
-        // Hold the lock, so that `status` shows the start as unfinished.
+        // Hold the environment's lock until Sealane is installed, so that `clusters status` shows the start as unfinished.
         let _lock = reserve(&env_dir, progress).await?;
         let environment = Self::up_locked(env_dir, plans, Some(product), progress).await?;
         environment.install(product).await.context("the clusters run, Sealane in them does not")?;
@@ -149,7 +149,7 @@ impl Environment {
         Ok(environment)
     }
 
-    /// Opens the environment even if some nodes are [dead](Environment::lost).
+    /// Opens the environment even if some nodes are [dead](Environment::dead_nodes).
     ///
     /// # Errors
     /// Fails if there is none, or all nodes are dead.
@@ -178,7 +178,7 @@ impl Environment {
     /// Whether another command is starting or stopping these clusters.
     ///
     /// # Errors
-    /// Fails if the lock cannot be checked.
+    /// Fails if the environment's lock file cannot be checked.
     pub fn is_locked(&self) -> Result<bool> {
         self.place.is_locked()
     }
@@ -324,7 +324,7 @@ async fn reserve(env_dir: &Place, progress: ProgressLog) -> Result<File> {
     env_dir.lock()
 }
 
-/// The message for a dead node.
+/// The error message that tells the user to recreate the clusters because a node is dead.
 #[must_use]
 pub fn dead_node_message(node: &str) -> String {
     format!("the node {node} is dead: take the clusters down, and bring them up again")

@@ -128,7 +128,7 @@ pub struct ControlPlane {
     pki: ClusterPki,
     kubeconfig: PathBuf,
     kubectl: PathBuf,
-    // Dropped in this order, so that clients stop before their servers.
+    // These fields are dropped in declaration order, so that each program stops before the one it connects to.
     controllers: Option<RestartableProgram>,
     server: RestartableProgram,
     etcd: RestartableProgram,
@@ -245,8 +245,8 @@ impl ControlPlane {
 
     /// Starts the API server again after [`ControlPlane::kill_server`], and waits until it is ready.
     ///
-    /// The controller manager is restarted too: after losing its API server it may have exited, or retry only half a minute
-    /// later.
+    /// The controller manager is restarted too: after losing its API server it may have exited, or may reconnect only half a
+    /// minute later.
     ///
     /// # Errors
     /// Fails if the API server does not become ready.
@@ -261,7 +261,7 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Briefly stops everything and copies etcd's data.
+    /// Backs up etcd's data. The API server and etcd are stopped during the copy.
     ///
     /// # Errors
     /// Fails if the copy fails or the API server does not become ready again.
@@ -296,7 +296,7 @@ impl ControlPlane {
         let (server, etcd) = (&mut self.server, &mut self.etcd);
         let waited = until(&what, READY_TIMEOUT, async || {
             if let Some(end) = etcd.exit_report().or_else(|| server.exit_report()) {
-                // A program has exited, so stop waiting.
+                // etcd or the API server has exited, so stop waiting for readiness.
                 return Ok(Some(Err(end)));
             }
             readiness::ready(address, &authority).await.map(|()| Some(Ok(())))

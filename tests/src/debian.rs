@@ -75,7 +75,7 @@ pub fn with_libraries(package: &str, name: &str, inside: &str) -> Result<DebianP
     let libraries = [below("usr/lib"), below("usr/lib").join("pulseaudio"), below("lib")];
     let mut environment = vec![("LD_LIBRARY_PATH", std::env::join_paths(libraries)?)];
     if folder.join("etc/fonts").exists() {
-        // This machine has no fonts.
+        // Use the unpacked fonts, because this machine has none installed.
         environment.push(("FONTCONFIG_SYSROOT", folder.into_os_string()));
     }
     Ok(DebianProgram { binary, environment })
@@ -136,7 +136,7 @@ fn unpack(package: &str, folder: &Path, packages: impl Fn() -> Result<Vec<String
         run(Command::new("dpkg-deb").arg("--extract").arg(deb).arg(&unpacked))?;
     }
     match std::fs::rename(&unpacked, folder) {
-        // Another test unpacked it first.
+        // Another test process unpacked the package first.
         Err(_) if folder.exists() => Ok(()),
         renamed => renamed.with_context(|| format!("cannot create {}", folder.display())),
     }

@@ -1,4 +1,4 @@
-//! Misbehaving unauthenticated clients for tests: they send nothing, send garbage, or send far too slowly.
+//! Misbehaving unauthenticated clients for tests: they send nothing, send garbage, or send far too slowly (slowloris).
 
 use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

@@ -110,7 +110,8 @@ pub fn identity(
     Ok(TlsIdentity::new(chain.collect(), &key)?)
 }
 
-/// An intermediate CA under a lookalike root of the trust domain. Its chain omits that root.
+/// An intermediate CA signed by a fake root that has the name of the federation's real root. The CA's chain omits the fake
+/// root.
 ///
 /// # Errors
 /// Fails if the certificate cannot be created.
@@ -134,7 +135,7 @@ pub fn expired(by: &CertificateAuthority, id: &SpiffeId) -> Result<TlsIdentity> 
     Ok(TlsIdentity::new(by.issue(key.public(), &leaf)?.chain, &key)?)
 }
 
-/// A CA certificate signed by a leaf, which has no right to sign.
+/// A CA certificate signed by a leaf certificate, which is not allowed to sign certificates.
 ///
 /// # Errors
 /// Fails if the certificate cannot be created.

@@ -41,7 +41,7 @@ impl TestForwardProxy {
         Self::listen(address, None).await
     }
 
-    /// Listens with TLS, using the certificate of this name.
+    /// Starts the forward proxy with TLS, using the certificate and key files `name` from `pki`.
     ///
     /// # Errors
     /// Fails if the certificate is unusable or the address cannot be bound.

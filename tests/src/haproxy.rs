@@ -31,7 +31,8 @@ pub struct HaproxyLoadBalancer {
 }
 
 impl HaproxyLoadBalancer {
-    /// Listens at `frontend`, and connects from its address. `target` lists the target's listeners.
+    /// Starts HAProxy. It listens at `frontend`, and connects to the target from the same IP address. `target` lists the
+    /// target's listen addresses.
     ///
     /// # Errors
     /// Fails if HAProxy is unavailable, or the target has no listener on a port of the group.
@@ -62,7 +63,7 @@ impl HaproxyLoadBalancer {
     /// Fails on timeout, with the last check's result.
     pub async fn wait_healthy(&self) -> Result<()> {
         let passed = wait::until_true("the load balancer's health check passes", WAIT_TIMEOUT, async || {
-            // Do not use `status`: it is UP before the first check.
+            // Read HAProxy's `check_status` column, because `status` is already UP before the first health check.
             let stats = self.target_stats().await?;
             let result = stats.get("check_status").context("no check_status")?;
             ensure!(result.ends_with("OK"), "the check ended with {result} {:?}", stats.get("check_code"));

@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 
 /// The maximum number of recorded bytes.
 const MAX_CAPTURED_BYTES: usize = 4 * 1024 * 1024;
-/// How long one connection is recorded.
+/// The maximum time for which one client connection is recorded.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The data that clients sent to an impostor server.

@@ -1,7 +1,8 @@
 //! The public interfaces of a version, as a list with one entry on each line.
 //!
-//! `tests/released/COMMIT/interfaces.txt` is the list of a released version. The same code collects it from that version and from
-//! today's, so an entry that today's list lacks is a broken promise. Entries name only what users see: no Rust type or module.
+//! `tests/released/COMMIT/interfaces.txt` is the list of a released version. The same code collects the list from that
+//! version and from the current one, so an entry missing from the current list is a breaking change. Entries name only what
+//! users see: no Rust type or module.
 
 mod command_line;
 mod keys;
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// The file name of the interface list in a released version's directory.
 const INTERFACES_FILE: &str = "interfaces.txt";
 
-/// Entries such as `flag sealane status --watch`. The first word is the kind.
+/// A set of public interface entries such as `flag sealane status --watch`. The first word is the kind of interface.
 pub type Interfaces = BTreeSet<String>;
 
 /// Reads the interface list from a released version's directory.
@@ -55,7 +56,8 @@ pub async fn missing(released: &Interfaces, lab: &LocalLab, source: &Path) -> Re
     let mut missing = released - &sources::collect(source)?;
     missing = &missing - &command_line::collect(lab.launcher().binary(), released)?;
     let scenario = running::InterfaceScenario::start(lab).await?;
-    // Some keys and metrics appear only after a report or a probe. At the deadline, the rest is the result.
+    // Some JSON keys and metrics appear only after a report or a probe, so keep sampling. Entries still missing at the
+    // timeout are returned.
     let _timed_out = wait::until_true("every entry is seen", crate::WAIT_TIMEOUT, async || {
         missing = &missing - &scenario.sample().await?;
         Ok(missing.is_empty())

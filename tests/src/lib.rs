@@ -43,7 +43,7 @@ use std::time::Duration;
 /// The default timeout for a change to take effect in a test.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time to live of a lease.
+/// The time to live of a cluster's lease at the federation servers.
 pub const LEASE_TTL: Duration = Duration::from_secs(5);
 
 /// Write-locked by a test that needs the whole machine, read-locked by all others. Poisoning is ignored, because a failed
@@ -188,7 +188,7 @@ impl ClusterPair {
         Ok(pair)
     }
 
-    /// Waits until `east`'s call to `shop/echo` is answered by this application.
+    /// Waits until `east`'s call to `shop/echo` is answered by the pod `by`, given as `CLUSTER/POD`.
     ///
     /// # Errors
     /// Fails on timeout.

@@ -5,11 +5,11 @@ use anyhow::{Context, Result, ensure};
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-/// The script's exit code when the namespace cannot be set up.
+/// The setup script's exit code when the network namespace cannot be set up.
 const UNSUPPORTED_EXIT_CODE: i32 = 77;
 
-/// Runs an ignored test of this binary in a namespace set up by these `ip` commands. Skips with a warning if namespaces are
-/// unavailable.
+/// Runs the ignored test `ignored` of this binary in a new network namespace, set up by the `ip` commands in `prepared`.
+/// Skips with a warning if namespaces are unavailable.
 ///
 /// # Panics
 /// Panics if the test fails.

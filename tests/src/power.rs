@@ -9,9 +9,9 @@ use std::path::Path;
 /// The effect of a power cut on unsynced data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnsyncedDataLoss {
-    /// All of it is lost.
+    /// All unsynced data is lost.
     All,
-    /// About half of the pages and directory entries are lost, chosen by this seed.
+    /// About half of the unsynced pages and directory entries are lost, chosen by this seed.
     Some(u64),
 }
 
@@ -50,7 +50,7 @@ pub fn environment(
 /// Replaces a killed server's directory with its durable data.
 ///
 /// # Errors
-/// Fails if the server did not run with the library.
+/// Fails if the server did not run with the preloaded power-cut library.
 pub fn cut(directory: &Path) -> Result<()> {
     let disk = directory.with_added_extension("disk");
     let root = fs::read_to_string(disk.join("root")).context("there is no disk: no server ran on it")?;
@@ -64,7 +64,7 @@ pub fn cut(directory: &Path) -> Result<()> {
 fn restore(disk: &Path, inode: &str, to: &Path) -> Result<()> {
     fs::create_dir(to).with_context(|| format!("can not make {}", to.display()))?;
     let listing = disk.join("d").join(inode);
-    // A directory whose names were never synced is empty.
+    // A directory whose entries were never synced is restored as empty.
     let names = if listing.exists() { fs::read_to_string(&listing)? } else { String::new() };
     for line in names.lines() {
         let fields: Vec<&str> = line.splitn(4, ' ').collect();
@@ -74,7 +74,7 @@ fn restore(disk: &Path, inode: &str, to: &Path) -> Result<()> {
             restore(disk, inode, &path)?;
         } else {
             let content = disk.join("f").join(inode);
-            // A file that was never synced is empty too.
+            // A file that was never synced is restored as empty.
             if content.exists() { fs::copy(&content, &path).map(drop) } else { fs::write(&path, "") }
                 .with_context(|| format!("can not restore {}", path.display()))?;
         }

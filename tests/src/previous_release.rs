@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// The features that dependencies have in a build of the current workspace. Without them, Cargo would recompile these
-/// dependencies and all their dependents, such as rustls and the Kubernetes types.
+/// The Cargo features that dependencies have in a build of the current workspace. A release is built with them too, or Cargo
+/// would recompile these dependencies and all their dependents, such as rustls and the Kubernetes types.
 const FEATURES: &str = "tokio/test-util,ring/std,jiff/tz-system,jiff/tzdb-zoneinfo";
 
 /// The commit of the first release.
@@ -32,9 +32,9 @@ pub enum ReleaseChoice {
 /// A released version to upgrade from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreviousRelease {
-    /// The version name of its charts and image.
+    /// The version string of the release's charts and image.
     pub version: String,
-    /// The path of its `sealane` binary.
+    /// The path of the release's `sealane` binary.
     pub binary: PathBuf,
     /// The directory of the release's charts.
     pub charts: PathBuf,
@@ -56,7 +56,7 @@ impl PreviousRelease {
 /// Why the release is unavailable, if it is neither built nor in the Git history.
 #[must_use]
 pub fn missing(release: ReleaseChoice) -> Option<String> {
-    // `find` reports any other error.
+    // Ignore other errors here: `find()` returns them.
     let commit = commit(release).ok()?;
     if PreviousRelease::of(&commit).ok()?.binary.exists() {
         return None;
@@ -169,7 +169,7 @@ pub(crate) fn unpack(commit: &str, source: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Copies today's Cargo profiles into the old sources, so that dependencies need no rebuild.
+/// Copies the current workspace's Cargo profiles into the release's sources, so that dependencies need no rebuild.
 fn copy_profiles(source: &Path) -> Result<()> {
     let profiles = "\n[profile.";
     let read = |folder: &Path| {
@@ -185,9 +185,9 @@ fn copy_profiles(source: &Path) -> Result<()> {
 
 /// Builds `sealane` with the artifacts of this build's dependencies, which takes a minute or two instead of many.
 ///
-/// Cargo identifies workspace packages by their relative path, so old and current crates would overwrite each other's
-/// artifacts. A debug-info setting keeps them apart: it applies only to workspace crates, and no other build uses that
-/// value.
+/// Cargo identifies workspace packages by their relative path, so the release's crates and the current ones would overwrite
+/// each other's artifacts. A distinct debug-info setting keeps them apart: it applies only to workspace crates, and no other
+/// build uses that value.
 fn cargo(source: &Path, target: &Path) -> Result<()> {
     let mut cargo = binary::cargo();
     cargo.current_dir(source);

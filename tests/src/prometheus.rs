@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// The Debian package with the Prometheus programs.
 const PACKAGE: &str = "prometheus";
-/// The number of its lab network.
+/// The number of the lab network on which Prometheus listens.
 const NETWORK: u8 = 14;
 
 /// The charts with alerts and dashboards.
@@ -147,7 +147,8 @@ impl PrometheusServer {
     }
 }
 
-/// Whether all of an alert's identifying labels match the subject. Alerts that only count problems have none.
+/// Whether the alert's `service`, `cluster` and `server` labels all occur in the problem's subject. Alerts that only count
+/// problems have none of these labels, so they match.
 fn concerns(labels: &Value, subject: &str) -> bool {
     let mut named = ["service", "cluster", "server"].into_iter().filter_map(|label| labels[label].as_str());
     named.all(|name| subject.split(' ').any(|word| word == name))

@@ -19,11 +19,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The federation's address block, which its files refer to.
+/// The loopback address block of the fixtures' federation. It is fixed, because the saved files contain its addresses.
 const ADDRESS_BLOCK: (u8, u8) = (255, 0);
 /// The file with the Unix time at which the fixture was written.
 const TIMESTAMP_FILE: &str = "written";
-/// The file with the version's answers to the queries.
+/// The file with the released version's output for the CLI queries.
 const ANSWERS_FILE: &str = "answers.json";
 /// The file that lists answers that later versions corrected, with the reasons.
 const CORRECTIONS_FILE: &str = "corrected.json";
@@ -33,7 +33,7 @@ const BACKUP_FILE: &str = "federation.backup";
 const HISTORY_FILE: &str = "history.json";
 /// Files that the fixture omits: used tokens, locks, output that agents regenerate, and the log's spare segment.
 const EXCLUDED_FILES: [&str; 4] = ["join.token", "lock", "out", "spare.tmp"];
-/// Log files are truncated to a multiple of this after their last written byte.
+/// Write-ahead log files in a fixture are truncated after their last non-zero byte, rounded up to a multiple of this size.
 const PAGE: usize = 4096;
 /// Additional manifests of the cluster `west`.
 const WEST: &str = include_str!("../released/west.yaml");
@@ -106,8 +106,8 @@ impl ReleaseFixture {
         copy(&self.folder, lab.path(), 0o700, 0o600)
     }
 
-    /// The clock offset in seconds (usually negative) that makes it one minute after the fixture was written. By then the
-    /// servers accept a new session from each agent at once.
+    /// The clock offset in seconds (usually negative) that sets the time to one minute after the fixture was written. By
+    /// then the servers accept a new session from each agent without delay.
     ///
     /// # Errors
     /// Fails if this machine's clock is before 1970.
@@ -115,7 +115,7 @@ impl ReleaseFixture {
         Ok(self.agent_output + 60 - now()?)
     }
 
-    /// The version's recorded answers.
+    /// The released version's recorded CLI and agent output, by query.
     ///
     /// # Errors
     /// Fails if the file is missing.
@@ -138,7 +138,7 @@ impl ReleaseFixture {
         Ok(if path.exists() { serde_json::from_slice(&std::fs::read(path)?)? } else { Vec::new() })
     }
 
-    /// The recorded answers that were wrong, with the reasons.
+    /// The recorded answers that later versions corrected, each with the reason.
     ///
     /// # Errors
     /// Fails if the file is malformed.
@@ -264,7 +264,7 @@ async fn run(lab: &LocalLab, folder: &Path) -> Result<()> {
     west.serve("shop", "echo", 80)?;
     west.start_pod(echo(lab)).await?;
     west.export("shop", "echo")?;
-    // The later export has another port.
+    // Wait for west's export of `shop/cart`, so that east's export, which has a conflicting port, is the later one.
     wait::until_true("west exports shop/cart", WAIT_TIMEOUT, async || {
         Ok(federation.sealane(&["services", "shop/cart"]).await?.contains("west"))
     })

@@ -9,7 +9,7 @@ use std::process::Command;
 /// The skip reason for tests that need a preload library.
 pub const NO_COMPILER: &str = "there is no C compiler (cc, gcc or clang) for the library that it preloads";
 
-/// Compiles a library into the lab; `None` where there is no C compiler.
+/// Compiles the preload library `name` into the lab's directory. Returns `None` if there is no C compiler.
 ///
 /// # Errors
 /// Fails if compilation fails.

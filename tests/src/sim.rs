@@ -1,4 +1,5 @@
-//! A deterministic simulation: three real replicas on simulated disks, clocks and network, in one thread.
+//! Deterministic simulation testing of the consensus: three real replicas on simulated disks, clocks and network, in one
+//! thread.
 //!
 //! The driver loop, the raft state machine, the domain state, the wire conversions and the clients' retry rules are real.
 //! Simulated are time (it jumps to the next event), disks (a crash loses unsynced writes), the network (drops, delays,
@@ -29,14 +30,14 @@ pub use sweep::sweep;
 
 use std::fmt;
 
-/// The result of one seed.
+/// The result of simulating the history of one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SimOutcome {
     /// The seed of the simulation run.
     pub seed: u64,
     /// The hash of all events of the run.
     pub hash: u64,
-    /// Event counts.
+    /// The counts of commands, faults and messages in the run.
     pub counts: SimCounts,
     /// The violated property, if any.
     pub violation: Option<Violation>,
@@ -51,7 +52,7 @@ pub struct SimCounts {
     pub simulated_ms: u64,
     /// The number of commands acknowledged to clients.
     pub acknowledged: u64,
-    /// The number of retries.
+    /// The number of client requests that were retried.
     pub retries: u64,
     /// The number of answered reads.
     pub reads: u64,
@@ -112,7 +113,8 @@ impl fmt::Display for SimCounts {
 }
 
 impl SimOutcome {
-    /// The report of a violation: the trace tail, the message and the replay command.
+    /// The failure report if a property was violated: the end of the trace, the violation and the command that replays the
+    /// seed.
     #[must_use]
     pub fn failure_report(&self, broken: Option<&str>) -> Option<String> {
         let violation = self.violation.as_ref()?;

@@ -111,7 +111,7 @@ pub static PAUSE: GoTool = GoTool { name: "pause", package: "./pause", module: G
 /// OpenTofu, used if Terraform is not installed.
 pub static TOFU: GoTool =
     GoTool { name: "tofu", package: "github.com/opentofu/opentofu/cmd/tofu", module: GoModule::Tofu };
-/// kind, to check the configs of the Docker-based lab.
+/// kind (Kubernetes in Docker), used to check the cluster configs of the Docker-based lab.
 pub static KIND: GoTool = GoTool { name: "kind", package: "sigs.k8s.io/kind", module: GoModule::Kind };
 
 /// Every tool that clusters need.
@@ -152,7 +152,7 @@ pub fn missing(tools: &[&'static GoTool]) -> Option<String> {
 /// A short hash of the tools' sources.
 ///
 /// # Errors
-/// Fails if the module has moved since this crate was compiled.
+/// Fails if the Go module in `tests/tools` has moved since this crate was compiled.
 pub fn version() -> Result<String> {
     hash(&sources(GoModule::Tools))
 }

@@ -1,10 +1,10 @@
 //! Test applications: a server, and clients that send requests in a loop and count failures.
 //!
-//! Invariant: a connection gets one attempt, as does its name lookup if the pod is so configured, and every loss is counted.
-//! A DNS query also gets one attempt, unless it goes unanswered from a recently used source port: conntrack sends such a
-//! query to the previous backend, even if that pod has just ended. It is then retried from a new port, as resolvers do, and
-//! the retry is counted and logged. Failures before the first success do not count, because names take a moment to
-//! propagate.
+//! Invariant: a connection gets one attempt, and every failure is counted. Its name lookup also gets one attempt, if the
+//! pod's resolver is configured that way. A DNS query gets one attempt too, unless it was sent from a recently used source
+//! port and goes unanswered: conntrack sends such a query to the previous backend, even if that pod has just ended. The
+//! query is then retried from a new port, as resolvers do, and the retry is counted and logged. Failures before the first
+//! success do not count, because names take a moment to propagate.
 
 mod count;
 mod health;
@@ -28,7 +28,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// The timeout for one request, including name resolution.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// The timeout for one datagram.
+/// The timeout for the answer to one DNS query over UDP.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How often a client prints its counts.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -170,7 +170,7 @@ async fn query_dns(socket: UdpSocket, server: SocketAddr, packet: &[u8]) -> Resu
     let mut buffer = [0; MAX_RESPONSE_BYTES];
     let length = match timeout(DATAGRAM_TIMEOUT, socket.recv(&mut buffer)).await {
         Err(_) => return Ok(Some("no answer")),
-        // ICMP port unreachable.
+        // `ConnectionRefused` on a UDP socket means an ICMP port unreachable.
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Ok(Some("a refusal")),
         Ok(received) => received.context("can not receive")?,
     };

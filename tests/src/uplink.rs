@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Enough for one write at a time.
+/// The capacity of the request queue. It can be small, because the session sends one write at a time.
 const SEND_QUEUE_CAPACITY: usize = 8;
 
 /// Opens a gRPC channel to a server with the given identity.

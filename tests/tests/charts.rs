@@ -121,7 +121,7 @@ fn parsed_subcommand(container: &Value, object: &Value) -> Result<String> {
     });
     let mut line = vec!["sealane"];
     line.extend(arguments.collect::<Result<Vec<_>>>()?);
-    // The values that the pod's environment provides.
+    // The values of the environment variables that Kubernetes would provide to the pod.
     let own = format!("{}-0", object["metadata"]["name"].as_str().unwrap_or_default());
     if line[1] == "kubernetes" && ["enter", "attend"].contains(&line[2]) {
         line.extend(["--pod", &own]);
@@ -231,7 +231,8 @@ fn pods_meet_the_restricted_security_standard() -> Result<()> {
     Ok(())
 }
 
-/// OpenShift rejects pods that set a user ID. With the same values, other clusters still run them as the image's user.
+/// OpenShift rejects pods that set a user ID, so the charts set none there. With the same values, other clusters still run
+/// the pods as the image's user.
 #[test]
 fn openshift_chooses_the_user_of_every_pod() -> Result<()> {
     if !helm_available("openshift_chooses_the_user_of_every_pod") {
@@ -250,7 +251,7 @@ fn openshift_chooses_the_user_of_every_pod() -> Result<()> {
         };
         let (ours, theirs) =
             (BTreeSet::from([product::USER.to_string()]), BTreeSet::from(["null".to_owned()]));
-        // `helm install` discovers this API version, and Argo CD passes it.
+        // Simulate OpenShift by its API version, which `helm install` discovers and Argo CD passes to Helm.
         let found = ["--api-versions", "security.openshift.io/v1"];
         assert_eq!(users(&[])?, ours, "{chart}");
         assert_eq!(users(&found)?, theirs, "{chart}");
@@ -281,7 +282,7 @@ fn ingress_ports(policy: &Value) -> impl Iterator<Item = &Value> {
     rules.flat_map(|rule| rule["ports"].as_array().into_iter().flatten())
 }
 
-/// Users write their egress policies from this table.
+/// The docs must list the egress of servers and backups, because users write their egress NetworkPolicies from that table.
 #[test]
 fn docs_list_the_egress_of_servers_and_backups() -> Result<()> {
     let rows = table("docs/kubernetes/networkpolicies.md", "## If you limit what")?;
@@ -314,7 +315,7 @@ fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
             let name = object["metadata"]["name"].as_str().context("a Service has a name")?;
             rendered.extend(ports(&object["spec"], "port", &format!("Service {name}")));
         }
-        // A container spec cannot declare a port range.
+        // Take port ranges from the NetworkPolicies, because a container spec cannot declare a port range.
         for port in ingress_ports(object).filter(|port| !port["endPort"].is_null()) {
             let component = &object["spec"]["podSelector"]["matchLabels"]["app.kubernetes.io/component"];
             let component = component.as_str().context("a NetworkPolicy is for a component")?;
@@ -413,7 +414,7 @@ fn network_policies_allow_exactly_the_served_ports() -> Result<()> {
                 .flat_map(|container| container["ports"].as_array().into_iter().flatten())
                 .map(|port| format!("{}/{}", port["containerPort"], port["protocol"]))
                 .collect();
-            // Port ranges are compared with the docs.
+            // Skip port ranges here: another test compares them with the docs.
             let let_in: BTreeSet<String> = ingress_ports(policy)
                 .filter(|port| port["endPort"].is_null())
                 .map(|port| format!("{}/{}", port["port"], port["protocol"]))
@@ -498,7 +499,8 @@ fn service_ip_families_match_the_listen_addresses() -> Result<()> {
     Ok(())
 }
 
-/// In an upgrade the Secret existed before, so no server may found a new federation with it.
+/// Only an install marks the federation's Secret as new. In an upgrade the Secret already existed, so no server may found a
+/// new federation with it.
 #[test]
 fn only_an_install_marks_the_secret_as_new() -> Result<()> {
     if !helm_available("only_an_install_marks_the_secret_as_new") {

@@ -39,7 +39,8 @@ use std::time::{Duration, Instant};
 
 /// The default number of concurrent specs. They mostly wait.
 const DEFAULT_CONCURRENCY: usize = 4;
-/// The variable in which `./test` names the tier that it runs. Without it, the specs run in all sets of clusters.
+/// The environment variable in which `./test` names the test tier that it runs. If it is unset, the specs run in every kind
+/// of cluster environment.
 const TIER: &str = "SEALANE_TIER";
 
 macro_rules! specs {
@@ -91,10 +92,10 @@ const SPECS: [(&str, SpecFn); 39] = specs![
     nodes::x12_traffic_distribution_takes_effect,
 ];
 
-/// Replacements for the rows of the same number when clusters are on separate networks.
+/// The specs that replace the conformance rows of the same number when clusters are on separate networks.
 const SEPARATE_NETWORK_SPECS: [(&str, SpecFn); 1] = specs![names::o7_headless_name_leads_to_all_ready_pods,];
 
-/// The specs for one kind of environment. The official suite's rows run in all.
+/// The specs for one kind of environment. The rows of the official conformance suite run in every kind.
 fn rows(ground: EnvironmentKind) -> Vec<(&'static str, SpecFn)> {
     let suite = SPECS.into_iter().filter(|(name, _)| !name.starts_with('x'));
     match ground {
@@ -176,7 +177,7 @@ const SKIPPED: &str = "SKIPPED";
 const FAILED: &str = "FAILED";
 
 impl ConformanceRun {
-    /// Runs a spec. The first one starts the clusters.
+    /// Runs a conformance spec. The first spec to run starts the clusters.
     fn spec(&self, name: &'static str, act: SpecFn) -> Result<Completion, Failed> {
         let world = self.world()?;
         let start = Instant::now();

@@ -218,7 +218,8 @@ fn charts_accept_the_values_from_modules() -> Result<()> {
         ensure!(!releases.is_empty(), "{example} installs nothing");
         for release in releases {
             std::fs::write(&file, &release.values)?;
-            // The path is relative to the example, and all examples are equally deep.
+            // The chart path is relative to the release's example. Any example's directory works as the base, because all
+            // are equally deep.
             let chart = modules().join("examples/two-clusters").join(&release.chart).display().to_string();
             helm(&["template", &release.name, &chart, "--namespace", NAMESPACE, "--values", &file])
                 .with_context(|| format!("{example}: {}", release.name))?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The maximum number of roots in a bundle.
 pub const MAX_ROOTS: usize = 8;
 
-/// The SHA-256 hash of a root certificate's DER. Join tokens pin this hash.
+/// The SHA-256 hash of a root certificate's DER encoding. Join tokens pin this hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RootHash(pub [u8; 32]);
 
@@ -56,7 +56,7 @@ pub enum BundleError {
     /// A root is not a valid certificate.
     #[error("root {0} of the bundle is not a well-formed certificate of at most 16 KiB")]
     Malformed(usize),
-    /// A root may not sign certificates.
+    /// A root is not a CA certificate with the key usage `keyCertSign`.
     #[error("root {0} of the bundle is not a CA certificate with keyCertSign")]
     NotSigning(usize),
     /// The roots do not all name the same trust domain.
@@ -99,7 +99,7 @@ impl Bundle {
         Ok(Bundle(Arc::new(BundleInner { trust_domain, roots, anchors })))
     }
 
-    /// Makes a bundle from roots that contain their trust domain, as cluster roots do.
+    /// Creates a bundle from roots that name their trust domain in a URI SAN, as the roots of clusters do.
     ///
     /// # Errors
     /// Fails like [`Bundle::new`], and if the roots name different trust domains.

@@ -27,7 +27,7 @@ pub enum CsrError {
     /// The CSR is not signed by its own key.
     #[error("the certificate request is not signed by its own key")]
     BadSignature,
-    /// Signing with the local key failed.
+    /// Signing the CSR with the local private key failed.
     #[error("cannot sign the certificate request: {0}")]
     Sign(String),
 }

@@ -23,8 +23,9 @@ use x509_parser::x509::X509Name;
 
 /// The maximum backdating of `notBefore`, to tolerate slow clocks.
 pub const MAX_BACKDATE_PERIOD: Duration = Duration::from_secs(60);
-/// A short-lived certificate is backdated by its lifetime divided by this. With the full [`MAX_BACKDATE_PERIOD`], a one-minute
-/// certificate would be at half-life when issued, and its holder would renew continuously.
+/// A short-lived certificate's `notBefore` is backdated by its lifetime divided by this value. With the full
+/// [`MAX_BACKDATE_PERIOD`], a one-minute certificate would be at half-life when issued, and its holder would renew
+/// continuously.
 const BACKDATE_DIVISOR: u32 = 8;
 
 /// A certificate with more time left than this never counts as expiring soon.
@@ -90,7 +91,8 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// A validity from now for `span`, backdated by an eighth of it and by at most [`MAX_BACKDATE_PERIOD`].
+    /// A validity period from `now` that lasts for `span`. Its start is backdated by an eighth of `span`, but by at most
+    /// [`MAX_BACKDATE_PERIOD`].
     #[must_use]
     pub fn starting(now: Millis, span: Duration) -> Self {
         let not_before =
@@ -106,8 +108,8 @@ impl Validity {
         Some(Validity { not_before: svid::millis(not_before), not_after: svid::millis(not_after) })
     }
 
-    /// Whether less than a quarter of the lifetime and less than 90 days remain. A certificate that renews at half-life
-    /// should never get there.
+    /// Whether less than a quarter of the lifetime and less than 90 days remain. A certificate that is renewed at half-life
+    /// should never reach that point.
     #[must_use]
     pub fn expires_soon(self, now: Millis) -> bool {
         let left = self.not_after.since(now);
@@ -120,9 +122,9 @@ impl Validity {
 pub struct LeafParams {
     /// The subject's identity.
     pub spiffe_id: SpiffeId,
-    /// The cluster's id, for a cluster's agent.
+    /// The cluster ID to put in the subject. Set only for the certificate of a cluster's agent.
     pub cluster_id: Option<ClusterId>,
-    /// The validity, clamped to the issuer's expiry.
+    /// The requested validity period. Its end is clamped to the issuer's expiry.
     pub validity: Validity,
     /// DNS SANs for third-party clients, such as the API server that calls a webhook. Sealane's clients verify the SPIFFE
     /// ID.
@@ -136,7 +138,7 @@ pub struct IssuedCertificate {
     pub chain: Vec<CertificateDer<'static>>,
     /// The leaf's serial number.
     pub serial: SerialNumber,
-    /// The expiry, which may be earlier than requested.
+    /// The leaf's expiry time. It is earlier than requested if the issuer expires first.
     pub not_after: Millis,
 }
 
@@ -181,7 +183,8 @@ impl CertificateAuthority {
         CertificateAuthority::self_signed(signing_params(trust_domain, common_name, validity, 1)?)
     }
 
-    /// Creates a root that may replace an earlier one. Its subject holds the bundle's sequence number.
+    /// Creates a root CA that may replace an earlier one in a rotation. Its subject holds the sequence number of the trust
+    /// bundle that introduces it.
     ///
     /// # Errors
     /// Fails in the same cases as [`CertificateAuthority::root`].
@@ -264,8 +267,9 @@ impl CertificateAuthority {
         self.sign(params, key)
     }
 
-    /// Cross-signs the next CA's key under that CA's own name. A verifier that trusts this CA and sees the result also
-    /// trusts what the next CA signs. Path length is not checked here, because verifiers ignore it on a trust anchor.
+    /// Cross-signs the key of the CA `next` under that CA's own name. A verifier that trusts this CA and is given the
+    /// cross-certificate also trusts what `next` signs. This CA's path length is not checked here, because verifiers ignore
+    /// it on a trust anchor.
     ///
     /// # Errors
     /// Fails if the next CA is in another trust domain, or this CA has expired.
@@ -290,7 +294,7 @@ impl CertificateAuthority {
         self.issue_with_attribute(key, leaf, None)
     }
 
-    /// Issues an agent's leaf with the cluster's key generation in its subject, unless that is 0.
+    /// Issues an agent's leaf certificate with the cluster's key generation in its subject. Generation 0 is omitted.
     ///
     /// # Errors
     /// Fails in the same cases as [`CertificateAuthority::issue`].
@@ -317,7 +321,7 @@ impl CertificateAuthority {
         self.issue_with_attribute(key, leaf, Some((user_id(), pod.to_string())))
     }
 
-    /// `extra_attribute` is added to the subject.
+    /// Issues a leaf certificate, and adds `extra_attribute` to its subject if one is given.
     fn issue_with_attribute(
         &self,
         key: &PublicKey,
@@ -375,7 +379,7 @@ impl CertificateAuthority {
         self.chain.last().expect("CertificateAuthority::new rejects an empty chain")
     }
 
-    /// The bundle sequence number in the root certificate, if it has one.
+    /// The sequence number of the trust bundle that introduced this CA's root, if the root certificate states one.
     #[must_use]
     pub fn sequence(&self) -> Option<u64> {
         svid::sequence(self.root_certificate())

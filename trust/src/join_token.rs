@@ -205,8 +205,8 @@ impl Drop for JoinToken {
 /// A peer policy that accepts a federation server based only on the hash of its root certificate.
 ///
 /// The presented certificate with the pinned hash becomes the only trust anchor, for the trust domain that it names. The
-/// leaf must chain to it as a federation server: merely including the root proves nothing. Servers send their root in the
-/// chain for this purpose.
+/// leaf must chain to that root and have a federation server's identity: merely including the root proves nothing. Servers
+/// send their root in the chain for this purpose.
 pub struct PinnedRoot {
     pin: RootHash,
     found: ArcSwapOption<Bundle>,

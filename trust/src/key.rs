@@ -150,7 +150,8 @@ impl PrivateKey {
 
 /// Wraps an `ECPrivateKey` (RFC 5915) in PKCS #8. Returns `None` if its length does not fit a P-256 key.
 fn sec1_to_pkcs8(sec1: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    // The inner DER lengths take one byte, and the outer length two.
+    // At a length of 102 to 127 bytes, the inner DER lengths take one byte and the outer length two, as the fixed header
+    // below assumes.
     let length = u8::try_from(sec1.len()).ok().filter(|length| (102..128).contains(length))?;
     let algorithm = &P256_PREFIX[2..23];
     let parts: [&[u8]; 4] = [&[0x30, 0x81, 26 + length, 0x02, 0x01, 0x00], algorithm, &[0x04, length], sec1];
@@ -199,7 +200,7 @@ mod tests {
         let sec1 = &pkcs8[29..];
         let pem = |der: &[u8]| pem::encode("EC PRIVATE KEY", der);
         assert_eq!(PrivateKey::from_pem(pem(sec1).as_bytes()).unwrap().public(), key.public());
-        // Both tools put the curve's OID between the private and the public key.
+        // OpenSSL and cert-manager put the curve's OID between the private and the public key.
         let curve = [0xa0, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
         let mut named = [&sec1[..39], &curve, &sec1[39..]].concat();
         named[1] += 12;

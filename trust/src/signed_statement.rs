@@ -38,7 +38,8 @@ fn message(purpose: &str, statement: &[u8]) -> Vec<u8> {
 }
 
 impl SignedStatement {
-    /// Signs a statement. `purpose` provides domain separation between kinds of statement.
+    /// Signs a statement with the identity's private key. `purpose` is signed too, so that a signature for one kind of
+    /// statement is not valid for another (domain separation).
     ///
     /// # Errors
     /// Fails if signing fails.

@@ -3,12 +3,13 @@
 //! An agent's certificate has its cluster's id in the subject attribute `serialNumber` (OID 2.5.4.5), in decimal. A removed
 //! cluster's name can be reused but its id cannot, so an old certificate is not valid for a new cluster of the same name.
 //!
-//! The subject attribute `generationQualifier` (OID 2.5.4.44) holds the cluster's key generation in decimal, unless it is 0.
-//! A readmitted cluster keeps its id, and the new generation invalidates its earlier certificates. In a root, the same
-//! attribute holds the sequence number of the bundle that introduces it.
+//! In an agent's certificate, the subject attribute `generationQualifier` (OID 2.5.4.44) holds the cluster's key generation
+//! in decimal, and is omitted for generation 0. A readmitted cluster keeps its id, and the new generation invalidates its
+//! earlier certificates. In a root certificate, the same attribute holds the sequence number of the trust bundle that
+//! introduces that root.
 //!
-//! A pod's certificate has the pod's UID in the subject attribute `uid` (OID 0.9.2342.19200300.100.1.1). It is renewed only
-//! while that pod exists.
+//! A pod's certificate has the pod's UID in the subject attribute `uid` (OID 0.9.2342.19200300.100.1.1). The certificate is
+//! renewed only while that pod exists.
 
 use crate::key::PublicKey;
 use rustls_pki_types::CertificateDer;
@@ -22,7 +23,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::{OID_USERID, OID_X509_SERIALNUMBER};
 use x509_parser::prelude::FromDer;
 
-/// The maximum size of a certificate.
+/// The maximum size of one DER certificate, in bytes.
 pub const MAX_CERTIFICATE: usize = 16 * 1024;
 
 /// Why a certificate is not a valid Sealane SVID.
@@ -85,7 +86,8 @@ impl fmt::Debug for SerialNumber {
     }
 }
 
-/// The unverified claims of a leaf certificate. Only [`crate::verify::VerifiedSvid`] proves them.
+/// The identity and validity that a leaf certificate claims, not yet verified. Trust them only as a
+/// [`crate::verify::VerifiedSvid`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Svid {
     /// The subject's identity.
@@ -111,7 +113,8 @@ impl Svid {
     /// a CA.
     ///
     /// # Errors
-    /// Fails if the certificate breaks one of these rules.
+    /// Fails if the certificate is malformed, is a CA certificate, lacks a P-256 signature key, or does not have exactly one
+    /// URI SAN with a SPIFFE ID.
     pub fn parse(certificate: &CertificateDer<'_>) -> Result<Self, SvidError> {
         let certificate = x509(certificate)?;
         if certificate.is_ca() {
@@ -199,7 +202,7 @@ fn subject_number(
     Ok(Some(number))
 }
 
-/// The bundle sequence number in a root certificate.
+/// The sequence number of the trust bundle that introduced this root certificate, if its subject states one.
 pub(crate) fn sequence(root: &CertificateDer<'_>) -> Option<u64> {
     let root = x509(root).ok()?;
     subject_number(&root, &oid!(2.5.4.44)).ok().flatten()

@@ -1,5 +1,5 @@
-//! TLS 1.3 configurations: P-256, no resumption and no early data in either direction, because a resumed session is
-//! not verified again.
+//! TLS 1.3 configurations for mTLS, with P-256 certificates. Session resumption and early data are off for clients and
+//! servers, because a resumed session's certificate is not verified again.
 
 mod identity;
 mod policy;
@@ -25,8 +25,8 @@ pub const ALPN_H2: &[u8] = b"h2";
 /// The ALPN ID of HTTP/1.1.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// The crypto provider: *ring*, TLS 1.3 suites with AES-128-GCM first, X25519 and P-256. It is installed as the process
-/// default only for the agent's Kubernetes client, which cannot be given one otherwise.
+/// The rustls crypto provider: *ring*, TLS 1.3 suites with AES-128-GCM first, and X25519 and P-256 key exchange. It is
+/// installed as the process default only for the agent's Kubernetes client, which accepts a provider in no other way.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     static CRYPTO_PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
@@ -106,8 +106,8 @@ pub fn client_config(
     Arc::new(config)
 }
 
-/// A Web PKI client configuration: verifies host names and has no client certificate. Used only for an issuer's keys and for
-/// HTTPS forward proxies.
+/// A Web PKI client configuration: it verifies host names and has no client certificate. Used only to fetch a token issuer's
+/// keys and to connect to HTTPS forward proxies.
 ///
 /// # Errors
 /// Fails if a root is invalid or there are none.

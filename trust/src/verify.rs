@@ -12,7 +12,7 @@ use sealane_core::time::Millis;
 use std::ops::Deref;
 use std::time::Duration;
 
-/// The maximum length of a chain.
+/// The maximum number of certificates in a presented chain.
 pub const MAX_CHAIN: usize = 6;
 
 /// The signature algorithms allowed in a chain: ECDSA only.
@@ -44,14 +44,14 @@ pub fn renewal_deadline(end: Millis) -> Millis {
 /// How an expired certificate is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ExpiryPolicy {
-    /// Reject it.
+    /// Reject an expired certificate.
     #[default]
     Strict,
-    /// Accept it for this long after expiry, verifying it as of its last valid instant. Only for renewal: see
-    /// `sealane_runtime::acceptor::PeerIdentity::Expired`.
+    /// Accept a certificate for this long after its expiry, and verify its chain as of its last valid instant. Only for
+    /// certificate renewal: see `sealane_runtime::acceptor::PeerIdentity::Expired`.
     Grace(Duration),
-    /// Ignore the local clock and verify it as of its last valid instant. Only for fetching the peer's time: with large
-    /// clock skew, each side finds the other's certificates out of date.
+    /// Ignore the local clock, and verify the certificate's chain as of its last valid instant. Only for fetching the peer's
+    /// time: with large clock skew, each side sees the other's certificates as expired or not yet valid.
     Ignored,
 }
 
@@ -85,7 +85,7 @@ pub enum VerifyError {
         clock::rfc3339(*.not_after), clock::rfc3339(*.now)
     )]
     Expired {
-        /// The expiry.
+        /// When the certificate expired.
         not_after: Millis,
         /// The local time of the verification.
         now: Millis,
@@ -97,7 +97,7 @@ pub enum VerifyError {
         clock::rfc3339(*.not_before), clock::rfc3339(*.now)
     )]
     NotYetValid {
-        /// The start of its validity.
+        /// When the certificate becomes valid.
         not_before: Millis,
         /// The local time of the verification.
         now: Millis,
@@ -110,7 +110,7 @@ pub enum VerifyError {
     /// The peer is authenticated, but the policy does not accept its identity.
     #[error("the peer is {0}, which is not accepted here")]
     WrongIdentity(sealane_core::identity::SpiffeId),
-    /// No certificate of the chain is the pinned root.
+    /// No certificate of the chain has the root hash that the join token pins.
     #[error(
         "the peer's chain does not contain the root certificate that the join token names: the token may be of another \
          federation"

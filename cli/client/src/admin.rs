@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 /// The timeout of a write: long enough for a few elections.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The maximum number of attempts for a write with an unknown outcome. All use the same idempotency key.
+/// The maximum number of attempts for a write with an unknown outcome. All attempts use the same idempotency key.
 const MAX_ATTEMPTS: usize = 5;
 /// The delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
@@ -61,7 +61,7 @@ pub async fn write<T>(context: &AdminContext, mut call: impl AsyncFnMut() -> Res
 
 fn may_retry(status: &Status) -> bool {
     use Code::{Aborted, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
-    // `Cancelled` is the client-side timeout. After that long a wait, report it instead of retrying.
+    // `Cancelled` means that the client-side `WRITE_TIMEOUT` expired. After so long a wait, report it instead of retrying.
     matches!(status.code(), Unavailable | Unknown | DeadlineExceeded | Aborted | ResourceExhausted)
 }
 

@@ -43,8 +43,8 @@ struct ContextFile {
     trust_domain: String,
     /// The server addresses to try, in order.
     servers: Vec<ServerAddress>,
-    /// The members' advertised addresses, as last reported. Other entries of `servers` were added by the user: a
-    /// port-forward, a tunnel or a load balancer.
+    /// The addresses that the member servers advertise, as last reported. Other entries of `servers` were added by the user:
+    /// a port-forward, a tunnel or a load balancer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     members: Vec<MemberAddress>,
 }
@@ -73,7 +73,7 @@ pub struct MemberUpdate {
     pub has_leader: bool,
     /// The server address that responded. The next command tries it first.
     pub answered: Option<ServerAddress>,
-    /// Stale addresses of previous members, from before the context recorded `members`.
+    /// Unreachable addresses of former member servers, to remove from a context that has no `members` list yet.
     pub stale: Vec<ServerAddress>,
 }
 
@@ -309,7 +309,8 @@ impl Context {
         })
     }
 
-    /// Applies the current members, and saves them for later commands. A context that cannot be written is not an error.
+    /// Updates the context with the current member servers, and saves them for later commands. A context that cannot be
+    /// written is not an error.
     pub fn update_members(&mut self, update: &MemberUpdate) {
         self.file.apply(update);
         if let Err(error) = save_members(&self.directory.join("context.json"), &self.file.federation, update)

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Similar problems are listed individually up to this number.
+/// Similar problems are listed individually up to this number. A larger group is shown as its first problem and a count.
 const MAX_UNGROUPED_PROBLEMS: usize = 5;
 
-/// The response, without its freshness.
+/// The response of `GET /api/v1/problems`, without its freshness fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProblemReport {
     /// The problems, worst first.
@@ -39,7 +39,7 @@ impl ProblemReport {
         }
         for problem in &self.problems {
             let more = match group_key(problem).and_then(|kind| group_sizes.get_mut(&kind)) {
-                // The group's first problem already covers this one.
+                // Skip this problem: the first one of its group was already printed, with a count.
                 Some(0) => continue,
                 Some(count) if *count > MAX_UNGROUPED_PROBLEMS => std::mem::take(count) - 1,
                 _ => 0,
@@ -60,7 +60,8 @@ impl ProblemReport {
 /// The key by which similar problems are grouped: severity, code, subject kind and cluster.
 type ProblemGroupKey<'a> = (Severity, &'a str, &'a str, Option<&'a str>);
 
-/// `None` for a problem that is never grouped: there are few servers and clusters, and each manifest error is different.
+/// The key for grouping similar problems; `None` for a problem that is never grouped: there are few servers and clusters,
+/// and each manifest error is different.
 fn group_key(problem: &Problem) -> Option<ProblemGroupKey<'_>> {
     let subject = &problem.subject;
     let is_one_of_many = matches!(subject.kind.as_str(), "service" | "pod");
@@ -96,7 +97,7 @@ fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis
 
 /// Formats a time, and how long ago it was.
 fn time_with_age(at: &str, now: Millis) -> String {
-    // With a local clock that is behind, the time is in the future.
+    // If the local clock is behind, the time appears to be in the future. Print no age then.
     match clock::parse(at).filter(|began| *began <= now) {
         Some(began) => format!("{at} ({} ago)", ago(Duration::from_millis(now.since(began)))),
         None => at.to_owned(),

@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long busy servers are retried. Many scripts may start in the same minute.
 const BUSY_RETRY_WINDOW: Duration = Duration::from_secs(10);
-/// The delay before such a retry. It is short because the servers queue requests themselves.
+/// The delay before retrying busy servers. It is short because the servers queue requests themselves.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The timeout for fetching the member list, and for probing each address that may be stale.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -124,7 +124,8 @@ impl StatusClient {
         let members: Vec<MemberAddress> = members.collect();
         let answered = self.last_responder().map(|(server, _)| server);
         let is_direct = answered.as_ref().is_some_and(|server| has_address(&members, server));
-        // Without a record of previous members, only a probe distinguishes a removed server from a tunnel.
+        // If the context has no record of previous members, only a probe tells a removed server's address from a tunnel that
+        // the user added.
         let stale = if is_direct && !self.context.knows_members() {
             self.unreachable_except(&members).await
         } else {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-/// Concurrent connections; further ones wait in the listen queue.
+/// The maximum number of concurrent connections; further ones wait in the listen queue.
 const MAX_CONNECTIONS: usize = 256;
 
 /// Arguments of `sealane app`.

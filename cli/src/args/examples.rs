@@ -75,7 +75,7 @@ A file that says what is supposed of each cluster has any of these fields:
       not_exported: [shop/pay]
       objects: []                             # Services and ServiceExports";
 
-/// `sealane cluster expire-leases`.
+/// The examples of `sealane cluster expire-leases`.
 pub(super) const EXPIRE_LEASES: &str = "\
 Example:
   sealane cluster expire-leases

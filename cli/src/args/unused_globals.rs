@@ -2,11 +2,12 @@
 
 use clap::{Arg, ArgAction};
 
-/// The error for such an option.
+/// The error for a global option that is given to a command that queries no server.
 const REJECTION_MESSAGE: &str = "this command does not query the federation's servers, so the option has no effect here (use \
      --kube-context for the context of a kubeconfig)";
 
-/// Options that shadow the global ones: clap omits a global option if a command has one of the same name.
+/// Hidden options that shadow the global ones and reject any value: clap omits a global option if a command has one of the
+/// same name.
 pub(super) fn none() -> [Arg; 5] {
     let [context, legacy_context, federation, consistent] = but_output();
     let output = Arg::new("output")
@@ -24,7 +25,7 @@ pub(super) fn but_output() -> [Arg; 4] {
             .long("credentials")
             .hide(true)
             .value_parser(|_: &str| Err::<std::path::PathBuf, _>(REJECTION_MESSAGE)),
-        // Not an alias, so that the error names the flag that was typed.
+        // `--context` is a separate option, not an alias, so that the error names the flag that was typed.
         Arg::new("legacy_context")
             .long("context")
             .hide(true)

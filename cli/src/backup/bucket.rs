@@ -39,7 +39,7 @@ fn open(bucket: &BucketUrl, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
         let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         credentials::check(bucket.cloud, is_set)?;
     }
-    // The library uses only the process-wide TLS crypto provider. One that is already installed is fine.
+    // `object_store` uses only the process-wide TLS crypto provider. Ignore the error if one is already installed.
     let _ = ring::default_provider().install_default();
     let timeout = ClientConfigKey::Timeout;
     let opened: Result<Arc<dyn ObjectStore>, object_store::Error> = match bucket.cloud {

@@ -1,7 +1,7 @@
 //! Checks that the environment has credentials for a bucket.
 //!
-//! Without other credentials, the library queries the cloud's instance metadata service. Sealane allows that only on
-//! request: on another network, anyone could own that address.
+//! Without other credentials, `object_store` queries the cloud's instance metadata service. Sealane allows that only with
+//! `--metadata-credentials`: outside that cloud, anyone could own the metadata address.
 
 use super::location::StorageProvider;
 use anyhow::{Result, ensure};

@@ -27,7 +27,7 @@ pub(super) fn google() -> Result<GoogleCloudStorageBuilder> {
     for (key, mut value) in settings("GOOGLE_", std::env::vars_os()) {
         let is_path =
             matches!(key, GoogleConfigKey::ServiceAccount | GoogleConfigKey::ApplicationCredentials);
-        // `object_store` reports a missing credentials file if it needs that file.
+        // Skip a missing credentials file: `object_store` reports it if it needs the file.
         if is_path && std::fs::exists(&value).unwrap_or(false) {
             let path = transcode::credentials_file(value.as_ref());
             value = path.with_context(|| format!("the credentials file {value}"))?.display().to_string();

@@ -9,7 +9,8 @@ const NAME_PREFIX: &str = "sealane-";
 const NAME_SUFFIX: &str = ".backup";
 /// The length of a timestamp such as 20261221T133000Z.
 const TIMESTAMP_LEN: usize = 16;
-/// The allowed difference between the time in a name and the backup's own. They come from the clocks of two machines.
+/// The allowed difference between the time in a backup's name and the time recorded inside the backup. The two come from the
+/// clocks of different machines.
 const CLOCK_SKEW_WINDOW_MS: u64 = 15 * 60 * 1000;
 
 /// The name of a backup of this federation.

@@ -17,9 +17,9 @@ use tempfile::NamedTempFile;
 /// A backup that is being written.
 #[derive(Debug)]
 pub(super) enum BackupWriter {
-    /// To standard output. The exit code tells the reader whether it is complete.
+    /// Writes to standard output. The exit code tells the reader whether the backup is complete.
     Stdout,
-    /// To a temporary file next to the final one.
+    /// Writes to a temporary file next to the destination file, and renames it when the backup is complete.
     File(NamedTempFile, PathBuf),
     /// Uploads to a bucket, under this object name.
     Bucket(BucketFolder, Box<BucketUpload>, String),

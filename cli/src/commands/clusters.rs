@@ -75,7 +75,8 @@ fn certificate(c: &Cluster) -> String {
     if c.certificate_expired { format!("{end} (expired)") } else { end.clone() }
 }
 
-/// Formats the time since a lease changed state. This is not the time that remains.
+/// Formats an age in milliseconds, such as the time since a lease changed state, as `12s ago`. This is not the time that
+/// remains.
 fn since(ms: u64) -> String {
     format!("{} ago", ago(Duration::from_millis(ms)))
 }

@@ -1,7 +1,8 @@
 //! `sealane diagnose`: a support bundle with the state and recent logs of all parts of a federation, in one file without
 //! secrets.
 //!
-//! Invariant: a component that does not respond is listed in the file, and blocks no other. Time and size are bounded.
+//! Invariant: a component that does not respond is listed in the file as missing, and does not block collection from the
+//! others. The collection time and the file size are bounded.
 
 mod redact;
 
@@ -36,11 +37,11 @@ Examples:
 The file has what the status API answers, the metrics of the servers, and the last log lines of servers, agents and proxies. \
 It has no secrets, but it names your clusters, services and addresses. This needs the certificate of an administrator.";
 
-/// The format identifier in the file.
+/// The format identifier in the support bundle.
 const BUNDLE_FORMAT: &str = "sealane-diagnosis/1";
 /// The timeout for the whole collection.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(180);
-/// The timeout for one step.
+/// The timeout for one request to a server or cluster while the support bundle is collected.
 const STEP_TIMEOUT: Duration = Duration::from_secs(50);
 /// The number of clusters queried concurrently.
 const MAX_CONCURRENT_CLUSTERS: usize = 8;
@@ -71,14 +72,14 @@ pub struct DiagnoseArgs {
 }
 
 impl DiagnoseArgs {
-    /// Whether the file goes to standard output.
+    /// Whether the support bundle goes to standard output.
     #[must_use]
     pub fn to_standard_output(&self) -> bool {
         self.file.as_deref() == Some(Path::new("-"))
     }
 }
 
-/// The contents of the file.
+/// The contents of the support bundle.
 #[derive(Debug, Serialize)]
 struct Diagnosis {
     format: &'static str,
@@ -124,7 +125,7 @@ pub async fn run(client: &StatusClient, args: &DiagnoseArgs, format: OutputForma
         return io::stdout().lock().write_all(&text).context("cannot write to standard output");
     }
     let path = named.unwrap_or_else(|| PathBuf::from(default_file_name(&diagnosis.made)));
-    // Private, because the file names clusters, services and addresses.
+    // Restrict the file to its owner, because it names clusters, services and addresses.
     file::write(&path, &text, FileAccess::Private)?;
     let written =
         DiagnoseOutput { file: path.display().to_string(), bytes: text.len(), silent: &diagnosis.silent };
@@ -285,7 +286,7 @@ impl Diagnosis {
     }
 }
 
-/// The reason for data that was received but omitted.
+/// The reason recorded for logs or metrics that were received, but omitted because of the size limit.
 const SIZE_LIMIT_MESSAGE: &str =
     "the file reached its limit of 128 MiB of logs and metrics: select clusters with --cluster";
 

@@ -101,7 +101,8 @@ fn text(e: &Explanation) -> String {
     text
 }
 
-/// The title. It says whether the cluster has this view, or only the servers do.
+/// The title of the explanation. It says whether the calling cluster already has the explained view, or only the servers
+/// have computed it.
 fn title(e: &Explanation) -> String {
     let revision = super::status::freshness(&e.freshness);
     let service = format!("{}/{}", e.namespace, e.name);

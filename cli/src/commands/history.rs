@@ -16,9 +16,10 @@ use std::time::Duration;
 
 /// The poll interval of `--watch`.
 const WATCH_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Endpoint changes are aggregated, so they can appear this many seconds late.
+/// Endpoint changes are aggregated, so their history entries can appear up to this many seconds late.
 const MAX_ENTRY_DELAY_SECS: i64 = 180;
-/// Servers notice the loss or return of a server within this many seconds of each other.
+/// The deduplication window for server events: different servers notice the loss or return of a peer within this many
+/// seconds of each other.
 const SERVER_EVENT_WINDOW_SECS: i64 = 8;
 
 /// Arguments of `sealane history`.
@@ -102,7 +103,7 @@ struct HistoryDedup {
     /// The start time of the next query.
     since: Option<Timestamp>,
     keys: BTreeSet<(String, String)>,
-    /// The printed server events, each with its time in seconds.
+    /// The printed server events (the loss or return of a server), each with its time in seconds.
     server_events: BTreeSet<(String, i64)>,
 }
 
@@ -115,8 +116,8 @@ impl HistoryDedup {
             let late = last.and_then(|at| Timestamp::from_second(at.as_second() - MAX_ENTRY_DELAY_SECS).ok());
             self.since = self.since.max(late);
             self.keys = entries.iter().map(key).collect();
-            // Keep server events longer: one that only a single server saw disappears while that server is down, and then
-            // returns.
+            // Remember server events across responses: an event that only one server recorded is missing from the history
+            // while that server is down, and then reappears.
             self.server_events.extend(entries.iter().filter_map(server_event));
             self.server_events.retain(|(_, at)| {
                 self.since.is_none_or(|since| at + SERVER_EVENT_WINDOW_SECS >= since.as_second())

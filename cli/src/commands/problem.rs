@@ -55,7 +55,7 @@ pub fn run(code: Code, format: OutputFormat) -> Result<()> {
     output::print(format, &ProblemExplanation::of(code), text)
 }
 
-/// Leaves line wrapping to the terminal, so that commands can be copied.
+/// Formats the explanation without wrapping lines, so that commands can be copied from the terminal.
 fn text(ProblemExplanation { code, parts }: &ProblemExplanation) -> String {
     let parts = parts.iter().map(|part| match part {
         ExplanationPart::Text(text) => format!("\n{text}\n"),

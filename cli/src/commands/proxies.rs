@@ -1,7 +1,7 @@
 //! `sealane proxies`: lists the sidecars and gateways of a Kubernetes cluster, and whether each runs the current proxy
 //! version (the one that new pods get). Also lists pods that should have a sidecar but have none.
 //!
-//! The data comes from `kubectl`, and its evaluation is pure.
+//! The data comes from `kubectl`, and evaluating it does no I/O.
 
 use super::watch::WatchArgs;
 use crate::k8s::tools::{KubectlCluster, NAMESPACE};
@@ -60,9 +60,9 @@ struct ProxyInventory {
 /// The proxy images for new pods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct ProxyImages {
-    /// Absent if the agent injects no sidecars.
+    /// The sidecar image; absent if the agent injects no sidecars.
     sidecar: Option<String>,
-    /// Absent if the cluster has no gateways.
+    /// The gateway image; absent if the cluster has no gateways.
     gateway: Option<String>,
 }
 
@@ -72,9 +72,9 @@ struct ProxyEntry {
     role: ProxyKind,
     namespace: String,
     pod: String,
-    /// Absent if the pod should have a sidecar, but has none.
+    /// The proxy's image; absent if the pod should have a sidecar, but has none.
     image: Option<String>,
-    /// Whether a new pod would get the same version; absent if it would get no proxy.
+    /// Whether a new pod would get the same proxy version as this pod runs; absent if a new pod would get no proxy.
     current: Option<bool>,
     /// The command that updates the pod to the current version, if there is one.
     command: Option<String>,
@@ -234,7 +234,7 @@ impl ProxyEntry {
         let current = current_image.as_ref().map(is_current);
         let command = || {
             let kubectl = format!("kubectl --context {} --namespace {namespace}", quoted(context));
-            // Kubernetes replaces gateways by itself. `rollout status` shows what blocks that.
+            // Kubernetes replaces outdated gateways by itself. `rollout status` shows what blocks the replacement.
             let what = match role {
                 ProxyKind::Sidecar => format!("restart {}", workload(&pod.metadata)?),
                 ProxyKind::Gateway => "status deployment/sealane-gateway".to_owned(),
@@ -252,8 +252,8 @@ impl ProxyEntry {
     }
 }
 
-/// Whether a pod requests a sidecar, but has neither one nor an annotation that says why. Then no agent answered when it
-/// started.
+/// Whether a pod requests sidecar injection, but has neither a sidecar nor an annotation that says why. That means that no
+/// agent answered the injection webhook when the pod was created.
 fn lacks_sidecar(pod: &KubectlPodMetadata, inject_namespaces: &BTreeSet<&str>) -> bool {
     let asks = match pod.labels.get(labels::INJECT_LABEL) {
         Some(own) => own == "enabled",

@@ -12,7 +12,7 @@ struct RaiseVersionOutput {
     version: u32,
 }
 
-/// Confirms that every server was upgraded permanently.
+/// Raises the federation's command version once every server is upgraded. This cannot be undone.
 ///
 /// # Errors
 /// Fails if a server does not support the newest version, or does not respond.

@@ -60,7 +60,7 @@ pub struct CreateReaderArgs {
     pub out: PathBuf,
 }
 
-/// The servers' response for a reader. It contains no secret.
+/// The servers' response to a reader's certificate request. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SignedReader {
     federation: String,

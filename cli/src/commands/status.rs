@@ -17,8 +17,8 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The minimum and maximum timeout for also querying the leader. Within them it is four times the first server's response
-/// time.
+/// The minimum and maximum timeout for the extra status query to the leader. Between these bounds, the timeout is four times
+/// the response time of the first server queried.
 const LEADER_TIMEOUT: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(3)];
 /// The poll interval of `--wait`.
 const WAIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ pub async fn run(mut client: StatusClient, args: StatusArgs, format: OutputForma
     overview.verdict(worst).map_or(Ok(()), |failure| Err(failure.into()))
 }
 
-/// Whether the servers may respond to a retry.
+/// Whether the error is transient, so that a retry may succeed: the servers are unreachable or busy.
 fn is_transient(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(CommandFailure::Unreachable(_) | CommandFailure::Busy(_)))
 }
@@ -108,9 +108,11 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
 }
 
 impl StatusOverview {
-    /// Fetches the overview from the best-informed server. With `needs_problems`, fails if the problems are unavailable.
+    /// Fetches the status overview, from the leader if it responds. With `needs_problems`, fails if the list of problems is
+    /// unavailable.
     async fn fetch(client: &mut StatusClient, needs_problems: bool) -> Result<Self> {
-        // Start with the server list, which returns at once. A status request waits half a second for frozen servers.
+        // Start with the server list, which returns at once. A status request can take half a second, because the server
+        // waits for unresponsive peers.
         let answer = client.servers().await?;
         let (responder, took) = client.last_responder().unzip();
         let [min, max] = LEADER_TIMEOUT;
@@ -189,7 +191,7 @@ async fn first_with_leader(
         let client = client.clone().at(server);
         let Servers { freshness, servers } = timeout(leader_timeout, client.servers()).await.ok()?.ok()?;
         freshness.leader?;
-        // This server is alive, but may be waiting for a frozen one.
+        // Use the maximum timeout: this server just responded, but its status request may wait for an unresponsive peer.
         let status = timeout(LEADER_TIMEOUT[1], client.status()).await.ok()?.ok()?;
         Some((client, StatusOverview { status, servers, found: None }))
     });

@@ -74,7 +74,7 @@ pub struct CreateTokenArgs {
 struct TokenFileOutput {
     file: PathBuf,
     expires_ms: u64,
-    /// Whether the token admits an existing member again.
+    /// Whether the token is for a cluster that is already a member, and lets it rejoin.
     member: bool,
 }
 
@@ -83,7 +83,7 @@ struct TokenFileOutput {
 struct TokenOutput<'a> {
     token: &'a str,
     expires_ms: u64,
-    /// Whether the token admits an existing member again.
+    /// Whether the token is for a cluster that is already a member, and lets it rejoin.
     member: bool,
 }
 
@@ -180,7 +180,7 @@ fn scope(args: &CreateTokenArgs) -> Scope {
         Some(name) => Scope::Cluster(ClusterScope {
             name: name.to_string(),
             trust_domain: args.trust_domain.as_ref().map(ToString::to_string).unwrap_or_default(),
-            // Empty lists select the server's defaults.
+            // Empty lists select the server's default namespace patterns.
             exports: args.exports.clone(),
             imports: args.imports.clone(),
         }),

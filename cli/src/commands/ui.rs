@@ -41,7 +41,7 @@ Examples:
 The pages show what `sealane status` and the other reading commands show. They change nothing. The link works once; press \
 Ctrl-C to end the command, and with it every page.";
 
-/// Concurrent connections; further ones wait.
+/// The maximum number of concurrent browser connections; further ones wait in the listen queue.
 const MAX_CONNECTIONS: usize = 128;
 /// Timeout for reading the request headers.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use version::ReleaseVersion;
 
-/// The timeout for one server's version.
+/// The timeout for asking one server for its version.
 const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `sealane upgrade`.

@@ -38,7 +38,7 @@ async fn repeat(mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
         let (result, mut text) = output::capture(show()).await;
         if let Err(error) = result {
             if is_terminal {
-                // Escape the error like all other output.
+                // Escape control characters in the error, as in all other output.
                 text.push_str(&output::capture(async { output::line(&format!("{error:#}")) }).await.1);
             } else {
                 tracing::warn!(error = format!("{error:#}"), "no answer; retrying");

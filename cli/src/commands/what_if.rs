@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// The size limit of the file, which is the servers' limit.
+/// The size limit of the `--file` input, which equals the servers' limit.
 const MAX_FILE_SIZE: u64 = 2 * 1024 * 1024;
 
 /// Arguments of `sealane what-if`.

@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(what("proxies --kube-context "), CompletionKind::KubeContext);
         assert_eq!(what("status --context "), CompletionKind::Path);
         assert_eq!(what("status --credentials "), CompletionKind::Path);
-        // As bash splits it, and as the other shells do.
+        // Test `--option=value` both as bash splits it (three words) and as the other shells pass it (one word).
         let next = |before: &str, typed: &str| CompletionTarget {
             prefix: before.to_owned(),
             typed: typed.to_owned(),

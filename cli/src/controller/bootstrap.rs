@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep};
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The lifetime of the token with which this server joins.
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(300);
-/// If no server responds for this long, none is left.
+/// How long to probe the other servers before restoring a backup. If none responds in this time, all count as lost.
 const SURVIVOR_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prepares the disk as a server of the recorded federation, and writes an administrator's context.
@@ -156,7 +156,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Creates a federation on the empty disk. No other server knows of it until it is recorded.
+    /// Creates a federation on the empty disk. No other server knows of it until it is recorded in the Secret.
     async fn create_federation(&self) -> Result<()> {
         clear(&self.args.dir)?;
         clear(&self.args.admin_out)?;
@@ -169,7 +169,8 @@ impl Bootstrapper {
         self.join_with_context(self.administrator(record)?).await
     }
 
-    /// Joins with a token that it creates itself. Access to the root key implies the right to admit servers.
+    /// Joins the federation with a join token that this server creates for itself. Access to the root key implies the right
+    /// to admit servers.
     async fn join_with_context(&self, mut context: AdminContext) -> Result<()> {
         let others = self.args.at.servers.iter().filter(|m| m.pod != self.me.pod);
         context.prefer(&others.map(|m| m.address.clone()).collect::<Vec<_>>());
@@ -182,7 +183,8 @@ impl Bootstrapper {
         app::join(JoinArgs { dir: self.args.dir.clone(), token_file, addresses: self.addresses() }).await
     }
 
-    /// Whether no server of the federation is left. Surviving servers are newer than any backup, so this one joins them.
+    /// Whether no server of the federation is left. If one survives, its state is newer than any backup, so this server
+    /// joins it and returns false.
     async fn is_lost(&self, record: &FederationRecord) -> Result<bool> {
         let context = self.administrator(record)?;
         if any_server_responds(&context).await {
@@ -202,7 +204,8 @@ impl Bootstrapper {
     async fn restore(&self, record: &FederationRecord, backup: VerifiedBackup) -> Result<()> {
         let from = self.args.restore.as_ref().context("no backup was given with --restore")?;
         if self.records.read().await?.restored() == Some(from.to_string().as_str()) {
-            // Another server has found its disk meanwhile. It records that in the Secret before it serves.
+            // Skip the restore: during the download, another server started with its disk intact. It marks the backup as
+            // restored in the Secret before it serves.
             return Ok(());
         }
         ensure!(
@@ -236,7 +239,7 @@ impl Bootstrapper {
         Ok(())
     }
 
-    /// Finishes the bootstrap. Every server keeps the root key, so that any of them can admit one that lost its disk.
+    /// Finishes the bootstrap. Every server keeps the root key, so that any of them can admit a server that lost its disk.
     fn ready(&self, record: &FederationRecord) -> Result<()> {
         let key = self.args.dir.join("pki").join("root.key");
         if !key.exists() {
@@ -301,7 +304,8 @@ fn disk(dir: &Path) -> Result<ServerDiskState> {
     Ok(ServerDiskState::Server(ServerDirectory::load(dir)?.identity.federation))
 }
 
-/// The record from a disk, with the root key that the creating server has.
+/// Builds the federation record from a server's disk. It needs the root key, which the server that created the federation
+/// has.
 fn record_from_disk(dir: &Path) -> Result<FederationRecord> {
     let federation: FederationId = ServerDirectory::load(dir)?.identity.federation;
     let pki = dir.join("pki");

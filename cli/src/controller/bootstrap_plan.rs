@@ -6,7 +6,8 @@ use sealane_core::identity::FederationId;
 /// The state of the server's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServerDiskState {
-    /// Empty, or left by an interrupted creation or join: a server's identity is written last.
+    /// The disk is empty, or has only leftovers of an interrupted creation or join: a server's identity file is written
+    /// last.
     NoServer,
     /// The disk holds a server of the federation with this id.
     Server(FederationId),
@@ -50,17 +51,17 @@ pub(super) enum BootstrapAction {
 /// The state recorded in the Secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SecretState {
-    /// It records this federation.
+    /// The Secret records this federation.
     Federation(FederationId),
-    /// It recorded this federation, but the record is gone.
+    /// The Secret's annotation names this federation, but the record in its data is gone.
     Lost(FederationId),
-    /// It is marked as never used.
+    /// The Secret is marked as never used.
     Unused,
-    /// It is empty, and not marked as new.
+    /// The Secret is empty, and not marked as never used.
     Unmarked,
 }
 
-/// Why the disk and the Secret forbid starting.
+/// Why the state of the disk and the Secret prevents the server from starting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BootstrapError {
     /// The disk belongs to a different federation than the recorded one.
@@ -111,8 +112,8 @@ pub(super) fn decide(
         (ServerDiskState::Server(disk), SecretState::Federation(recorded) | SecretState::Lost(recorded)) => {
             Err(BootstrapError::OtherFederation { disk, recorded })
         }
-        // The creation was interrupted before it was recorded, or the Secret was lost. A server with a disk records its
-        // federation before one with an empty disk can create a second.
+        // The federation's creation was interrupted before it was recorded, or the Secret was lost. Record this disk's
+        // federation now, before a server with an empty disk can create a second federation.
         (ServerDiskState::Server(_), SecretState::Unused | SecretState::Unmarked) => {
             Ok(BootstrapAction::Record)
         }
@@ -121,7 +122,7 @@ pub(super) fn decide(
         }
         (ServerDiskState::NoServer, SecretState::Federation(recorded)) => Ok(BootstrapAction::Join(recorded)),
         (ServerDiskState::NoServer, SecretState::Lost(recorded)) => Err(BootstrapError::Lost(recorded)),
-        // The root key arrives when the Secret is restored from its copy.
+        // Wait: restoring the backup needs the root key, which arrives when the operator restores the Secret from a copy.
         (ServerDiskState::NoServer, SecretState::Unused | SecretState::Unmarked) if restores => {
             Ok(BootstrapAction::Wait)
         }

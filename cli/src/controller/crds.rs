@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep};
 const MAX_ATTEMPTS: usize = 5;
 /// How long a new CRD may take to become established.
 const ESTABLISHED_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval between checks for that.
+/// The interval between checks of whether a new CRD is established.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `sealane kubernetes crds`.
@@ -86,7 +86,8 @@ fn parse_crd(text: &str) -> Result<CrdFile> {
     ensure!(object["kind"] == "CustomResourceDefinition", "it is not a CustomResourceDefinition");
     let metadata: ObjectMeta = serde_json::from_value(object["metadata"].clone()).context("metadata")?;
     let name = metadata.name.clone().context("metadata.name is missing")?;
-    // Add the chart's labels to files that it did not render. The next run recognizes its own CRDs by them.
+    // Add the labels of the chart `sealane-crds`, also to files that the chart did not render. The next run recognizes its
+    // own CRDs by these labels.
     for (label, value) in CHART_LABELS {
         object["metadata"]["labels"][label] = json!(value);
     }
@@ -172,7 +173,7 @@ fn is_established(conditions: &Value) -> bool {
 /// The merge patch that replaces a CRD at the resourceVersion that was read. Other labels and annotations stay.
 fn replace_patch(desired: &Value, version: Option<String>) -> Value {
     let mut spec = desired["spec"].clone();
-    // Set it to null: a merge patch would keep a field that the given CRD lacks.
+    // Set a missing `spec.conversion` to null: a merge patch would otherwise keep the existing value.
     spec["conversion"].take();
     let metadata = &desired["metadata"];
     let metadata = json!({

@@ -1,8 +1,8 @@
 //! The Secret that records the federation: its id, its root certificate and the root key.
 //!
-//! Invariant: the record is written whole and once, with the resourceVersion that was read, so a concurrent write is never
-//! overwritten. An annotation marks that a record was written, and survives if the data is emptied. The chart marks a new
-//! Secret as unused.
+//! Invariant: the record is written completely and only once, with the resourceVersion that was read, so a concurrent write
+//! is never overwritten. An annotation marks that a record was written, and survives if the Secret's data is emptied. The
+//! chart marks a new Secret as unused.
 
 use super::bootstrap_plan::SecretState;
 use crate::k8s::with_api_timeout;
@@ -42,7 +42,7 @@ pub(super) struct RecordSecret {
 }
 
 impl RecordSecret {
-    /// Classifies the Secret.
+    /// Whether the Secret records a federation, has lost its record, is marked as unused, or is empty and unmarked.
     ///
     /// # Errors
     /// Fails if the annotation is invalid, or names another federation.
@@ -131,7 +131,8 @@ impl RecordStore {
         ensure!(!other, "the Secret {} already records another federation", self.name);
         let mut secret = found.secret;
         let annotations = secret.metadata.annotations.get_or_insert_default();
-        // Keep the unused annotation: reapplying the rendered chart would restore it anyway, and this one takes precedence.
+        // Leave the `sealane.dev/unused` annotation in place: reapplying the rendered chart would restore it anyway, and the
+        // federation annotation takes precedence.
         annotations.insert(FEDERATION_ANNOTATION.to_owned(), record.federation.to_string());
         let key = record.root.key().to_pem();
         let content = [
@@ -151,7 +152,8 @@ impl RecordStore {
     }
 }
 
-/// Requires all three keys or none. A partial record is a mistake, and creating a federation over it would be worse.
+/// Parses the federation record from the Secret's data, which must have all three keys or none. A partial record is an
+/// error, so that no new federation is created over it.
 fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<FederationRecord>> {
     let get = |key: &str| data.and_then(|d| d.get(key)).map(|v| v.0.as_slice());
     let (federation, root, key) = match (get(FEDERATION), get(ROOT), get(KEY)) {

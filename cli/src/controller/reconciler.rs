@@ -1,7 +1,8 @@
 //! `sealane kubernetes attend`: the controller that runs next to every server, and is active while that server is the
 //! leader. It reconciles Admissions, and renews the identity for backups.
 //!
-//! Invariant: it needs no more than an administrator's permissions. The server itself never talks to an API server.
+//! Invariant: the controller needs no more than a federation administrator's permissions. The federation server itself never
+//! talks to a Kubernetes API server.
 
 mod admissions;
 mod backup_identity;

@@ -37,7 +37,8 @@ impl HubCluster {
         );
         let mut backup = None;
         if matches!(command, Command::Backup(_)) {
-            // The command in the pod cannot see where its output goes, or whether it arrives.
+            // Check the output locally: the backup command in the pod cannot see whether it goes to a terminal, or arrives
+            // complete.
             refuse_terminal()?;
             backup = Some(VerifyingWriter::new(io::stdout().lock()));
         }

@@ -1,8 +1,8 @@
 //! A Corefile parser that follows CoreDNS, and keeps the byte range of every part. An edit to one part can thus preserve all
 //! other bytes.
 //!
-//! Invariant: unparsable input is rejected. Appending a block to a text that ends inside another block would break DNS for
-//! the whole cluster.
+//! Invariant: unparsable input is rejected. Appending a server block to a Corefile that ends inside another block would
+//! break DNS for the whole cluster.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ pub(super) enum CorefileError {
     /// A quotation mark is not closed, so the rest of the file is one word.
     #[error("a quotation mark is not closed")]
     UnclosedQuote,
-    /// A server has no braces, so the rest of the file belongs to it.
+    /// A server block has no braces, so the rest of the file belongs to that block.
     #[error("the server block in line {0} has no braces, so no other block can be added")]
     NoBraces(usize),
     /// A block has no closing brace.
@@ -35,7 +35,7 @@ pub(super) struct ServerBlock {
     /// The zones that the block serves, as written.
     keys: Vec<String>,
     directives: Vec<CorefileDirective>,
-    /// The byte range from its first key to its closing brace.
+    /// The byte range from the block's first key to its closing brace.
     pub(super) span: Range<usize>,
 }
 
@@ -166,7 +166,7 @@ fn tokenize(source: &str) -> Result<Vec<CorefileToken>, CorefileError> {
                 token.text.push(c);
                 escaped = false;
             }
-            // CoreDNS skips these characters, also within a word.
+            // CoreDNS skips carriage returns, also within a word, and a leading byte-order mark.
             _ if c == '\r' || (at == 0 && c == '\u{feff}') => {}
             _ if c.is_whitespace() => {
                 // A comment that starts inside a token ends with that token, not with the line.

@@ -1,7 +1,7 @@
 //! Adds and removes the Corefile server block that delegates `clusterset.local`.
 //!
-//! Invariant: a marker comment identifies our block. All other bytes are preserved, and a block that another writer
-//! changed is no longer managed.
+//! Invariant: a marker comment identifies Sealane's server block. All other bytes of the Corefile are preserved, and a block
+//! that another writer changed is no longer managed.
 
 use super::corefile::{Corefile, CorefileError, ServerBlock};
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ pub(super) const ZONE: &str = "clusterset.local";
 const MARKER_PREFIX: &str = "# sealane-dns:";
 const MARKER_TEXT: &str = "`sealane dns apply` added this block, and `sealane dns undo` removes it";
 
-/// Which server answers for the zone.
+/// Which DNS server answers for `clusterset.local`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ZoneDelegation {
     /// CoreDNS resolves the zone itself, from the ServiceImports.
@@ -22,7 +22,7 @@ pub(super) enum ZoneDelegation {
     Stub(IpAddr),
 }
 
-/// Where a DNS server listens. Our block must listen there too, or it gets no queries.
+/// The port and bind addresses of a CoreDNS server block. Sealane's block must use the same ones, or it gets no queries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CorefileListener {
     /// The port, such as `:53`; empty for the server's default.
@@ -30,12 +30,12 @@ pub(super) struct CorefileListener {
     bind: Vec<String>,
 }
 
-/// The result of editing a text.
+/// The result of editing a DNS server's configuration text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TextEdit {
     /// The new text. If it equals the old one, there is nothing to do.
     Text(String),
-    /// No edit: another writer configured the zone, or changed our block.
+    /// No edit: another writer configured `clusterset.local`, or changed Sealane's block.
     Unmanaged,
 }
 
@@ -81,7 +81,7 @@ pub(super) fn block(listen: &CorefileListener, delegation: ZoneDelegation) -> St
     lines.join("\n")
 }
 
-/// Returns the text with exactly one copy of our block.
+/// Returns the Corefile text with exactly one copy of Sealane's server block.
 pub(super) fn apply(
     text: &str,
     listen: &CorefileListener,
@@ -108,7 +108,7 @@ pub(super) fn apply(
     Ok(TextEdit::Text([&text[..at.start], block.as_str(), &text[at.end..]].concat()))
 }
 
-/// Returns the text without our block.
+/// Returns the Corefile text without Sealane's server block.
 pub(super) fn undo(text: &str) -> Result<TextEdit, CorefileError> {
     if !text.contains(MARKER_PREFIX) {
         return Ok(TextEdit::Text(text.to_owned()));
@@ -123,13 +123,13 @@ pub(super) fn undo(text: &str) -> Result<TextEdit, CorefileError> {
     let (end, before, after) = (line_end(existing), &text[..at.start], &text[at.end..]);
     Ok(TextEdit::Text(match after.strip_prefix(end) {
         Some(after) => [before, after].concat(),
-        // The text had no final line end, so one was added before the block.
+        // The original Corefile had no final newline, so `apply` added one before the block. Remove that too.
         None if after.is_empty() => before.strip_suffix(end).unwrap_or(before).to_owned(),
         None => [before, after].concat(),
     }))
 }
 
-/// The byte range of our block, with its marker comment.
+/// The byte range of Sealane's server block, with its marker comment.
 fn managed_range(text: &str, file: &Corefile) -> Option<Range<usize>> {
     let mut gap = 0;
     for block in &file.blocks {
@@ -151,7 +151,7 @@ fn line_end(text: &str) -> &'static str {
     if text.contains("\r\n") { "\r\n" } else { "\n" }
 }
 
-/// Whether our block is unmodified, ignoring indentation.
+/// Whether Sealane's server block is unmodified, ignoring indentation.
 fn is_unmodified(existing: &str) -> bool {
     let Ok(file) = Corefile::read(existing) else { return false };
     let [own] = &file.blocks[..] else { return false };
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(applied(KUBEADM, ZoneDelegation::Plugin), expected);
         let stub = applied(KUBEADM, stub());
         assert!(stub.ends_with("clusterset.local:53 {\n    errors\n    forward . 10.96.0.53\n}\n"), "{stub}");
-        // The other kind of delegation replaces the first.
+        // Applying the plugin delegation replaces the existing forwarding block.
         assert_eq!(applied(&stub, ZoneDelegation::Plugin), expected);
     }
 

@@ -25,7 +25,7 @@ pub enum Distribution {
 }
 
 impl Distribution {
-    /// Detects it from the API server's version, a node's metadata, and the presence of kubeadm's ConfigMap.
+    /// Detects the distribution from the API server's version, a node's metadata, and the presence of kubeadm's ConfigMap.
     pub(super) fn of(version: &str, node: &DnsNodeInfo, kubeadm: bool) -> Self {
         if version.contains("-eks-") {
             Distribution::Eks
@@ -72,7 +72,7 @@ pub(super) struct DnsConfigMap {
     pub(super) annotations: BTreeMap<String, String>,
     /// The ConfigMap's resourceVersion.
     pub(super) version: String,
-    /// Whether this command created it.
+    /// Whether `sealane dns apply` created the ConfigMap.
     pub(super) is_managed: bool,
     /// Whether EKS manages the Corefile in this ConfigMap.
     pub(super) is_managed_by_eks: bool,
@@ -81,7 +81,7 @@ pub(super) struct DnsConfigMap {
 /// The Deployment of CoreDNS.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct CorednsDeployment {
-    /// `None` if the image has no version tag.
+    /// The CoreDNS version; `None` if the image has no version tag.
     pub(super) version: Option<CorednsVersion>,
     /// The ServiceAccount of CoreDNS.
     pub(super) account: String,
@@ -133,14 +133,14 @@ pub(super) struct ObservedDns {
     pub(super) service: Option<IpAddr>,
     /// Whether there is a CRD for ServiceImports.
     pub(super) has_import_crd: bool,
-    /// Whether our ClusterRole exists.
+    /// Whether Sealane's ClusterRole `sealane-dns` exists.
     pub(super) has_role: bool,
     /// The ServiceAccount that Sealane's ClusterRoleBinding is bound to.
     pub(super) bound_account: Option<String>,
 }
 
-/// Whether GKE's pods use Cloud DNS instead of kube-dns. Autopilot always does, and shows in the node name. Otherwise the
-/// kubelet's DNS servers decide.
+/// Whether GKE's pods use Cloud DNS instead of kube-dns. Autopilot clusters, recognized by their node names, always do.
+/// Otherwise Cloud DNS is in use if the kubelet does not give pods the address of kube-dns.
 pub(super) fn cloud_dns(node: &str, kubelet_dns: Option<&[IpAddr]>, kube_dns: &[IpAddr]) -> Option<bool> {
     if node.starts_with("gk3-") {
         return Some(true);

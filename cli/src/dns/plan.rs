@@ -1,7 +1,8 @@
 //! Computes the DNS changes from the observed state.
 //!
-//! Invariant: a plan makes only changes that can be undone, and told apart from other people's. If DNS is configured outside
-//! the cluster, or a provider overwrites the configuration, the plan lists manual settings instead.
+//! Invariant: a plan makes only changes that can be undone, and that can be distinguished from changes by other writers. If
+//! DNS is configured outside the cluster, or a provider overwrites the configuration, the plan lists manual settings
+//! instead.
 
 use super::corefile::Corefile;
 use super::delegation::{self, CorefileListener, TextEdit, ZONE, ZoneDelegation};
@@ -16,7 +17,7 @@ use std::net::IpAddr;
 const MIN_MULTICLUSTER_VERSION: CorednsVersion = CorednsVersion([1, 12, 2]);
 /// The key of Sealane's server block in the ConfigMap `coredns-custom`.
 const OWN_KEY: &str = "sealane.server";
-/// The annotation on the ConfigMap `kube-dns` that records our entry.
+/// The annotation on the ConfigMap `kube-dns` that records the `stubDomains` entry that Sealane wrote.
 const STUB_DOMAIN_ANNOTATION: &str = "sealane.dev/stub-domain";
 
 /// The ConfigMaps and keys that `sealane dns` writes.
@@ -26,7 +27,7 @@ const KUBE_DNS: (&str, &str) = ("kube-dns", "stubDomains");
 /// The key of NodeLocal DNSCache's configuration in the ConfigMap `node-local-dns`.
 const NODE_LOCAL_KEY: &str = "Corefile";
 
-/// How the cluster's DNS server resolves the names.
+/// How the cluster's DNS server resolves `clusterset.local` names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum DnsMethod {
     /// CoreDNS 1.12.2 or newer reads the ServiceImports directly.
@@ -40,7 +41,7 @@ pub enum DnsMethod {
 pub struct DnsPlan {
     /// The cluster's distribution.
     pub cluster: Distribution,
-    /// The DNS server that its pods use.
+    /// The DNS server that the cluster's pods use.
     pub server: String,
     /// The changes that the command makes.
     pub changes: Vec<DnsChange>,
@@ -61,7 +62,7 @@ pub enum DnsChange {
         /// The ServiceAccount of CoreDNS.
         service_account: String,
     },
-    /// Revoke that permission.
+    /// Revoke CoreDNS's permission to read ServiceImports.
     Revoke,
 }
 
@@ -92,14 +93,14 @@ pub struct ConfigMapWrite {
 pub(super) enum ValueDiff {
     /// This text is added.
     Added(String),
-    /// This managed part is removed.
+    /// This part of the value, which Sealane wrote, is removed.
     Removed(String),
 }
 
-/// A setting that this command cannot make, or that would be overwritten.
+/// A DNS setting that the user must make, because `sealane dns` cannot make it or the provider would overwrite it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ManualSetting {
-    /// Where to set it, and why there.
+    /// Where the user must make the setting, and why in that place.
     pub place: String,
     /// The text to set.
     pub text: String,
@@ -142,7 +143,7 @@ pub(super) enum DnsPlanError {
     Changed { name: &'static str, key: &'static str },
 }
 
-/// Plans the changes that make the zone's names resolve.
+/// Plans the changes that make `clusterset.local` names resolve.
 pub(super) fn apply(observed: &ObservedDns, requested: Option<DnsMethod>) -> Result<DnsPlan, DnsPlanError> {
     let mut plan = DnsPlan::of(observed);
     if observed.distribution == Distribution::Gke && observed.coredns.is_none() {
@@ -239,7 +240,8 @@ impl ObservedDns {
     }
 }
 
-/// Plans for CoreDNS. Its blocks are in one ConfigMap, or in two if a provider manages the first.
+/// Plans the changes for CoreDNS. The server block goes into the ConfigMap `coredns`, or into `coredns-custom` if a provider
+/// manages `coredns`.
 fn coredns(
     observed: &ObservedDns,
     server: &CorednsDeployment,
@@ -346,7 +348,8 @@ fn node_local(observed: &ObservedDns, main: &Corefile, plan: &mut DnsPlan) {
     let Some(text) = observed.node_local.as_ref().and_then(|map| map.data.get(NODE_LOCAL_KEY)) else {
         return;
     };
-    // NodeLocal DNSCache generates a server block for each stub domain, and rejects two blocks for one zone.
+    // Nothing to add if kube-dns has a stub domain for `clusterset.local`: NodeLocal DNSCache generates a server block for
+    // each stub domain, and rejects two blocks for one zone.
     if observed
         .kube_dns
         .as_ref()
@@ -404,7 +407,7 @@ fn auto_mode(service: IpAddr) -> ManualSetting {
     }
 }
 
-/// Whether an unmanaged block that CoreDNS imports answers for the zone.
+/// Whether a server block in `coredns-custom` that Sealane did not write answers for `clusterset.local`.
 fn others_serve(custom: &DnsConfigMap) -> bool {
     let mut blocks =
         custom.data.iter().filter(|(key, _)| key.ends_with(".server") && key.as_str() != OWN_KEY);

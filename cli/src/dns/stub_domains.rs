@@ -1,18 +1,19 @@
-//! Edits `stubDomains` of kube-dns. It is a JSON object without comments, so an annotation records our entry.
+//! Edits `stubDomains` of kube-dns. The value is a JSON object without comments, so an annotation records which entry
+//! Sealane wrote.
 
 use super::delegation::{TextEdit, ZONE};
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 
-/// Why the value cannot be parsed.
+/// Why the `stubDomains` value cannot be parsed.
 pub(super) type StubDomainsError = serde_json::Error;
 
-/// The entry for the zone, which is also recorded in the annotation.
+/// The `stubDomains` entry for `clusterset.local`, which is also recorded in the annotation.
 pub(super) fn servers(address: IpAddr) -> String {
     json!([address]).to_string()
 }
 
-/// Returns the value with our servers in it. `mark` is the entry that we wrote before.
+/// Returns the `stubDomains` value with `servers` set for `clusterset.local`. `mark` is the entry that Sealane wrote before.
 pub(super) fn apply(value: &str, mark: Option<&str>, servers: &str) -> Result<TextEdit, StubDomainsError> {
     let mut domains = domains(value)?;
     match domains.get(ZONE).map(Value::to_string) {
@@ -24,7 +25,7 @@ pub(super) fn apply(value: &str, mark: Option<&str>, servers: &str) -> Result<Te
     Ok(TextEdit::Text(Value::Object(domains).to_string()))
 }
 
-/// Returns the value without our servers; empty if no domain is left.
+/// Returns the `stubDomains` value without Sealane's entry; empty if no domain is left.
 pub(super) fn undo(value: &str, mark: &str) -> Result<TextEdit, StubDomainsError> {
     let mut domains = domains(value)?;
     match domains.get(ZONE).map(Value::to_string) {

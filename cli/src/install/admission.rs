@@ -1,8 +1,8 @@
 //! The Admission object of a cluster that `sealane cluster add` installs. Terraform and GitOps admit clusters with the same
-//! object. It lives in the servers' namespace, and they reconcile it from then on.
+//! object. It lives in the federation servers' namespace, and the servers reconcile it once it is written.
 //!
-//! Invariant: an object that another writer created is never changed. The servers admit the cluster before the object
-//! exists, so a user who may not write one is not blocked.
+//! Invariant: an Admission that another writer created is never changed. The servers admit the cluster before its Admission
+//! is written, so a user who may not write Admissions is not blocked.
 
 use super::lanes::{FIELD_MANAGER, is_managed};
 use super::membership::get_optional;
@@ -23,7 +23,7 @@ pub(super) const ADMISSION_RESOURCE: &str = "admissions.sealane.dev";
 /// Makes kubectl show an object's field managers.
 const SHOW_MANAGED_FIELDS: &str = "--show-managed-fields";
 
-/// Rejects a command that the servers would revert, because the cluster's Admission contradicts it.
+/// Rejects a `sealane cluster add` that the servers would revert, because the cluster's existing Admission contradicts it.
 ///
 /// # Errors
 /// Fails with advice on such a conflict, or if the servers do not respond.
@@ -38,7 +38,7 @@ pub(super) async fn ensure_no_conflict(
     check_conflict(hub.cluster().name(), &args.name, &object, unsupported_option)
 }
 
-/// The object that the command would write, if any.
+/// The Admission that `sealane cluster add` would write, if any.
 pub(super) async fn planned(
     servers: ServerAccess<'_>,
     args: &AddArgs,
@@ -51,7 +51,8 @@ pub(super) async fn planned(
     Ok(manifest(args, issuer, &servers.clusters().await?).ok())
 }
 
-/// Writes the object, if the servers are reached by `--federation-context`. If their cluster refuses it, prints why.
+/// Writes the cluster's Admission, if the servers are reached by `--federation-context`. If the servers' cluster refuses it,
+/// prints why.
 pub(super) async fn write(servers: ServerAccess<'_>, args: &AddArgs, issuer: &Issuer) -> Result<()> {
     let ServerAccess::Kubernetes(hub) = servers else { return Ok(()) };
     step("write the cluster's Admission for the servers", async {
@@ -90,7 +91,7 @@ pub(crate) async fn delete_managed(hub: &HubCluster, name: &ClusterName) -> Resu
     })
 }
 
-/// The object, if it exists and the user may read it.
+/// The cluster's Admission, if it exists and the user may read it.
 async fn get_if_visible(hub: &KubectlCluster, name: &ClusterName) -> Result<Option<Value>> {
     match get_optional(hub, &[ADMISSION_RESOURCE, name.as_str(), SHOW_MANAGED_FIELDS]).await {
         Err(error) if error.is::<ProgramFailure>() => Ok(None),
@@ -99,7 +100,8 @@ async fn get_if_visible(hub: &KubectlCluster, name: &ClusterName) -> Result<Opti
 }
 
 async fn put(hub: &KubectlCluster, name: &ClusterName, mut object: Value) -> Result<()> {
-    // The hub may have got the CRD only a moment ago. Ignore errors: the next steps report missing permissions better.
+    // Wait for the Admission CRD, which the servers' cluster may have received only a moment ago. Ignore errors: the next
+    // steps report missing permissions better.
     let crd = format!("customresourcedefinition/{ADMISSION_RESOURCE}");
     let _ = hub.kubectl(&["wait", "--for=condition=Established", "--timeout=20s", &crd], b"").await;
     match get_optional(hub, &[ADMISSION_RESOURCE, name.as_str(), SHOW_MANAGED_FIELDS]).await? {
@@ -111,7 +113,7 @@ async fn put(hub: &KubectlCluster, name: &ClusterName, mut object: Value) -> Res
             ));
             return Ok(());
         }
-        // Recreate it: the servers refuse a cluster that was removed after its object was created.
+        // Recreate a refused Admission: the servers refuse a cluster that was removed after its Admission was created.
         Some(existing) if is_refused(&existing) => delete(hub, name).await?,
         _ => {}
     }
@@ -125,7 +127,7 @@ async fn delete(hub: &KubectlCluster, name: &ClusterName) -> Result<()> {
     hub.kubectl(&["delete", ADMISSION_RESOURCE, name.as_str(), "--ignore-not-found"], b"").await.map(drop)
 }
 
-/// Turns a refusal by the cluster into a warning.
+/// Turns a kubectl failure into a printed warning.
 fn warn_if_refused(done: Result<()>, message: impl FnOnce(&str) -> String) -> Result<()> {
     match done {
         Err(error) => match error.downcast_ref::<ProgramFailure>() {
@@ -139,7 +141,7 @@ fn warn_if_refused(done: Result<()>, message: impl FnOnce(&str) -> String) -> Re
     }
 }
 
-/// The warning for an object that could not be written.
+/// The warning for an Admission that could not be written.
 fn not_written_message(context: &str, stderr: &str) -> String {
     let why = if stderr.contains("no matches for kind") {
         "that cluster does not have the CRD. Install the chart sealane-crds there, and run this command again"
@@ -155,7 +157,8 @@ fn is_refused(object: &Value) -> bool {
     conditions.into_iter().flatten().any(|c| c["type"] == "Accepted" && c["status"] == "False")
 }
 
-/// Checks the command against an existing object.
+/// Rejects `sealane cluster add` if the existing Admission has `removed: true`, or cannot express one of the command's
+/// options.
 fn check_conflict(
     context: &str,
     name: &ClusterName,
@@ -178,10 +181,11 @@ fn check_conflict(
     Ok(())
 }
 
-/// The object for this command line, or the option that an Admission cannot express. Default patterns are omitted.
+/// The Admission for this command line, or the option that an Admission cannot express. Default namespace patterns are
+/// omitted.
 fn manifest(args: &AddArgs, issuer: &Issuer, clusters: &Clusters) -> Result<Value, &'static str> {
     let name = args.name.as_str();
-    // An existing member keeps its trust domain.
+    // `--trust-domain` matters only for a new cluster: an existing member keeps its trust domain.
     if args.trust_domain.is_some() && !clusters.clusters.iter().any(|member| member.name == name) {
         return Err("--trust-domain");
     }

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 /// How long a load balancer may take to be provisioned and to register a target. AWS states 3 to 5 minutes.
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(8 * 60);
-/// A deregistered target gets new connections for about 2 minutes.
+/// How long a terminating gateway keeps serving on AWS: the load balancer sends new connections to a deregistered target for
+/// about 2 minutes.
 pub(super) const GATEWAY_LINGER_SECONDS: u32 = 150;
 
 const ANNOTATION_PREFIX: &str = "service.beta.kubernetes.io/aws-load-balancer-";
@@ -90,7 +91,7 @@ impl AwsPlatform {
             (SCHEME, "internet-facing", !stated.contains_key(INTERNAL_ANNOTATION)),
             // Readiness gates need pods as targets.
             (TARGET_TYPE, "ip", true),
-            // The controller's Service webhook may be turned off.
+            // Set the type explicitly: the Service webhook of the AWS Load Balancer Controller may be turned off.
             (TYPE_ANNOTATION, "external", self.controller),
             // With client IP preservation, a hairpin connection to the client's own node or pod times out.
             (TARGET_GROUP_ATTRIBUTES, "preserve_client_ip.enabled=false", has_nlb),
@@ -190,7 +191,7 @@ mod tests {
             TARGET_GROUP_ATTRIBUTES: client_ip, ATTRIBUTES_ANNOTATION: cross_zone,
         });
         assert_eq!(defaults(AUTO_MODE, &json!({})), expected);
-        // With the type `external`, no controller would create a load balancer.
+        // Without the AWS Load Balancer Controller, the type must not be `external`: nothing would create the load balancer.
         assert_eq!(defaults(CLASSIC, &json!({})), json!({SCHEME: "internet-facing", TARGET_TYPE: "ip"}));
     }
 

@@ -1,5 +1,5 @@
-//! Detects overlapping pod addresses between a new cluster and others in its network. Gateway probes would still pass, but
-//! calls go from pod to pod and would fail.
+//! Detects overlapping pod addresses between a new cluster and others in its network. With an overlap, gateway probes would
+//! still pass, but calls within a network go from pod to pod and would fail.
 //!
 //! The check runs twice: before any change, from the cluster's nodes and the servers' data; and at the end, from the
 //! servers' problems, because two clusters may enter a network at the same time.
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 /// How long to wait for the servers to learn the pod ranges. Agents report them every ten seconds.
 const POD_RANGES_TIMEOUT: Duration = Duration::from_secs(15);
-/// The interval between checks.
+/// The interval between queries to the servers while waiting for pod ranges.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The kubectl output with one line per node: its network annotation, if any, and its pod ranges.
@@ -40,7 +40,7 @@ pub(super) async fn ensure_none(
     else {
         return Ok(());
     };
-    // Without `--network`, the release would keep its current network.
+    // Suggest an explicit `--network`: without it, the Helm release would keep its current network.
     let own = if name == network { "ANOTHER-NAME" } else { name };
     bail!(
         "pods of {name} have the same addresses as pods of {other} ({range}), which is in the network {network}. Calls between \
@@ -79,8 +79,8 @@ async fn predict_overlap(
     }
 }
 
-/// The clusters of a network that a cluster is about to enter. Empty if it is already there, since the command then breaks
-/// nothing.
+/// The clusters of the network that the cluster `name` is about to enter. Empty if it is already in that network, since the
+/// command then creates no new overlap.
 fn neighbours<'a>(members: &'a [Member], name: &str, network: &str) -> Vec<&'a Member> {
     let all: Vec<&Member> = members.iter().filter(|member| member.network == network).collect();
     if all.iter().any(|member| member.name == name) { Vec::new() } else { all }
@@ -113,8 +113,8 @@ fn first_overlap(own: &[Cidr], others: &[&Member]) -> Option<(String, Cidr)> {
     })
 }
 
-/// The servers' overlap problem for this cluster, with advice; `None` if there is none. `stated` is the cluster's intended
-/// network.
+/// The pod address overlap that the servers report for the cluster `name`, with advice; `None` if there is none. `stated` is
+/// the cluster's intended network.
 pub(super) async fn find(
     servers: ServerAccess<'_>,
     name: &str,
@@ -138,7 +138,8 @@ pub(super) async fn find(
     }
 }
 
-/// The clusters of its network, including itself. `None` until the servers know the cluster in its intended network.
+/// The clusters in the same network as the cluster `name`, including itself. `None` until the servers know the cluster in
+/// its intended network.
 fn network<'a>(members: &'a [Member], name: &str, stated: Option<&NetworkName>) -> Option<Vec<&'a str>> {
     let own = members.iter().find(|member| member.name == name)?;
     if stated.is_some_and(|stated| own.network != stated.as_str()) {
@@ -148,8 +149,8 @@ fn network<'a>(members: &'a [Member], name: &str, stated: Option<&NetworkName>) 
     Some(overlap.map(|member| member.name.as_str()).collect())
 }
 
-/// Finds the overlap problem between a cluster and another of its network. Its subject is the cluster that joined later. If
-/// that is the other one, the message names this one.
+/// Finds the overlap problem between the cluster `name` and another cluster of its network. The problem's subject is
+/// whichever joined later, so `name` is either the subject or appears in the message.
 fn of<'a>(problems: &'a [Problem], network: &[&str], name: &str) -> Option<&'a Problem> {
     let names = |message: &str| {
         message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').any(|word| word == name)

@@ -19,7 +19,7 @@ pub(super) const AGENT_STATEFULSET: &str = "sealane-agent";
 pub(super) enum NotCallableReason {
     /// The cluster's gateways have no external address, and will not get one.
     NoAddress,
-    /// The federation allows it no exports.
+    /// The cluster's export grant allows no namespace.
     NoExports,
 }
 
@@ -50,7 +50,8 @@ pub(super) async fn find(
     Ok(of(&service, &agent, exports.as_ref()))
 }
 
-/// Decides from the gateways' Service, the agent's StatefulSet and the export grant.
+/// Why the cluster is not callable, decided from the gateways' Service, the agent's StatefulSet and the export grant; `None`
+/// if it is callable.
 fn of(service: &Value, agent: &Value, exports: Option<&NamespaceGrant>) -> Option<NotCallableReason> {
     if exports.is_some_and(NamespaceGrant::is_empty) {
         return Some(NotCallableReason::NoExports);

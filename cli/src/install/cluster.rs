@@ -32,9 +32,9 @@ struct ClusterAddOutput {
     cluster: String,
     federation: String,
     trust_domain: String,
-    /// The clusters that its probes reach. Their probes reach it too, unless it is not callable.
+    /// The clusters that the new cluster's probes reach. Their probes reach the new cluster too, unless it is not callable.
     reached: Vec<String>,
-    /// Why other clusters cannot call it; `null` if they can, or if it has no gateways.
+    /// Why other clusters cannot call the new cluster; `null` if they can, or if it has no gateways.
     uncalled: Option<NotCallableReason>,
 }
 
@@ -60,7 +60,7 @@ pub async fn run(
     let current_values = current_values.unwrap_or_else(|| json!({}));
     let membership = MembershipState::of(servers, &cluster);
     let membership = step("check whether the cluster is already a member", membership).await?;
-    // Check outside the step, whose name would mislead in the error.
+    // Check outside `step`, which would prefix the error with a misleading step name.
     membership.ensure_can_join(&cluster, &args.name)?;
     let issuer = step("read the cluster's token signing keys", issuer(&cluster, args, &platform)).await?;
     admission::ensure_no_conflict(servers, args, &issuer).await?;
@@ -104,7 +104,7 @@ pub async fn run(
         )
         .await?;
     }
-    // Do this early: a DNS server may take two minutes to reload.
+    // Configure DNS before waiting for the gateways: a DNS server may take two minutes to reload.
     step("configure the cluster's DNS for clusterset.local", dns_setup::configure_dns(&cluster, context))
         .await?;
     let (reached, not_callable) =
@@ -166,8 +166,8 @@ async fn configure_load_balancer(
     Ok(aws.readiness_gate_labels())
 }
 
-/// The cluster's configured network, if any. The `--values` files take precedence, so they are rendered here if they can be
-/// read twice.
+/// The cluster's configured network, if any. The `--values` files take precedence, so the chart is rendered with them to
+/// find it, unless one is a pipe that can be read only once.
 async fn network(
     servers: ServerAccess<'_>,
     release: ChartRelease<'_>,

@@ -124,7 +124,7 @@ pub(crate) async fn admit(servers: ServerAccess<'_>, args: &AddArgs, issuer: Iss
     }
 }
 
-/// The result of a dry run, which changes nothing.
+/// The join settings that `sealane cluster add --dry-run` prints. Changes nothing.
 pub(crate) async fn preview(
     servers: ServerAccess<'_>,
     args: &AddArgs,
@@ -169,7 +169,7 @@ async fn add(context: &AdminContext, args: &AddArgs, issuer: Issuer) -> Result<J
     join_values(context, &args.name, reply)
 }
 
-/// Runs the command, or its dry run, in a server's pod. Local files are passed on standard input.
+/// Runs `sealane cluster add`, or its dry run, in a server's pod. Local files are passed on standard input.
 async fn add_in_pod(hub: &HubCluster, args: &AddArgs, issuer: &Issuer, dry_run: bool) -> Result<JoinValues> {
     let (command, input) = pod_command(args, issuer, dry_run);
     let stdout = hub.sealane(&command, &input).await?;
@@ -239,7 +239,8 @@ fn read(path: &Path, max_size: usize) -> Result<Vec<u8>> {
     Ok(if bytes.len() > max_size { bytes } else { decode(&bytes).into_bytes() })
 }
 
-/// Converts the reply, and rejects a root or federation that the context does not trust.
+/// Converts the servers' reply into the agent's join settings, and rejects a root or federation that the administrator's
+/// context does not trust.
 fn join_values(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> Result<JoinValues> {
     let root = RootHash(
         reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?,
@@ -298,7 +299,8 @@ mod tests {
         assert!(parse(&[]).is_err());
         assert!(parse(&["--jwks", "f", "--oidc-ca", "c"]).is_err());
         assert!(parse(&["--jwks", "f", "--oidc-issuer", "https://a"]).is_ok());
-        // The keys can also come from the cluster. Without access to it nothing is installed.
+        // The issuer's keys can also be read from the cluster, with `--kube-context`. Without that option nothing is
+        // installed.
         assert!(parse(&["--kube-context", "east", "--network", "flat"]).is_ok());
         assert!(parse(&["--jwks", "f", "--network", "flat"]).is_err());
         assert!(parse(&["--jwks", "f", "--values", "v"]).is_err());

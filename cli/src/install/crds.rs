@@ -1,5 +1,5 @@
-//! Sealane's CRDs. They are a separate release in every cluster, because they outlive an uninstall, and another product may
-//! have installed some of them.
+//! Sealane's CRDs. They are a separate Helm release in every cluster, because they outlive an uninstall, and another product
+//! may have installed some of them.
 
 use super::membership::get_optional;
 use super::release::ChartRelease;
@@ -16,21 +16,21 @@ pub(super) fn release_for<'a>(other: &ChartRelease<'a>) -> ChartRelease<'a> {
     ChartRelease { chart: CHART, files: &[], ..*other }
 }
 
-/// Installs the CRDs in the servers' cluster. Servers use only Admission and run without it, so a user who may not create
-/// CRDs gets a warning, not an error.
+/// Installs the CRDs in the servers' cluster. The servers use only the Admission CRD and also run without it, so a user who
+/// may not create CRDs gets a warning, not an error.
 pub(super) async fn for_servers(servers: &ChartRelease<'_>) -> Result<()> {
     let cluster = servers.cluster;
     if may_create(cluster).await {
         return release_for(servers).install(&json!({})).await;
     }
-    // An administrator may have installed them already.
+    // Warn only if the Admission CRD is missing: an administrator may have installed it already.
     if matches!(get_optional(cluster, &[admission::ADMISSION_RESOURCE]).await, Ok(None)) {
         print_progress(&missing_permission_message(cluster.name()));
     }
     Ok(())
 }
 
-/// Whether the user may create CRDs. If the review fails, assume so and let the attempt decide.
+/// Whether the user may create CRDs. If the access review fails, returns true, so that the installation is attempted.
 async fn may_create(cluster: &KubectlCluster) -> bool {
     let attributes =
         json!({"group": "apiextensions.k8s.io", "resource": "customresourcedefinitions", "verb": "create"});

@@ -10,11 +10,11 @@ use sealane_core::name::Namespace;
 use std::io::Write;
 use tempfile::NamedTempFile;
 
-/// Makes the names resolve, or prints what is left to do.
+/// Makes `clusterset.local` names resolve in the cluster, or prints what the user must configure.
 pub(super) async fn configure_dns(cluster: &KubectlCluster, context: &str) -> Result<()> {
     let (dns, plan) = match plan_dns(cluster, context).await {
         Ok(found) => found,
-        // A cluster with an unsupported DNS server is still a member.
+        // Do not fail the installation: a cluster with an unsupported DNS server is still a member.
         Err(why) => {
             print_progress(&manual_step_message(context, Some(&why)));
             return Ok(());
@@ -39,7 +39,7 @@ async fn plan_dns(cluster: &KubectlCluster, context: &str) -> Result<(Dns, DnsPl
     Ok((dns, plan))
 }
 
-/// Writes the cluster's kubeconfig to one private file. The user's may be spread over several.
+/// Writes the cluster's kubeconfig to one private file. The user's kubeconfig may be spread over several files.
 async fn kubeconfig(cluster: &KubectlCluster) -> Result<NamedTempFile> {
     let text = cluster.kubectl(&["config", "view", "--raw", "--minify", "--flatten"], b"").await?;
     let mut file = NamedTempFile::new().context("cannot create a temporary file for the kubeconfig")?;
@@ -47,7 +47,7 @@ async fn kubeconfig(cluster: &KubectlCluster) -> Result<NamedTempFile> {
     Ok(file)
 }
 
-/// Whether changes to the DNS server's configuration persist. Clouds overwrite them.
+/// Whether changes to the DNS server's configuration persist on this distribution. Managed cloud platforms overwrite them.
 fn is_self_managed(distribution: Distribution) -> bool {
     matches!(distribution, Distribution::Kind | Distribution::Kubeadm)
 }

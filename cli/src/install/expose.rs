@@ -1,5 +1,5 @@
-//! How other clusters reach this one. Servers advertise their addresses to each other, so those are determined before the
-//! installation. The agent finds the gateways' addresses.
+//! How other clusters reach this cluster's servers and gateways. Servers advertise their addresses to each other, so their
+//! addresses are determined before the installation. The agent discovers the gateways' addresses.
 
 use super::platform::Platform;
 use super::release::ChartRelease;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 /// How long a load balancer may take to get an address.
 const LOAD_BALANCER_TIMEOUT: Duration = Duration::from_secs(300);
-/// The interval between checks for that address.
+/// The interval between checks for a load balancer's address.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of node addresses to advertise.
 const MAX_NODE_ADDRESSES: usize = 3;
@@ -106,7 +106,8 @@ fn host(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
 }
 
-/// The chart values for servers exposed this way. `hosts` are nodes, or one load balancer for each server.
+/// The chart values that expose the servers in the given mode. `hosts` are node addresses, or one load balancer for each
+/// server.
 pub(super) fn servers(expose: Expose, hosts: &[String], count: u8) -> Value {
     let indexed_hosts = || (0..u16::from(count)).zip(hosts.iter().cycle());
     let address = |host: &String, (grpc, status): (u16, u16)| {
@@ -137,8 +138,8 @@ pub(super) fn servers(expose: Expose, hosts: &[String], count: u8) -> Value {
     }
 }
 
-/// The chart values for gateways exposed this way. The agent discovers and tracks their addresses, since nodes and load
-/// balancers change.
+/// The chart values that expose the gateways in the given mode. The agent discovers and tracks their addresses, since nodes
+/// and load balancers change.
 pub(super) fn gateway(expose: Expose) -> Value {
     let service = match expose {
         Expose::NodePort => json!({"type": "NodePort", "nodePort": GATEWAY_NODE_PORT}),

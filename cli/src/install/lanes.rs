@@ -1,5 +1,5 @@
-//! Checks by their probes that a new cluster's gateway and another cluster's reach each other. For a cluster that only calls
-//! others, the outbound direction is enough.
+//! Checks that the gateways of a new cluster and of another cluster reach each other, using the results of their health
+//! probes. For a cluster that only calls others, the outbound direction is enough.
 //!
 //! Clusters that share no service do not learn or probe each other's gateways. So the new cluster exports an empty Service
 //! during the check.
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 /// The timeout for probes to succeed.
 const PROBE_WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-/// The interval between checks.
+/// The interval between queries to the servers for probe results.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The Service that is exported for the test, in a namespace that every cluster has.
 const TEST_SERVICE_NAME: &str = "sealane-joining";
@@ -24,14 +24,14 @@ const NAMESPACE: &str = "--namespace=default";
 /// The field manager of everything that this command applies.
 pub(super) const FIELD_MANAGER: &str = "sealane";
 
-/// The state of the lanes between a cluster and the others that have gateways.
+/// The state of the lanes (probed connections) between the new cluster and the other clusters that have gateways.
 #[derive(Debug, PartialEq, Eq)]
 enum LaneCheck {
     /// No other live cluster has gateways.
     NoPeers,
-    /// Probes pass between it and these clusters, in every possible direction.
+    /// Probes pass between the new cluster and these clusters, in every possible direction.
     Up(Vec<String>),
-    /// Probes pass with no other cluster. Has the state of each direction, and whether waiting can help.
+    /// Probes pass with no other cluster. `why` describes each direction, and `probes` says whether waiting can help.
     NotUp { why: Vec<String>, probes: ProbeProgress },
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn verify_lanes(
     registration_timeout: Duration,
 ) -> Result<Vec<String>> {
     let reached = wait_for_lanes(servers, cluster, name, not_callable, registration_timeout).await;
-    // This also cleans up after an interrupted earlier run.
+    // Always delete the test export: an interrupted earlier run may have left one.
     let cleanup = delete_test_export(cluster).await;
     let reached = reached?;
     cleanup.map(|()| reached)
@@ -119,7 +119,8 @@ async fn check_lanes(
     Ok(evaluate_lanes(&servers.clusters().await?.clusters, name, not_callable))
 }
 
-/// The timeout for probes to succeed. It allows for another cluster's load balancer being as new as this cluster's.
+/// The timeout for probes to succeed. It is longer if any member is behind an AWS load balancer, which may still be
+/// registering its targets.
 fn probe_timeout(members: &[Member], registration_timeout: Duration) -> Duration {
     let mut gateways = members.iter().flat_map(|member| &member.gateways);
     if gateways.any(|gateway| aws::is_load_balancer_address(&gateway.address)) {
@@ -172,7 +173,7 @@ async fn wait(
 
 /// Exports a Service without endpoints, so that the clusters start probing each other.
 async fn create_test_export(cluster: &KubectlCluster) -> Result<()> {
-    // The API server records no field manager for an object that has only a name.
+    // Add a label: the API server records no field manager for an object that has only a name.
     let labels = json!({"app.kubernetes.io/managed-by": FIELD_MANAGER});
     let metadata = json!({"name": TEST_SERVICE_NAME, "namespace": "default", "labels": labels});
     let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
@@ -216,7 +217,8 @@ fn evaluate_lanes(members: &[Member], name: &str, not_callable: Option<NotCallab
     LaneCheck::NotUp { why: all.into_iter().map(|(from, to)| describe_direction(from, to)).collect(), probes }
 }
 
-/// The directions that can be up between a cluster and another.
+/// The directions in which probes can pass between the new cluster and another: outbound, and also inbound if the new
+/// cluster is callable.
 fn directions<'a>(
     own: &'a Member,
     other: &'a Member,
@@ -225,7 +227,7 @@ fn directions<'a>(
     std::iter::once((own, other)).chain(not_callable.is_none().then_some((other, own)))
 }
 
-/// Describes the state of one direction.
+/// Describes the probe result from one cluster to another.
 fn describe_direction(from: &Member, to: &Member) -> String {
     let verdict = match lane(from, to) {
         Some(LaneVerdict::Up) => "passes".to_owned(),
@@ -282,7 +284,7 @@ pub(super) mod tests {
         let entry = |manager: &str| json!({"manager": manager, "operation": "Apply"});
         let status = json!({"manager": "sealane-agent", "operation": "Apply", "subresource": "status"});
         assert!(ours(json!([entry("sealane"), status])).unwrap());
-        // Applying an existing object adds a field manager entry.
+        // Applying an object that another writer created adds a second field manager entry.
         for others in
             [json!([entry("kubectl")]), json!([entry("kubectl"), entry("sealane")]), json!([status])]
         {
@@ -307,7 +309,7 @@ pub(super) mod tests {
             not_up(&["west to east: not probed yet", "east to west: not probed yet"], ProbeProgress::Pending);
         assert_eq!(evaluate(&[member("east", &[]), member("west", &[])]), expected);
 
-        // The cluster should be reachable, but is not.
+        // The cluster should be callable, but its gateways have no address.
         let unreached = Member { gateways: Vec::new(), ..member("west", &[("east", "up")]) };
         let why = ["west to east: passes", "east to west: the gateways of west have no address yet"];
         assert_eq!(evaluate(&[member("east", &[]), unreached]), not_up(&why, ProbeProgress::Ran));

@@ -17,19 +17,20 @@ const NAME_PROPERTY: &str = "cluster.clusterset.k8s.io";
 /// The ClusterProperty that holds a cluster's ClusterSet, which is its federation.
 const CLUSTERSET_PROPERTY: &str = "clusterset.k8s.io";
 
-/// The agent's flag that names its federation. An agent that was removed from it keeps its identity.
+/// The agent's flag that names its federation. An agent that was removed from the federation still has this flag and its
+/// identity.
 const JOIN_FEDERATION_FLAG: &str = "--join-federation=";
 
 /// A cluster's identity, as read from the cluster itself.
 #[derive(Debug)]
 struct ClusterSelfIdentity {
-    /// The UID of its namespace kube-system, by which the servers identify it.
+    /// The UID of the cluster's namespace kube-system, by which the servers identify the cluster.
     uid: String,
     /// The cluster's name, from its ClusterProperty.
     name: Option<String>,
     /// The cluster's federation, from its ClusterProperty or else from its agent.
     federation: Option<String>,
-    /// Whether another product wrote that ClusterProperty.
+    /// Whether another product wrote the ClusterProperty that names the cluster's ClusterSet.
     is_foreign_clusterset: bool,
 }
 
@@ -88,7 +89,8 @@ fn value(property: &Value) -> Option<String> {
     property["spec"]["value"].as_str().map(str::to_owned)
 }
 
-/// Gets an object, if it exists. A cluster that never was a member may not even have its CRD.
+/// Gets an object with kubectl; `None` if it does not exist. A cluster that never was a member may not even have the
+/// object's CRD.
 pub(super) async fn get_optional(cluster: &KubectlCluster, args: &[&str]) -> Result<Option<Value>> {
     match cluster.get(args).await {
         Ok(object) => Ok(Some(object)),
@@ -113,8 +115,8 @@ fn is_absent(stderr: &str) -> bool {
     stderr.contains("(NotFound)") || stderr.contains("the server doesn't have a resource type")
 }
 
-/// Rejects a cluster whose agent belongs to another federation, which it would silently leave. Also rejects another
-/// product's ClusterSet, from which an agent refuses to join.
+/// Rejects a cluster that belongs to another federation, which the installation would make it leave silently. Also rejects a
+/// cluster in another product's ClusterSet, because its agent would refuse to join.
 fn ensure_same_federation(context: &str, own: &ClusterSelfIdentity, federation: &str) -> Result<()> {
     let Some(other) = own.federation.as_deref().filter(|other| *other != federation) else { return Ok(()) };
     ensure!(
@@ -150,7 +152,8 @@ fn check_name(name: &str, context: &str, own: &ClusterSelfIdentity, members: &[M
          or another context. If the other cluster is permanently gone, run `sealane cluster remove {name}` \
          first"
     );
-    // Otherwise its agent would wait until the names match or the property is deleted.
+    // Reject a name that differs from the cluster's ClusterProperty: the agent would wait until the names match or the
+    // property is deleted.
     let called = own.name.as_deref().unwrap_or(name);
     ensure!(
         called == name,

@@ -1,6 +1,6 @@
-//! Gateways that `sealane uninstall` left running. It deletes the agent and the cluster's root, and the next agent creates a
-//! new root. These gateways stay ready, but trust the old root until the kubelet delivers the new one, about a minute later.
-//! No peer accepts their certificates meanwhile, so they are replaced.
+//! Gateways that `sealane uninstall` left running. That command deletes the agent and the cluster's root CA, and the next
+//! agent creates a new root. These gateways stay ready, but trust the old root until the kubelet delivers the new one, about
+//! a minute later. No peer accepts their certificates during that minute, so they are replaced.
 
 use super::client_only::AGENT_STATEFULSET;
 use super::membership::get_optional;
@@ -22,7 +22,7 @@ pub(super) async fn find(cluster: &KubectlCluster) -> Result<Vec<String>> {
     ))
 }
 
-/// Deletes the pods once the new agent is ready. They carry no call by then, so they get no time to drain.
+/// Deletes the orphaned gateway pods once the new agent is ready. They carry no calls by then, so they get no time to drain.
 pub(super) async fn replace(cluster: &KubectlCluster, pods: &[String]) -> Result<()> {
     let mut args = vec!["delete", "pods", "--ignore-not-found", "--grace-period=1", "--wait=false"];
     args.extend(pods.iter().map(String::as_str));

@@ -19,7 +19,8 @@ const OIDC_DISCOVERY: &str = "/.well-known/openid-configuration";
 const API_SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
 const FARGATE_NODES: &str = "/api/v1/nodes?limit=1&labelSelector=eks.amazonaws.com/compute-type%3Dfargate";
 const OTHER_NODES: &str = "/api/v1/nodes?limit=1&labelSelector=eks.amazonaws.com/compute-type!%3Dfargate";
-/// Used to detect the AWS Load Balancer Controller, because its CRDs outlive it and its webhooks do not.
+/// The API path of the mutating webhooks. The AWS Load Balancer Controller is detected by its webhooks, because its CRDs
+/// remain after it is uninstalled.
 const WEBHOOKS_PATH: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
 const AUTO_MODE_RESOURCES: &str = "/apis/eks.amazonaws.com/v1";
 /// The admission policy that identifies AKS Automatic: AKS Standard does not have it.
@@ -76,7 +77,7 @@ pub(crate) struct Platform {
     pub(crate) limitations: Vec<PlatformLimitation>,
 }
 
-/// A known limitation of a platform.
+/// A known limitation of a Kubernetes platform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PlatformLimitation {
     /// All pods run on EKS Fargate.

@@ -54,7 +54,8 @@ impl ChartRelease<'_> {
         let chart = self.charts.path(self.chart);
         let mut args = vec!["template", self.chart, &chart];
         if self.chart == crds::CHART {
-            // The values files belong to another chart, and would fail this one's schema.
+            // Skip schema validation: the user's values files belong to another chart, and would fail the CRD chart's
+            // schema.
             words.push("--skip-schema-validation");
         }
         args.extend(files.iter().map(String::as_str));

@@ -8,12 +8,12 @@ use tokio::time::{Instant, sleep};
 
 /// How long an image pull may keep failing. A node tries about three times in this period.
 const IMAGE_PULL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval between checks.
+/// The interval between checks of a rollout's status.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The waiting reasons of a container that cannot get its image.
 const IMAGE_ERROR_REASONS: [&str; 4] =
     ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
-/// The reasons among those that a retry cannot fix.
+/// The entries of `IMAGE_ERROR_REASONS` that a retry cannot fix.
 const PERMANENT_IMAGE_ERRORS: [&str; 2] = ["ErrImageNeverPull", "InvalidImageName"];
 
 /// Waits until all workloads of a component are ready. Behind a load balancer, each pod may take `registration_timeout` longer.
@@ -102,8 +102,8 @@ async fn roll_out(cluster: &KubectlCluster, workload: &str, selector: &str, time
     Ok(())
 }
 
-/// Drops pods from an earlier run that lack their image. They stay until new ones are ready, but do not block the rollout.
-/// The workload is read only if a pod lacks an image.
+/// Removes from the list the pods of an earlier rollout that cannot pull an image the workload no longer uses. Such pods
+/// stay until new ones are ready, but do not block the rollout. The workload is read only if a pod lacks an image.
 async fn without_stale_pods(
     mut pods: Vec<UnreadyPod>,
     workload: impl Future<Output = Result<Value>>,

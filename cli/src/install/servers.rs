@@ -69,7 +69,7 @@ struct FederationInstallOutput {
     federation: String,
     servers: Vec<Value>,
     context: String,
-    /// Another federation that the cluster is a member of; `null` if there is none.
+    /// The id of another federation that the servers' cluster is a member of; `null` if there is none.
     member_of: Option<String>,
 }
 
@@ -113,7 +113,8 @@ async fn install(args: InstallArgs) -> Result<()> {
     let timeout = platform.registration_timeout();
     step("start the servers", rollout::wait_ready(&cluster, "federation", timeout)).await?;
     let mut installed = step("query the servers", ask_with_retries(&args.kube_context, timeout)).await?;
-    // Ignore errors: the user may not be allowed to read it, and it is only informational.
+    // Ignore errors: the user may not be allowed to read the cluster's ClusterProperty, and the membership is only
+    // informational.
     let member_of = membership::federation(&cluster).await.ok().flatten();
     installed.member_of = member_of.filter(|other| *other != installed.federation);
     output::print(args.output, &installed, text)

@@ -1,5 +1,6 @@
-//! Access to federation servers on Kubernetes from outside. The command runs in a server's pod, which has an administrator's
-//! context. So no key leaves that cluster, and anyone who may `kubectl exec` there is an administrator.
+//! Access to federation servers on Kubernetes from outside their cluster. Commands run in a server's pod, which has an
+//! administrator's context. So no key leaves the servers' cluster, and anyone who may `kubectl exec` in those pods is an
+//! administrator.
 
 use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure, ROLLOUT_TIMEOUT, selector};
 use anyhow::{Context, Result, anyhow};
@@ -13,7 +14,7 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
-/// Selects any server's pod; kubectl prefers a ready one.
+/// The kubectl arguments that run a command in any server's pod; kubectl prefers a ready one.
 pub(crate) const KUBECTL_EXEC_ARGS: [&str; 3] =
     ["exec", "statefulset/sealane-federation", "--container=server"];
 pub(crate) const SEALANE_COMMAND_ARGS: [&str; 2] = ["--", "/sealane"];
@@ -28,7 +29,7 @@ pub(crate) const OTHER_VERSION_MESSAGE: &str =
 pub enum ServerAccess<'a> {
     /// Directly, with a local administrator's context.
     Direct(&'a AdminContext),
-    /// By `kubectl exec` in their pods.
+    /// By `kubectl exec` in the servers' pods.
     Kubernetes(&'a HubCluster),
 }
 
@@ -101,7 +102,7 @@ impl HubCluster {
                 Ok(output) => return Ok(output),
                 Err(error) => error,
             };
-            // Without a container the command did not run, so a retry is safe.
+            // Retry only if the server container has not started: the command then did not run, so a retry is safe.
             let starts =
                 error.downcast_ref::<ProgramFailure>().is_some_and(|refused| is_starting(&refused.stderr));
             if !starts || started.elapsed() > ROLLOUT_TIMEOUT {
@@ -133,8 +134,8 @@ impl HubCluster {
         serde_json::from_str(&output).context(OTHER_VERSION_MESSAGE)
     }
 
-    /// The context's name, unless the servers' cluster is one of these members. Also returns it if the user may not read the
-    /// cluster's UID.
+    /// The kubeconfig context of the servers' cluster; `None` if that cluster is one of these members. If the user may not
+    /// read the cluster's UID, it counts as not a member.
     pub(crate) async fn name_unless_member(&self, clusters: &[Member]) -> Option<String> {
         let uid = self.0.uid().await.ok();
         let is_member = uid.is_some() && clusters.iter().any(|cluster| cluster.uid == uid);

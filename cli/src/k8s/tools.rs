@@ -20,7 +20,7 @@ use tokio::time::timeout;
 pub(crate) const NAMESPACE: &str = "sealane-system";
 /// How long a workload may take to become ready.
 pub(crate) const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(300);
-/// The timeout for one invocation.
+/// The timeout for one run of kubectl or helm.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 /// How much of a failed program's standard error is kept.
 const MAX_STDERR_CHARS: usize = 2_000;
@@ -74,7 +74,7 @@ impl KubectlCluster {
         serde_json::from_str(&text).context("kubectl did not print JSON")
     }
 
-    /// The UID of its namespace kube-system, by which the servers identify it.
+    /// The UID of the cluster's namespace kube-system, by which the servers identify the cluster.
     pub(crate) async fn uid(&self) -> Result<String> {
         let system = self.get(&["namespace/kube-system"]).await?;
         let uid = system["metadata"]["uid"].as_str().context("the namespace kube-system has no UID")?;
@@ -95,7 +95,8 @@ impl KubectlCluster {
         run(HELM, command, b"").await.map_err(|error| self.explain_error(error))
     }
 
-    /// Starts `kubectl port-forward` to a pod, until the child is dropped. Its first line names the local port.
+    /// Starts `kubectl port-forward` to a pod, until the child is dropped. The first line that kubectl prints names the
+    /// local port.
     pub(crate) fn forward(&self, pod: &str, local: Option<u16>, port: u16) -> Result<Child> {
         let mut command = self.command();
         let ports = format!("{}:{port}", local.map(|local| local.to_string()).unwrap_or_default());
@@ -179,7 +180,7 @@ async fn run(program: ExternalProgram, command: Command, input: &[u8]) -> Result
     let mut child = command.spawn().map_err(|error| program.spawn_error(error))?;
     let mut stdin = child.stdin.take().context("it has no standard input")?;
     let write = async move {
-        // Ignore the error: a program that stops reading either reports why, or needs no more.
+        // Ignore a write error on standard input: a program that stops reading either reports why, or needs no more input.
         let _ = stdin.write_all(input).await;
         drop(stdin);
     };

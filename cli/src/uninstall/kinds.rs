@@ -67,7 +67,7 @@ pub(super) const LABELLED_KINDS: [(UninstallKind, &str); 4] = [
     (ROOTS, MANAGED_BY),
 ];
 
-/// The users' kinds on which agents write conditions.
+/// The kinds of user-owned objects on which agents write status conditions.
 pub(super) const WITH_OUR_CONDITIONS: [UninstallKind; 2] = [SERVICE_EXPORT, ACCESS_POLICY];
 
 /// The objects that are found by name, each with its ownership check.

@@ -10,7 +10,7 @@ pub(super) const AGENT_SELECTOR: &str = "app.kubernetes.io/name=sealane,app.kube
 /// The evidence required to treat an object as managed by Sealane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OwnershipCheck {
-    /// Our label, and our entry in `managedFields`.
+    /// The object has Sealane's label, and the agents' entry in `managedFields`.
     Written,
     /// The object has Sealane's label.
     Labelled,

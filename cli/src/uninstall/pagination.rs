@@ -10,7 +10,7 @@ use sealane_agent_k8s::object::LenientObject;
 
 /// The number of objects per page.
 pub(super) const PAGE_SIZE: u32 = 500;
-/// How often a listing restarts after its continue token has expired.
+/// The maximum number of times that a listing restarts after its continue token has expired.
 const MAX_RELISTS: usize = 10;
 
 /// The objects of one page.

@@ -28,7 +28,8 @@ use std::time::Duration;
 use token_mac::TokenSealKey;
 use zeroize::Zeroizing;
 
-/// The bundle's refresh hint, in seconds. The servers push updates; the hint is for other consumers.
+/// The trust bundle's refresh hint, in seconds. The servers push bundle updates to Sealane's components; the hint is for
+/// other consumers.
 const REFRESH_HINT_S: u32 = 300;
 /// Size limit of a root certificate file or the stored root state.
 const MAX_FILE_BYTES: u64 = 256 * 1024;
@@ -126,7 +127,8 @@ impl ClusterCa {
     ) -> Result<Self, CaError> {
         if let Some(text) = state.roots()? {
             let ca = ClusterCa::new(CaRoots::from_json(&text)?, domain)?;
-            // Older versions read only these files, and the last change may not have reached them.
+            // Mirror the root to the separate certificate and key files: older versions read only those, and the last
+            // rotation may not have reached them.
             state.mirror_root(&ca.root_pem(), &ca.key_pem())?;
             return Ok(ca);
         }
@@ -229,12 +231,13 @@ impl ClusterCa {
         }
     }
 
-    /// The seal for new workload tokens. It proves that an agent of this cluster created them.
+    /// The key that seals (authenticates) new workload tokens. A seal proves that an agent of this cluster created the
+    /// token.
     pub(crate) fn seal(&self) -> TokenSealKey {
         self.current.load().roots.seal()
     }
 
-    /// Whether a token's secret carries a seal of this cluster.
+    /// Whether a workload token's secret carries a valid seal, which proves that an agent of this cluster created it.
     pub(crate) fn verify_seal(&self, secret: &[u8]) -> bool {
         self.current.load().roots.seals().any(|seal| seal.verify(secret))
     }
@@ -250,7 +253,7 @@ impl ClusterCa {
     /// Issues a certificate that is bound to a pod UID.
     ///
     /// # Errors
-    /// Like [`ClusterCa::issue`], but binds the certificate to one pod.
+    /// Fails like [`ClusterCa::issue`].
     pub fn issue_to_pod(
         &self,
         key: &PublicKey,
@@ -369,7 +372,7 @@ mod tests {
         assert!(1 < second.record().sequence && second.record().sequence < third.record().sequence);
         let again = ClusterCa::load(third.root_pem().as_bytes(), third.key_pem().as_bytes(), &east).unwrap();
         assert_eq!(again.record(), third.record());
-        // Issued certificates verify against the root regardless of the rest of its subject.
+        // Issued certificates verify against the root, whatever else the root's subject name contains.
         let identity = again.own_identity(Duration::from_secs(60)).unwrap();
         let chain = identity.chain();
         let verified = verify_chain(

@@ -133,7 +133,7 @@ impl EnrollError {
     }
 }
 
-// Not `#[from]`: as a source, the status would be printed again, with its gRPC code.
+// A manual conversion instead of `#[from]`: as an error source, the status would be printed again, with its gRPC code.
 impl From<Box<tonic::Status>> for EnrollError {
     fn from(status: Box<tonic::Status>) -> Self {
         EnrollError::Call(status)

@@ -1,4 +1,4 @@
-//! Warns about certificates that expire soon and should have been renewed: in the log, and as Events on Kubernetes. It
+//! Warns about certificates that expire soon and should have been renewed: in the log, and as Events on Kubernetes. This
 //! includes the federation's certificates, because this cluster's operators may have no access to the servers.
 
 use crate::ca::ClusterCa;
@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
-/// Certificates that are renewed at startup are fresh by the first check.
+/// The interval between expiry checks, and the delay before the first one. Certificates that are renewed at startup are
+/// fresh by then.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How often an unchanged warning is repeated. An API server keeps Events for an hour.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
@@ -34,7 +35,8 @@ pub struct ExpiryMonitor {
     pub has_external_ca: bool,
     /// The server's warnings about expiring federation certificates.
     pub federation: watch::Receiver<Vec<String>>,
-    /// Only the leader records Events and has the session.
+    /// This replica's leadership state. Only the leader records Events, and has the session that delivers the servers'
+    /// warnings.
     pub leadership: Leadership,
     /// The Event recorder; `None` outside Kubernetes.
     pub recorder: Option<AgentEventRecorder>,

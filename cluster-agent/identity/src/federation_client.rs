@@ -99,8 +99,8 @@ impl FederationClient {
         (current.membership.servers, current.servers_revision) = (servers, revision);
     }
 
-    /// Applies the result of a renewal. If its servers are still the `stored` ones, the current list stays, since it may be
-    /// newer.
+    /// Applies the membership and roots from a certificate renewal. If its server list equals the `stored` one, the list in
+    /// memory is kept, since it may be newer.
     pub fn replace(&self, mut membership: ClusterMembership, stored: &[String], roots: Bundle) {
         let mut current = self.lock();
         if membership.servers == stored {

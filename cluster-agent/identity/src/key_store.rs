@@ -1,7 +1,7 @@
 //! The key store for secrets that must persist: the agent's federation key and certificate, and the cluster's root.
 //!
-//! It is the state directory, or on Kubernetes two Secrets in the agent's namespace. All replicas share them and only the
-//! agent reads them. The first replica creates them, and every update is a read-modify-write.
+//! The key store is the state directory, or on Kubernetes two Secrets in the agent's namespace. All replicas share the
+//! Secrets, and only the agent reads them. The first replica creates them, and every update is a read-modify-write.
 
 mod secrets;
 
@@ -17,7 +17,8 @@ use sealane_trust::pem;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-/// Replicas poll every few seconds, but the API server may be down for a while.
+/// The longest time that another replica may take to see a change in the Secrets. Replicas poll every few seconds, but the
+/// API server may be down for a while.
 const MAX_REPLICA_PROPAGATION_DELAY: Duration = Duration::from_secs(600);
 
 /// The credentials from joining or renewing.
@@ -129,8 +130,8 @@ impl AgentKeyStore {
         }
     }
 
-    /// Stores new credentials in place of `before`. Returns the effective ones, which are another replica's if it wrote
-    /// first.
+    /// Stores new credentials in place of `before`. Returns the credentials now in effect, which are another replica's if
+    /// that replica wrote first.
     ///
     /// # Errors
     /// Fails if the credentials cannot be written.
@@ -160,7 +161,7 @@ impl AgentKeyStore {
         svid_ttl: Duration,
     ) -> Result<ClusterCa, AgentKeyStoreError> {
         match self {
-            // The only agent records the certificate lifetime later, in the rotation loop.
+            // A state directory has only one agent, so the rotation loop can record the certificate lifetime later.
             AgentKeyStore::Directory(state) => Ok(ClusterCa::open(state, domain, external_ca)?),
             AgentKeyStore::Secrets(secrets) => secrets.ca(domain, external_ca, svid_ttl).await,
         }
@@ -172,7 +173,7 @@ impl AgentKeyStore {
     /// Fails if the root is missing, unreadable, or belongs to another cluster.
     pub async fn stored_ca(&self, domain: &TrustDomain) -> Result<ClusterCa, AgentKeyStoreError> {
         match self {
-            // The agent may be writing concurrently, so only read.
+            // Only read the roots here, because the running agent may be writing them concurrently.
             AgentKeyStore::Directory(state) => match state.roots()? {
                 Some(text) => Ok(ClusterCa::new(CaRoots::from_json(&text)?, domain)?),
                 None => Ok(ClusterCa::open(state, domain, None)?),
@@ -187,7 +188,7 @@ impl AgentKeyStore {
     /// Fails if the key store cannot be read.
     pub async fn poll_roots(&self, current: &CaRoots) -> Result<RootUpdates, AgentKeyStoreError> {
         let updates = match self {
-            // No other process writes the roots in the directory.
+            // No need to reload the roots: no other process writes them in the state directory.
             AgentKeyStore::Directory(state) => {
                 RootUpdates { roots: None, request: read_json(&state.root_request_path())? }
             }
@@ -239,7 +240,7 @@ fn save_credential_files(state: &StateDir, credentials: &AgentCredentials) -> Re
     file::write(&state.identity(), &credentials.identity, FileAccess::Private)?;
     file::write(&state.federation_roots(), credentials.roots.as_bytes(), FileAccess::Public)?;
     if state.membership()?.as_ref() != Some(&credentials.membership) {
-        // Write this file last: it commits the join.
+        // Write the membership file last: it commits the join.
         state.set_membership(&credentials.membership)?;
     }
     let joining = state.joining_key();

@@ -1,4 +1,5 @@
-//! Tracks whether the federation has removed this cluster. Both streams learn it each time they connect.
+//! Tracks whether the federation has removed this cluster. The agent's catalog and view streams both learn this from the
+//! servers each time they connect.
 
 use sealane_core::name::ClusterName;
 use tokio::sync::watch;
@@ -28,7 +29,8 @@ impl RemovalSignal {
     }
 
     /// Records that the servers report this cluster as removed, and logs it once. The agent keeps reconnecting, because
-    /// servers restored from a backup may know the cluster again. It deletes imports only after a signed goodbye.
+    /// servers restored from a backup may know the cluster again. It deletes imports only after a signed removal notice
+    /// (goodbye).
     pub fn set_removed(&self, cluster: &ClusterName, said: &str) {
         let why = advice(cluster);
         if sealane_runtime::watch_ext::send_if_changed(&self.0, Some(why.clone())) {
@@ -44,8 +46,8 @@ impl RemovalSignal {
     }
 }
 
-/// Whether a refusal on either stream means that this cluster is no longer a member. Do not change these phrases: every
-/// released server sends them, and every released agent matches them.
+/// Whether a server's refusal of the catalog or view stream means that this cluster is no longer a member. Do not change
+/// these phrases: every released server sends them, and every released agent matches them.
 pub fn is_removal(message: &str) -> bool {
     message.contains("was removed") || message.contains("is not a member")
 }

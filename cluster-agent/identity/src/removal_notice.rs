@@ -15,10 +15,10 @@ use sealane_trust::{CertificateDer, clock};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Why a goodbye is invalid.
+/// Why a goodbye (the signed notice of a cluster's removal) is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GoodbyeError {
-    /// It cannot be decoded.
+    /// The removal notice cannot be decoded.
     #[error("it cannot be read: {0}")]
     Malformed(String),
     /// The notice's signature does not verify against the federation's roots.
@@ -27,22 +27,22 @@ pub(crate) enum GoodbyeError {
     /// The signer is not a server.
     #[error("{0} signed it, and that is not a federation server")]
     NotSignedByServer(String),
-    /// It is for another federation or another cluster ID, such as an earlier member with this name.
+    /// The removal notice is for another federation or another cluster ID, such as an earlier member with this name.
     #[error("it is for cluster {cluster} with the id {id} of federation {federation}")]
     WrongRecipient {
-        /// The cluster name in the goodbye.
+        /// The cluster name in the removal notice.
         cluster: String,
-        /// The cluster ID in the goodbye.
+        /// The cluster ID in the removal notice.
         id: u64,
-        /// The federation in the goodbye.
+        /// The federation in the removal notice.
         federation: String,
     },
-    /// It is older than the current view.
+    /// The removal notice is older than the agent's current view.
     #[error("it is from revision {found}, and the agent has a view from {held}")]
     Stale {
-        /// The goodbye's revision.
+        /// The revision of the removal notice.
         found: Revision,
-        /// The view's revision.
+        /// The revision of the agent's current view.
         held: Revision,
     },
 }
@@ -53,8 +53,8 @@ impl From<InvalidMessage> for GoodbyeError {
     }
 }
 
-/// Clears the view if the goodbye is valid. The empty view is saved like any other, so that a restart without the servers
-/// does not bring the old one back.
+/// Clears the view if the goodbye (the signed removal notice) is valid. The empty view is saved like any other, so that a
+/// restart without the servers does not bring the old view back.
 pub fn apply_goodbye(bytes: &[u8], store: &FederationClient, view: &watch::Sender<Arc<CachedView>>) {
     let cached = view.borrow().clone();
     if bytes.is_empty() || cached.is_removed() {
@@ -78,7 +78,7 @@ pub fn apply_goodbye(bytes: &[u8], store: &FederationClient, view: &watch::Sende
     }
 }
 
-/// Verifies a goodbye for this cluster and returns its revision.
+/// Verifies a removal notice for this cluster and returns its revision.
 pub(crate) fn verify(
     bytes: &[u8],
     membership: &ClusterMembership,

@@ -24,18 +24,19 @@ use tokio_util::sync::CancellationToken;
 pub const ROOTS_CONFIG_MAP: &str = "sealane-roots";
 /// The ConfigMap key that holds the root certificates.
 pub const ROOTS_KEY: &str = "roots.pem";
-/// How often to check for changed or deleted ConfigMaps. A pod that starts meanwhile waits for its own.
+/// How often to check for changed or deleted `sealane-roots` ConfigMaps. A pod that starts while its namespace's ConfigMap
+/// is missing waits for it.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
-/// Short, because pods may already be waiting.
+/// The delay before a failed reconcile is retried. It is short, because pods may already be waiting for the ConfigMap.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A resource version that makes an apply create-only: it creates a missing object and conflicts with an existing one. No
-/// object has this version, because its namespace was written earlier.
+/// ConfigMap can have this version, because its namespace was written before it.
 const CREATE_ONLY_VERSION: &str = "1";
 
 /// The action for one ConfigMap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum RootsMapAction {
-    /// Write it, conditional on this resource version.
+    /// Write the ConfigMap, conditional on the resource version `over`.
     Write { namespace: String, over: String },
     /// Delete the object with this UID: its namespace no longer needs it.
     Delete { namespace: String, uid: Option<String> },
@@ -43,8 +44,8 @@ enum RootsMapAction {
     Conflict { namespace: String },
 }
 
-/// Keeps a ConfigMap with the cluster's roots in exactly these namespaces, until stopped. An empty set means that they are
-/// not known yet, and nothing is done.
+/// Keeps a ConfigMap with the cluster's roots in exactly these namespaces, until stopped. An empty set means that the
+/// namespaces are not known yet, and nothing is done.
 pub async fn run_roots_map_reconciler(
     client: Client,
     mut namespaces: watch::Receiver<BTreeSet<Namespace>>,
@@ -92,7 +93,7 @@ async fn update(
         };
     let mut problems = BTreeSet::new();
     for step in plan(&found, wanted, text) {
-        // Stop promptly: the Lease is released only after all writers have ended.
+        // Stop promptly: the leader election Lease is released only after all writers have ended.
         if stop.is_cancelled() || !leadership.may_write() {
             break;
         }

@@ -241,12 +241,12 @@ impl StateDir {
         Ok(())
     }
 
-    /// The file with the last root rotation request, which may be complete.
+    /// The path of the file with the last root rotation request, which may already be completed.
     pub(crate) fn root_request_path(&self) -> PathBuf {
         self.0.join("ca/request.json")
     }
 
-    /// The backups of the cluster's manifests.
+    /// The path of the agent's backup copies of the cluster's manifests.
     #[must_use]
     pub fn manifests(&self) -> PathBuf {
         self.0.join("manifests")
@@ -283,7 +283,7 @@ impl StateDir {
         write_json(&self.membership_path(), &membership.to_file())
     }
 
-    /// The stored advice if the servers reported that the cluster was removed.
+    /// The stored advice for the operator if the servers reported that the cluster was removed; otherwise `None`.
     ///
     /// # Errors
     /// Fails if the file exists but cannot be read.
@@ -308,7 +308,7 @@ impl StateDir {
         }
     }
 
-    /// The file with the probe targets that answered.
+    /// The path of the file that records which probe targets in other clusters have responded.
     #[must_use]
     pub fn probe_history_path(&self) -> PathBuf {
         self.0.join("answered.json")
@@ -326,7 +326,7 @@ impl StateDir {
         read_json(&self.0.join("serving.json"))
     }
 
-    /// The file with the Lease holder names of earlier processes.
+    /// The path of the file with the Lease holder names that earlier agent processes used in leader election.
     #[must_use]
     pub fn processes_path(&self) -> PathBuf {
         self.0.join("processes.json")

@@ -68,7 +68,7 @@ impl ValidatedSubject {
 pub enum RedeemOutcome {
     /// The token grants this identity.
     Granted(ValidatedSubject),
-    /// The token is rejected. The reason goes to the client.
+    /// The token is rejected. The reason is returned to the client.
     Refused(&'static str),
     /// An internal error. The reason goes to the log.
     Failed(String),

@@ -16,7 +16,8 @@ use sealane_core::name::Namespace;
 use serde_json::{Value, json};
 use std::sync::Once;
 
-/// Marks the webhook's own dry runs, which it must admit unchanged. It has no effect on a pod that is really created.
+/// The annotation that marks the webhook's own dry-run pods, which it must admit unchanged. It has no effect on a pod that
+/// is really created.
 pub(super) const DRY_RUN_ANNOTATION: &str = "sealane.dev/dry-run";
 
 /// An error that prevented a usable response from the API server.
@@ -61,7 +62,7 @@ async fn read_namespace_metadata(
     client: &Client,
     namespace: &Namespace,
 ) -> Result<NamespaceMetadata, DryRunError> {
-    // The agent may list namespaces, but not get them.
+    // List with a field selector: the agent's RBAC role allows listing namespaces, but not getting them.
     let only = ListParams::default().fields(&format!("metadata.name={namespace}")).limit(1);
     let namespaces: Api<K8sNamespace> = Api::all(client.clone());
     let found = namespaces.list_metadata(&only).await?.items.into_iter().next();
@@ -70,7 +71,8 @@ async fn read_namespace_metadata(
     Ok(NamespaceMetadata { labels: labels.unwrap_or_default(), annotations: annotations.unwrap_or_default() })
 }
 
-/// Lists core objects without their metadata. A role from an earlier chart forbids this; the dry run still protects the pod.
+/// Lists a namespace's LimitRanges or ResourceQuotas, without their metadata. Returns none if the RBAC role of an older
+/// chart forbids the list; the dry run then still keeps the sidecar from making the pod invalid.
 async fn list(client: &Client, namespace: &Namespace, plural: &str) -> Result<Vec<Value>, DryRunError> {
     static WARNING: Once = Once::new();
     let resource = ApiResource { plural: plural.to_owned(), ..ApiResource::erase::<Pod>(&()) };
@@ -127,7 +129,8 @@ fn request_body(pod: &Value) -> serde_json::Result<DynamicObject> {
     if metadata.name.is_none() {
         metadata.generate_name.get_or_insert_with(|| format!("{MANAGER_NAME}-"));
     }
-    // With OwnerReferencesPermissionEnforcement, this field needs permission to update the owner's finalizers.
+    // Clear `blockOwnerDeletion`: with OwnerReferencesPermissionEnforcement, setting it needs permission to update the
+    // owner's finalizers.
     metadata.owner_references.iter_mut().flatten().for_each(|owner| owner.block_owner_deletion = None);
     metadata.annotations.get_or_insert_default().insert(DRY_RUN_ANNOTATION.to_owned(), "true".to_owned());
     Ok(body)

@@ -1,8 +1,8 @@
-//! Plans inbound capture for pods whose policy restricts plaintext callers. Pure.
+//! Plans the interception of inbound traffic for pods whose policy restricts plaintext callers. It does no I/O.
 //!
-//! The kubelet is a plaintext caller too, and other callers share its address. So its probes are rewritten to a sidecar
-//! port, and the sidecar runs them against the application. Other kubelet requests cannot be rewritten; such a pod gets no
-//! inbound capture.
+//! The kubelet is a plaintext caller too, and cannot be exempted by address, because other callers share its address. So its
+//! probes are rewritten to a sidecar port, and the sidecar runs them against the application. Other kubelet requests, such
+//! as HTTP lifecycle hooks, cannot be rewritten; a pod that has them gets no inbound capture.
 
 use super::{APP_PROBE_PORT, INBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT};
 use http::{HeaderName, HeaderValue, Uri};
@@ -85,7 +85,8 @@ impl InboundCapturePlan {
             .map(|rewritten| json!({"op": "add", "path": rewritten.path, "value": rewritten.probe}))
     }
 
-    /// The arguments for the rules container. The sidecar's own ports are excluded from capture.
+    /// The arguments for the init container that installs the nftables rules. The sidecar's own ports are excluded from
+    /// capture.
     pub(super) fn rules_args(&self) -> impl Iterator<Item = String> {
         let ports = [SIDECAR_INBOUND_PORT, SIDECAR_ADMIN_PORT, APP_PROBE_PORT]
             .into_iter()
@@ -153,7 +154,8 @@ pub(super) fn restore_probes(pod: &Value, proxy: &Value) -> Vec<Value> {
     changes
 }
 
-/// The excluded ports in the rules container's arguments; `None` if inbound capture is off.
+/// The excluded inbound ports in the arguments of the init container that installs the nftables rules; `None` if inbound
+/// capture is off.
 pub(super) fn excluded_ports(args: &[String]) -> Option<Vec<NonZeroU16>> {
     let ports =
         args.iter().filter_map(|arg| arg.strip_prefix(EXCLUDE_INBOUND_PORT_FLAG)?.parse::<NonZeroU16>().ok());

@@ -1,7 +1,8 @@
 //! Decides one admission review within the API server's timeout.
 //!
-//! The checks against the API server run in a task that outlives the review and fills a cache. If they fail or are late, the cache
-//! answers. Without a cached answer the pod gets a status with the reason, or is refused if the `failurePolicy` is `Fail`.
+//! The checks against the API server run in a task that outlives the review and fills a cache. If they fail or are late, the
+//! cached result is used. Without one, the pod is admitted without a sidecar and with the reason in its status annotation,
+//! or is refused if the `failurePolicy` is `Fail`.
 
 use super::dry_run::{self, DRY_RUN_ANNOTATION, DryRunError, NamespaceState};
 use super::options::InjectOptions;
@@ -18,13 +19,14 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-/// How long a review waits for its checks. The API server waits 3 s, and a loaded one needs the rest to read the answer.
+/// How long an admission review waits for its dry-run checks. The API server's webhook timeout is 3 s, and a loaded API
+/// server needs the remaining time to read the response.
 const REVIEW_TIMEOUT: Duration = Duration::from_millis(2_200);
 /// How long dry-run checks may continue after their admission review, to fill the cache.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent dry-run checks. Each has up to three requests in flight.
 const MAX_CHECKS: usize = 64;
-/// How long a cached result may replace a late check.
+/// How long a cached dry-run result may be used in place of a check that failed or timed out.
 const CACHE_TTL: Duration = Duration::from_secs(3_600);
 /// The maximum number of entries in each check cache. The oldest is evicted first.
 const MAX_CACHE_ENTRIES: usize = 1_024;
@@ -44,7 +46,8 @@ pub(super) enum ReviewError {
     /// The dry-run checks timed out, or too many are already queued.
     #[error("the API server did not answer a dry run in time")]
     Timeout,
-    /// No variant of the pod passed, and `failurePolicy` forbids admitting it without a sidecar.
+    /// The dry run refused the pod with every sidecar variant and without one, and the `failurePolicy` forbids admitting it
+    /// without a sidecar.
     #[error("a dry run refused the pod even without a sidecar: {0}")]
     PodRefused(String),
 }
@@ -74,7 +77,8 @@ impl<K: Ord + Clone, V: Clone> TtlCache<K, V> {
 /// The cached results of earlier dry-run checks.
 struct CheckCache {
     namespaces: TtlCache<Namespace, NamespaceState>,
-    /// Cached verdicts, each with the namespace's labels at that time, because the labels select admission rules.
+    /// Cached verdicts, each with the namespace's labels at the time of the dry run, because the labels select admission
+    /// rules.
     verdicts: TtlCache<VerdictKey, (BTreeMap<String, String>, InjectionVerdict)>,
 }
 
@@ -192,7 +196,8 @@ impl SidecarInjector {
         let state = self.cache().namespaces.get(&review.namespace)?;
         let options = match review.inject_options(&state) {
             Ok(options) => options,
-            // The API server sends only pods that ask for a sidecar. If this one does not seem to, the cached labels are stale.
+            // The API server sends the webhook only pods that request a sidecar. If this pod seems not to, the cached
+            // namespace labels are stale, so do not use the cache.
             Err(outcome) => return (!outcome.changes.is_empty()).then_some(outcome),
         };
         let (labels, verdict) = self.cache().verdicts.get(&verdict_key(review, &options))?;
@@ -203,7 +208,8 @@ impl SidecarInjector {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The policy that refuses or reports plaintext callers of a pod. An agent is not ready before it has read the policies.
+    /// The AccessPolicy that refuses or reports plaintext callers of a pod. The index is complete here, because an agent is
+    /// not ready before it has read the policies.
     fn mtls_policy(&self, namespace: &Namespace, pod: &Value) -> Option<PolicyKey> {
         let labels = serde_json::from_value::<BTreeMap<String, String>>(pod["metadata"]["labels"].clone());
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);

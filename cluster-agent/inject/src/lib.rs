@@ -1,9 +1,9 @@
 //! Automatic sidecar injection: a mutating admission webhook adds a sidecar to each pod that requests one.
 //!
-//! The pure steps read the options of the pod and its namespace, choose resources and a UID, plan inbound capture,
-//! choose the variant and build the patch. They also handle reinvocation and the sidecar of a saved pod. The injector
-//! drives them with dry runs against the API server. Around it are the HTTPS server, the publishing of its certificate,
-//! and the list of namespaces that need the cluster's roots.
+//! Steps without I/O read the options of the pod and its namespace, choose resources and a UID, plan inbound capture, choose
+//! the sidecar variant and build the patch. They also handle reinvocation, and pods created from a manifest that already
+//! contains an injected sidecar. The injector drives these steps with dry runs against the API server. The crate also has
+//! the HTTPS server, the reconciler for the webhook's CA bundle, and the list of namespaces that need the cluster's roots.
 //!
 //! Invariant: injection never makes a valid pod invalid. A pod that cannot get a sidecar is admitted unchanged, with the
 //! reason in an annotation. A pod is rejected only with the `failurePolicy` `Fail`, and only while the agent cannot decide.
@@ -51,8 +51,8 @@ const OUTBOUND_CAPTURE_PORT: u16 = 15_001;
 const SIDECAR_ADMIN_PORT: u16 = 15_020;
 /// The source port from which a sidecar tests that its pod's connections are captured.
 const CAPTURE_TEST_PORT: u16 = 15_003;
-/// The additional ports if a policy restricts plaintext: for redirected inbound traffic, and for the kubelet's probes of the
-/// application.
+/// The sidecar's additional ports if a policy restricts plaintext callers: for redirected inbound traffic, and for the
+/// kubelet's probes of the application.
 const INBOUND_CAPTURE_PORT: u16 = 15_006;
 const APP_PROBE_PORT: u16 = 15_021;
 
@@ -120,7 +120,7 @@ pub struct InjectionWebhook {
     pub cert_ttl: Duration,
     /// The roots with which the API server verifies the webhook.
     pub roots: watch::Receiver<PublishedRoots>,
-    /// Only the leader writes.
+    /// This replica's leadership state. Only the leader writes the webhook's configuration.
     pub leadership: Leadership,
     /// Publishes why injection does not work yet. The agent is not ready until it does.
     pub not_ready_reason: watch::Sender<Option<String>>,
@@ -170,7 +170,7 @@ impl InjectionWebhook {
             self.ranges,
             fails_open.subscribe(),
         );
-        // Set this before the first readiness check.
+        // Mark injection as not ready before the agent's first readiness check.
         self.not_ready_reason.send_replace(Some(webhook_config::CA_BUNDLE_PENDING_MESSAGE.to_owned()));
         Ok(async move {
             tokio::join!(

@@ -13,7 +13,8 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// A pod that is created before its namespace has the roots waits for them.
+/// How often the namespaces that need the roots are recomputed. A pod that is created before its namespace has the roots
+/// waits for them.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Publishes the namespaces until stopped. Publishes nothing before the initial sync, because a namespace that seems to need
@@ -39,7 +40,7 @@ pub async fn follow(
     }
 }
 
-/// Skips terminating namespaces, which accept no new objects.
+/// The namespaces that need the roots ConfigMap. Skips terminating namespaces, which accept no new objects.
 fn namespaces_needing_roots(index: &ClusterIndex, own: &Namespace) -> BTreeSet<Namespace> {
     let enabled = index
         .namespaces

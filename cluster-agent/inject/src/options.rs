@@ -117,7 +117,7 @@ impl InjectOptions {
     }
 }
 
-/// Rejects pods in which a sidecar cannot work. They would wait for it forever.
+/// Rejects pods in which a sidecar cannot work. Their applications would wait forever for the sidecar to start.
 fn check_supported(pod: &Value) -> Result<(), String> {
     let spec = &pod["spec"];
     if spec["hostNetwork"] == true {

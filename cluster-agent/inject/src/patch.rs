@@ -1,7 +1,8 @@
 //! Builds the JSON patch for a pod. Pure and idempotent.
 //!
-//! The sidecar is a restartable init container: it is ready before the application starts, and stops after it. With capture,
-//! an init container with CAP_NET_ADMIN runs first, writes the redirect rules and exits.
+//! The sidecar is a restartable init container: it is ready before the application starts, and stops after it. With traffic
+//! capture, an init container with CAP_NET_ADMIN runs first, writes the nftables redirect rules (the counterpart of
+//! Linkerd's iptables init container) and exits.
 
 use super::inbound::InboundCapturePlan;
 use super::options::InjectOptions;
@@ -23,7 +24,8 @@ const IDENTITY_MOUNT: &str = "/var/run/sealane";
 /// The volume for the sidecar's identity and last configuration, so that it can restart while no agent is reachable.
 pub(super) const STATE_VOLUME: &str = "sealane-state";
 const STATE_MOUNT: &str = "/var/lib/sealane";
-/// It counts against the sidecar's memory limit. While a configuration is written, the previous one is stored too.
+/// The size limit of the sidecar's in-memory state volume, which counts against the sidecar's memory limit. While a
+/// configuration is written, the volume also holds the previous one.
 const STATE_VOLUME_SIZE_LIMIT: &str = "64Mi";
 
 /// How long the startup probe lets the sidecar wait for its agent before the kubelet restarts it.
@@ -82,12 +84,14 @@ pub(super) fn inject(
         annotations.push((INJECTED_UID, uid.to_string()));
     }
     if is_inbound && !options.open_ports.is_empty() {
-        // Copy the ports to the pod: they may come from the namespace, and policy status lists such pods.
+        // Copy the ports that bypass the sidecar into the pod's annotation: they may come from the namespace, and an
+        // AccessPolicy's status lists pods that have such ports.
         let ports: Vec<String> = options.open_ports.iter().map(ToString::to_string).collect();
         annotations.push((OPEN_PORTS, ports.join(",")));
     }
     let mut changes = annotate(pod, &annotations);
-    // The token volume needs an account. The ServiceAccount admission plugin sets this one, unless it is disabled.
+    // The projected token volume needs a ServiceAccount. The ServiceAccount admission plugin sets `default`, unless the
+    // plugin is disabled.
     if pod["spec"]["serviceAccountName"].is_null() {
         changes.push(json!({"op": "add", "path": "/spec/serviceAccountName", "value": "default"}));
     }
@@ -187,13 +191,14 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
     args.push(format!("--agent={}", settings.agent));
     args.push(format!("--service-account-token-file={IDENTITY_MOUNT}/token"));
     args.push(format!("--agent-root-file={IDENTITY_MOUNT}/{}", roots_config_map::ROOTS_KEY));
-    // A private subdirectory, which other users must not read.
+    // Use a subdirectory of the state volume, so that the sidecar can make it unreadable for other users.
     args.push(format!("--dir={STATE_MOUNT}/proxy"));
     args.push(format!("--inbound=[::]:{SIDECAR_INBOUND_PORT}"));
     args.push(format!("--admin=[::]:{SIDECAR_ADMIN_PORT}"));
     if let CapturePlan::Redirect(_, inbound) = capture {
         args.push(format!("--capture=[::]:{OUTBOUND_CAPTURE_PORT}"));
-        // Every container has these variables, and the kubelet expands them.
+        // Test capture against the `kubernetes` Service: every container has these variables, and the kubelet expands them
+        // in arguments.
         args.push(format!(
             "--test-capture={CAPTURE_TEST_PORT}=[$(KUBERNETES_SERVICE_HOST)]:$(KUBERNETES_SERVICE_PORT)"
         ));

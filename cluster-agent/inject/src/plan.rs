@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// Fargate refuses `NET_ADMIN` in its scheduler, after admission. No dry run reports that.
+/// The reason why a Fargate pod gets no traffic capture. Fargate refuses `NET_ADMIN` in its scheduler, after admission, so
+/// no dry run reports it.
 pub(super) const FARGATE_REASON: &str = "the pod runs on Fargate, which allows no container with NET_ADMIN";
 
 /// Whether EKS has assigned the pod to Fargate. Its webhook sets both the scheduler and the label.
@@ -46,7 +47,8 @@ impl InjectionVerdict {
             (None, _, _) => InjectionVerdict::Explicit(requested),
             (_, None, _) => InjectionVerdict::PodUid(requested),
             (Some(reason), _, None) => InjectionVerdict::NoSidecar(reason),
-            // The sidecar is not the cause. Keep it: the rule may apply only to the agent, or a quota may free up.
+            // The pod is refused for the same reason without a sidecar, so keep the sidecar: the admission rule may apply
+            // only to the agent's dry runs, or a quota may free up.
             (_, _, Some(bare)) if is_same_cause(&requested, &bare) => InjectionVerdict::Requested,
             (Some(explicit), _, Some(bare)) if is_same_cause(&explicit, &bare) => {
                 InjectionVerdict::Explicit(requested)
@@ -56,7 +58,8 @@ impl InjectionVerdict {
     }
 }
 
-/// Compares refusals without the amounts that a quota lists, and without the list indexes, which the sidecar shifts.
+/// Whether two refusal messages have the same cause. Ignores the amounts that a quota lists, and the list indexes, which
+/// adding the sidecar shifts.
 fn is_same_cause(one: &str, other: &str) -> bool {
     let cause = |refusal: &str| {
         let text = refusal.split(", requested: ").next().unwrap_or_default();
@@ -79,7 +82,7 @@ pub(super) struct PodReview {
     pub(super) namespace: Namespace,
     /// The pod without a sidecar.
     pub(super) pod: Value,
-    /// The patch that removes the sidecar of a saved pod.
+    /// The patch that removes a previously injected sidecar, as in a pod created from a saved manifest.
     pub(super) removal: Vec<Value>,
     /// The cluster's Service ranges; empty while unknown.
     pub(super) ranges: Vec<Cidr>,

@@ -1,7 +1,8 @@
 //! Webhook reinvocation: updates an injected pod after another webhook changed it. Pure.
 //!
-//! Invariant: earlier changes stay. If the sidecar captures inbound traffic, it also takes over the new kubelet probes. If a
-//! new change prevents capture, the ports are left open, as if the pod had had that change from the start.
+//! Invariant: the changes from the first injection stay. If the sidecar captures inbound traffic, it also takes over the
+//! kubelet probes that the other webhook added. If the other webhook's change prevents capture, inbound capture is turned
+//! off, as if the pod had had that change from the start.
 //!
 //! A container inserted before the sidecar would wait forever for its startup probe, so the sidecar is moved to the front
 //! again.
@@ -28,7 +29,7 @@ impl InjectedContainer {
         Some(InjectedContainer { index, args: args.collect::<Option<_>>()? })
     }
 
-    /// The patch operation that replaces its arguments.
+    /// The patch operation that replaces the container's arguments.
     fn set_args_patch(&self, args: &[String]) -> Value {
         json!({"op": "add", "path": format!("/spec/initContainers/{}/args", self.index), "value": args})
     }
@@ -39,14 +40,15 @@ fn move_to_front(at: usize) -> Value {
     json!({"op": "move", "from": format!("/spec/initContainers/{at}"), "path": "/spec/initContainers/0"})
 }
 
-/// The remaining patch operations, and a warning for the pod's owner.
+/// The patch that adapts an already injected pod to another webhook's changes, and a warning for the pod's owner.
 pub(super) fn reinvocation_patch(pod: &Value) -> (Vec<Value>, Option<String>) {
     let injected =
         InjectedContainer::of(pod, CAPTURE_CONTAINER).zip(InjectedContainer::of(pod, PROXY_CONTAINER));
     let captured =
         injected.and_then(|(rules, proxy)| Some((inbound::excluded_ports(&rules.args)?, rules, proxy)));
     let Some((open, rules, proxy)) = captured else { return (Vec::new(), None) };
-    // Probes that were already rewritten target an excluded port.
+    // Probes that were already rewritten are not rewritten again: they target the sidecar's probe port, which is excluded
+    // from capture.
     match InboundCapturePlan::of(pod, &open) {
         Ok(inbound) => {
             let mut changes: Vec<Value> = inbound.changes().collect();
@@ -54,7 +56,8 @@ pub(super) fn reinvocation_patch(pod: &Value) -> (Vec<Value>, Option<String>) {
                 changes.push(proxy.set_args_patch(&inbound.merge_args(&proxy.args)));
             }
             if inbound.has_probe_before(proxy.index) {
-                // The rules container must run before the sidecar. Moving the sidecar may have shifted its index.
+                // Then move the init container that installs the nftables rules, which must run before the sidecar. Moving
+                // the sidecar may have shifted its index.
                 changes.extend([
                     move_to_front(proxy.index),
                     move_to_front(rules.index + usize::from(rules.index < proxy.index)),

@@ -26,11 +26,12 @@ use tokio::net::TcpListener;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// An API server accepts objects of at most 3 MiB.
+/// The size limit of an `AdmissionReview` request. An API server accepts objects of at most 3 MiB.
 const MAX_REQUEST_BYTES: usize = 4 << 20;
-/// The timeout for reading a webhook request, and for draining. The API server waits for 3 s.
+/// The timeout for reading a webhook request, and for draining connections at shutdown. The API server's webhook timeout is
+/// 3 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_700);
-/// There are few API servers, each with a few connections.
+/// The maximum number of connections to the webhook. There are few API servers, each with a few connections.
 const MAX_CONNECTIONS: usize = 64;
 /// How often to check whether the certificate needs renewal.
 const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(5);

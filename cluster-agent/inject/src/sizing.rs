@@ -113,11 +113,13 @@ fn fit_kind(
             kind.name
         )
     };
-    // A request would move the pod out of, or into, the scope of a quota.
+    // Set no resources for a BestEffort pod: a request would change its QoS class, and so move it out of, or into, the scope
+    // of a quota.
     if kind.is_compute && is_best_effort(spec) && constraints.quotas.iter().any(has_qos_scope) {
         return Ok(RequestLimitPair::default());
     }
-    // The pod-level request then defaults to the pod-level limit. Any container request would replace that default.
+    // With only a pod-level limit, the pod-level request defaults to that limit. Set no sidecar resources, because any
+    // container request would replace that default.
     if let (None, Some(limit), None) = (pod_level.request, pod_level.limit, total.request) {
         return if limit < kind.min_limit { Err(no_room()) } else { Ok(RequestLimitPair::default()) };
     }
@@ -196,7 +198,8 @@ impl ResourceBounds {
         }
     }
 
-    /// Prefers a higher request to a lower limit: a low limit throttles or kills the sidecar.
+    /// Finds the request and limit closest to `wanted` within these bounds; `None` if there are none. Prefers raising the
+    /// request to lowering the limit, because a low limit throttles or kills the sidecar.
     fn solve(
         &self,
         kind: &SidecarResourceKind,
@@ -220,7 +223,7 @@ impl ResourceBounds {
         };
         let mut limit = limit.max(request).min(max_limit);
         for (ratio, slack) in self.ratios.iter().copied().chain(is_guaranteed.then_some((1_000, 0))) {
-            // The API server compares floats, so a fractional ratio needs a margin.
+            // The API server compares the limit-to-request ratio as a float, so a fractional ratio needs a margin.
             let ratio = if ratio.is_multiple_of(1_000) { ratio } else { ratio - 1 };
             limit = limit.min(floor(scale(max_request, ratio).saturating_add(slack)));
             let needed = limit.saturating_sub(slack).saturating_mul(1_000).div_ceil(ratio);
@@ -312,7 +315,8 @@ fn has_qos_scope(quota: &Value) -> bool {
     scopes(quota).any(|(name, _)| name == "BestEffort" || name == "NotBestEffort")
 }
 
-/// Whether a quota counts the pod. A rarer scope is assumed to match, which at worst makes the sidecar smaller.
+/// Whether a ResourceQuota counts the pod. Scopes that are not handled here are assumed to match, which at worst makes the
+/// sidecar smaller.
 fn applies(quota: &Value, spec: &Value) -> bool {
     scopes(quota).all(|(name, expression)| match name {
         "Terminating" => spec["activeDeadlineSeconds"].is_number(),

@@ -1,4 +1,5 @@
-//! Removes an injected sidecar from a saved pod, so that the pod can get this cluster's. Pure.
+//! Removes an injected sidecar from a pod that is created from a saved manifest, so that the pod can get this cluster's
+//! sidecar. It does no I/O.
 
 use super::patch;
 use super::patch::{IDENTITY_VOLUME, STATE_VOLUME};

@@ -42,12 +42,12 @@ impl ProxyUid {
                 None => Err(format!("{PROXY_UID}: {annotation:?} is not a UID from 1 to {MAX_UID}")),
             };
         }
-        // A pod in a user namespace has only the UIDs below 65536.
+        // Ignore OpenShift's UID range for a pod in a user namespace, which has only the UIDs below 65536.
         let range = namespace
             .annotations
             .get(OPENSHIFT_UID_RANGE_ANNOTATION)
             .filter(|_| pod["spec"]["hostUsers"] != false);
-        // OpenShift gives the first UID of the range to containers that state none.
+        // Search from the end of the range: OpenShift gives its first UID to containers that set none.
         let assigned = range.and_then(|range| parse_range(range)?.rev().find(is_free));
         Ok(ProxyUid(assigned.or_else(|| (DEFAULT_PROXY_UID..=MAX_UID).find(is_free))))
     }

@@ -25,11 +25,12 @@ const WEBHOOK_CONFIGURATION_NAME: &str = "sealane-injection";
 /// The name of the Service through which the API server reaches the webhook.
 pub(super) const WEBHOOK_SERVICE_NAME: &str = "sealane-webhook";
 
-/// How often the configuration is checked. A chart upgrade may have recreated it.
+/// How often the webhook configuration is checked. A chart upgrade may have recreated it.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
-/// The check interval while this blocks readiness.
+/// How often the webhook configuration is checked while an unconfirmed `caBundle` keeps the agent unready.
 const NOT_READY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long readiness waits for another party's write. It is longer than a dead leader keeps the Lease.
+/// How long a starting agent stays unready while it waits for the leader to write the `caBundle`, or for the webhook
+/// configuration to exist. It is longer than a dead leader keeps the Lease.
 const CA_BUNDLE_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to test that the API server reaches the webhook.
 const REACHABILITY_CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -105,14 +106,15 @@ pub(super) async fn run_ca_bundle_reconciler(
     }
 }
 
-/// The not-ready reason after `waited`. A write that is not this agent's job does not block readiness forever.
+/// Why the agent is still not ready after `waited`; `None` if it is ready. A follower, or an agent without a webhook
+/// configuration, waits at most `CA_BUNDLE_WAIT_TIMEOUT`.
 fn not_ready_reason(result: &Result<(), CaBundleError>, is_leader: bool, waited: Duration) -> Option<String> {
     let error = result.as_ref().err()?;
     let is_not_ours = !is_leader || matches!(error, CaBundleError::MissingConfiguration);
     (!is_not_ours || waited < CA_BUNDLE_WAIT_TIMEOUT).then(|| format!("{CA_BUNDLE_PENDING_MESSAGE}: {error}"))
 }
 
-/// Writes the roots into the configuration if they differ and this replica is the leader.
+/// Writes the root certificates into the webhook's `caBundle` if they differ and this replica is the leader.
 async fn write_ca_bundle(
     client: &Client,
     bundle: &str,
@@ -172,7 +174,8 @@ async fn check_reachability(client: &Client) -> Option<String> {
     reachability_problem(made.map_err(|error| describe_api_error(&error)))
 }
 
-/// Only an admitted pod, or a failed webhook call, is conclusive.
+/// Returns a warning if the dry run shows that the webhook is unreachable: the pod was admitted without it, or the webhook
+/// call failed. Other errors are inconclusive.
 fn reachability_problem(made: Result<DynamicObject, String>) -> Option<String> {
     let why = match made {
         Ok(pod) if pod.metadata.annotations.iter().flatten().any(|(name, _)| name == STATUS_ANNOTATION) => {

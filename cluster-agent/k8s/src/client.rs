@@ -72,7 +72,7 @@ pub enum KubeClientError {
     Client(#[from] kube::Error),
 }
 
-/// Whether a write conflicted: the object was changed, created or deleted meanwhile.
+/// Whether a write conflicted: another writer changed, created or deleted the object since it was read.
 pub fn is_conflict(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409 || status.is_not_found())
 }
@@ -158,7 +158,7 @@ pub enum ClusterUidError {
     /// kube-system does not exist yet. The API server creates it at startup.
     #[error("the namespace kube-system does not exist yet")]
     MissingNamespace,
-    /// The UID is invalid.
+    /// The UID of the namespace kube-system is not a valid cluster UID.
     #[error(transparent)]
     Name(#[from] NameError),
 }
@@ -166,9 +166,9 @@ pub enum ClusterUidError {
 /// The cluster's UID: that of its namespace kube-system, which lives as long as the cluster.
 ///
 /// # Errors
-/// Fails if the API server does not return it.
+/// Fails if the API server does not return a valid UID for kube-system.
 pub async fn cluster_uid(client: &Client) -> Result<ClusterUid, ClusterUidError> {
-    // Use a list, which the agent's role already allows.
+    // Use `list` instead of `get`: the agent's RBAC role already allows listing namespaces.
     let only = ListParams::default().fields("metadata.name=kube-system").limit(1);
     let namespaces: Api<K8sNamespace> = Api::all(client.clone());
     let found = timeout(API_REQUEST_TIMEOUT, namespaces.list_metadata(&only))

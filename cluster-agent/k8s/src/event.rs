@@ -12,7 +12,7 @@ use sealane_core::name::PodKey;
 use sealane_core::text::one_line;
 use tokio::time::timeout;
 
-/// The API's limit.
+/// The maximum size of an Event's message, within the Kubernetes API's limit.
 const MAX_MESSAGE_BYTES: usize = 1_000;
 
 /// The content of an Event.

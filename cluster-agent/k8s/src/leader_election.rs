@@ -1,4 +1,4 @@
-//! Leader election: only the replica that holds the cluster's Lease (`coordination.k8s.io`) writes.
+//! Leader election: only the agent replica that holds the cluster's Lease (`coordination.k8s.io`) writes to the API server.
 //!
 //! Invariant: a write that starts while [`Leadership::may_write`] is true, and ends within [`LEADER_WRITE_TIMEOUT`] as every
 //! write must, is over before another replica may start one. The leader stops starting writes one write timeout before the
@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 
 /// How long a Lease is valid without renewal.
 pub const LEASE_TTL: Duration = Duration::from_secs(10);
-/// The timeout of every request made under the Lease.
+/// The timeout of every API request that the leader makes while it holds the Lease.
 pub const LEADER_WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often the Lease is renewed or polled.
 pub const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(2);
@@ -68,7 +68,8 @@ pub enum ReplicaRole {
         term: u32,
         /// The deadline for starting a write, unless the Lease is renewed; `None` for no deadline.
         until: Option<Instant>,
-        /// The ID that all replicas of one Lease share towards the servers; `None` without replicas.
+        /// The agent instance ID that all replicas of one Lease present to the federation servers; `None` for an agent
+        /// without replicas.
         agent: Option<InstanceId>,
     },
 }
@@ -78,7 +79,7 @@ pub enum ReplicaRole {
 pub struct Leadership(watch::Receiver<ReplicaRole>);
 
 impl Leadership {
-    /// Tracks the role in this channel.
+    /// Creates a handle that reads the replica's role from the `role` channel.
     #[must_use]
     pub fn new(role: watch::Receiver<ReplicaRole>) -> Self {
         Leadership(role)
@@ -109,7 +110,8 @@ impl Leadership {
         }
     }
 
-    /// The ID that all replicas share, during a term.
+    /// The agent instance ID that all replicas share; `None` if this replica is not the leader, or the agent has no
+    /// replicas.
     #[must_use]
     pub fn agent(&self) -> Option<InstanceId> {
         match *self.0.borrow() {
@@ -284,7 +286,8 @@ impl LeaderElection {
                 over: Some(record.version.clone()),
                 acquired: record.acquired,
             },
-            // This process wrote it, but the response was lost. No other process has this name.
+            // This process acquired the Lease, but the response to that write was lost. No other process has this holder
+            // name.
             Some(holder) if *holder == self.me.own => self.begin_term(Some(record)),
             Some(holder) if self.me.dead_predecessors.contains(holder) => self.begin_term(Some(record)),
             Some(_) if now.duration_since(since) < record.duration => ElectionStep::Read,
@@ -306,7 +309,7 @@ impl LeaderElection {
             && self.term.as_ref().is_some_and(|h| h.number == record.transitions && h.lease == record.uid)
     }
 
-    /// Records a read. `now` is when the response arrived.
+    /// Records the result of reading the Lease. `now` is when the response arrived.
     pub fn on_read(&mut self, now: Instant, found: Option<KubeLeaseRecord>) {
         let Some(record) = found else {
             // The Lease was deleted. Its holder recreates it immediately; others wait until it would have expired.

@@ -4,13 +4,13 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
 use sealane_core::labels::MANAGER_NAME;
 
-/// Whether an entry comes from the agent's server-side apply.
+/// Whether a `managedFields` entry comes from the agent's server-side apply.
 #[must_use]
 pub fn is_applied(entry: &ManagedFieldsEntry) -> bool {
     entry.manager.as_deref() == Some(MANAGER_NAME) && entry.operation.as_deref() == Some("Apply")
 }
 
-/// Whether an entry is for the status subresource.
+/// Whether a `managedFields` entry is for the status subresource.
 #[must_use]
 pub fn is_status_entry(entry: &ManagedFieldsEntry) -> bool {
     entry.subresource.as_deref() == Some("status")
@@ -34,7 +34,7 @@ pub fn has_label(meta: &ObjectMeta, label: &str, value: &str) -> bool {
     meta.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|found| found == value)
 }
 
-/// Whether the agent manages an object: it applied it, and the object has its label.
+/// Whether the agent manages an object: the agent applied the object, and `label` has the agent's manager name as its value.
 #[must_use]
 pub fn is_managed(meta: &ObjectMeta, label: &str) -> bool {
     has_label(meta, label, MANAGER_NAME) && is_applied_by_agent(meta)

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// A restore takes at least this long: the API server and etcd both stop and start again.
 const MIN_RESTORE_OUTAGE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Counts the required relists. Each watcher holds a receiver.
+/// A counter that is incremented whenever all watched objects must be relisted. Each watcher holds a receiver.
 pub type RelistSignal = watch::Sender<u64>;
 
 /// Tracks an API server's responses to detect a restore.

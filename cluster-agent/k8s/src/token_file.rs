@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// How long a token is cached before its file is reread. Tokens are rotated long before they expire.
 const TOKEN_CACHE_TTL: Duration = Duration::from_secs(50);
-/// Real tokens have a few kilobytes.
+/// The maximum size of a token file. Real tokens have a few kilobytes.
 const MAX_TOKEN_BYTES: u64 = 1024 * 1024;
 
 /// A bearer token read from a file. Clones share the token.

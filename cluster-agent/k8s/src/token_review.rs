@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Includes the wait for a slot. The proxy that sent the token waits 10 s.
+/// The timeout of a TokenReview, including the wait at the concurrency limit. The proxy that sent the token waits 10 s.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
-/// Protects the API server when all pods of a cluster start at once.
+/// The limit on concurrent TokenReviews. It protects the API server when all pods of a cluster start at once.
 const MAX_CONCURRENT_REVIEWS: usize = 16;
 
 /// A TokenReview client with a concurrency limit.

@@ -1,7 +1,7 @@
 //! Builds the cluster's catalog: the index joined into the domain values that are published to the servers.
 //!
-//! Pure. A shard is rebuilt only when one of its inputs changed, and replaced only if it differs, so two catalogs can be
-//! compared by pointer.
+//! No I/O. A shard (one exported service) is rebuilt only when one of its inputs changed, and replaced only if it differs,
+//! so two catalogs can be compared by pointer.
 
 mod endpoints;
 mod labels;
@@ -40,11 +40,11 @@ pub struct LocalCluster {
     pub network: NetworkName,
     /// The default locality for endpoints without a region or zone.
     pub locality: Locality,
-    /// The addresses at which its gateways are dialed and probed.
+    /// The addresses at which this cluster's gateways are dialed and probed.
     pub gateways: Vec<GatewayAddress>,
-    /// The ranges to which its gateways may connect, besides its pods.
+    /// The IP ranges to which this cluster's gateways may connect, in addition to pod addresses.
     pub allowed: Vec<Cidr>,
-    /// Whether it is a Kubernetes cluster, where nodes are shared between workloads.
+    /// Whether this is a Kubernetes cluster, where nodes are shared between workloads.
     pub on_kubernetes: bool,
     /// The default traffic policy, for services that set none.
     pub traffic: TrafficPolicy,
@@ -109,7 +109,8 @@ pub struct ExportShard {
     pub notes: Vec<String>,
     /// The generation of the ServiceExport, if it has one.
     pub generation: Option<i64>,
-    /// Whether the owner disabled proxy sessions for the service. Only this cluster's proxies learn it.
+    /// Whether the service's owner disabled multiplexed proxy sessions for it. Only this cluster's proxies receive this
+    /// flag.
     pub without_sessions: bool,
 }
 
@@ -145,7 +146,7 @@ pub struct LocalCatalog {
     pub shards: SharedMap<ServiceKey, ExportShard>,
     /// Configuration errors per service, reported to the servers for diagnostics.
     pub errors: Arc<BTreeMap<ServiceKey, String>>,
-    /// The namespaces of this cluster that match the interest selector.
+    /// The namespaces that this cluster imports into: those that match its namespace selector.
     pub interest: Arc<BTreeSet<Namespace>>,
     /// The zones of the cluster's nodes, each with its region.
     pub zones: Arc<BTreeSet<Locality>>,
@@ -199,7 +200,7 @@ impl LocalCatalog {
 struct ExportDiagnostics {
     /// Errors. They are also reported to the servers for diagnostics.
     errors: Vec<String>,
-    /// Conditions that may be intended or transient.
+    /// Notes about situations that may be intended or transient, and so are not errors.
     notes: Vec<String>,
 }
 
@@ -251,7 +252,7 @@ fn build_shard(
     (ExportShard { export: made, backends, notes, generation, without_sessions }, error_text)
 }
 
-/// Reports a count above the servers' limit, for which they would reject the whole export.
+/// Reports an error if an export has more ports or endpoints than the servers allow. They would reject the whole export.
 fn report_over_limit(what: &str, count: usize, limit: u32, diagnostics: &mut ExportDiagnostics) {
     if count > limit as usize {
         diagnostics

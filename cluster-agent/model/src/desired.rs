@@ -29,13 +29,13 @@ use std::sync::Arc;
 /// The inputs of the desired objects.
 #[derive(Debug, Clone, Default)]
 pub struct DesiredInputs {
-    /// The shared proxy configuration: the imports with their addresses and avoided lanes, and the catalog.
+    /// The shared proxy configuration: the imports with their addresses and the paths that they avoid, and the catalog.
     pub common: Arc<SharedProxyConfig>,
-    /// The view, which holds the status of exports.
+    /// The items of the servers' view for this cluster, which include the status of its exports.
     pub exports: OrdMap<ViewKey, ViewItem>,
     /// Exports that the servers rejected.
     pub refused: Arc<BTreeMap<ServiceKey, Refusal>>,
-    /// The export versions that the view reflects.
+    /// The version of each export that the status in the servers' view refers to.
     pub confirmed: ExportVersions,
 }
 
@@ -59,14 +59,16 @@ impl ReconcileKey {
 }
 
 impl DesiredInputs {
-    /// The import, if it should exist here. The agent never creates a missing namespace.
+    /// The imported service, if its namespace exists in this cluster and is selected for imports. The agent never creates a
+    /// missing namespace.
     #[must_use]
     pub fn import(&self, service: &ServiceKey) -> Option<&Arc<OutboundService>> {
         let here = self.common.catalog.interest.contains(&service.namespace);
         self.common.outbound.get(service).filter(|_| here)
     }
 
-    /// Whether the view's status of an export reflects this version of it. Always true for an export without a generation.
+    /// Whether the export's status in the view refers to the export version in `shard`. Always true for an export without a
+    /// generation.
     #[must_use]
     pub fn confirms(&self, service: &ServiceKey, shard: &ExportShard) -> bool {
         shard.generation.is_none() || self.confirmed.get(service) == Some(&ExportVersion::of(shard))

@@ -1,5 +1,5 @@
-//! Allocates gateway ports, on which this cluster's gateways accept calls from pods without a proxy. Each stands for one
-//! port of one import. Pure.
+//! Allocates gateway ports, on which this cluster's gateways accept calls from pods without a proxy. Each gateway port maps
+//! to one port of one imported service. No I/O.
 //!
 //! Invariant: the EndpointSlices are the source of truth. A port belongs to the key that a slice assigns it to, and is
 //! quarantined after release, so that a lagging gateway or kube-proxy cannot route a call to another service. Only the
@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 /// The range of gateway ports. It ends below Linux's ephemeral ports.
 pub const GATEWAY_PORT_RANGE: RangeInclusive<u16> = 20_000..=32_767;
-/// How long a released port is not reassigned. It exceeds the lag of a watch, of kube-proxy's rule sync, and of a client
-/// that resolved a headless name.
+/// How long a released gateway port is not reassigned. It exceeds the lag of a watch, of kube-proxy's rule sync, and of a
+/// client that resolved a headless name.
 pub const PORT_QUARANTINE_PERIOD: Duration = Duration::from_secs(120);
 
 /// The destination of a gateway port.
@@ -58,7 +58,7 @@ pub fn allocate_port(key: &GatewayPortKey, is_free: impl Fn(u16) -> bool) -> Opt
         .find(|gateway_port| is_free(*gateway_port))
 }
 
-/// A released port.
+/// A released gateway port that may not be assigned to another destination yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct QuarantinedPort {
     key: GatewayPortKey,
@@ -69,11 +69,11 @@ struct QuarantinedPort {
 /// Tracks and allocates gateway ports.
 #[derive(Debug, Clone, Default)]
 pub struct GatewayPortAllocator {
-    /// The assignments that slices record.
+    /// The gateway port assignments that the EndpointSlices record.
     recorded: GatewayPortMap,
     /// The keys that claim each port. There are several if a slice was tampered with or written by a stale replica.
     claims: BTreeMap<u16, BTreeSet<GatewayPortKey>>,
-    /// The recorded assignments, without the losing claims.
+    /// The recorded assignments after conflict resolution: each gateway port has only one key.
     resolved: Arc<GatewayPortMap>,
     /// Allocations that no slice records yet, for services that are being reconciled or await a retry.
     granted: GatewayPortMap,
@@ -197,7 +197,7 @@ impl GatewayPortAllocator {
         granted
     }
 
-    /// The quarantined port that the key released recently.
+    /// The gateway port that `key` released recently, if it is still quarantined.
     fn previous_port(&self, key: &GatewayPortKey) -> Option<u16> {
         let mut resting = self.quarantined.iter();
         resting

@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 /// The state of a gateway, or of an address. An address has the best state of the gateways behind it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GatewayState {
-    /// Not running.
+    /// The gateway is not running.
     Down,
-    /// Shutting down, but may still accept connections.
+    /// The gateway is shutting down, but may still accept connections.
     Draining,
-    /// Accepting connections.
+    /// The gateway accepts connections.
     Ready,
 }
 
@@ -23,7 +23,7 @@ pub type GatewayStates = BTreeMap<Option<SocketAddr>, GatewayState>;
 pub struct GatewayLiveness {
     /// The recently seen gateways.
     pub gateways: GatewayStates,
-    /// Whether the list is complete, so that an address without a gateway is down.
+    /// Whether `gateways` lists every live gateway, so that an address without a gateway is down.
     pub complete: bool,
 }
 
@@ -36,8 +36,8 @@ impl GatewayLiveness {
         };
         let behind = self.gateways.iter().filter(|(gateway, _)| match gateway {
             Some(at) if is_at(address, at) => true,
-            // A gateway at another address may still be behind this one, unless it matches another configured address or has
-            // the same IP with a different port.
+            // A gateway that reports another address may still be behind `address`, unless it matches another configured
+            // address or has the same IP with a different port.
             Some(at) => address.host != GatewayHost::Ip(at.ip()) && !all.iter().any(|other| is_at(other, at)),
             None => true,
         });

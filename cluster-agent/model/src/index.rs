@@ -93,7 +93,7 @@ pub(crate) fn collect_valid<T, R>(
     Ok(good)
 }
 
-/// One object, reduced to the fields that matter.
+/// One Kubernetes object, reduced to the fields that the agent uses.
 #[derive(Debug, Clone, PartialEq)]
 pub enum IndexedObject {
     /// An indexed Service with its key.
@@ -405,14 +405,15 @@ impl ClusterIndex {
         AffectedKeys::default()
     }
 
-    /// The services whose slices name this pod or one of its addresses.
+    /// The services whose EndpointSlices refer to the pod or to one of its addresses.
     fn affected_by_pod(&self, key: &PodKey) -> AffectedKeys {
         let ips = self.pods.get(key).map(|p| p.ips.as_slice()).unwrap_or_default();
         let services = self.backing.of_pod(key, ips).cloned().collect();
         AffectedKeys { services, ..AffectedKeys::default() }
     }
 
-    /// Marks the nodes as changed, and the services with an endpoint on this node according to the endpoint or its pod.
+    /// What a change to `node` affects: the node set, and each service with an endpoint on that node, as stated by the
+    /// endpoint or by its pod.
     fn affected_by_node(&self, node: &str) -> AffectedKeys {
         let pod_is_here = |namespace: &Namespace, endpoint: &SliceEndpoint| {
             self.pod_of(namespace, endpoint).is_some_and(|(_, pod)| pod.node.as_deref() == Some(node))

@@ -122,7 +122,7 @@ pub struct AddressAllocator {
     by_service: BTreeMap<ServiceKey, IpAddr>,
     by_address: BTreeMap<IpAddr, ServiceKey>,
     live: BTreeSet<ServiceKey>,
-    /// Live imports without an address: the range is exhausted, or saving failed.
+    /// Existing imports without an address: the range is exhausted, or saving the address file failed.
     waiting: BTreeSet<ServiceKey>,
     /// Why the last allocation could not be saved.
     save_error: Option<String>,
@@ -213,7 +213,7 @@ impl AddressAllocator {
         assigned
     }
 
-    /// Whether saving failed and must be retried.
+    /// Whether saving the address file failed and must be retried.
     #[must_use]
     pub fn is_unsaved(&self) -> bool {
         self.save_error.is_some()
@@ -247,8 +247,8 @@ impl AddressAllocator {
         self.by_service.insert(service, address);
     }
 
-    /// The first free address from an offset hashed from the name, so that addresses rarely move if the file is lost. Falls
-    /// back to the address of a deleted import.
+    /// The first free address, searching from an offset hashed from the service's name, so that addresses rarely change if
+    /// the address file is lost. Falls back to the address of a deleted import.
     fn find_free(&self, service: &ServiceKey) -> Option<IpAddr> {
         let size = self.range.size();
         if (self.by_address.len() as u64) < size {

@@ -1,4 +1,5 @@
-//! Lane health: whether another cluster is reachable, according to the probes.
+//! Active health checking of lanes. A lane is the path from this cluster to another cluster; probes decide whether it is up
+//! or down.
 //!
 //! Pure. Results are grouped in rounds. A round ends when every gateway has reported, or after a second; a report of the
 //! agent itself is a whole round. One success makes a round good. Three bad rounds mark a lane down and two good ones mark
@@ -21,10 +22,11 @@ const FAILURE_THRESHOLD: u32 = 3;
 const SUCCESS_THRESHOLD: u32 = 2;
 /// How long a lane probe round waits for gateways that have not reported.
 pub const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a verdict lasts without a report: three rounds at their longest, each a probe's interval plus its timeout.
+/// How long a lane's up or down verdict lasts without a probe report: three rounds at their longest, each a probe's interval
+/// plus its timeout.
 pub const VERDICT_TTL: Duration = ROUND_TIMEOUT.saturating_mul(3 * 2);
 
-/// A point in time on both clocks.
+/// A point in time, on the monotonic clock and on the wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProbeTime {
     /// The monotonic time, used for decisions.
@@ -117,7 +119,7 @@ impl LaneTracker {
         let first = || LaneHealth { since: now.wall, ..LaneHealth::default() };
         let lane = self.lanes.entry(probe.cluster.clone()).or_insert_with(first);
         let mut out = Vec::new();
-        // A second report from the same gateway starts a new round.
+        // A second report from the same gateway starts a new probe round.
         if lane.round.reporters.contains(&reporter) {
             out.extend(lane.close(&probe.cluster, now));
         }

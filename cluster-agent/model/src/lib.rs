@@ -1,5 +1,5 @@
-//! The agent's data model: the index of the cluster, the catalog that it exports, the view that it receives, and the proxy
-//! configuration and desired objects that follow from them.
+//! The agent's data model: the index of the cluster's objects, the catalog of its exported services, the view (imports and
+//! peers) received from the servers, and the proxy configuration and desired objects derived from them.
 //!
 //! It has no async code and no network I/O. Only `view` and `ip_allocator` use files.
 

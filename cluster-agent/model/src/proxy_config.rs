@@ -1,4 +1,5 @@
-//! The proxy configuration: derived from the view, the catalog and the lanes, and sent as deltas.
+//! The proxy configuration: derived from the servers' view, the cluster's exports and lane health, and sent to proxies as
+//! deltas.
 //!
 //! Pure. All proxies share [`SharedProxyConfig`]; each proxy's own part is in [`per_proxy`].
 
@@ -37,11 +38,12 @@ use std::sync::Arc;
 /// The outbound proxy configuration of one import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboundService {
-    /// The import, with candidates behind locally down lanes marked as avoided.
+    /// The imported service. Endpoints and gateways in clusters that this cluster's probes cannot reach are marked as
+    /// avoided.
     pub import: Arc<Import>,
     /// The import's virtual addresses.
     pub addresses: Vec<IpAddr>,
-    /// The IP families for which an address is still pending, while it has none.
+    /// The IP families for which the import still awaits an address; empty once its addresses are final.
     pub pending_families: Vec<IpFamily>,
     /// The traffic policy.
     pub traffic: TrafficPolicy,
@@ -54,7 +56,7 @@ pub struct OutboundService {
 pub struct AssignedAddresses {
     /// The current addresses.
     pub addresses: Vec<IpAddr>,
-    /// Whether the list is final. If it is empty and final, no address will be assigned.
+    /// Whether `addresses` is final. If it is empty and final, no address will be assigned.
     pub settled: bool,
     /// The addresses of a headless import's endpoints in other networks, while a gateway routes to them.
     pub instances: BTreeMap<EndpointId, IpAddr>,
@@ -146,7 +148,7 @@ pub struct TrustedPeer {
     pub exports_to_us: bool,
     /// Whether the peer imports from this cluster.
     pub imports_from_us: bool,
-    /// The addresses to probe.
+    /// The peer cluster's gateway addresses to probe.
     pub probes: Vec<GatewayAddress>,
     /// Whether the peer is this cluster itself.
     pub own: bool,
@@ -167,7 +169,7 @@ pub struct SharedProxyConfig {
     pub peers: SharedMap<ClusterName, TrustedPeer>,
     /// The imports that pods without a proxy call through gateways.
     pub gateway_imports: GatewayImports,
-    /// The catalog that this was built from, kept for incremental updates.
+    /// The catalog of exports that this configuration was built from, kept for incremental updates.
     pub catalog: Arc<LocalCatalog>,
     items: OrdMap<ViewKey, ViewItem>,
     verdicts: Arc<LaneVerdicts>,
@@ -182,7 +184,7 @@ pub struct ProxyConfigInputs<'a> {
     pub cached_view: &'a CachedView,
     /// The cluster's current catalog.
     pub catalog: &'a Arc<LocalCatalog>,
-    /// The verdicts on this cluster's lanes.
+    /// Whether each other cluster is reachable from this one, according to the probes.
     pub verdicts: &'a Arc<LaneVerdicts>,
 }
 
@@ -208,14 +210,15 @@ impl ProxyConfigChanges {
                 ViewKey::Import(service) => drop(changed.outbound.insert(service.clone())),
                 ViewKey::Export(service) => {
                     changed.inbound.insert(service.clone());
-                    // The import includes this cluster's own endpoints.
+                    // Also rebuild the service's import, because it includes this cluster's own endpoints.
                     changed.outbound.insert(service.clone());
                 }
                 ViewKey::Peer(cluster) => drop(changed.peers.insert(cluster.clone())),
             }
         }
         if before.verdicts != **verdicts {
-            // Lane verdicts rarely change, and any import may have a candidate on that lane.
+            // Rebuild all imports: any may have an endpoint in a cluster whose reachability changed, and such changes are
+            // rare.
             changed.outbound.extend(cached_view.imports().map(|i| i.service.clone()));
         }
         changed
@@ -232,14 +235,14 @@ impl ProxyConfigChanges {
             .map(move |service| (service, cached_view.import(service).is_some_and(needs_address)))
     }
 
-    /// Adds imports whose addresses changed.
+    /// Marks imports whose addresses changed, so that their outbound configuration is rebuilt.
     pub fn readdressed(&mut self, services: Vec<ServiceKey>) {
         self.outbound.extend(services);
     }
 }
 
 impl SharedProxyConfig {
-    /// Whether a cluster has gateways, which stand in for endpoints without an inbound proxy.
+    /// Whether a cluster has gateways, which accept calls on behalf of endpoints without an inbound proxy.
     #[must_use]
     pub fn has_gateways(&self, cluster: &ClusterName) -> bool {
         self.peers.get(cluster).is_some_and(|peer| !peer.probes.is_empty())
@@ -301,8 +304,8 @@ impl SharedProxyConfig {
     }
 }
 
-/// Applies this cluster's probe results: candidates on a down lane become a last resort immediately, even if the servers are
-/// unreachable. The servers compute the same result from the same lanes.
+/// Applies this cluster's probe results to an import: endpoints and gateways in an unreachable cluster become a last resort
+/// immediately, even if the servers are unreachable. The servers compute the same result from the same probe results.
 #[must_use]
 pub fn apply_lane_verdicts(import: &Arc<Import>, verdicts: &LaneVerdicts) -> Arc<Import> {
     let tier =
@@ -323,8 +326,8 @@ pub fn apply_lane_verdicts(import: &Arc<Import>, verdicts: &LaneVerdicts) -> Arc
 }
 
 /// Replaces the import's local endpoints with those of the catalog, so that they stay correct while the servers are
-/// unreachable. If the catalog lacks the service (before the initial sync), the servers' version stays. `strict` is the
-/// servers' flag for the export.
+/// unreachable. If the catalog lacks the service (before the initial sync), the servers' version stays. `strict` says
+/// whether stray endpoints (see `is_strict`) must be avoided.
 #[must_use]
 pub fn with_local_endpoints(
     import: &Arc<Import>,
@@ -364,7 +367,8 @@ fn sanitize_import(mut import: Arc<Import>) -> Arc<Import> {
     import
 }
 
-/// Whether proxies must avoid an export's stray endpoints. True unless the servers mark the export as legacy.
+/// Whether proxies must avoid an export's stray endpoints: addresses that belong to no pod and are in no allowed range. True
+/// unless the servers mark the export as legacy.
 fn is_strict(items: &OrdMap<ViewKey, ViewItem>, service: &ServiceKey) -> bool {
     match items.get(&ViewKey::Export(service.clone())) {
         Some(ViewItem::Export(status)) => status.strict,

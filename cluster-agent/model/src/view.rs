@@ -1,4 +1,5 @@
-//! The agent's cached view: received as deltas, applied atomically, and saved to disk.
+//! The agent's cached view: the imports, export statuses and peer clusters that the servers computed for this cluster. It is
+//! received as deltas, applied atomically, and saved to disk.
 //!
 //! Invariant: the revision never goes backwards and the federation never changes. A message that violates this is rejected,
 //! and the last view stays. A deletion takes effect with its delta, or at the `synced` of a resync; until then nothing is
@@ -26,7 +27,8 @@ use std::sync::Arc;
 
 /// The maximum number of items in one view.
 const MAX_ITEMS: usize = 1_000_000;
-/// Keeps the digests below the servers' 4 MiB message limit. A larger view is resent in full.
+/// The size limit of the item digests in a resync request, below the servers' 4 MiB message limit. A view with more digests
+/// is resent in full.
 const MAX_DIGEST_BYTES: usize = 3 * 1024 * 1024;
 /// The maximum clock skew of a bundle's sequence number, which is its creation time. A number further in the future came
 /// from a wrong clock, and the servers let a lower one replace it.
@@ -38,9 +40,9 @@ const MAX_SEQUENCE_SKEW_MS: u64 = 86_400_000;
 pub enum ViewOrigin {
     /// There is no view yet.
     Nothing,
-    /// From disk: no server has answered since this process started.
+    /// The view was loaded from disk: no server has answered since this process started.
     Disk,
-    /// From a server.
+    /// The view came from a server.
     Store,
 }
 
@@ -51,7 +53,7 @@ pub struct CachedView {
     pub origin: ViewOrigin,
     /// The view's revision.
     pub revision: Revision,
-    /// The last known revision at which it changed. It is the same on all replicas with the same view.
+    /// The last known revision at which the view's content changed. It is the same on all replicas with the same view.
     pub changed: Revision,
     /// The view's scope, as the server stated it; part of the resume token.
     pub scope: Vec<u8>,
@@ -233,7 +235,8 @@ impl ViewReceiver {
         hello
     }
 
-    /// The subscription after a refused resume, with digests of the cached items.
+    /// Builds the `Subscribe` message to send after the server refused to resume the stream. It has digests of the cached
+    /// items, so that only differences are resent.
     #[must_use]
     pub fn resubscribe(&mut self) -> wire::Subscribe {
         self.resync = true;

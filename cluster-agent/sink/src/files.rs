@@ -1,4 +1,5 @@
-//! The sink of a manifest cluster: a directory of YAML files with the objects that an API server would hold.
+//! The sink (output writer) of a cluster without an API server: a directory of YAML files with the objects that an API
+//! server would hold.
 //!
 //! The desired content is built per object and compared with what was written ([`diff`]). The [`OutputWriter`] applies the
 //! difference.

@@ -1,5 +1,5 @@
-//! The sink of a Kubernetes cluster. It writes ServiceImports, derived Services, EndpointSlices and conditions with
-//! server-side apply.
+//! The sink of a Kubernetes cluster: a reconciler that writes ServiceImports, derived Services, EndpointSlices and
+//! conditions with server-side apply.
 //!
 //! The decisions are pure: [`plan`] compares the desired state with what was observed ([`cache`]), one service at a time. Invariants:
 //! only the leader writes; nothing is written before the initial sync; unmanaged objects are not touched; an object written
@@ -75,7 +75,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_EVENTS_PER_BATCH: usize = 256;
 /// Limit on concurrent writes that belong to no service.
 const MAX_CONCURRENT_CLEANUPS: usize = 4;
-/// How long writes in flight may take to finish.
+/// How long writes in flight may take to finish when the sink stops.
 const SHUTDOWN_TIMEOUT: Duration = sealane_agent_k8s::leader_election::LEADER_WRITE_TIMEOUT;
 
 /// The clusterset addresses of imports.
@@ -112,7 +112,7 @@ pub struct KubernetesSinkInputs {
     pub listening: channel::Receiver<Arc<OpenGatewayPorts>>,
     /// The cluster's Service CIDRs; empty until they are known.
     pub ranges: channel::Receiver<Vec<Cidr>>,
-    /// Publishes the result of writing.
+    /// Publishes the sink's status: the result of writing to the API server.
     pub outcome: channel::Sender<SinkStatus>,
     /// Publishes the service errors found in the cluster's objects. Every replica does this.
     pub service_errors: channel::Sender<Arc<BTreeMap<ServiceKey, String>>>,
@@ -132,7 +132,8 @@ fn removal() -> Refusal {
 
 impl KubernetesSinkInputs {
     fn sources(&mut self) -> Option<(DesiredInputs, [Revision; 2])> {
-        // Rejections are published before the acknowledgement, so read them after it.
+        // The servers' rejections of exports are published before their acknowledgement, so read `refused` after
+        // `acknowledged`.
         let acknowledged = self.acknowledged.borrow_and_update().clone();
         let cached_view = self.cached_view.borrow_and_update().clone();
         let mut confirmed = self.confirmed.update(&acknowledged, cached_view.revision);
@@ -144,7 +145,8 @@ impl KubernetesSinkInputs {
         if self.removed {
             let exports = common.catalog.shards.keys().cloned();
             refused = Arc::new(exports.map(|service| (service, removal())).collect());
-            // No server will acknowledge the exports any more, so treat them as confirmed.
+            // The cluster was removed from the federation, so no server will acknowledge its exports. Treat them as
+            // confirmed.
             confirmed = ExportVersion::all(&common.catalog.shards);
         }
         Some((DesiredInputs { common, exports: cached_view.items.clone(), refused, confirmed }, revisions))
@@ -244,7 +246,8 @@ struct KubernetesSink {
     setting: PlanContext,
     writer: SinkEffectExecutor,
     write_guard: SinkWriteGuard,
-    /// Whether the gateways recorded in slices are trusted.
+    /// Tracks the period after this replica becomes leader during which gateways already listed in EndpointSlices are
+    /// trusted.
     update_trust: SliceTrustWindow,
     /// The preflight check in flight.
     preflights: JoinSet<Result<(), SinkPreflightError>>,
@@ -326,7 +329,8 @@ impl KubernetesSink {
             self.reconciler.requeue_due(now);
             let term = self.leadership.term().filter(|_| is_leader);
             self.write_guard.scope(term.map(|term| PreflightScope { term, removed: self.inputs.removed }));
-            // The trust period starts only once this replica can write, because syncing a large cluster takes a while.
+            // Start the period of trusting the gateways listed in EndpointSlices only once this replica can write, because
+            // syncing a large cluster takes a while.
             self.update_trust(term.filter(|_| self.reconciler.is_synced()), now);
             if self.reconciler.is_synced() && self.write_guard.begin_check(now) {
                 self.start_preflight();
@@ -373,7 +377,7 @@ impl KubernetesSink {
                     );
                     break;
                 }
-                // Unchanged. Discovery repeats later.
+                // The cluster's capabilities are unchanged, or discovery failed. Discovery repeats later.
                 SinkWakeup::DiscoveryDone(_) => {}
                 SinkWakeup::Sources => self.update_sources(),
                 SinkWakeup::Gateways => self.update_open_ports(),
@@ -422,7 +426,8 @@ impl KubernetesSink {
         }
     }
 
-    /// Trusts the gateways recorded in slices for a while after this replica begins to write.
+    /// Updates whether the gateways already listed in EndpointSlices are trusted, which they are for a while after this
+    /// replica begins to write. Requeues the affected services on a change.
     fn update_trust(&mut self, term: Option<u32>, now: Instant) {
         let trusting = self.update_trust.is_active(term, now);
         if std::mem::replace(&mut self.setting.gateways.trusting, trusting) != trusting {
@@ -430,12 +435,13 @@ impl KubernetesSink {
         }
     }
 
-    /// Applies the gateways' open ports.
+    /// Updates which gateway ports each gateway has open, and requeues the affected services.
     fn update_open_ports(&mut self) {
         let now = self.inputs.listening.borrow_and_update().clone();
         let before = std::mem::replace(&mut self.setting.gateways.listening, now.clone());
         if self.setting.gateways.trusting && before.keys().ne(now.keys()) {
-            // During the trust period, gateways in slices count while they are ready.
+            // Shortly after this replica begins to write, gateways listed in EndpointSlices are kept while they are ready.
+            // So a change in the ready gateways affects every service with gateway ports.
             self.reconciler.requeue_all_gateway_ports();
         } else {
             self.reconciler.requeue_gateway_ports(&changed_ports(&before, &now));
@@ -461,7 +467,8 @@ impl KubernetesSink {
             }
             differs
         });
-        // Readiness also waits for the gateway ports. Otherwise gateways would consider them removed and close them.
+        // Report the agent ready only once the gateway port assignments are known too. Otherwise gateways would consider
+        // their ports removed and close them.
         if self.reconciler.gateway_ports().is_some() {
             self.inputs.outcome.send_if_modified(|outcome| std::mem::take(&mut outcome.addresses_pending));
         }
@@ -482,7 +489,7 @@ impl KubernetesSink {
     }
 
     fn finish_preflight(&mut self, found: Result<(), SinkPreflightError>) {
-        // Check again: another controller may have appeared meanwhile.
+        // Check again: another multi-cluster controller may have appeared while the preflight check ran.
         let found = found.and_then(|()| preflight::other_controller(&self.reconciler.observed));
         match self.write_guard.finish_check(found, Instant::now()) {
             PreflightVerdict::Cleared => {
@@ -500,7 +507,7 @@ impl KubernetesSink {
 
     fn dispatch(&mut self) {
         self.setting.now = clock::now();
-        // No requeue is needed: services that wait for an address are retried periodically.
+        // A changed address budget needs no requeue: services that wait for an address are retried periodically.
         self.setting.address_budget = service_cidrs::remote_endpoint_budget(&self.inputs.ranges.borrow());
         while let Some((service, effects)) = self.reconciler.next(&self.setting, Instant::now()) {
             self.workers.spawn(self.writer.clone().execute(service, effects));

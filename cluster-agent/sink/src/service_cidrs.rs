@@ -20,10 +20,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Ranges are added manually, and rarely.
+/// How often the Service CIDRs are reread. Ranges are added manually, and rarely.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The budget while the ranges are unknown: that of 256 addresses.
+/// How many endpoints of other networks may get a Service address while the Service CIDRs are unknown: the share of a range
+/// of 256 addresses.
 const DEFAULT_ADDRESS_BUDGET: usize = 32;
 
 /// Addresses that are reserved for documentation, so that no cluster has them for its Services.
@@ -51,7 +52,7 @@ pub(crate) fn remote_endpoint_budget(ranges: &[Cidr]) -> usize {
     usize::try_from(addresses / 8).unwrap_or(usize::MAX).min(GATEWAY_PORT_RANGE.len())
 }
 
-/// Publishes the ranges until stopped. Does nothing if they are configured.
+/// Discovers and publishes the Service CIDRs until stopped. Does nothing if they are configured.
 pub async fn run_range_discovery(client: Client, ranges: watch::Sender<Vec<Cidr>>, stop: CancellationToken) {
     if !ranges.borrow().is_empty() {
         return stop.cancelled().await;

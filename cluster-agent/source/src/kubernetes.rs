@@ -1,9 +1,9 @@
 //! The source that reads a cluster from its API server.
 //!
-//! Each kind has its own stream ([`follow`]): it lists once, then watches, and relists only if the watch cannot resume. All
-//! streams feed one synchronous core, which forwards only changes. Invariants: an object is removed only by a DELETE event
-//! or a complete list without it, never because of a failure; an unchanged object is not sent again; the initial sync is
-//! complete when every kind was listed once or is optional and absent.
+//! Each kind has its own stream ([`follow`]), the counterpart of an informer: it lists once, then watches, and relists only
+//! if the watch cannot resume. All streams feed one synchronous core, which forwards only changes. Invariants: an object is
+//! removed only by a DELETE event or a complete list without it, never because of a failure; an unchanged object is not sent
+//! again; the initial sync is complete when every kind was listed once or is optional and absent.
 
 mod cache;
 mod kind;
@@ -20,7 +20,8 @@ use kube::Client;
 use list_watch::{ListWatchEvent, follow};
 use tokio::sync::{mpsc, watch};
 
-/// Lists have thousands of objects, and each batch locks the index once.
+/// The maximum number of watch events applied in one batch. Lists have thousands of objects, and each batch locks the index
+/// once.
 const MAX_EVENTS_PER_BATCH: usize = 512;
 
 /// Watches the cluster until the receiver is dropped.

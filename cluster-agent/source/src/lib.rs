@@ -24,7 +24,7 @@ pub enum SourceEvent {
     Problems(Vec<SourceProblem>),
     /// The kinds that cannot be read now, with the reasons; empty if all can. Objects sent earlier stay valid.
     Unavailable(UnreadableKinds),
-    /// Whether the EndpointSlice watch is failing. Only an API server sends this.
+    /// Whether the EndpointSlice watch is failing. Only the Kubernetes source sends this event.
     EndpointWatchDown(bool),
 }
 
@@ -45,9 +45,9 @@ pub struct SourceProblem {
     pub service: Option<ServiceKey>,
     /// The field, as a path from the object's root; empty for the document as a whole.
     pub field: String,
-    /// Why it is invalid.
+    /// Why the field or document is invalid.
     pub reason: String,
-    /// The consequence.
+    /// What the agent does with the object because of the problem.
     pub outcome: ProblemOutcome,
 }
 
@@ -119,7 +119,7 @@ fn by_service(problems: &[SourceProblem]) -> BTreeMap<ServiceKey, String> {
     services.into_iter().map(|(service, problems)| (service, describe(problems))).collect()
 }
 
-/// A source that is further ahead of the agent blocks.
+/// The capacity of the source event channel. A source blocks when this many events wait for the agent.
 pub const EVENT_QUEUE_CAPACITY: usize = 64;
 
 #[cfg(test)]

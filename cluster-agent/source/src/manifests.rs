@@ -27,11 +27,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use watch::{DIRECTORY_LOST_REASON, DirectoryChange, DirectoryWatcher};
 
-/// Fits the manifests of a cluster with some thousand pods in one file.
+/// The maximum size of a manifest file. It fits the manifests of a cluster with some thousand pods.
 pub const MAX_MANIFEST_BYTES: u64 = 16 * 1024 * 1024;
-/// Fits everything that one cluster may export, with one object per file.
+/// The maximum number of manifest files. It fits everything that one cluster may export, with one object per file.
 pub const MAX_FILES: usize = 100_000;
-/// Fits one folder per service and per namespace.
+/// The maximum number of subfolders in the manifest directory. It fits one folder per service and per namespace.
 pub const MAX_FOLDERS: usize = 20_000;
 /// The most objects in one file. A file within the size limit cannot hold more meaningful ones.
 pub const MAX_DOCUMENTS: usize = 50_000;
@@ -45,7 +45,7 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// directory or symlink. The same applies to the targets of symlinked files.
 const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a file must be missing to count as deleted: `git checkout` deletes a file to rewrite it, and editors rename it
-/// away. Evaluated at every path check.
+/// away. Checked every `PATH_CHECK_INTERVAL`.
 const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How often changed files are backed up for the next restart.
 const BACKUP_INTERVAL: Duration = Duration::from_secs(5);
@@ -154,7 +154,7 @@ async fn watch_directory(
             DirectoryChange::Lost(reason) => return Err(reason),
         }
         for event in files.take_events() {
-            // Back up now: an agent killed before the next backup would revert to an older policy.
+            // Back up a changed AccessPolicy now: an agent killed before the next backup would revert to an older policy.
             if policies::has_policy_change(&event) {
                 copy.reset_immediately();
             }

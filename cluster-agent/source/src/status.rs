@@ -25,7 +25,7 @@ pub struct SourceSyncState {
 pub struct SourceErrors {
     /// Services with a rejected or partly dropped object, with the reason.
     pub services: BTreeMap<ServiceKey, String>,
-    /// The directory, files and documents that the agent cannot read. They may contain any object.
+    /// Messages about the manifest directory, files and documents that the agent cannot read. Those may contain any object.
     pub unread: Vec<String>,
     /// Errors in objects that belong to no service, such as nodes.
     pub others: Vec<String>,

@@ -117,7 +117,8 @@ impl EnrollmentContext<'_> {
             )
         }
         match self.state.removed()? {
-            // In Kubernetes the token file is permanent, so its presence does not signal a wish to rejoin.
+            // In Kubernetes the join token file is always mounted, so its presence does not mean that the operator wants to
+            // rejoin.
             Some(reason)
                 if args.join_token_file.is_some() && matches!(self.platform, AgentPlatform::Files { .. }) =>
             {
@@ -159,7 +160,7 @@ impl EnrollmentContext<'_> {
         retry_transient(what, self.waiting, async || self.key_store.credentials().await).await
     }
 
-    /// Backs off, then returns the credentials that another replica stored meanwhile, if any.
+    /// Backs off, then returns the credentials that another replica stored during the wait, if any.
     async fn wait_and_reload(
         &self,
         backoff: &mut Backoff,

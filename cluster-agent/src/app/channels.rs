@@ -44,7 +44,7 @@ pub(super) struct AgentChannels {
     pub(super) proxies: ProxyRegistry,
     /// The proxies' connection stats.
     pub(super) connection_stats: ProxyStatsCollector,
-    /// The caller reports of proxies that are connected to other replicas.
+    /// The denied-caller reports of proxies that are connected to other agent replicas.
     pub(super) other_replica_proxies: watch::Sender<Vec<ProxyStatus>>,
     pub(super) gateways: watch::Sender<GatewayLiveness>,
     /// The addresses at which other clusters reach the gateways.
@@ -72,7 +72,8 @@ pub(super) struct AgentChannels {
 }
 
 impl AgentChannels {
-    /// Starts from the state that the previous run stored: the view, the removal flag and the roots.
+    /// Creates the channels with the state that the previous run stored: the cached view, whether the cluster was removed,
+    /// and its root certificates.
     pub(super) fn new(
         cached_view: CachedView,
         removed: Option<String>,

@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 impl Agent {
-    /// Starts the webhook. Returns the namespaces that need the cluster's roots: only the agent's own if injection is off.
+    /// Starts the injection webhook. Returns the namespaces that need the cluster's root certificates: only the agent's own
+    /// if injection is off.
     pub(super) fn spawn_injection(
         &self,
         tasks: &TaskSupervisor,
@@ -32,7 +33,7 @@ impl Agent {
             );
             return Ok(watch::Sender::default().subscribe());
         };
-        // The sink also needs the Service CIDRs.
+        // Discover the Service CIDRs even if injection is off: the sink needs them too.
         let ranges = &self.channels.ranges;
         ranges.send_replace(args.service_ranges.clone());
         tasks.spawn(service_cidrs::run_range_discovery(client.clone(), ranges.clone(), stop.clone()));
@@ -44,7 +45,7 @@ impl Agent {
         let Some(address) = args.inject_listen else {
             return Ok(watch::Sender::new(BTreeSet::from([own])).subscribe());
         };
-        // Empty until the initial sync.
+        // The set of namespaces that need the root certificates is empty until the initial sync.
         let namespaces_tx: watch::Sender<BTreeSet<Namespace>> = watch::Sender::default();
         let namespaces = namespaces_tx.subscribe();
         let webhook = InjectionWebhook {

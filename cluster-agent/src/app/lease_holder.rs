@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// The kernel's ID of the current boot.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
-/// One of the last processes holds the Lease, unless all of them died before acquiring it.
+/// How many earlier processes are remembered. One of them holds the Lease, unless all of them died before acquiring it.
 const MAX_PREDECESSORS: usize = 16;
 
 /// The processes that used a state directory since boot, as stored in it.
@@ -20,13 +20,13 @@ struct ProcessHistory {
     names: Vec<String>,
 }
 
-/// Generates and records a name for this process, which must hold the directory's lock.
+/// Generates and records a Lease holder name for this process, which must hold the state directory's lock.
 ///
 /// # Errors
 /// Fails if the directory cannot be written.
 pub(super) fn take(state: &StateDir, replica: &str) -> Result<HolderIdentity, StateError> {
     let boot = std::fs::read_to_string(BOOT_ID_PATH).map(|boot| boot.trim().to_owned()).unwrap_or_default();
-    // An unreadable file is rewritten, and no predecessor counts as dead.
+    // Ignore an unreadable process history: it is rewritten, and no predecessor counts as dead.
     let stored = read_json(&state.processes_path()).ok().flatten();
     let name = HolderIdentity {
         own: format!("{replica}_{:08x}", rand::random::<u32>()),

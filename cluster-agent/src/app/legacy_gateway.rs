@@ -29,7 +29,8 @@ const LEGACY_GATEWAY_ANNOTATION: &str = "sealane.dev/former-gateway";
 const READINESS_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Poll interval while no legacy gateway exists.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// How long all workloads must have been ready. Helm polls every two seconds.
+/// How long the gateway Deployment and the agents must have been ready before the legacy gateway is deleted. Helm polls
+/// every two seconds.
 const MIN_READY_PERIOD: Duration = Duration::from_secs(15);
 
 /// Deletes the legacy gateway whenever one exists and is no longer needed.
@@ -63,7 +64,7 @@ pub(super) async fn retire(
 struct LegacyGatewayReaper {
     sets: Api<LenientObject>,
     deployments: Api<LenientObject>,
-    /// Since when the remaining workloads have been ready, while a legacy gateway exists.
+    /// Since when the gateway Deployment and the agents have been ready, while a legacy gateway exists.
     ready_since: Option<Instant>,
 }
 
@@ -97,7 +98,7 @@ impl LegacyGatewayReaper {
         if since.elapsed() < MIN_READY_PERIOD || !leadership.may_write() {
             return Ok(false);
         }
-        // Use preconditions: Helm may be rolling back right now.
+        // Delete only the observed UID and resource version: Helm may be rolling back right now.
         let ObjectMeta { uid, resource_version, .. } = set.metadata;
         let this = Preconditions { uid, resource_version };
         // The pod terminates as in a rollout, and its volume is deleted with it.
@@ -240,7 +241,7 @@ mod tests {
         assert_eq!(workloads.reconcile(&leadership).await, Ok(false), "one that is made anew stays as long");
     }
 
-    /// For example the first version's gateway after a rollback.
+    /// An unannotated StatefulSet is, for example, the first chart version's gateway after a rollback.
     #[test]
     fn gateway_without_annotation_is_not_deleted() {
         let with = |annotations: Value| {

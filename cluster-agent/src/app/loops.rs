@@ -41,7 +41,7 @@ const STATUS_WRITE_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_ROUND_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to check whether the agent's own certificate needs renewal.
 const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Expired tokens are removed once per this many certificate checks.
+/// Expired workload tokens are removed once per this many certificate checks.
 const CHECKS_PER_TOKEN_SWEEP: u32 = 60;
 
 /// The inputs of the shared proxy configuration.
@@ -53,7 +53,7 @@ pub(super) struct SharedConfigInputs {
     pub(super) catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     pub(super) verdicts: watch::Receiver<Arc<LaneVerdicts>>,
     pub(super) gateway_ports: watch::Receiver<Arc<GatewayPortMap>>,
-    /// Whether import addresses and gateway ports are known.
+    /// The sink's status, which says whether import addresses and gateway ports are known.
     pub(super) outcome: watch::Receiver<SinkStatus>,
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn run_shared_config_builder(
 ) {
     loop {
         let before = published.borrow().clone();
-        // Read the outcome first: the addresses and ports it refers to are published before it.
+        // Read the sink's status first: the addresses and gateway ports that it reports as known are published before it.
         let is_awaited = before.is_none() && inputs.outcome.borrow_and_update().is_pending();
         if !is_awaited && let Some(common) = inputs.build(&mut addresses, &before.unwrap_or_default()) {
             published.send_replace(Some(Arc::new(common)));
@@ -147,7 +147,8 @@ pub(super) async fn write_output(
         if resync {
             last_resync = Instant::now();
         }
-        // Rejections are published before the acknowledgement, so read them after it.
+        // The servers' rejections of exports are published before their acknowledgement, so read `refused` after
+        // `acknowledged`.
         let acknowledged = inputs.acknowledged.borrow_and_update().clone();
         let cached_view = inputs.cached_view.borrow_and_update().clone();
         let confirmed = inputs.confirmed.update(&acknowledged, cached_view.revision);
@@ -262,13 +263,13 @@ pub(super) async fn write_status(mut reporter: StatusReporter, path: PathBuf, st
     }
 }
 
-/// Persists the cluster's removal for the next start.
+/// Records on disk whether the cluster was removed from the federation, for the agent's next start.
 pub(super) async fn persist_removal(
     state: StateDir,
     mut removal: watch::Receiver<Option<String>>,
     stop: CancellationToken,
 ) {
-    // An unreadable file is rewritten.
+    // Treat an unreadable removal file as absent, so that it gets rewritten.
     let mut persisted = state.removed().ok().flatten();
     loop {
         let now = removal.borrow_and_update().clone();
@@ -291,7 +292,7 @@ pub(super) async fn persist_removal(
     }
 }
 
-/// Aggregates probe results into lane verdicts.
+/// Aggregates probe results into lane verdicts: whether each other cluster is reachable from this one.
 pub(super) async fn run_lane_tracker(
     mut events: mpsc::Receiver<LaneEvent>,
     mut cached_view: watch::Receiver<Arc<CachedView>>,

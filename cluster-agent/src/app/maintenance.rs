@@ -12,7 +12,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Spawns the loops, on Kubernetes only. They write under the Lease.
+/// Spawns the loops that maintain the root certificate ConfigMaps and delete the legacy gateway. They run on Kubernetes
+/// only, and only the leader writes.
 pub(super) fn spawn(
     platform: &AgentPlatform,
     (tasks, writers): (&TaskSupervisor, &TaskTracker),

@@ -7,8 +7,8 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long other nodes and their pods get to recover after the agent's own node did. Kubelets report every 10 s and update
-/// their pods within another 10 s, and controllers may lag.
+/// How long other nodes and their pods get to recover after the agent's own node is reachable again. Kubelets report every
+/// 10 s and update their pods within another 10 s, and controllers may lag.
 const NODE_RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// How long to wait for the node controller's verdict after an API server outage. The controller checks every 5 s.
 const API_RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(15);
@@ -18,8 +18,8 @@ const API_RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(15);
 pub(super) struct OutageDetector(Option<Instant>);
 
 impl OutageDetector {
-    /// Returns `Some(true)` when an outage begins and `Some(false)` when it ends. The inputs say whether endpoints cannot be
-    /// watched and whether the agent's own node is marked unreachable.
+    /// Returns `Some(true)` when a node outage begins and `Some(false)` when it ends. `api_unreachable` says that endpoints
+    /// cannot be watched; `own_node_unreachable` says that the agent's own node is marked unreachable.
     pub(super) fn observe(
         &mut self,
         api_unreachable: bool,

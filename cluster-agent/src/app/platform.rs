@@ -169,7 +169,7 @@ impl AgentPlatform {
         };
         let role = watch::Sender::new(ReplicaRole::Follower);
         let leadership = Leadership::new(role.subscribe());
-        // The holder name is unique per process: a force-deleted pod may still run on an unreachable node.
+        // The Lease holder name is unique per process: a force-deleted pod may still run on an unreachable node.
         let name = lease_holder::take(state, &args.replica)?;
         let keeper = LeaderElector {
             name,
@@ -199,7 +199,8 @@ impl AgentPlatform {
         Some(PodKey { namespace: args.namespace.clone(), name: args.replica.clone() })
     }
 
-    /// The source of gateway liveness.
+    /// The source of information about which gateways are alive: their Service on Kubernetes, else their connections to this
+    /// agent.
     pub(super) fn gateway_liveness(
         &self,
         index: &Arc<RwLock<ClusterIndex>>,

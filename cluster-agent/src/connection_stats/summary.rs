@@ -11,9 +11,9 @@ use sealane_core::time::Millis;
 use sealane_proto::Wire;
 use std::cmp::Reverse;
 
-/// Bytes reserved for the totals, the version and the counts.
+/// The bytes of a summary that are reserved for the traffic totals, the version and the counts.
 const RESERVED_BYTES: usize = 1_000;
-/// The byte budget of each section. Unused bytes go to later sections.
+/// The byte budget of each section of a summary. Unused bytes go to later sections.
 const MAX_UNHEALTHY_PROXIES_BYTES: usize = 16 * 1024;
 const MAX_FAILURES_BYTES: usize = 20 * 1024;
 const MAX_UNREAD_BYTES: usize = 8 * 1024;
@@ -22,7 +22,8 @@ const MAX_SIDECAR_FAULTS_BYTES: usize = 5 * 1024;
 const MAX_DISCONNECTED_SIDECARS_BYTES: usize = 3 * 1024;
 /// Bytes that the traffic section leaves for healthy proxies.
 const HEALTHY_PROXIES_RESERVED_BYTES: usize = 6 * 1024;
-/// Above this limit the lowest ranges are kept, as in every cluster, so identical ranges are still detected.
+/// The maximum number of pod CIDRs in a summary. Every cluster keeps its lowest ranges, so identical ranges in two clusters
+/// are still detected.
 const MAX_POD_RANGES: usize = 64;
 const MAX_SECTION_ENTRIES: usize = 400;
 /// The protobuf tag and length before each entry.
@@ -72,7 +73,8 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let (failures, _) = take_within_budget(&mut left, MAX_FAILURES_BYTES, failures);
     let (invalid_objects, _) = take_within_budget(&mut left, MAX_UNREAD_BYTES, invalid_objects);
     let (unknown_services, _) = take_within_budget(&mut left, MAX_UNKNOWN_BYTES, unknown_services);
-    // With several replicas, most sidecars are disconnected from this one. They must not displace the other faults.
+    // With several agent replicas, most sidecars are not connected to this replica. Those entries get their own budget, so
+    // that they do not displace other sidecar faults.
     let (disconnected, others): (Vec<_>, Vec<_>) =
         sidecar_faults.into_iter().partition(|fault| fault.kind == SidecarFaultKind::Disconnected);
     let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);
@@ -96,7 +98,8 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     }
 }
 
-/// Keeps the busiest pairs of service and cluster, and sums up all others in one total per side.
+/// Keeps the busiest pairs of service and cluster, and sums up all others in one total each for the calling and the called
+/// side.
 fn busiest(left: &mut usize, budget: usize, all: Vec<TrafficStats>) -> Vec<TrafficStats> {
     let (mut named, mut rest): (Vec<_>, Vec<_>) = all.into_iter().partition(|t| t.service.is_some());
     named.sort_by_key(|t| {

@@ -1,4 +1,5 @@
-//! A one-minute sliding window of proxy stats, and the list of lost proxies.
+//! A one-minute sliding window of proxy stats, and the list of lost proxies: those that disconnected and have not
+//! reconnected.
 
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::diagnostics::summary::{
@@ -13,7 +14,8 @@ const BUCKET_PERIOD_MS: u64 = 5_000;
 const STATS_WINDOW_MS: u64 = 60_000;
 /// How long a proxy that does not reconnect is reported as lost.
 const LOST_PROXY_TTL_MS: u64 = 600_000;
-/// How long a proxy may take to reconnect, or to apply its configuration.
+/// How long a proxy may take to reconnect before it is reported as lost, or to apply its configuration before it is reported
+/// as behind.
 pub(super) const PROXY_GRACE_PERIOD_MS: u64 = 10_000;
 const MAX_LOST_PROXIES: usize = 1_000;
 /// The error text for a proxy that stopped responding without closing its connection.

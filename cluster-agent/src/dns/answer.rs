@@ -190,7 +190,7 @@ impl DnsZone {
     }
 
     fn soa(&self) -> SOA {
-        // The zone is never transferred. Only the last field matters: the negative caching TTL.
+        // The zone is never transferred, so only the SOA record's last field matters: the negative caching TTL.
         SOA::new(
             zone_name(&["dns", "ns"]),
             zone_name(&["hostmaster"]),
@@ -274,7 +274,7 @@ fn targets(key: &ServiceKey, entry: &ZoneEntry, ports: &[&NamedPort]) -> Vec<RDa
     }
 }
 
-/// All instances, or a sample of [`MAX_INSTANCES_PER_ANSWER`] that is the same for every record type.
+/// All endpoints of a headless service, or a sample of [`MAX_INSTANCES_PER_ANSWER`] that is the same for every record type.
 fn sampled_instances(instances: &[HeadlessInstance]) -> impl Iterator<Item = &HeadlessInstance> {
     let count = instances.len().min(MAX_INSTANCES_PER_ANSWER);
     (0..count).map(move |at| &instances[at * instances.len() / count])
@@ -322,7 +322,8 @@ fn name_of(key: &ServiceKey) -> Name {
     zone_name(&["svc", key.namespace.as_str(), key.name.as_str()])
 }
 
-/// `None` if the name is too long for DNS. The endpoint is then found only through the service's name.
+/// The DNS name of a headless service's endpoint; `None` if it is too long for DNS. The endpoint is then found only through
+/// the service's name.
 fn name_of_instance(key: &ServiceKey, instance: &HeadlessInstance) -> Option<Name> {
     let (namespace, name) = (key.namespace.as_str(), key.name.as_str());
     try_zone_name(&["svc", namespace, name, instance.cluster.as_str(), instance.host.as_str()])

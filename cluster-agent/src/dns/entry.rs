@@ -77,7 +77,8 @@ impl ZoneEntry {
     }
 }
 
-/// All ready endpoints that have a local address, whatever their tier: clients of a headless service choose for themselves.
+/// The ready endpoints of a headless import that have an address in this network, whatever their failover priority: clients
+/// of a headless service choose for themselves.
 fn instances(outbound: &OutboundService) -> Vec<HeadlessInstance> {
     let mut found: BTreeMap<(&ClusterName, String), HeadlessInstance> = BTreeMap::new();
     for candidate in &outbound.import.candidates {
@@ -98,7 +99,7 @@ fn instances(outbound: &OutboundService) -> Vec<HeadlessInstance> {
     found.into_values().collect()
 }
 
-/// The hostname, local address and ports of each of a candidate's endpoints that is addressable here.
+/// The hostname, local address and ports of each endpoint behind `path` that has an address in this cluster's network.
 fn reachable_endpoints(
     outbound: &OutboundService,
     path: &CandidateRoute,

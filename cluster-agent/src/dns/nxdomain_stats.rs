@@ -5,7 +5,7 @@ use sealane_core::name::ServiceKey;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Bounds the memory, since clients can query any name.
+/// The maximum number of unknown services that are tracked. It bounds the memory, since clients can query any name.
 const MAX_TRACKED_SERVICES: usize = 100;
 /// The width of one counting bucket.
 const BUCKET_PERIOD_MS: u64 = 60_000;

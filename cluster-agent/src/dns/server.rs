@@ -20,11 +20,12 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// An answer takes microseconds, so two tasks keep up with any cluster.
+/// The number of tasks that answer UDP queries on one address. An answer takes microseconds, so two tasks keep up with any
+/// cluster.
 const UDP_READER_TASKS: usize = 2;
-/// Connections above this limit are closed immediately.
+/// The maximum number of DNS connections over TCP. Further ones are closed immediately.
 const MAX_CONNECTIONS: usize = 256;
-/// Keeps one pod from using up all connections.
+/// The maximum number of DNS connections over TCP from one IP address. It keeps one pod from using up all connections.
 const MAX_CONNECTIONS_PER_SOURCE: usize = 32;
 /// How long to wait for the next complete request on a connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,7 +120,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, server: DnsServer, stop: Cancellation
                 if let Some(reply) = server.respond(&buffer[..length], DnsTransport::Udp)
                     && let Err(error) = socket.try_send_to(&reply, from)
                 {
-                    // The client will retry.
+                    // Drop the UDP response; the DNS client will retry.
                     tracing::debug!(%error, %from, "cannot send a DNS response");
                 }
             }

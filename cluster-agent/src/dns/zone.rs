@@ -85,7 +85,7 @@ impl DnsZone {
 }
 
 fn entry(common: &SharedProxyConfig, service: &ServiceKey) -> Option<ZoneEntry> {
-    // As with ServiceImports, a namespace that does not exist here has no names.
+    // As with ServiceImports, a service whose namespace does not exist in this cluster has no DNS names.
     let here = common.catalog.interest.contains(&service.namespace);
     ZoneEntry::of(common.outbound.get(service).filter(|_| here)?)
 }

@@ -1,7 +1,8 @@
 //! Tracks which of this cluster's gateways are alive. [`run_port_prober`] checks which gateway ports they listen on.
 //!
-//! With a single agent, liveness comes from the gateways' connections to it. With replicas each sees only some gateways, so
-//! it comes from their readiness in the API server. Without information, gateways count as alive.
+//! With a single agent, liveness comes from the gateways' connections to it. With several agent replicas, each sees only
+//! some gateways, so liveness comes from the gateways' readiness in the API server. Without information, gateways count as
+//! alive.
 //!
 //! An address is draining when all gateways behind it are. A load balancer's address stays ready during a rolling update.
 
@@ -78,7 +79,7 @@ impl GatewayLivenessSource {
     }
 }
 
-/// Keeps the best state of each address.
+/// Keeps the best gateway state for each address: ready over draining over down.
 fn best_states(states: impl Iterator<Item = (Option<SocketAddr>, GatewayState)>) -> GatewayStates {
     let mut best = GatewayStates::new();
     for (address, state) in states {

@@ -1,13 +1,14 @@
-//! The agent's own liveness probes of other clusters, used unless gateways on both sides probe.
+//! Active health checks that the agent runs against other clusters, unless gateways on both sides probe.
 //!
-//! Clusters in one flat network need no gateways, so no witness would notice a cluster that lost power. The agent
-//! therefore probes a few endpoints of each such cluster once a second, without harming any application. [`targets`]
-//! selects the eligible endpoints, [`state`] schedules the probes and evaluates the results, and [`connect`] connects.
-//! Endpoints that answered are remembered, also on disk, while the cluster is a peer. A withdrawn cluster has no
-//! endpoints in the view, so its recovery would otherwise go unnoticed.
+//! Clusters in one flat network need no gateways, so no gateway probe would notice a cluster that lost power. The agent
+//! therefore probes a few endpoints of each such cluster once a second, without harming any application. [`targets`] selects
+//! the eligible endpoints, [`state`] schedules the probes and evaluates the results, and [`connect`] connects. Endpoints
+//! that answered are remembered, also on disk, while the cluster is a peer. A withdrawn cluster has no endpoints in the
+//! view, so its recovery would otherwise go unnoticed.
 //!
-//! This proves less than a gateway's probe: it tests an address, not an identity. The result is an ordinary lane verdict: it
-//! keeps a cluster in use, confirms an expired lease, or makes this cluster prefer others.
+//! The agent's probe proves less than a gateway's: it tests an address, not an identity. The result is an ordinary lane
+//! verdict (cluster reachable or not): it keeps a cluster in use, confirms an expired lease, or makes this cluster prefer
+//! others.
 
 mod connect;
 mod persist;
@@ -73,7 +74,7 @@ impl ProbedClusters {
     fn update_leases(&mut self, cached_view: &CachedView) -> Vec<ClusterName> {
         let peers = cached_view.peers().map(|peer| (peer.name.clone(), PeerLeaseState::of(peer.standing)));
         let before = std::mem::replace(&mut self.leases, peers.collect());
-        // Ignore a view loaded from disk, which may be long stale.
+        // Trust that a peer's lease is live only if the view came from a server: one loaded from disk may be long stale.
         if cached_view.origin == ViewOrigin::Store {
             for (cluster, witness) in &mut self.witnesses {
                 if self.leases.get(cluster) == Some(&PeerLeaseState::Live) {
@@ -99,7 +100,8 @@ impl ProbedClusters {
         Some((lease, probes))
     }
 
-    /// The round's result, repeated once for each round that it counts as.
+    /// Finishes a probe round and returns its result for the lane tracker. A result that counts as several rounds is
+    /// repeated that many times.
     fn end_round(&mut self, round: &EndpointProbeRound) -> Vec<LaneProbeResult> {
         self.in_flight.remove(&round.cluster);
         let witness = self.witnesses.get_mut(&round.cluster);
@@ -162,7 +164,8 @@ pub async fn run_endpoint_prober(
                     saved = now.collect();
                     save_histories(&state, &saved).await;
                 }
-                // The lease state changed during the round, so probe again in the right mode.
+                // If the probed cluster's lease state changed during the round, probe it again now, in the mode for its new
+                // state.
                 let lapsed = clusters.leases.get(&round.cluster) != Some(&round.lease);
                 lapsed.then_some(round.cluster).into_iter().collect()
             }

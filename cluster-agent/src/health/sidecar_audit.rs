@@ -39,7 +39,7 @@ impl SidecarAudit {
         SidecarAudit { namespace, injects, disconnected: BTreeMap::new() }
     }
 
-    /// Publishes the sidecar faults until stopped.
+    /// Periodically publishes which pods have a missing, bypassed or disconnected sidecar, until stopped.
     pub async fn run(
         mut self,
         index: Arc<RwLock<ClusterIndex>>,
@@ -114,7 +114,8 @@ impl SidecarAudit {
     }
 }
 
-/// A pod on an unreachable node stays ready in the index, but its sidecar is not at fault.
+/// Whether a pod's sidecar should be connected to the agent. Excludes pods on unreachable nodes: they stay ready in the
+/// index, but their sidecars are not at fault.
 fn should_be_connected(index: &ClusterIndex, pod: &PodInfo) -> bool {
     let node = || index.nodes.get(pod.node.as_ref()?);
     matches!(pod.injection, PodInjectionState::Injected { .. })

@@ -1,4 +1,4 @@
-//! `Config.Watch`: one configuration stream per proxy.
+//! `Config.Watch`: one configuration stream per proxy, the counterpart of Envoy's delta xDS.
 //!
 //! Invariant: a proxy receives only what its certificate authorizes. A change that does not affect it sends nothing. A slow
 //! proxy gets the latest values when it is ready, so it costs one buffered delta.
@@ -40,10 +40,10 @@ use tonic::{Response, Status as Refusal, Streaming};
 
 /// How long a proxy may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// A live proxy answers a ping every 5 s, and its connection is closed after 10 s of silence. A stream that ends after this
-/// much silence was therefore not closed by the proxy.
+/// Silence after which an ended stream counts as timed out rather than closed by the proxy. A live proxy answers a ping
+/// every 5 s, and its connection is closed after 10 s of silence.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(9);
-/// Deltas queued per proxy, besides the one being sent. More would only be stale.
+/// Deltas queued per proxy, besides the one being sent. A longer queue would only hold stale configuration.
 const OUTGOING_QUEUE_CAPACITY: usize = 1;
 /// The minimum interval between deltas that carry only a new revision.
 const REVISION_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
@@ -55,13 +55,13 @@ const MAX_PROBE_RESULTS: usize = 4_096;
 /// The gRPC service that streams configuration to proxies.
 #[derive(Debug, Clone)]
 pub struct ConfigService {
-    /// This cluster.
+    /// This cluster's identity and settings.
     pub own: Arc<LocalCluster>,
     /// The shared configuration; `None` until the source and the view are loaded, so that no proxy gets an incomplete one.
     pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// The map from source addresses to workloads.
     pub origins: watch::Receiver<WorkloadOrigins>,
-    /// The gateways' drain period in seconds, if all of them state one.
+    /// The gateways' drain period in seconds, if every gateway declares one.
     pub drain: watch::Receiver<Option<u32>>,
     /// The index of the cluster's objects.
     pub index: Arc<RwLock<ClusterIndex>>,
@@ -84,13 +84,13 @@ struct ConnectedProxy {
     spiffe_id: SpiffeId,
     /// The inbound address that the proxy reports.
     inbound_address: String,
-    /// Whether it accepts cluster names of more than 40 characters.
+    /// Whether the proxy accepts cluster names of more than 40 characters.
     supports_long_names: bool,
     /// Whether the proxy is a gateway that pods without a sidecar may call.
     supports_gateway_ports: bool,
     /// Whether the proxy enforces access policies.
     supports_policies: bool,
-    /// Whether it supports diagnostic queries.
+    /// Whether the proxy supports diagnostic queries.
     supports_queries: bool,
 }
 
@@ -326,7 +326,8 @@ impl ConfigService {
             let (mtls, gateway_drain_s) = (self.mtls_mode(&proxy.role, stated.0), *drain.borrow_and_update());
             let before = std::mem::replace(&mut stated, (mtls, gateway_drain_s));
             let settings_changed = before != stated || callers.is_some();
-            // Also send revisions without changes, rate limited, so that the proxy reports an accurate revision.
+            // Send a new revision even if the configuration is unchanged, so that the proxy reports an accurate revision.
+            // These deltas are rate limited.
             let has_changes =
                 sent.is_none() || !upserts.is_empty() || !deletes.is_empty() || settings_changed;
             if has_changes || (sent != Some(now.revision) && last.elapsed() >= REVISION_UPDATE_INTERVAL) {
@@ -473,7 +474,7 @@ impl ConfigService {
         }
         self.proxies.applied(proxy.id, revision, &applied);
         if !matches!(proxy.role, ProxyConfigRole::Gateway) {
-            // Only gateways forward other pods' calls.
+            // Keep gateway refusals only from gateways: sidecars do not forward other pods' calls.
             applied.judged.retain(|calls| calls.reason.is_empty());
         }
         let judged =

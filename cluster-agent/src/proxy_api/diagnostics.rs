@@ -13,9 +13,9 @@ use tokio::sync::mpsc::{self, WeakSender};
 use tokio::time::timeout;
 use tonic::Status as Refusal;
 
-/// Answer parts buffered per query: more than any log has.
+/// Answer parts buffered per query. No proxy log needs more parts than this.
 const MAX_BUFFERED_PARTS: usize = 32;
-/// Size limit of one part. A pod's owner could make its proxy send anything.
+/// Size limit of one part of a proxy's answer. A pod's owner could make the proxy send anything.
 const MAX_PART_BYTES: usize = 64 * 1024;
 const MAX_PENDING_QUERIES: usize = 256;
 /// How long to wait for capacity on a proxy's stream.
@@ -31,7 +31,7 @@ pub(crate) struct ProxyQueries(Arc<Mutex<ProxyQueryState>>);
 struct ProxyQueryState {
     /// The streams of proxies that support queries, by connection ID.
     streams: BTreeMap<u64, WeakSender<ProxyReplyResult>>,
-    /// The pods of proxies that do not report one.
+    /// The pod of each proxy that does not report its own pod (gateways), by connection ID.
     pods: BTreeMap<u64, String>,
     last_id: u64,
     pending: BTreeMap<u64, PendingProxyQuery>,
@@ -71,7 +71,7 @@ impl ProxyQueries {
         self.lock().pods.get(&proxy).cloned()
     }
 
-    /// Sends a query under a local ID.
+    /// Sends a query to a proxy, replacing the requester's query ID with one that is unique in this agent.
     pub(crate) fn send_query(&self, proxy: u64, mut ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
         let mut inner = self.lock();
         inner.pending.retain(|_, open| !open.reply.is_closed());

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// Lifetime of a connection that a proxy opened with an expired certificate. Keep it short: the proxy requests its
-/// configuration on a new connection after the renewal.
+/// Lifetime of a connection that a proxy opened with an expired certificate. Keep it short: after renewing the certificate,
+/// the proxy requests its configuration on a new connection.
 const EXPIRED_PEER_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The TLS acceptor for proxies. A proxy presents a certificate of this cluster, or none if it has a token.

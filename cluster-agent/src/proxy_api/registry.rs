@@ -15,7 +15,7 @@ use tonic::Status as Refusal;
 pub struct ProxyRegistry(watch::Sender<BTreeMap<u64, ProxyStatus>>, ProxyQueries);
 
 impl ProxyRegistry {
-    /// Subscribes to changes.
+    /// Subscribes to changes of the connected proxies.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, ProxyStatus>> {
         self.0.subscribe()

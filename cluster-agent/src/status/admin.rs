@@ -19,7 +19,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Limit of concurrent connections. With [`HEADER_READ_TIMEOUT`] it bounds how long idle connections can block a probe.
+/// Limit of concurrent admin connections. With [`HEADER_READ_TIMEOUT`] it bounds how long idle connections can block a
+/// liveness or readiness probe.
 const MAX_CONNECTIONS: usize = 512;
 /// Timeouts for reading the request headers, and for the whole connection.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,7 +106,7 @@ impl AdminState {
 
     /// Marks the agent as running.
     pub fn set_running(&self, running: RunningAdminState) {
-        // This is the only writer.
+        // Setting cannot fail: this is the only writer.
         let _ = self.running.set(running);
     }
 

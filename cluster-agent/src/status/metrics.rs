@@ -39,7 +39,7 @@ pub struct AgentMetrics {
     pub certificate_not_after: Gauge,
     /// When the certificate that the agent presents to proxies expires, in Unix seconds.
     pub serving_not_after: Gauge,
-    /// When the cluster's root expires, in Unix seconds.
+    /// When the cluster's root certificate expires, in Unix seconds.
     pub root_not_after: Gauge,
     /// The DNS metrics.
     pub dns: Arc<DnsMetrics>,
@@ -61,7 +61,7 @@ pub struct AgentMetrics {
 /// The metric labels for an object kind that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct UnreadableKindLabels {
-    /// The component that reads it: `source` or `sink`.
+    /// The component that reads the object kind: `source` or `sink`.
     by: &'static str,
     kind: &'static str,
 }
@@ -207,14 +207,14 @@ impl AgentMetrics {
         self.update_lane_gauges(report);
         let mut out = String::new();
         encode_registry(&mut out, &self.registry)?;
-        // Clone instead of encoding under this lock, which blocks the proxies' reports.
+        // Encode a copy: holding this lock while encoding would block the proxies' connection stats reports.
         let services = self.services.lock().unwrap_or_else(PoisonError::into_inner).clone();
         out += &services.text("sealane_agent");
         encode_eof(&mut out)?;
         Ok(out)
     }
 
-    /// A lane with an unknown verdict has no series.
+    /// Refills the per-lane gauges. A lane with an unknown verdict has no series.
     fn update_lane_gauges(&self, report: &crate::status::AgentStatusReport) {
         self.lane_up.clear();
         self.lane_rtt.clear();

@@ -15,7 +15,7 @@ pub struct StartupReport {
     pub federation: Option<String>,
     /// The reason why the agent is not ready, and how to resolve it.
     pub not_ready: String,
-    /// Since when the agent has been waiting for this.
+    /// Since when the agent has been waiting for the reason in `not_ready`.
     pub since: String,
 }
 

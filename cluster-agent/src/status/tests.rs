@@ -189,7 +189,7 @@ const FIELDS: &str = "  cluster
     known
     imports";
 
-/// The document is a released interface that users and programs read.
+/// The JSON status report is a public interface that users and programs read.
 #[test]
 fn the_document_has_these_fields_in_this_order() {
     let report = reporter().report();

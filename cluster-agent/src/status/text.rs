@@ -1,5 +1,5 @@
-//! Renders `status.json` incrementally. An agent may have ten thousand exports, and a change affects one, so the others'
-//! JSON is cached.
+//! Renders `status.json` incrementally. An agent may have ten thousand exports and a change affects only one, so each
+//! export's JSON is cached.
 
 use super::{StatusReporter, read};
 use sealane_agent_model::catalog::ExportShard;
@@ -10,7 +10,8 @@ use sealane_core::text::escape_control;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The line for an empty `exports`. It is unique, because nested lines are indented further.
+/// The JSON line of an empty `exports` map, where the cached exports are inserted. It occurs only once, because nested lines
+/// are indented further.
 const EMPTY_EXPORTS_LINE: &str = "\n  \"exports\": {}";
 
 /// The inputs and cached fragments of the last rendering.

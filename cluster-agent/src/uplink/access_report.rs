@@ -22,11 +22,13 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a denied call is reported. After a policy is fixed, old denials should disappear soon.
 const RECENT_CALL_WINDOW_MS: u64 = 3_600_000;
-/// Each caller takes one line, and the servers store little per cluster.
+/// Limit on the callers listed per service. Each caller takes one report line, and the federation servers store little text
+/// per cluster.
 const MAX_CALLERS_PER_SERVICE: usize = 5;
-/// Throttles the checks: proxies report constantly, and each check scans all exported endpoints.
+/// Minimum interval between rebuilds of the access report: proxies report constantly, and each rebuild scans all exported
+/// endpoints.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A check also runs after this time without a change, so that old denials expire.
+/// The access report is rebuilt after this time even without a change, so that old denials expire.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Report lines per service, the most important first.
@@ -81,7 +83,7 @@ impl AccessReporter {
 /// A caller that matches no rule of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct DeniedCaller {
-    /// Whether it was allowed in audit mode. Denied callers sort first.
+    /// Whether audit mode let the caller through. Denied callers sort first.
     audited: bool,
     /// The caller's SPIFFE ID, or the address of a plaintext caller.
     name: String,
@@ -231,7 +233,7 @@ fn describe_caller((caller, policies): (&DeniedCaller, &BTreeSet<String>)) -> St
     }
 }
 
-/// A remark to show after a policy's name.
+/// A remark to show after a policy's name, such as "(audit mode)".
 fn policy_suffix(policy: &IndexedPolicy) -> &'static str {
     match (policy.errors.is_empty(), policy.access.rules.is_empty(), policy.mtls) {
         (false, ..) => " (invalid, so it admits nobody)",

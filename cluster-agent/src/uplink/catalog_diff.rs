@@ -24,14 +24,14 @@ pub struct CatalogUpload {
     pub own: Arc<LocalCluster>,
     /// The cluster's exports.
     pub catalog: Arc<LocalCatalog>,
-    /// The cluster's lane verdicts.
+    /// The health verdict of each lane from this cluster.
     pub lanes: Arc<LaneVerdicts>,
     /// The cluster's gateways.
     pub gateways: Vec<Gateway>,
 }
 
 impl CatalogUpload {
-    /// The digests of all parts, for the server to compare.
+    /// The digest of each part of the catalog, which the server compares with its own copy.
     #[must_use]
     pub fn digests(&self) -> wire::Digests {
         let shard = |(service, shard): (&ServiceKey, &Arc<ExportShard>)| wire::ShardDigest {
@@ -54,7 +54,7 @@ impl CatalogUpload {
     /// Fails if the server requests an invalid service key.
     pub fn initial_changes(&self, want: wire::Want) -> Result<Vec<CatalogChange>, InvalidMessage> {
         let own = &self.own;
-        // Always send the lanes first, even if empty: this clears those of the last session.
+        // Always send the lane verdicts first, even if there are none: this clears the verdicts of the last session.
         let mut out = vec![put_lanes(self.lanes.iter())];
         if want.profile {
             out.push(self.put_profile());
@@ -77,7 +77,8 @@ impl CatalogUpload {
         Ok(out)
     }
 
-    /// The gateway addresses that other clusters probe. The servers refuse a whole profile that has too many.
+    /// The gateway addresses that other clusters probe, truncated because the servers refuse a cluster profile with too
+    /// many.
     fn probes(&self) -> &[GatewayAddress] {
         &self.own.gateways[..self.own.gateways.len().min(MAX_PROBES)]
     }
@@ -204,7 +205,7 @@ fn put_endpoints<'a>(
     }
 }
 
-/// The service whose endpoints a change removes. Their replacements should be in the same write.
+/// The service whose endpoints a change removes. The replacement endpoints should go in the same write.
 pub(super) fn removes_endpoints_of(change: &CatalogChange) -> Option<&ServiceKey> {
     match change {
         CatalogChange::RemoveEndpoints { service, .. } | CatalogChange::RetainEndpoints { service, .. } => {

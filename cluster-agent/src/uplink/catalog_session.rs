@@ -1,7 +1,8 @@
 //! The state machine of one catalog session. No I/O.
 //!
-//! Invariant: one write is in flight at a time, and changes meanwhile are coalesced into the next, without a debounce. A
-//! write with an unknown result ends with its session; the next session's digests reveal whether it was applied.
+//! Invariant: one write is in flight at a time. Changes made while it is in flight are coalesced into the next write,
+//! without a debounce. A write with an unknown result ends with its session; the next session's digests reveal whether it
+//! was applied.
 
 use super::catalog_diff::{CatalogUpload, ChangeSubject, is_retryable, removes_endpoints_of};
 use prost::Message;
@@ -17,10 +18,10 @@ use sealane_proto::{InvalidMessage, Wire};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// A single larger change is sent alone. Heartbeats queue behind a write, and at this size are still answered in time on a 1
-/// Mbit/s link.
+/// Size limit of one catalog write; a single larger change is sent alone. Heartbeats queue behind a write, and at this size
+/// are still answered in time on a 1 Mbit/s link.
 const MAX_WRITE_BYTES: usize = 128 * 1024;
-/// Permanently refused changes are resent once per this many rounds.
+/// The backoff cap: a change that keeps exceeding a quota is resent once per this many retry rounds.
 const MAX_ROUNDS_BETWEEN_RETRIES: u32 = 16;
 
 /// The server's response to a write.
@@ -46,7 +47,7 @@ struct InFlightWrite {
     completes: bool,
 }
 
-/// One catalog session, from the server's `Want` on.
+/// One catalog session, starting after the server's `Want` message, which lists the catalog parts it needs.
 #[derive(Debug)]
 pub(super) struct CatalogUploadSession {
     sequence: u64,
@@ -59,14 +60,14 @@ pub(super) struct CatalogUploadSession {
     revision: Revision,
     /// The last catalog that was fully acknowledged.
     settled: Option<Arc<LocalCatalog>>,
-    /// The services with a refusal since they were last sent whole, each with the first reason. Later refusals only follow
-    /// from it.
+    /// The services that the servers refused since they were last sent in full, each with the first reason. Later refusals
+    /// are consequences of the first.
     refused: BTreeMap<ServiceKey, Refusal>,
     /// Whether the last sent namespaces exceeded the quota.
     interest_over_quota: bool,
     /// Whether changes that exceeded a quota should be resent.
     retry_due: bool,
-    /// Whether the servers refused the last sent bundle.
+    /// Whether the servers refused the last sent trust bundle.
     bundle_refused: bool,
     /// The retry rounds since the last refusal, or since a removal freed quota.
     rounds: u32,
@@ -105,7 +106,7 @@ impl CatalogUploadSession {
             self.rounds.is_power_of_two() || self.rounds.is_multiple_of(MAX_ROUNDS_BETWEEN_RETRIES);
     }
 
-    /// The next write, if there are changes and none is in flight.
+    /// The next catalog write, if there are changes and no write is in flight.
     pub(super) fn next_write(&mut self, desired: &CatalogUpload) -> Option<wire::Write> {
         if self.in_flight.is_some() {
             return None;
@@ -130,7 +131,7 @@ impl CatalogUploadSession {
             bytes += message.encoded_len();
             let full =
                 bytes > MAX_WRITE_BYTES && emptied.as_ref().is_none_or(|s| Some(s) != subject.service());
-            // A change that removes endpoints is never the last of a write.
+            // A change that removes endpoints is never the last of a write, so that their replacements go in the same write.
             let max_changes = MAX_CATALOG_CHANGES - usize::from(removes_endpoints_of(&change).is_some());
             if !changes.is_empty() && (full || changes.len() >= max_changes) {
                 self.queue.push_front(change);
@@ -160,7 +161,7 @@ impl CatalogUploadSession {
         Some((sent.clone(), self.revision))
     }
 
-    /// The servers' revision, if they are known to have this bundle.
+    /// The servers' revision, if they are known to have this trust bundle.
     pub(super) fn stored_revision(&self, bundle: &Bundle) -> Option<Revision> {
         let is_settled = self.synced && self.queue.is_empty() && self.in_flight.is_none();
         (is_settled && !self.bundle_refused && self.sent.own.bundle == *bundle).then_some(self.revision)
@@ -183,7 +184,7 @@ impl CatalogUploadSession {
                     self.refused.entry(service.clone()).or_insert(refusal);
                 }
                 (ChangeSubject::Service(_), None) => {}
-                // A part may have several changes, and is refused if any of them is.
+                // A cluster-wide catalog part may have several changes in one write, and is refused if any of them is.
                 (ChangeSubject::Cluster(part), refusal) => {
                     let first_refusal = out.parts.entry(part).or_default();
                     *first_refusal = first_refusal.take().or(refusal);

@@ -136,7 +136,7 @@ impl CatalogStreamPublisher {
         self.acknowledged.subscribe()
     }
 
-    /// Subscribes to the clusters that lack the published roots.
+    /// Subscribes to the list of clusters that have not received this cluster's published root certificates.
     #[must_use]
     pub fn holders(&self) -> watch::Receiver<Option<BundleHolders>> {
         self.holders.subscribe()
@@ -156,7 +156,7 @@ impl CatalogStreamPublisher {
         );
     }
 
-    /// Publishes which clusters lack the bundle with this sequence number.
+    /// Publishes which clusters lack the trust bundle with this sequence number.
     pub(super) fn set_bundle_holders(&self, sequence: u64, missing: Vec<String>) {
         sealane_runtime::watch_ext::send_if_changed(&self.holders, Some(BundleHolders { sequence, missing }));
     }

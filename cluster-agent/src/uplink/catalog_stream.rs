@@ -35,19 +35,21 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a server may be silent before the agent fails over. It answers heartbeats immediately, even while a write is
-/// pending. The raft leader may have missed the last answered heartbeat, so the lease minus this timeout and one heartbeat
-/// must suffice to reach another server.
+/// How long a server may be silent before the agent fails over to another. A server answers heartbeats immediately, even
+/// while a write is pending. The raft leader may have missed the last answered heartbeat, so the lease TTL minus this
+/// timeout and one heartbeat interval must suffice to reach another server.
 const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The minimum time before a change that exceeded a quota is retried.
 const REFUSED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// While it matters, one in this many heartbeats asks which clusters have the roots.
+/// While the agent tracks the distribution of its root certificates, one in this many heartbeats asks which clusters have
+/// them.
 const HEARTBEATS_PER_HOLDER_QUERY: u64 = 2;
 /// The bit position of the leader term within a session number.
 const TERM_SHIFT_BITS: u32 = 32;
-/// The retry delay while another Kubernetes cluster is the member of this name. Only an operator can resolve that.
+/// The retry delay while a different Kubernetes cluster is a federation member under this cluster's name. Only an operator
+/// can resolve that.
 const OTHER_CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Fits one write and a few heartbeats. Late heartbeats are useless.
+/// The outgoing queue fits one write and a few heartbeats. More queued heartbeats would arrive too late to be useful.
 const OUTGOING_QUEUE_CAPACITY: usize = 4;
 
 /// The inputs and outputs of the catalog stream.
@@ -57,9 +59,9 @@ pub struct ExportLoop {
     pub store: Arc<FederationClient>,
     /// The instance id of this agent process.
     pub instance: InstanceId,
-    /// The number of the last opened session. Sessions of a later term have higher numbers.
+    /// The number of the last opened session. Sessions of a later leader election term have higher numbers.
     pub last_session_number: u64,
-    /// Only the leader exports.
+    /// The leader election state. Only the leader replica publishes the catalog.
     pub leadership: Leadership,
     /// This cluster's identity and settings.
     pub own: Arc<LocalCluster>,
@@ -73,7 +75,7 @@ pub struct ExportLoop {
     pub external_addresses: watch::Receiver<ExternalGatewayAddresses>,
     /// The gateways' liveness.
     pub gateways: watch::Receiver<GatewayLiveness>,
-    /// The cluster's roots.
+    /// The cluster's published root certificates.
     pub roots: watch::Receiver<PublishedRoots>,
     /// Publishes the server's responses.
     pub publisher: CatalogStreamPublisher,
@@ -100,7 +102,7 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
             () = stop.cancelled() => return,
             term = leadership.wait_for_term() => term,
         };
-        // To the servers all replicas are one instance, whose sessions are ordered by term.
+        // The servers treat all agent replicas as one instance, and order its sessions by leader election term.
         inner.instance = leadership.agent().unwrap_or(inner.instance);
         inner.last_session_number = inner.last_session_number.max(u64::from(term) << TERM_SHIFT_BITS);
         let began = Instant::now();
@@ -165,8 +167,8 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
 struct StaleTermDetector(Option<Instant>);
 
 impl StaleTermDetector {
-    /// Whether the rejection has lasted longer than another replica could have held the Lease. Then the Lease's terms went
-    /// backwards, because the cluster was restored from a backup.
+    /// Whether the servers have rejected this leader for longer than another replica could have held the Kubernetes Lease.
+    /// If so, the Lease's terms went backwards because the cluster was restored from a backup.
     fn observe(&mut self, error: &UplinkError, own: InstanceId, may_write: bool, now: Instant) -> bool {
         let stale_term =
             may_write && matches!(error, UplinkError::SessionHeld(by) if by.contains(&own.to_string()));
@@ -175,8 +177,8 @@ impl StaleTermDetector {
     }
 }
 
-/// The delay before reconnecting. After being fenced it is a whole lease. A held session may be a leftover of this agent's
-/// previous process, which ends soon.
+/// The delay before reconnecting. A fenced agent waits a whole lease TTL. `SessionHeld` gets the normal backoff: the session
+/// may belong to this agent's previous process and end soon.
 fn reconnect_delay(error: &UplinkError, backoff: &mut Backoff) -> Duration {
     match error {
         UplinkError::Fenced(_) => CLUSTER_LEASE_TTL + backoff.next_delay(),
@@ -247,7 +249,7 @@ impl ExportLoop {
         let mut last_received = Instant::now();
         loop {
             let desired = self.desired_upload(&server);
-            // Acknowledge both before and after the next write: a change may need no write at all.
+            // Publish the acknowledged exports both before and after the next write: a change may need no write at all.
             self.acknowledge(&mut session);
             stored.update(&session, &desired.own.bundle);
             if let Some(mut write) = session.next_write(&desired) {
@@ -258,8 +260,8 @@ impl ExportLoop {
             }
             self.acknowledge(&mut session);
             tokio::select! {
-                // Handle replies first, in case this process was paused. Heartbeats precede changes, so constant changes
-                // cannot starve them.
+                // Handle replies before the timeout, in case this process was paused. Heartbeats precede changes, so
+                // constant changes cannot starve heartbeats.
                 biased;
                 reply = next(&mut replies) => {
                     last_received = Instant::now();
@@ -319,7 +321,7 @@ impl ExportLoop {
     }
 }
 
-/// The sequence number of the bundle that the servers have, and a revision at which they had it.
+/// The sequence number of the trust bundle that the servers have, and a revision at which they had it.
 #[derive(Debug, Default)]
 struct StoredBundle(Option<(u64, Revision)>);
 
@@ -330,7 +332,7 @@ impl StoredBundle {
         }
     }
 
-    /// The server's report of which clusters lack this bundle.
+    /// The server's report of which clusters lack this trust bundle.
     fn holders(&self, reply: &Reply) -> Option<(u64, Vec<String>)> {
         let Reply::Heartbeat(wire::HeartbeatAck { holders: Some(holders), .. }) = reply else { return None };
         let (sequence, revision) = self.0?;
@@ -358,7 +360,7 @@ fn check_server_hello(reply: Reply, federation: FederationId) -> Result<wire::He
 
 async fn send(sender: &mpsc::Sender<wire::ExportRequest>, kind: Request) -> Result<(), UplinkError> {
     let message = wire::ExportRequest { kind: Some(kind) };
-    // A connection that accepts nothing for this long counts as dead.
+    // A connection that accepts no message within the response timeout counts as dead.
     match timeout(SERVER_RESPONSE_TIMEOUT, sender.send(message)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(UplinkError::Ended),
@@ -411,7 +413,8 @@ mod tests {
             true,
             after(leader_election::LEASE_TTL + INITIAL_RECONNECT_BACKOFF)
         ));
-        // A replica that may not write may have been replaced, and a copy of this agent is a different instance.
+        // The term is not stale if this replica may not write (it may have been replaced), or if a different agent instance
+        // holds the session.
         assert!(!stale_term.observe(&fenced(own), own, false, after(2 * leader_election::LEASE_TTL)));
         assert!(!stale_term.observe(&fenced(other), own, true, after(3 * leader_election::LEASE_TTL)));
         assert!(!stale_term.observe(&fenced(other), own, true, after(5 * leader_election::LEASE_TTL)));

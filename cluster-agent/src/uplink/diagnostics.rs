@@ -22,14 +22,14 @@ pub const AGENT_LOG: &str = "agent";
 pub const ALL_LOGS_SELECTOR: &str = "*";
 
 const MAX_CONCURRENT_QUERIES: usize = 8;
-/// Slightly longer than the proxy's own timeout.
+/// Timeout for a query forwarded to a proxy, slightly longer than the proxy's own timeout.
 const PROXY_QUERY_TIMEOUT: Duration = Duration::from_secs(22);
 /// Total timeout for collecting the logs of all proxies.
 const ALL_LOGS_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many proxies a query for all logs covers. Unhealthy proxies come first.
 const MAX_QUERIED_PROXIES: usize = 48;
 const MAX_CONCURRENT_LOG_FETCHES: usize = 8;
-/// Byte limit per program in a query for all logs. Servers forward at most 8 MiB in 256 parts.
+/// Byte limit for the log of one agent or proxy in a query for all logs. Servers forward at most 8 MiB in 256 parts.
 const MAX_LOG_BYTES_PER_PROGRAM: usize = 64 * 1024;
 
 /// The error for an incomplete answer.
@@ -192,7 +192,7 @@ fn own_log(lines: u32) -> Vec<String> {
     sealane_log::last(usize::try_from(lines).unwrap_or(usize::MAX))
 }
 
-/// The newest lines that fit the byte limit of one program.
+/// The newest log lines that fit in `MAX_LOG_BYTES_PER_PROGRAM`.
 fn newest(mut lines: Vec<String>) -> Vec<String> {
     let mut left = MAX_LOG_BYTES_PER_PROGRAM;
     let fits = |line: &&String| {

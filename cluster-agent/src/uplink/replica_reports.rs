@@ -23,9 +23,9 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 const REPORTS_CONFIG_MAP: &str = "sealane-agent-reports";
-/// The pause between two exchanges.
+/// The interval at which a replica reads and writes the reports ConfigMap.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a failed exchange.
+/// The delay after a failed read or write of the reports ConfigMap.
 const EXCHANGE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The inputs and output of the report exchange.

@@ -27,7 +27,8 @@ pub struct ServiceErrorReceivers {
 }
 
 impl ServiceErrorReceivers {
-    /// A copy for a new stream. Its server knows no errors yet, so all existing ones count as changed.
+    /// Clones the receivers for a new stream. The stream's server knows no errors yet, so all existing errors are marked as
+    /// changed.
     pub(super) fn for_new_stream(&self) -> Self {
         let mut receivers = self.clone();
         mark_changed_if_nonempty(&mut receivers.source_errors);

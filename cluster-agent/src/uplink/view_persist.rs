@@ -46,7 +46,7 @@ struct PersistedView {
     federation: FederationId,
     /// The view that is stored on disk.
     view: Arc<CachedView>,
-    /// The revision up to which that view is known to be valid.
+    /// The revision up to which the view on disk is known to be valid.
     valid_until: Revision,
     /// The change log that this process appended to the snapshot; `None` if a new snapshot is needed first.
     changes: Option<ViewChangeLog>,
@@ -100,7 +100,7 @@ pub async fn persist(
     stop: CancellationToken,
 ) {
     let found = cached_view.borrow_and_update().clone();
-    // A view that arrived meanwhile is not saved yet.
+    // Force a first check: a view received before this task started is not on disk yet.
     cached_view.mark_changed();
     let is_on_disk = found.origin == ViewOrigin::Disk;
     let changes = if is_on_disk { ViewChangeLog::after_start(&path) } else { None };
@@ -122,7 +122,7 @@ pub async fn persist(
                     "cannot save the view to disk: a restart while the federation is unreachable would use \
                      an older one"
                 );
-                // The files' state is now unknown.
+                // After a failed save the files' state is unknown, so write a full snapshot next.
                 persisted.changes = None;
             }
             let seen = saved.map(|saved| {
@@ -182,7 +182,7 @@ mod tests {
         let found = view::load(&state.view(), FEDERATION).unwrap().unwrap();
         assert_eq!(found, CachedView { origin: ViewOrigin::Disk, ..later(&first, 9) });
 
-        // The next process gets the view confirmed; then it changes, and the change is appended.
+        // After a restart the server confirms the stored view. Then the view changes, and the change is appended to the log.
         let second = held(12, vec![exported("shop/b", &["west"])]);
         let views = [CachedView { origin: ViewOrigin::Store, ..later(&found, 11) }, second.clone()];
         assert_eq!(save_all(&state.view(), found, &views).await, [false, false]);

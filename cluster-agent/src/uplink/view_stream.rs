@@ -33,7 +33,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 const OUTGOING_QUEUE_CAPACITY: usize = 4;
-/// Query answer parts that may wait for the outgoing queue.
+/// Capacity of the queue in which parts of diagnostic query answers wait to be sent to the server.
 const ANSWER_QUEUE_CAPACITY: usize = 2;
 /// The minimum interval between `Applied` messages. The latest one supersedes all earlier ones.
 const MIN_ACK_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,7 +45,8 @@ pub struct ViewWatchLoop {
     pub store: Arc<FederationClient>,
     /// Publishes the view, and holds the initial one.
     pub cached_view: watch::Sender<Arc<CachedView>>,
-    /// Only the leader reports how the view was applied, since only it writes and sees conflicts.
+    /// The leader election state. Only the leader replica reports how the view was applied, since only it writes objects and
+    /// sees conflicts.
     pub leadership: Leadership,
     /// This cluster's service errors, to report to the servers.
     pub service_errors: ServiceErrorReceivers,
@@ -70,7 +71,8 @@ pub struct ViewStreamState {
 /// The view, its stream and its copy on disk, as `/status` shows them.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ViewReport {
-    /// `nothing`, `disk` (no server has answered since the start) or `store`.
+    /// Where the view came from: `nothing`, `disk` (no server has answered since the agent started) or `store` (a federation
+    /// server).
     pub origin: ViewOrigin,
     /// Whether the view stream is connected.
     pub connected: bool,
@@ -80,7 +82,7 @@ pub struct ViewReport {
     pub revision: String,
     /// The revision on disk, which a restart without the servers would serve.
     pub kept_revision: String,
-    /// Whether the disk is lost with this pod, so that its successor has no view until a server answers.
+    /// Whether the disk is lost with this pod, so that the replacement pod has no view until a server answers.
     pub ephemeral: bool,
     /// The number of imports.
     pub imports: usize,
@@ -200,7 +202,7 @@ impl ViewWatchLoop {
         let mut forwarding = pin!(forward_answers(answers, sender.clone()));
         loop {
             if ack_pending && Instant::now() >= next {
-                // If the queue is full, retry next time.
+                // If the outgoing queue is full, the `Applied` message stays pending and is retried.
                 let revision = self.cached_view.borrow().revision;
                 ack_pending = term.is_some() && !try_send_applied(&sender, revision, service_errors.render());
                 next = Instant::now() + MIN_ACK_INTERVAL;
@@ -255,7 +257,7 @@ impl ViewWatchLoop {
                 }
                 Err(error) => {
                     try_send_applied(&sender, self.cached_view.borrow().revision, error.to_string());
-                    // The refusal should reach the server before the stream is dropped.
+                    // Yield so that the view's rejection can reach the server before the stream is dropped.
                     tokio::task::yield_now().await;
                     return Err(error.into());
                 }

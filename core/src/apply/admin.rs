@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 /// Maximum number of stored tokens, including consumed ones.
 const MAX_TOKENS: usize = 10_000;
-/// How long an expired token is retained, so that its consumer can retry and other callers get an "expired" error.
+/// How long an expired join token is retained, so that the caller that used it can retry and other callers get an "expired"
+/// error.
 const TOKEN_RETENTION_PERIOD_MS: u64 = 24 * 3600 * 1000;
 
 /// Runs the action, or returns the cached reply for this idempotency key.
@@ -51,7 +52,8 @@ fn cache_result(draft: &mut StateDraft, result: AdminResult) {
     while draft.state.admin_results.len() > MAX_ADMIN_RESULTS {
         let Some(oldest) = draft.state.admin_results.get_min().map(|(key, _)| *key) else { return };
         if let Some(evicted) = draft.state.admin_results.remove(&oldest) {
-            // A client clock that is far ahead must not lock out other administrators.
+            // Cap the issue time: a client clock that is far ahead must not make other administrators' commands look too old
+            // to run.
             let issued = issued_at(&evicted.key).min(draft.now().plus(ADMIN_CLOCK_SKEW_WINDOW_MS));
             let floor = draft.state.meta.admin_floor.max(issued.plus(1));
             draft.state.meta.admin_floor = floor;

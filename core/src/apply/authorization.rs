@@ -45,8 +45,8 @@ pub(super) fn agent(by: Option<&Principal>) -> Result<(), Refusal> {
     }
 }
 
-/// Allows only this cluster's agent. Comparing names suffices: a name is bound to one id at a time, and the server read both
-/// from one certificate.
+/// Allows only the given cluster's agent. Comparing names suffices: a cluster name is bound to one id at a time, and the
+/// server read name and id from one certificate.
 pub(super) fn agent_of(by: Option<&Principal>, cluster: &Cluster) -> Result<(), Refusal> {
     match by {
         Some(Principal::Agent(name)) if *name == cluster.name => Ok(()),

@@ -1,4 +1,4 @@
-//! Catalog writes: a cluster changes its own catalog within its session, and each write applies once.
+//! Catalog writes: a cluster changes its own catalog within its session, and each write applies exactly once.
 
 use super::draft::StateDraft;
 use super::{authorization, endpoints, exports, profile};

@@ -29,7 +29,7 @@ impl StateDraft {
         self.state.meta.now
     }
 
-    /// Runs a step atomically.
+    /// Runs a step atomically: if it is refused, the draft is unchanged.
     pub(super) fn attempt<T>(
         &mut self,
         step: impl FnOnce(&mut StateDraft) -> Result<T, Refusal>,
@@ -53,7 +53,7 @@ impl StateDraft {
         self.state.clusters.insert(id, Arc::new(cluster));
     }
 
-    /// Edits a member's record and emits an event for `fact` if views depend on the change.
+    /// Edits a member cluster's record. `fact` names the changed property if views depend on it, and emits a change event.
     pub(super) fn edit(
         &mut self,
         id: ClusterId,

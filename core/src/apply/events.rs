@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A write that repeats the current state produces no event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StateEvents {
-    /// The shards that were created, changed or removed.
+    /// The shards (one cluster's export of one service, with its endpoints) that were created, changed or removed.
     pub shards: BTreeMap<(ServiceKey, ClusterId), ShardEvent>,
     /// The cluster properties that changed, by cluster.
     pub clusters: BTreeMap<ClusterId, BTreeSet<ClusterFact>>,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Maximum length of a free-text property (application protocol, traffic distribution).
 const MAX_TEXT_BYTES: usize = 253;
-/// Maximum number of importers that one export may list.
+/// Maximum number of importing clusters that one export may list.
 const MAX_IMPORTERS: usize = 10_000;
 /// Approximate limit on the server memory used by one cluster's exports. 10,000 services with ten endpoints each use less
 /// than half of it.

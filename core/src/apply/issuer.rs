@@ -1,8 +1,8 @@
 //! Joining with ServiceAccount tokens of the cluster's own issuer, and tracking each member's Kubernetes cluster UID.
 //!
-//! The receiving server verifies the token against the cluster's admission. This code checks that the admission is still
-//! current and that the token is unused. A token is bound to the first key that uses it, which may retry, so a token copied
-//! from the wire or a log is useless.
+//! The receiving server verifies the token against the cluster's admission (the record that allows it to join). This code
+//! checks that the admission is still current and that the token is unused. A token is bound to the first public key that
+//! uses it, and only that key may retry, so a token copied from the wire or a log is useless.
 
 use super::admin::validate_grant;
 use super::capacity;
@@ -22,10 +22,10 @@ use std::sync::Arc;
 
 /// Maximum number of stored admissions.
 const MAX_ADMISSIONS: usize = 10_000;
-/// Maximum number of used, unexpired tokens per cluster.
+/// Maximum number of used, unexpired ServiceAccount tokens recorded per cluster.
 const MAX_USED_TOKENS: usize = 64;
 
-/// Creates or updates a cluster's admission.
+/// Creates or updates a cluster's admission, which allows it to join with its own ServiceAccount tokens.
 pub(super) fn add(draft: &mut StateDraft, add: &AddCluster) -> Result<Reply, Refusal> {
     if let Some(flaw) = add.issuer.validation_error() {
         return Err(Refusal::new(RefusalCode::Invalid, flaw));
@@ -118,7 +118,8 @@ pub(super) fn remove_admission(draft: &mut StateDraft, name: &ClusterName) -> bo
     existed
 }
 
-/// Removes an admission that an Admission object declared. Manually added admissions and the member itself stay.
+/// Removes an admission that an Admission object declared. Manually added admissions are kept, and the cluster stays a
+/// member.
 pub(super) fn end_declared_admission(draft: &mut StateDraft, name: &ClusterName) -> Result<Reply, Refusal> {
     if draft.state.admissions.get(name).is_some_and(|admission| admission.declared) {
         remove_admission(draft, name);
@@ -242,7 +243,8 @@ pub(super) fn check_same_cluster(
 pub(super) fn record_uid(draft: &mut StateDraft, id: ClusterId, stated: Option<&ClusterUid>) {
     let unknown = draft.state.clusters.get(&id).is_some_and(|cluster| cluster.uid.is_none());
     if let Some(stated) = stated.filter(|_| unknown) {
-        // The view changes: a Kubernetes cluster cannot use some addresses of other clusters.
+        // Emit a view event: a UID marks the member as a Kubernetes cluster, which cannot use loopback or link-local
+        // addresses of other clusters.
         draft.edit(id, Some(ClusterFact::Membership), |cluster| cluster.uid = Some(stated.clone()));
     }
 }

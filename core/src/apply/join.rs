@@ -88,7 +88,7 @@ fn retry(
             if current.as_ref().is_some_and(|cluster| cluster.certificate != certificate) {
                 draft.edit(id, None, |cluster| cluster.certificate = certificate);
             }
-            // A superseded key must not get its successor's generation.
+            // A key that has since been replaced must not get the key generation of its replacement.
             let generation = current.map_or(0, |cluster| cluster.generation);
             let (name, trust_domain) = (name.clone(), trust_domain.clone());
             Ok(Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }))
@@ -123,8 +123,8 @@ pub(super) fn check_name_available(
     Err(Refusal::new(RefusalCode::Exists, rule))
 }
 
-/// The initial key generation of a new member. After a restore from an incomplete state, an id may be reused. The previous
-/// owner's keys then have an older generation and are rejected.
+/// The initial key generation of a new member. After a restore from an incomplete state, a cluster id may be reused. Keys of
+/// the id's previous owner then have an older generation and are rejected.
 fn first_generation(state: &State) -> u32 {
     let generation = state.meta.revision.generation;
     if generation <= 1 || state.meta.cluster_version < RESTORE_KEY_GENERATION_VERSION {

@@ -1,4 +1,5 @@
-//! The parts of a catalog other than exports: profile, gateways, bundle, interest and lanes.
+//! The parts of a catalog other than exports: profile (network, locality, probe addresses), gateways, trust bundle, interest
+//! (imported namespaces) and lanes.
 
 use super::capacity;
 use super::draft::StateDraft;
@@ -15,10 +16,10 @@ use std::sync::Arc;
 
 /// Maximum number of probe endpoints per cluster.
 pub const MAX_PROBES: usize = 8;
-/// Maximum number of roots in a bundle, and maximum size of each root.
+/// Maximum number of root certificates in a trust bundle, and maximum size of each.
 const MAX_ROOTS: usize = 8;
 const MAX_ROOT_BYTES: usize = 8 * 1024;
-/// How far a bundle's sequence number may be ahead of the log time, to allow for clock skew.
+/// How far a trust bundle's sequence number (its creation time) may be ahead of the log time, to allow for clock skew.
 const BUNDLE_CLOCK_SKEW_WINDOW_MS: u64 = 86_400_000;
 
 pub(super) fn put(
@@ -98,8 +99,8 @@ pub(super) fn put_bundle(draft: &mut StateDraft, id: ClusterId, bundle: &Bundle)
     }
 }
 
-/// Whether the published bundle blocks `bundle`. A sequence number is the creation time. One from a clock far in the future
-/// blocks no lower number; otherwise a cluster that lost its roots could not publish for years.
+/// Whether the published trust bundle's sequence number (its creation time) prevents `bundle` from replacing it. A number
+/// far in the future blocks no lower number; otherwise a cluster that lost its roots could not publish for years.
 fn blocks_replacement(draft: &StateDraft, current: &Bundle, bundle: &Bundle) -> bool {
     let is_ahead = draft.state.meta.cluster_version >= 4
         && current.sequence > draft.now().0.saturating_add(BUNDLE_CLOCK_SKEW_WINDOW_MS);
@@ -149,8 +150,8 @@ pub(super) fn put_interest(
     Ok(())
 }
 
-/// Stores lanes to members. The first lanes of a session replace all earlier ones. A lane to a non-member (often a cluster
-/// just removed) is named in the refusal, and the other lanes still apply.
+/// Stores a cluster's lane verdicts on other members. The first verdicts of a session replace all earlier ones. A lane to a
+/// non-member (often a cluster just removed) is named in the refusal, and the other lanes still apply.
 pub(super) fn put_lanes(
     draft: &mut StateDraft,
     id: ClusterId,

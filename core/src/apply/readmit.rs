@@ -43,8 +43,8 @@ pub(super) fn readmit(
 ) -> Result<Reply, Refusal> {
     let token = join::find_token(&draft.state, token)?;
     let TokenScope::Member { id } = token.scope else {
-        // Do not advise deleting the identity: readmission needs it, and the original join token may simply still be
-        // configured.
+        // The message must not advise deleting the agent's identity: readmission needs it, and the original join token may
+        // simply still be configured.
         let rule = "this join token is not for a cluster that is a member already, but this agent has the identity of one";
         return Err(Refusal::new(RefusalCode::Forbidden, rule));
     };
@@ -73,7 +73,7 @@ pub(super) fn readmit(
         None => join::check_not_expired(draft, &token)?,
     }
     check_generation(&member, previous.generation)?;
-    // A state recovered from an old disk may have a lower generation than the key.
+    // A state recovered from an old disk may record a lower key generation than the agent's previous key has.
     let generation = member.generation.max(previous.generation).saturating_add(1);
     draft.edit(id, None, |cluster| {
         cluster.certificate = certificate;

@@ -7,12 +7,13 @@ use crate::time::Millis;
 use std::sync::Arc;
 
 impl State {
-    /// Starts a new generation, so that every earlier revision is older than all later ones, whatever its index. The
-    /// generation comes from the clock, because another copy of this state may be restored later without knowing this one's
-    /// generation.
+    /// Starts a new revision generation, so that every earlier revision is older than all later ones, whatever its log
+    /// index. The generation comes from the clock, because another copy of this state may be restored later without knowing
+    /// the generation chosen here.
     ///
-    /// Server ids continue from the generation too, because the next ones in this state may already be in use. Cluster ids
-    /// are reused, with keys of this generation, so an id unknown to this state is not mistaken for a removed cluster's.
+    /// New server ids start at the generation number too, because this state's next ids may have been assigned since the
+    /// copy was made. Cluster ids are reused, with keys of the new generation, so an id unknown to this state is not
+    /// mistaken for a removed cluster's.
     pub fn start_generation(&mut self, now: Millis) {
         let meta = &mut self.meta;
         let generation = (now.0 / 1000).max(meta.revision.generation.saturating_add(1));
@@ -20,7 +21,7 @@ impl State {
         meta.next_server = meta.next_server.max(generation);
     }
 
-    /// Replaces the lost servers with the one that starts from this state. Returns its id.
+    /// Replaces all server records with one for the new server that starts from this state. Returns the new server's id.
     ///
     /// Unused join tokens are dropped: they may have been used since the backup, and a token must not admit twice.
     pub fn restore_to_new_server(
@@ -62,7 +63,7 @@ mod tests {
         let backup = TestFederation::of(&["east"]).state;
         let begun = |now| backup.clone().restore_to_new_server(now, "a:1".to_owned(), "a:2".to_owned());
         assert_eq!((begun(NOW), begun(NOW.plus(60_000))), (ServerId(1_797_000_000), ServerId(1_797_000_060)));
-        // The same with a clock that jumped backwards.
+        // Server ids are not reused either if the clock jumped backwards.
         let mut later = backup.clone();
         later.restore_to_new_server(NOW, "a:1".to_owned(), "a:2".to_owned());
         assert_eq!(

@@ -32,7 +32,8 @@ pub(super) fn open(
     }
     let now = draft.now();
     if let Some(current) = cluster.session.as_ref().filter(|c| c.instance == instance && session < c.id) {
-        // A delayed duplicate of this process's request for an older session. No client waits for the reply.
+        // This is a delayed duplicate of the same agent instance's request for an older session. No client waits for the
+        // reply.
         let since_ms = now.since(current.opened);
         return Ok(Reply::Session(Err(SessionError::Fenced { by: instance, since_ms })));
     }
@@ -85,7 +86,7 @@ fn fence(
     Ok(Some((current.instance, now)))
 }
 
-/// Records for the status which instance was refused and since when. Repeated attempts change nothing.
+/// Records, for the status API, which agent instance was refused a session and since when. Repeated attempts change nothing.
 fn record_refused_instance(draft: &mut StateDraft, id: ClusterId, instance: InstanceId) {
     let now = draft.now();
     draft.edit(id, None, |cluster| {
@@ -98,8 +99,8 @@ fn record_refused_instance(draft: &mut StateDraft, id: ClusterId, instance: Inst
 
 fn start(draft: &mut StateDraft, cluster: &Cluster, session: Session) {
     let id = cluster.id;
-    // Keep the lane reports of an agent that reconnects immediately, until it sends new ones. Otherwise a lost connection
-    // would bring withdrawn clusters back.
+    // Keep the lane reports of an agent that reconnects immediately, until it sends new ones. Otherwise a brief disconnect
+    // would put withdrawn clusters back into use.
     let same = cluster.session.as_ref().is_some_and(|previous| previous.instance == session.instance);
     let keep_lanes =
         same && matches!(cluster.lease, Lease::Live { .. }) && draft.state.meta.cluster_version >= 3;

@@ -60,7 +60,7 @@ pub(super) fn import(
     })
 }
 
-/// The exporters that yield no candidate although their endpoints are, or may be, ready.
+/// The exporting clusters that contribute no candidate although their endpoints are, or may be, ready, each with the reason.
 fn unreached(targets: &[endpoints::TargetOutcome<'_>]) -> BTreeMap<ClusterName, UnreachableReason> {
     let mut unreached: BTreeMap<ClusterName, UnreachableReason> = BTreeMap::new();
     for target in targets {
@@ -148,7 +148,7 @@ pub(super) fn report(
     }
 }
 
-/// Only agents in Kubernetes state a cluster UID, so a UID implies kube-proxy.
+/// The importer's data plane. Only agents in Kubernetes report a cluster UID, so a UID implies kube-proxy.
 fn front(importer: &Cluster) -> ImportDataplane {
     if importer.uid.is_some() { ImportDataplane::KubeProxy } else { ImportDataplane::Sidecars }
 }
@@ -234,8 +234,9 @@ fn exporters<'a>(
     exporters
 }
 
-/// Returns a target's own locality, or else its cluster's default. The two are never mixed, because a zone belongs to its
-/// region. An empty name counts as unset: agents of the first version publish one for a node with an empty label.
+/// Returns the locality of an endpoint or gateway, or else its cluster's default. The two are never mixed, because a zone
+/// belongs to its region. An empty name counts as unset: agents of the first version publish one for a node with an empty
+/// label.
 pub(crate) fn effective_locality(own: &Locality, default: &Locality) -> Locality {
     let named = |name: &Option<TopologyName>| name.clone().filter(|name| !name.as_str().is_empty());
     let normalize = |target: &Locality| Locality { region: named(&target.region), zone: named(&target.zone) };

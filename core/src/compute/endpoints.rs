@@ -14,7 +14,8 @@ use crate::view::{Candidate, CandidateRoute, Import, Standing, TlsTerminationCou
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// One endpoint or gateway of an exporter, with its outcome. Text is built only for reports.
+/// One endpoint or gateway of an exporter, and whether it became a candidate. Display text is built only for `explain`
+/// reports.
 pub(super) struct TargetOutcome<'a> {
     exporter: &'a Cluster,
     target: ExportTarget<'a>,
@@ -37,7 +38,7 @@ struct GatewayBackends<'a> {
     endpoints: Vec<&'a Endpoint>,
 }
 
-/// Whether a target is used only while nothing is ready.
+/// Whether an endpoint or gateway is draining, and so used only while nothing else is ready.
 type IsDraining = bool;
 
 /// The context for evaluating one exporter for one importer.
@@ -46,7 +47,7 @@ struct ImporterExporterPair<'a> {
     exporter: &'a Cluster,
     tier: Tier,
     exposed: ExposedPorts<'a>,
-    /// Whether gateways skip stray endpoints.
+    /// Whether gateways skip stray endpoints (addresses that belong to no pod).
     strict: bool,
     /// The gateways that accept connections, ready or draining, by network.
     serving: BTreeMap<&'a NetworkName, Vec<&'a Gateway>>,
@@ -130,7 +131,7 @@ impl TargetOutcome<'_> {
     }
 }
 
-/// Why a whole cluster is unusable. An importer can always use its own endpoints.
+/// Why the importer can use no endpoint of the exporting cluster, if so. An importer can always use its own endpoints.
 fn cluster_rejection(
     computation: &ViewComputation<'_>,
     importer: &Cluster,
@@ -178,7 +179,8 @@ struct ExposedPorts<'a> {
     ports: BTreeMap<&'a PortName, &'a Port>,
     /// Whether endpoints are candidates regardless of their ports, because a headless name stands for a host.
     headless: bool,
-    /// Whether session affinity applies. A gateway cannot see the client, so the caller names the endpoint.
+    /// Whether session affinity applies. The remote gateway cannot see the client's address, so the calling proxy picks the
+    /// endpoint by name.
     sticky: bool,
 }
 
@@ -210,8 +212,8 @@ impl<'a> ExposedPorts<'a> {
         self.headless || self.of_endpoint(endpoint).next().is_some()
     }
 
-    /// Whether the endpoint can receive connections, at least while nothing is ready. Headless names resolve only to ready
-    /// endpoints.
+    /// Whether the endpoint can receive connections: it is ready, or draining and so used while no other is ready. Headless
+    /// names resolve only to ready endpoints.
     fn accepts(&self, endpoint: &Endpoint) -> bool {
         endpoint.ready || (endpoint.draining && !self.headless)
     }
@@ -230,8 +232,8 @@ impl<'a> ExposedPorts<'a> {
     }
 }
 
-/// Computes a cluster's local candidates for an import from its own catalog, exactly as the store would. `strict` comes from
-/// the store's export status.
+/// Computes a cluster's local candidates for an import from its own catalog, exactly as the federation servers would.
+/// `strict` (gateways skip stray endpoints) comes from the servers' export status.
 pub fn local_candidates<'a>(
     import: &Import,
     cluster: &ClusterName,
@@ -262,7 +264,7 @@ impl<'a> ImporterExporterPair<'a> {
         self.tier == Tier::Local || *network == self.importer.network
     }
 
-    /// Whether gateways skip an endpoint because it is stray.
+    /// Whether gateways skip an endpoint because it is stray: its address belongs to no pod and is not explicitly allowed.
     fn is_excluded_stray(&self, endpoint: &Endpoint) -> bool {
         self.strict && endpoint.stray
     }
@@ -355,8 +357,8 @@ impl<'a> ImporterExporterPair<'a> {
         })
     }
 
-    /// One gateway's share of each port. Ready gateways split the endpoints by weight. Draining gateways split the same
-    /// endpoints equally.
+    /// One gateway's load-balancing weight for each port. Ready gateways split the endpoint count in proportion to their
+    /// weights. Draining gateways split the same count equally.
     fn shares(&self, gateway: &'a Gateway) -> Vec<(&'a PortName, gateway_weights::GatewayShare)> {
         let serving = self.serving.get(&gateway.network).into_iter().flatten();
         let group: Vec<_> = serving.filter(|other| other.ready == gateway.ready).collect();
@@ -390,8 +392,8 @@ impl<'a> GatewayBackends<'a> {
         self.endpoints.push(endpoint);
     }
 
-    /// For each port served by some sidecars, how many endpoints sidecars and the gateway terminate for. Empty if the
-    /// gateway terminates for none.
+    /// For each port with at least one sidecar endpoint: how many endpoints terminate TLS in their sidecar, and how many at
+    /// the gateway. Empty if every endpoint has a sidecar.
     fn answered(&self) -> BTreeMap<PortName, TlsTerminationCounts> {
         if self.without_sidecar.is_empty() {
             return BTreeMap::new();

@@ -78,7 +78,7 @@ pub(crate) fn imports_from(state: &State, importer: &Cluster, exporter: ClusterI
 }
 
 /// Whether the importer must not dial a gateway address. On Kubernetes, a loopback or link-local address would reach the
-/// importer's own node, whatever the exporter meant.
+/// importer's own node instead of the exporter.
 pub(super) fn is_unusable_address(importer: &Cluster, gateway: &GatewayAddress) -> bool {
     importer.uid.is_some() && gateway.is_host_local()
 }

@@ -27,7 +27,7 @@ pub struct ImportCounter<'a> {
 struct NamespaceServices<'a> {
     /// The number of services that any cluster may import.
     open: usize,
-    /// The exports of each remaining service, which are invalid or restricted to certain clusters.
+    /// The exports of each service not counted in `open`. These exports are invalid or restricted to certain clusters.
     others: Vec<Vec<(ClusterId, &'a Shard)>>,
 }
 

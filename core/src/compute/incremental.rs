@@ -45,7 +45,7 @@ mod tests;
 struct AffectedItems<'a> {
     before: ViewComputation<'a>,
     after: ViewComputation<'a>,
-    /// Clusters whose standing may have changed.
+    /// Clusters whose standing (live, suspect or withdrawn) may have changed.
     suspects: BTreeSet<ClusterId>,
     items: BTreeSet<(ClusterId, ViewKey)>,
 }
@@ -59,12 +59,12 @@ impl<'a> AffectedItems<'a> {
         self.both().into_iter().filter_map(move |state| state.clusters.get(&id))
     }
 
-    /// Only a shard's endpoints changed, which affects only its importers.
+    /// Marks the view items affected when only an export's endpoints changed: that service's import in each importer.
     fn endpoints(&mut self, service: &ServiceKey, exporter: ClusterId) {
         self.imports_of(service, exporter);
     }
 
-    /// An export was added, changed or removed.
+    /// Marks the view items affected when an export was added, changed or removed.
     fn export(&mut self, service: &ServiceKey, exporter: ClusterId) {
         for cluster in self.after.state().interested_in(&service.namespace) {
             if imports_namespace(cluster, &service.namespace) {
@@ -98,8 +98,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// A member joined or was removed. Its shards have their own events, which also cover its importers. That leaves its
-    /// interest and its witness reports.
+    /// Marks the view items affected when a member joined or was removed. Its exports have their own events, which also
+    /// cover their importers. This handles the namespaces it imports into and its lane reports on other clusters.
     fn membership(&mut self, id: ClusterId) {
         let namespaces: BTreeSet<Namespace> =
             self.either(id).flat_map(|c| c.interest.iter().cloned()).collect();
@@ -113,7 +113,8 @@ impl<'a> AffectedItems<'a> {
         self.lease(id);
     }
 
-    /// Imports depend only on whether a bundle exists. Peer items carry the bundle's content.
+    /// Marks the view items affected by a changed trust bundle. Imports depend only on whether a bundle exists. Peer items
+    /// carry the bundle's content.
     fn bundle(&mut self, id: ClusterId) {
         let had = |state: &State| state.clusters.get(&id).is_some_and(|cluster| cluster.bundle.is_some());
         let [before, after] = self.both();
@@ -134,7 +135,7 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// A cluster started or stopped importing into a namespace.
+    /// Marks the view items affected when a cluster started or stopped importing into a namespace.
     fn interest_changed(&mut self, id: ClusterId, namespace: &Namespace) {
         for state in self.both() {
             for service in state.services_in(namespace) {
@@ -148,7 +149,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// A lease changed, which may change the standing of its cluster and of the clusters it witnesses.
+    /// Handles a changed lease, which may change the standing of its cluster and of the clusters whose lanes that cluster
+    /// reports on.
     fn lease(&mut self, id: ClusterId) {
         self.suspects.insert(id);
         let targets: Vec<ClusterId> =
@@ -156,7 +158,8 @@ impl<'a> AffectedItems<'a> {
         self.suspects.extend(targets);
     }
 
-    /// A lane changed, which affects the reporter's imports from the target and possibly the target's standing.
+    /// Handles a changed lane verdict, which affects the reporting cluster's imports from the probed cluster, and possibly
+    /// the probed cluster's standing.
     fn lane(&mut self, reporter: ClusterId, target: ClusterId) {
         let verdict = |state: &State| {
             let lane = state.clusters.get(&reporter)?.lanes.get(&target)?;
@@ -172,7 +175,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// A changed standing affects every cluster that imports from or exports to that cluster.
+    /// For each cluster whose standing changed, marks the affected view items of every cluster that imports from or exports
+    /// to it.
     fn verdicts(&mut self) {
         for id in std::mem::take(&mut self.suspects) {
             if self.standing_may_change(id) && self.before.standing(id) != self.after.standing(id) {
@@ -182,7 +186,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Witnesses affect a cluster's standing only if its lease has expired.
+    /// Whether a cluster's standing can differ between the two states. Other clusters' lane reports affect it only if its
+    /// lease is not live.
     fn standing_may_change(&self, id: ClusterId) -> bool {
         let live =
             |state: &State| matches!(state.clusters.get(&id).map(|c| c.lease), Some(Lease::Live { .. }));
@@ -237,7 +242,7 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Marks the cluster's peer item in the views of related clusters.
+    /// Marks the cluster's peer item in the view of every cluster that imports from or exports to it.
     fn mark_in_peer_views(&mut self, id: ClusterId) {
         for other in self.after.state().clusters.keys().copied().filter(|other| *other != id) {
             if related(&self.before, id, other) || related(&self.after, id, other) {

@@ -1,4 +1,5 @@
-//! Decides a cluster's standing, as a pure function of the evidence in the replicated state.
+//! Decides a cluster's standing (live, suspect or withdrawn), as a pure function of the leases and lane reports in the
+//! replicated state.
 
 use crate::compute::imports_from;
 use crate::identity::ClusterId;
@@ -14,11 +15,11 @@ pub struct Liveness {
     pub standing: Standing,
     /// The cluster's lease state.
     pub lease: Lease,
-    /// Every potential witness, and whether its report counts.
+    /// Every potential witness (a cluster that imports from this one), and whether its lane report counts.
     pub witnesses: Vec<Witness>,
-    /// The number of witnesses that report the lane as up.
+    /// The number of witnesses that report their lane to this cluster as up.
     pub up: u32,
-    /// The number of witnesses that report the lane as down.
+    /// The number of witnesses that report their lane to this cluster as down.
     pub down: u32,
 }
 
@@ -42,9 +43,9 @@ pub enum WitnessExclusion {
 
 /// Computes a cluster's standing, with the evidence.
 ///
-/// Witnesses are the other clusters that import from it, hold a live lease and have reported on it since their agent
-/// started. It is withdrawn when its lease expired AND at least one witness reports down AND more report down than up. A tie
-/// or no witness withdraws nothing. A non-member counts as never having held a lease.
+/// Witnesses are the other clusters that import from the cluster, hold a live lease and have reported on it since their
+/// agent started. The cluster is withdrawn when its lease expired AND at least one witness reports down AND more report down
+/// than up. A tie or no witness withdraws nothing. A non-member counts as never having held a lease.
 #[must_use]
 pub fn verdict(state: &State, cluster: ClusterId) -> Liveness {
     let lease = state.clusters.get(&cluster).map_or(Lease::Never, |cluster| cluster.lease);
@@ -59,7 +60,8 @@ pub fn verdict(state: &State, cluster: ClusterId) -> Liveness {
     Liveness { standing: decide_standing(lease, up, down), lease, witnesses, up, down }
 }
 
-/// Computes only the standing, and consults witnesses only for an expired lease.
+/// Computes a cluster's standing without the evidence. Consults the witnesses' lane reports only if the cluster's lease
+/// expired.
 pub(crate) fn standing(state: &State, cluster: ClusterId) -> Standing {
     match state.clusters.get(&cluster).map(|cluster| cluster.lease) {
         Some(Lease::Live { .. }) => Standing::Live,

@@ -8,8 +8,9 @@ use crate::state::Cluster;
 use crate::view::{Peer, Standing};
 use std::sync::Arc;
 
-/// Returns another member: in full if this cluster imports from it (and so probes it, even while withdrawn) or exports to
-/// it, otherwise by name only. The entry shows that the member was not removed; removal closes the connections to it.
+/// The peer item for another member: in full if this cluster imports from it (and so probes it, even while withdrawn) or
+/// exports to it, otherwise by name only. A name-only item shows that the member was not removed; removal closes the
+/// connections to it.
 pub(super) fn peer(computation: &ViewComputation<'_>, own: &Cluster, name: &ClusterName) -> Option<Peer> {
     let other = computation.state().cluster_named(name).filter(|other| other.id != own.id)?;
     let exports_to_us = computation.imports_from(own, other.id);

@@ -15,8 +15,8 @@ pub(super) fn number(port: &Port) -> ProtocolPort {
 }
 
 /// Merges port lists, oldest first. A port takes its name from the oldest list that has it. If two numbers share a name, the
-/// older keeps it and the newer is dropped. With several ports, an unnamed port takes a name from a newer list or gets a
-/// generated one. So does a port whose name belongs to the same number in another protocol.
+/// older port keeps it and the newer port is dropped. With several ports, an unnamed port takes a name from a newer list or
+/// gets a generated one. The same holds for a port whose name belongs to the same number in another protocol.
 pub(super) fn union<'a>(lists: impl Iterator<Item = &'a [Port]>) -> Vec<Port> {
     let mut owners: BTreeMap<&PortName, ProtocolPort> = BTreeMap::new();
     let mut names: BTreeMap<ProtocolPort, &PortName> = BTreeMap::new();

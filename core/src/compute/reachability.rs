@@ -16,7 +16,7 @@ pub const NO_READY_ENDPOINT: &str = "NoReadyEndpoint";
 pub enum ImportDataplane {
     /// kube-proxy, plus sidecars for the pods that have one.
     KubeProxy,
-    /// Only sidecars, as in a manifest cluster.
+    /// Only sidecars, as in a cluster that is configured by manifest files instead of Kubernetes.
     Sidecars,
 }
 
@@ -45,7 +45,7 @@ impl ReachContext {
     }
 
     /// Sets whether the importer's gateways call other networks for clients without a sidecar. This needs kube-proxy, which
-    /// forwards these calls to them.
+    /// forwards those clients' connections to the gateways.
     #[must_use]
     pub fn with_gateway_ports(self, has_gateway_ports: bool) -> Self {
         ReachContext {
@@ -64,8 +64,8 @@ pub enum EndpointIngress {
     TerminatingGateway,
 }
 
-/// Chooses how to reach an endpoint. `terminating_gateways` says whether its cluster has gateways that connect to it. On
-/// `None` a sidecar refuses its client, because it never sends plaintext.
+/// Chooses how a calling sidecar reaches an endpoint. `terminating_gateways` says whether the endpoint's cluster has
+/// gateways that connect to it. On `None` the sidecar refuses its client, because it never sends plaintext.
 #[must_use]
 pub fn endpoint_ingress(inbound_port: Option<u16>, terminating_gateways: bool) -> Option<EndpointIngress> {
     inbound_port
@@ -78,14 +78,14 @@ pub fn endpoint_ingress(inbound_port: Option<u16>, terminating_gateways: bool) -
 pub struct ClientAccess {
     /// Whether clients with a sidecar can connect, or the reason why not.
     pub with_sidecar: Result<(), UnreachableReason>,
-    /// Clients that have no sidecar.
+    /// Whether clients without a sidecar can connect, or the reason why not.
     pub without_sidecar: Result<(), UnreachableReason>,
 }
 
 /// A group of clients in an importing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ClientGroup {
-    /// All reasons.
+    /// All clients.
     All,
     /// Clients with a sidecar.
     WithSidecar,
@@ -189,7 +189,7 @@ fn access_via_gateway(import: &Import, context: &ReachContext, carried: bool) ->
     }
     let without_sidecar = match import.internal_traffic_policy {
         _ if !context.has_gateway_ports => Err(UnreachableReason::NoSidecar),
-        // The policy does not apply to a headless name, which resolves to the endpoints themselves.
+        // `internalTrafficPolicy: Local` does not apply to a headless name, which resolves to the endpoints themselves.
         InternalTrafficPolicy::Local if !headless => Err(UnreachableReason::KeptLocal),
         _ => Ok(()),
     };
@@ -225,7 +225,7 @@ pub struct UnreachableImport {
 pub struct ReachabilityGaps(BTreeMap<(ClientGroup, UnreachableReason), BTreeSet<ClusterName>>);
 
 impl ReachabilityGaps {
-    /// One sentence per gap, without a full stop.
+    /// One sentence for each client group and reason, naming the unreachable clusters, without a full stop.
     #[must_use]
     pub fn sentences(&self) -> Vec<String> {
         let sentences = self.0.iter().map(|((clients, why), clusters)| {
@@ -246,7 +246,7 @@ pub fn reach(import: &Import, context: &ReachContext) -> Result<ReachabilityGaps
     let mut clusters: BTreeMap<&ClusterName, ClientAccess> = unseen.collect();
     for candidate in &import.candidates {
         let access = match candidate.tier {
-            // An avoided candidate is tried as a last resort, but does not count as reachable.
+            // A candidate whose lane is down (`Tier::Avoided`) is tried as a last resort, but does not count as reachable.
             Tier::Avoided => unreachable_for_all(UnreachableReason::LaneDown),
             Tier::Local | Tier::Remote => access(import, candidate, context),
         };

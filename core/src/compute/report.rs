@@ -62,11 +62,11 @@ pub enum NotImportedReason {
 pub struct ExportReport {
     /// The exporting cluster.
     pub cluster: ClusterName,
-    /// The export's rank in first-observed order.
+    /// The export's position in the order in which the servers first saw exports. Lower is older.
     pub observed: u64,
     /// Whether the export is available to this importer, or the reason why not.
     pub counted: Result<(), String>,
-    /// The exporting cluster's standing, with its evidence.
+    /// The exporting cluster's standing (live, suspect or withdrawn), with its lease and the lane reports on it.
     pub liveness: Liveness,
 }
 
@@ -77,9 +77,9 @@ pub struct TargetDecision {
     pub cluster: ClusterName,
     /// The endpoint or gateway.
     pub subject: DecisionSubject,
-    /// Whether it was chosen.
+    /// Whether the endpoint or gateway was chosen as a candidate.
     pub outcome: SelectionOutcome,
-    /// Which clients can reach it, if it was chosen.
+    /// Which clients can reach the endpoint or gateway, if it was chosen.
     pub access: Option<ClientAccess>,
 }
 
@@ -115,11 +115,11 @@ pub enum DecisionSubject {
     reason = "most endpoints are selected, and boxing would cost an allocation for each"
 )]
 pub enum SelectionOutcome {
-    /// The target is a candidate in the view.
+    /// The endpoint or gateway is a candidate in the view.
     Chosen(Candidate),
     /// An endpoint that is reached through the chosen gateways of its cluster.
     BehindGateway,
-    /// The target is not in the view.
+    /// The endpoint or gateway is not in the view.
     Rejected(RejectionReason),
 }
 
@@ -128,9 +128,9 @@ pub enum SelectionOutcome {
 pub enum RejectionReason {
     /// The endpoint is not ready.
     NotReady,
-    /// The endpoint's pod is terminating, and its gateways have ready endpoints.
+    /// The endpoint's pod is terminating, and ready endpoints remain behind the same gateways.
     Draining,
-    /// The cluster is withdrawn: its lease expired and most witnesses report it down.
+    /// The exporting cluster is withdrawn: its lease expired and most clusters that probe it report it down.
     ClusterWithdrawn,
     /// The endpoint has none of the import's ports.
     NoPort,
@@ -159,11 +159,11 @@ pub enum RejectionReason {
     SameNetwork,
 }
 
-/// Explains why a cluster may lack interest in a namespace, as far as the servers know, and how to fix it.
+/// Explains why a cluster may not import into a namespace, as far as the servers know, and how to fix it.
 pub const NO_NAMESPACE_ADVICE: &str = "if there is no such namespace, create it; if there is one, its labels exclude it \
                                 (sealane.dev/import is disabled, or the agent's option --interest-selector asks for others)";
 
-/// Explains why no proxy connects to a stray endpoint, and how to fix it.
+/// Explains why no proxy connects to a stray endpoint (an address that belongs to no pod), and how to fix it.
 pub const STRAY_ENDPOINT_MESSAGE: &str = "no pod there has its address, and the agent's option --allow-endpoints does not allow it; to reach it, \
                          add the address to this option there";
 

@@ -58,13 +58,13 @@ kinds! {
     ServerRemoved = "server-removed",
     /// A server started or restarted.
     ServerStarted = "server-started",
-    /// A server stopped responding to another server.
+    /// A server stopped responding to the server that records this entry.
     ServerLost = "server-lost",
     /// A lost server responds again.
     ServerReturned = "server-returned",
     /// The servers elected a leader.
     LeaderElected = "leader-elected",
-    /// An upgrade was completed.
+    /// The federation's command version was raised, which completes a server upgrade.
     VersionRaised = "version-raised",
     /// A join token was created.
     TokenCreated = "token-created",
@@ -92,7 +92,7 @@ kinds! {
     ClusterReturned = "cluster-returned",
     /// A cluster's lanes to other clusters went down.
     LaneDown = "lane-down",
-    /// A cluster reaches others again.
+    /// A cluster's lanes to other clusters came back up.
     LaneUp = "lane-up",
     /// A cluster started to export a service.
     ExportAdded = "export-added",
@@ -138,13 +138,14 @@ pub struct HistoryChange {
 /// The history entries for one command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CommandChanges {
-    /// The author, by the name in their certificate.
+    /// Who issued the command, by the name in their certificate.
     pub by: String,
     /// The changes that the command made.
     pub changes: Vec<HistoryChange>,
     /// Endpoint changes, which are so frequent that they are aggregated.
     pub endpoints: Vec<EndpointChange>,
-    /// The clusters whose standing may have changed. [`WithdrawnClusters::update`] does the slower check.
+    /// The clusters whose standing may have changed. [`WithdrawnClusters::update`] then recomputes their standing, which is
+    /// slower.
     pub standings_to_recheck: BTreeSet<ClusterId>,
 }
 

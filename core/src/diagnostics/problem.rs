@@ -41,8 +41,8 @@ use std::sync::Arc;
 
 /// One diagnosed problem.
 ///
-/// Only `next_step` is markup. All other fields are plain text, and no page may interpret them: they quote file names, field
-/// values and remote errors.
+/// Only `next_step` is markup. All other fields are plain text, and the web UI must not interpret them: they quote file
+/// names, field values and remote errors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// The problem code.
@@ -62,8 +62,8 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Resolves the backticks of quoted text (see [`formatting::quote_untrusted`]). Plain-text fields get them back. In
-    /// markup they are escaped, so that quoted text never opens or closes a code span.
+    /// Replaces the backtick placeholders in quoted untrusted text (see [`formatting::quote_untrusted`]). Plain-text fields
+    /// get real backticks. In markup the backticks are escaped, so that quoted text never opens or closes a code span.
     fn resolve_quoted_backticks(&mut self) {
         let subject = match &mut self.subject {
             AffectedObject::Pod(_, name) | AffectedObject::Administrator(name) => Some(name),
@@ -242,7 +242,7 @@ impl fmt::Display for Code {
 /// The input of problem diagnosis.
 #[derive(Debug, Clone)]
 pub struct DiagnosisInput<'a> {
-    /// The replicated state.
+    /// The federation's replicated state.
     pub state: &'a State,
     /// The current time, as agreed by the servers' clocks.
     pub now: Millis,
@@ -291,7 +291,7 @@ pub struct ServerHealthReport {
     pub disk_free: u64,
     /// The disk size in bytes.
     pub disk_size: u64,
-    /// The operation that the server is waiting for while its disk is full.
+    /// While the server's disk is full, the write error that blocks the server.
     pub disk_full: Option<String>,
     /// The expiry of the server's certificate.
     pub certificate: Millis,
@@ -299,8 +299,8 @@ pub struct ServerHealthReport {
     pub issuer: Millis,
     /// Whether the server's raft loop makes no progress.
     pub stalled: bool,
-    /// The TTL in milliseconds of the certificates that the server issues to agents and itself. They are renewed at half of
-    /// it.
+    /// The TTL in milliseconds of the certificates that the server issues to agents and itself. They are renewed after half
+    /// the TTL.
     pub certificate_ttl_ms: u64,
     /// Why the server does not serve the web UI with sign-in although it is configured.
     pub ui_error: Option<String>,

@@ -51,7 +51,7 @@ pub struct ClusterHealthSummary {
     pub version: String,
     /// The proxies, unhealthy ones first.
     pub proxies: Vec<ProxySummary>,
-    /// The number of unlisted proxies, all healthy.
+    /// The number of proxies omitted from `proxies`, all healthy.
     pub more_proxies: u32,
     /// The connection failures of the last minute.
     pub failures: Vec<CallFailure>,
@@ -85,7 +85,7 @@ pub enum SidecarFaultKind {
     Missing,
     /// Connections of the pod bypass its sidecar.
     Bypassed,
-    /// The sidecar is not connected to the reporting replica. It is a fault only if every replica reports it.
+    /// The sidecar is not connected to the reporting agent replica. It is a fault only if every replica reports it.
     Disconnected,
 }
 
@@ -121,7 +121,7 @@ pub enum ProxyRole {
     Node,
 }
 
-/// The end of a connection at which the reporting proxy is.
+/// Which side of a connection the reporting proxy is on: outbound (calling) or inbound (called).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConnectionSide {
     /// The caller's end.
@@ -137,11 +137,11 @@ pub enum CallFailureReason {
     ApplicationRefused,
     /// The application does not accept in time, or accepts and never responds.
     ApplicationHangs,
-    /// The caller's view has no candidate for the service.
+    /// The caller's view has no endpoint or gateway for the service (Envoy's "no healthy upstream").
     NowhereToGo,
     /// A gateway or pod of the target cluster is not responding.
     PlaceUnreachable,
-    /// The called proxy refused the connection. Only its own cluster knows why.
+    /// The destination proxy refused the connection. Only the destination cluster knows why.
     FarEnd,
     /// The caller is not authorized to call the service.
     NotAllowed,
@@ -158,7 +158,7 @@ pub enum CallFailureReason {
 pub struct CallFailure {
     /// The service whose calls failed.
     pub service: ServiceKey,
-    /// The reporting side.
+    /// Whether the calling or the called proxy reports the failure.
     pub side: ConnectionSide,
     /// The cluster at the other end of the connection, if known.
     pub cluster: Option<ClusterName>,
@@ -172,7 +172,7 @@ pub struct CallFailure {
     pub count: u64,
     /// Milliseconds since the last failure.
     pub last_ms: u64,
-    /// Milliseconds since the first failure, which may be more than a minute.
+    /// Milliseconds since the first failure. May exceed the one-minute window.
     pub first_ms: u64,
 }
 
@@ -181,7 +181,7 @@ pub struct CallFailure {
 pub struct TrafficStats {
     /// The service that these stats cover. `None` for the sum of all unlisted services.
     pub service: Option<ServiceKey>,
-    /// The reporting side.
+    /// Whether the calling or the called proxy reports these stats.
     pub side: ConnectionSide,
     /// The cluster at the other end of the connections, if known.
     pub cluster: Option<ClusterName>,
@@ -191,7 +191,7 @@ pub struct TrafficStats {
     pub failures: u64,
     /// The number of bytes sent towards the application.
     pub sent: u64,
-    /// Bytes from the application.
+    /// The number of bytes received from the application.
     pub received: u64,
     /// A histogram of connect latency: one count per bound in [`CONNECT_LATENCY_BUCKETS_US`], and one for everything slower.
     pub connect_latency: [u64; CONNECT_LATENCY_BUCKETS_US.len() + 1],
@@ -211,7 +211,7 @@ pub struct InvalidObjectReport {
 pub struct UnknownServiceLookup {
     /// The requested service.
     pub service: ServiceKey,
-    /// The number of requests in the last ten minutes.
+    /// The number of requests for the service in the last ten minutes.
     pub count: u64,
     /// Milliseconds since the last request.
     pub last_ms: u64,

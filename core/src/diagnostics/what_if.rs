@@ -67,8 +67,8 @@ pub struct WhatIfState {
     state: State,
     events: StateEvents,
     down: BTreeSet<ClusterId>,
-    /// The clusters that are withdrawn in the real state. They stay withdrawn even if their witnesses are assumed to be
-    /// down.
+    /// The clusters that are withdrawn in the real state. They stay withdrawn even if the clusters that report them as down
+    /// are assumed to be down too.
     withdrawn: BTreeMap<ClusterId, Standing>,
 }
 
@@ -135,7 +135,8 @@ impl WhatIfState {
         Ok(())
     }
 
-    /// The lanes that a cluster must repeat, because the first lanes of a session replace all earlier ones.
+    /// The lane verdicts that a simulated write must repeat for a cluster, because the first verdicts of a session replace
+    /// all earlier ones.
     fn lanes_to_repeat(&self, cluster: &ClusterName) -> Vec<(ClusterName, LaneVerdict, Option<u32>)> {
         let is_first =
             |cluster: &&Arc<Cluster>| cluster.session.as_ref().is_some_and(|session| !session.synced);

@@ -116,8 +116,8 @@ pub struct Gateway {
 impl Gateway {
     /// Whether the gateway is shutting down. It may still accept connections, so callers use it as a last resort.
     ///
-    /// Agents publish a draining gateway as not ready with weight 0, which every version of the log and the records can
-    /// store.
+    /// Agents publish a draining gateway as not ready with weight 0, which every version of the raft log and state formats
+    /// can store.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         !self.ready && self.weight == 0

@@ -61,7 +61,7 @@ pub enum EndpointSelector {
     Any,
     /// Exactly this endpoint.
     Endpoint(EndpointId),
-    /// The endpoint in this slot, or another if that one is not serving.
+    /// The endpoint that the gateway maps to this slot, or another if that one is not serving.
     EndpointSlot(EndpointSlot),
 }
 

@@ -33,7 +33,7 @@ pub struct Admission {
     pub issuer: TokenIssuer,
     /// The subject that the tokens must have.
     pub subject: Subject,
-    /// The log index of the last update. A token verified against an older version is refused.
+    /// The log index of the admission's last update. A token verified against an older version of the admission is refused.
     pub put: u64,
     /// Used, unexpired tokens, by the hash of their signed content.
     pub used: BTreeMap<Hash, UsedToken>,

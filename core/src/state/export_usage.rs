@@ -13,7 +13,7 @@ pub struct ExportTally {
     pub bytes: u64,
 }
 
-/// The size of a record without its strings.
+/// The estimated size of an export or endpoint record without its strings.
 const EXPORT_OVERHEAD_BYTES: u64 = 512;
 const ENDPOINT_OVERHEAD_BYTES: u64 = 384;
 /// The size of a port or a list entry, including its text.
@@ -29,7 +29,7 @@ impl ExportTally {
         let none = imbl::OrdMap::new();
         let endpoints =
             |shard: Option<&'_ Shard>| shard.map_or_else(|| none.clone(), |s| s.endpoints.clone());
-        // The diff skips structure that both maps share.
+        // This is cheap: the `imbl` diff skips structure that both maps share.
         for change in endpoints(before).diff(&endpoints(after)) {
             use imbl::ordmap::DiffItem::{Add, Remove, Update};
             match change {

@@ -83,7 +83,8 @@ pub fn validate(text: &str) -> Result<(), EncodingError> {
     }
 }
 
-/// Detects UTF-16 by its byte-order mark, or by a zero byte: all our formats start with an ASCII character.
+/// Detects UTF-16 by its byte-order mark, or by a zero byte among the first two: all Sealane input formats start with an
+/// ASCII character.
 fn utf16_unit(bytes: &[u8]) -> Option<fn([u8; 2]) -> u16> {
     match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => Some(u16::from_le_bytes),

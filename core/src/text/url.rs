@@ -64,7 +64,7 @@ fn without_query(word: String) -> String {
     let starts_query = |(at, mark): &(usize, &str)| *at > path && (*mark == "?" || *at < last_value);
     let query = word[..end].match_indices(['?', '#', ';']).find(starts_query).map(|(at, _)| at + 1);
     let Some(start) = query.filter(|start| *start < end) else { return word };
-    // After an earlier redaction, the placeholder's own parenthesis is not punctuation.
+    // If the query is already redacted, do not treat the closing parenthesis of `(removed)` as trailing punctuation.
     let end = if word[start..].starts_with(REDACTED) { end.max(start + REDACTED.len()) } else { end };
     format!("{}{REDACTED}{}", &word[..start], &word[end..])
 }

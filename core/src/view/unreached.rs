@@ -32,7 +32,7 @@ pub enum UnreachableReason {
 }
 
 impl UnreachableReason {
-    /// All of them.
+    /// All reasons.
     pub const ALL: [UnreachableReason; 11] = [
         UnreachableReason::NoGateway,
         UnreachableReason::NoPort,

@@ -3,11 +3,11 @@
 //! The ordering invariant, which [`node::run`] and the effect executor keep in every round:
 //!
 //! 1. messages that need nothing from the disk are sent (a leader's appends travel while it writes its own);
-//! 2. entries and hard state are written in one frame and synced;
+//! 2. entries and hard state are written in one write-ahead log frame and synced;
 //! 3. messages that depend on that write are sent;
 //! 4. committed entries are applied, and the new state is published;
 //! 5. proposals and reads are answered;
-//! 6. the restart image is updated.
+//! 6. the restart image (the on-disk copy of the applied state) is updated.
 //!
 //! Group commit follows from the loop: everything that arrives during one round's fsync forms the next round.
 
@@ -33,7 +33,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A loop that did not tick for this long counts as stalled. It may have missed events, above all lease heartbeats.
+/// A raft loop that did not tick for this long counts as stalled. It may have missed events, above all the agents' lease
+/// heartbeats.
 const STALL_DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a leader that shuts down waits for another to take over.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -80,7 +81,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         }
         self.shared.inbox.close(&reason);
         let shared = self.shared.clone();
-        // Close the files before announcing the stop, because a listener might reopen them.
+        // Close the storage files before announcing the stop, because a task that waits for the stop might reopen them.
         drop(self);
         shared.stopped.send_replace(Some(reason.into()));
     }

@@ -20,7 +20,7 @@ const MAX_READS: usize = 65_536;
 const MAX_MESSAGES: usize = 4096;
 /// Maximum total size of the entries in queued messages.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// Maximum queued control requests and reports. Only a bug produces many.
+/// Maximum queued control requests and peer status reports. Only a bug produces many.
 const MAX_CONTROLS: usize = 1024;
 
 /// The channel that returns a proposal's result.
@@ -97,13 +97,13 @@ impl<R> RaftInbox<R> {
         RaftInbox { queues: Mutex::new(queues), arrived: Condvar::new() }
     }
 
-    /// Ignores poisoning: nothing panics while holding the lock.
+    /// Locks the queues. Ignores poisoning: nothing panics while holding the lock.
     fn lock(&self) -> MutexGuard<'_, InboxQueues<R>> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wakes the thread only if it sleeps. A busy thread polls by itself, and a syscall per proposal would dominate the cost
-    /// of queueing.
+    /// Wakes the raft thread only if it sleeps. A busy thread polls by itself, and a syscall per proposal would dominate the
+    /// cost of queueing.
     fn wake(&self, mut queues: MutexGuard<'_, InboxQueues<R>>) {
         let asleep = std::mem::take(&mut queues.asleep);
         drop(queues);
@@ -176,8 +176,8 @@ impl<R> RaftInbox<R> {
         true
     }
 
-    /// Queues a report. None is dropped, because losing one could stall replication to a peer, and each kind is bounded by
-    /// the number of peers. Duplicate `Unreachable` reports are merged.
+    /// Queues a peer or snapshot status report. None is dropped, because losing one could stall replication to a peer, and
+    /// each kind is bounded by the number of peers. Duplicate `Unreachable` reports are merged.
     pub(crate) fn report(&self, input: NodeInput) {
         let mut queues = self.lock();
         if queues.closed.is_some() {

@@ -41,17 +41,17 @@ pub struct NodeConfig {
     pub heartbeat_ticks: usize,
     /// The minimum election timeout in ticks. The maximum is twice that.
     pub election_ticks: usize,
-    /// Applied entries since the last snapshot that trigger the next.
+    /// The number of entries applied since the last snapshot that triggers a new snapshot.
     pub snapshot_entries: u64,
-    /// Applied bytes since the last snapshot that trigger the next.
+    /// The number of bytes applied since the last snapshot that triggers a new snapshot.
     pub snapshot_bytes: u64,
     /// The number of log entries kept before a snapshot, for followers that were briefly offline.
     pub tail_entries: u64,
-    /// Maximum total size of these entries.
+    /// Maximum total size in bytes of the entries kept by `tail_entries`.
     pub tail_bytes: u64,
     /// Maximum entries kept for followers that were sent a snapshot, until they have caught up.
     pub catch_up_entries: u64,
-    /// Maximum total size of these entries.
+    /// Maximum total size in bytes of the entries kept by `catch_up_entries`.
     pub catch_up_bytes: u64,
 }
 
@@ -106,15 +106,16 @@ pub(crate) enum NodeInput {
     Read(Vec<RequestToken>),
     /// A change of membership.
     Change(RequestToken, ConfChangeType, u64),
-    /// Transfer leadership to this server.
+    /// Transfer leadership to the given server.
     Transfer(u64),
     /// Start an election now, because this is the only voter.
     Campaign,
-    /// A message to this server was lost.
+    /// A message to the given server was lost.
     Unreachable(u64),
-    /// Whether a snapshot was delivered to this server.
+    /// Whether a snapshot was delivered to the given server.
     SnapshotSent(u64, bool),
-    /// A snapshot file was written, and files cover the log up to the index. `None` if writing failed.
+    /// A snapshot file was written: its metadata, and the index up to which snapshot files cover the log. `None` if writing
+    /// failed.
     SnapshotBuilt(Option<(SnapshotMetadata, u64)>),
     /// The log batch from the last effect list is durable.
     Persisted,
@@ -204,7 +205,8 @@ pub(crate) struct RaftNode<L: RaftLog> {
     fault: Option<InjectedFault>,
 }
 
-/// Steps a node and executes its effects in order. The driver and the simulator share this and differ only in `act`.
+/// Steps a node and executes its effects in order. The driver and the simulator share this function and differ only in
+/// `act`.
 pub(crate) fn run<L: RaftLog>(
     node: &mut RaftNode<L>,
     inputs: Vec<NodeInput>,
@@ -290,8 +292,9 @@ fn raft_config(id: u64, applied: u64, config: &NodeConfig) -> raft::Config {
     }
 }
 
-/// An election timeout from `ticks` to below twice that. Each voter draws from its own set of ticks by rank, two apart where
-/// possible. Two simultaneous candidates would split the vote and cost another timeout.
+/// Picks a randomized election timeout from `ticks` to below twice that. Each voter draws from its own set of values, chosen
+/// by its rank and two ticks apart from the others where possible. Two simultaneous candidates would split the vote and cost
+/// another timeout.
 fn election_timeout(ticks: usize, rank: Option<(usize, usize)>, drawn: u64) -> usize {
     let drawn = |below: usize| usize::try_from(drawn % below.max(1) as u64).unwrap_or(0);
     ticks
@@ -368,8 +371,8 @@ impl<L: RaftLog> RaftNode<L> {
     fn handle_input(&mut self, input: NodeInput) {
         match input {
             NodeInput::Tick => self.tick(),
-            // Drop it: raft would forward it under the requester's id, which the leader rejects from another sender. The
-            // requester retries.
+            // Drop a read index request on a non-leader: raft would forward it under the requester's id, which the leader
+            // rejects from another sender. The requester retries.
             NodeInput::Message(m) if m.get_msg_type() == MessageType::MsgReadIndex && !self.is_leader() => {}
             NodeInput::Message(message) => {
                 // Raft rejects messages such as those from a non-member or a stale term. That is harmless.
@@ -434,7 +437,8 @@ impl<L: RaftLog> RaftNode<L> {
         }
     }
 
-    /// Raft leaves a joint configuration by itself, unless the leader that entered it was lost before it applied that.
+    /// Proposes leaving a stuck joint configuration. Raft leaves one by itself, unless the leader that entered it was lost
+    /// before applying that entry.
     fn leave_joint_if_stuck(&mut self) {
         let raft = &self.raw.raft;
         let stuck = !self.raw.store().conf_state.voters_outgoing.is_empty()
@@ -461,7 +465,8 @@ impl<L: RaftLog> RaftNode<L> {
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.raw.raft.id;
         message.set_entries(entries.into());
-        // Through raft, not `RawNode::propose`: one message makes one append to each follower, however many entries.
+        // Step one `MsgPropose` instead of calling `RawNode::propose` per entry: each follower then gets one append for all
+        // entries.
         self.raw.raft.step(message).ok().map(|()| first)
     }
 
@@ -530,14 +535,15 @@ impl<L: RaftLog> RaftNode<L> {
         self.draws += 1;
         let drawn = draw(self.seed, self.draws);
         let voters: BTreeSet<u64> = self.raw.raft.prs().conf().voters().ids().iter().collect();
-        // Rotate the ranks by term, so that all voters agree on who campaigns first without messages.
+        // Rotate the voters' election timeout ranks by term, so that all voters agree on who campaigns first without
+        // messages.
         let turn = usize::try_from(self.raw.raft.term % voters.len().max(1) as u64).unwrap_or(0);
         let at = voters.iter().position(|id| *id == self.raw.raft.id);
         let rank = at.map(|at| ((at + turn) % voters.len(), voters.len()));
         self.timeout = election_timeout(self.config.election_ticks, rank, drawn);
     }
 
-    /// Raft draws timeouts from the thread's RNG. Overwrite them with our seeded one.
+    /// Overwrites the election timeout that raft draws from the thread's RNG with our seeded one.
     fn fix_timeout(&mut self) {
         if self.raw.raft.randomized_election_timeout() != self.timeout {
             self.raw.raft.set_randomized_election_timeout(self.timeout);

@@ -96,7 +96,7 @@ pub enum OpenReplicaError {
     /// Another process has locked the directory.
     #[error(transparent)]
     Lock(#[from] FileError),
-    /// The marker file is unreadable or invalid.
+    /// The marker file, which names the directory's owner, is unreadable or invalid.
     #[error(transparent)]
     Marker(#[from] MarkerError),
     /// The directory should be empty, but contains a server.
@@ -107,7 +107,7 @@ pub enum OpenReplicaError {
         /// The server that owns the directory.
         found: ServerId,
     },
-    /// There is a log without a marker.
+    /// The directory has a raft log, but no marker file that names its owner.
     #[error(
         "{path} contains a log but no marker file, so the log's owner is unknown. Restore the marker file, \
          or join the server again with an empty directory. If this is the last disk of the federation, run \
@@ -247,7 +247,7 @@ where
     Ok(Wal::create(&at.log(), wal, position, seed.hard_state, rand::random())?)
 }
 
-/// The initial snapshot metadata and hard state. Every founder writes the same, as if entry 1 of term 1 had named the
+/// The initial snapshot metadata and hard state. Every initial voter writes the same, as if entry 1 of term 1 had named the
 /// voters. A server that joins later therefore always needs the snapshot that names them.
 pub(crate) fn founding(voters: &BTreeSet<ServerId>) -> (SnapshotMetadata, HardState) {
     let mut metadata = SnapshotMetadata::default();
@@ -324,7 +324,7 @@ fn prepare<M: StateMachine>(
 
 /// Opens a replica and starts its thread. Blocks on disk I/O, so do not call it on an async thread.
 ///
-/// `connect` builds the transport from the link to which it reports.
+/// `connect` builds the transport, given the `ReplicaLink` to which the transport reports delivery results.
 pub fn open<M: StateMachine>(
     config: &ReplicaConfig,
     bootstrap: &BootstrapMode,

@@ -31,7 +31,7 @@ const STORAGE_PARTS: [&str; 4] = ["marker", "log", "snapshots", "state"];
 /// The outcome of a recovery: the data kept and the data lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// The index of the base state.
+    /// The log index of the newest intact state (restart image or snapshot), from which recovery replayed the log.
     pub newest_intact_state: u64,
     /// The index of the last log entry that was kept.
     pub last: u64,
@@ -67,7 +67,8 @@ pub fn force_new_cluster<M: StateMachine>(
     let (damage, skipped) = (Vec::new(), Vec::new());
     let mut report =
         RecoveryReport { newest_intact_state: 0, last: 0, damage, skipped, kept_in: PathBuf::new() };
-    // The marker is written last and the number file after it, so either one proves that staging is complete.
+    // Staging writes the marker file last, and the swap then writes the `number` file, so either file proves that staging is
+    // complete.
     let complete = StorageMarker::load(&new.dir).ok().flatten().is_some() || new.dir.join("number").exists();
     if !complete {
         if new.dir.exists() {
@@ -96,7 +97,7 @@ fn rebuild<M: StateMachine>(
     }
     let mut machine = M::restore(records.into_iter().map(Ok))?;
     report.skipped = apply_all(&mut machine, &entries, config.version)?;
-    // Start the generation after the replay, so that old entries give the same results as before.
+    // Start the new revision generation after the log replay, so that old entries give the same results as before.
     machine.start_generation(clock::now());
     write_single_voter_storage(new, config, &machine, last, last.term.max(salvage.hard_state.term))
 }
@@ -150,7 +151,8 @@ fn newest_intact_state<M: StateMachine>(
     Ok(best)
 }
 
-/// The entries that continue from the base. Membership changes are blanked, because this server will be the only voter.
+/// The log entries that continue from the restored state `base`. Membership changes are blanked, because this server will be
+/// the only voter.
 fn entries_after_base(entries: Vec<Entry>, base: &SnapshotMetadata) -> Vec<Entry> {
     let mut retained: Vec<Entry> = Vec::new();
     let later = entries.into_iter().skip_while(|e| e.index <= base.index);
@@ -199,13 +201,14 @@ fn apply_all<M: StateMachine>(
     Ok(skipped)
 }
 
-/// Moves the old parts aside and the new ones in; the marker leaves first and comes last.
+/// Moves the old storage files aside and the recovered ones into place. The marker file is moved out first and moved in
+/// last.
 fn swap(layout: &StorageLayout, new: &StorageLayout) -> Result<PathBuf, OpenReplicaError> {
     let kept_in = old_files_dir(layout, swap_number(layout, new)?);
     durable::create_dir(&kept_in).map_err(io_error("create", &kept_in))?;
     for part in STORAGE_PARTS {
         let (from, to) = (layout.dir.join(part), kept_in.join(part));
-        // If the new part has left the staging directory, the live path already holds it.
+        // If the recovered file has already left the staging directory, the live path holds it and must not be moved aside.
         let is_old = part == "state" || new.dir.join(part).exists();
         if is_old && from.exists() && !to.exists() {
             move_durably(&from, &to)?;

@@ -267,7 +267,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Shuts the replica down. A leader transfers leadership first, and the storage is left complete.
+    /// Shuts the replica down. A leader transfers leadership first, and pending writes are flushed to storage.
     pub async fn shutdown(&self) {
         self.shared.inbox.shutdown();
         self.stopped().await;

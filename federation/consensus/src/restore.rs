@@ -12,7 +12,8 @@ use raft::eraftpb::{HardState, SnapshotMetadata};
 /// The first term of the new log, which no other server shares.
 const INITIAL_TERM: u64 = 1;
 
-/// Writes this machine into the empty `config.dir`, as if `config.id` alone had committed everything up to `index`.
+/// Writes the state machine into the empty `config.dir`, as if server `config.id` alone had committed everything up to
+/// `index`.
 ///
 /// # Errors
 /// Fails if the directory is in use or cannot be written.

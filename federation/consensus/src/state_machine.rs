@@ -44,7 +44,8 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// The lowest version of the command set that can read this content.
     fn min_version(&self) -> u32;
 
-    /// Starts a new generation at `now` after a recovery, because later revisions already sent to clients may be lost.
+    /// Starts a new revision generation at `now` after a recovery, because later revisions already sent to clients may be
+    /// lost.
     fn start_generation(&mut self, _now: Millis) {}
 }
 
@@ -73,7 +74,7 @@ impl FatalReplicaError {
         FatalReplicaError { what: reason.to_string(), advice: "" }
     }
 
-    /// A reason to stop with a separate fix, which can be omitted for a caller that is already applying it.
+    /// Creates a fatal error with separate advice on the fix, so that a caller that is already applying the fix can omit it.
     pub fn with_advice(reason: impl fmt::Display, advice: &'static str) -> Self {
         FatalReplicaError { what: reason.to_string(), advice }
     }

@@ -59,7 +59,7 @@ pub struct RaftStatus {
     pub learners: Vec<ServerId>,
     /// On the leader: every server's progress.
     pub progress: BTreeMap<ServerId, PeerProgress>,
-    /// The number of stalls longer than a second since the start.
+    /// The number of raft loop stalls longer than a second since the replica started.
     pub stalls: u64,
     /// The duration of the last stall in milliseconds.
     pub stalled_ms: u64,

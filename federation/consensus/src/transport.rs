@@ -1,8 +1,8 @@
 //! The transport to peers. It may lose, delay and duplicate messages, but never invents or forges them.
 //!
 //! Sending never blocks. A message that cannot be queued is dropped and the peer reported unreachable, so that raft probes
-//! it instead of trusting its in-flight window. Every snapshot transfer is reported, delivered or not; until then raft sends
-//! that follower nothing else.
+//! the peer instead of trusting its in-flight window. The result of every snapshot transfer is reported to raft, delivered
+//! or not; until then raft sends that follower nothing else.
 
 pub mod grpc;
 mod link;

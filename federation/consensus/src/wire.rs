@@ -11,7 +11,7 @@ use sealane_proto::peer::v1 as pb;
 pub(crate) const MAX_ENTRY_BYTES: usize = 4 << 20;
 /// Maximum entries per message.
 pub(crate) const MAX_ENTRIES: usize = 65_536;
-/// The size of a read-index context: the requesting server and its round number.
+/// The size of a read-index context, which holds the requesting server's id and the number of its read round.
 pub(crate) const READ_CONTEXT_BYTES: usize = 16;
 const MAX_CONTEXT_BYTES: usize = 64;
 const MAX_SERVERS: usize = 64;
@@ -130,7 +130,8 @@ fn check_shape(m: &pb::RaftMessage, kind: pb::MessageType) -> Result<(), RaftWir
     }
     match kind {
         T::Append => {
-            // Raft adds to the index, which must not overflow, and uses term 0 for entries that it does not have.
+            // Raft adds entry offsets to the index, so the index must not be near overflow. Raft also uses term 0 for
+            // entries that it does not have, so a real entry must not have term 0.
             if m.index > u64::MAX - MAX_ENTRIES as u64 - 1 {
                 return Err(out_of_range("index", m.index));
             }
@@ -241,7 +242,7 @@ pub(crate) fn entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, RaftWireEr
     Ok(eraft_entry(kind, e))
 }
 
-/// A read's context is sent as an entry that is not part of any log.
+/// Converts the entry that carries a read-index context. It is not part of any log, so its index and term must be 0.
 fn read_entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, RaftWireError> {
     if e.r#type != i32::from(pb::EntryType::Normal) || e.index != 0 || e.term != 0 {
         return Err(RaftWireError::Unknown("read context"));

@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const FIRST_SERVER_ID: ServerId = ServerId(1);
-/// How long the only voter may take to elect itself and commit three commands.
+/// Timeout for the first server to elect itself and commit the three commands that create the federation.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates a federation with this server as its first member.
@@ -127,7 +127,7 @@ pub(super) fn write_context(out: &Path, pki: &ServerPki, me: &ServerIdentity) ->
     Ok(file::write(&out.join("context.json"), &serde_json::to_vec_pretty(&context)?, FileAccess::Public)?)
 }
 
-/// The transport of a replica that is opened only to write its storage.
+/// A raft transport that delivers nothing, for a replica that is opened only to write its storage.
 struct NullTransport(ReplicaLink);
 
 impl RaftTransport for NullTransport {

@@ -1,7 +1,7 @@
 //! `join`: adds this server to an existing federation.
 //!
-//! The key is saved before the token is consumed. A join that lost its reply or was interrupted can then be retried, because
-//! the federation knows which key consumed the token.
+//! The server's private key is saved before the join token is consumed. A join that lost its reply or was interrupted can
+//! then be retried, because the federation knows which key consumed the token.
 
 use super::data_dir::{STORAGE_DIR, ServerDirectory, ServerIdentity, ensure_empty_dir};
 use super::init::open_without_peers;
@@ -73,7 +73,7 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
         );
     }
     let peers = peer_addresses(&joined);
-    // Only a warning: a server that lost its disk rejoins at the same address with a new id.
+    // A duplicate address is only a warning, because a server that lost its disk rejoins at the same address with a new id.
     if let Some((other, address)) = peers.iter().find(|(_, address)| **address == args.addresses.address) {
         tracing::warn!(
             %address, server = %other,

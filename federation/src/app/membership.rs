@@ -33,7 +33,7 @@ pub(super) async fn maintain_membership(
 ) {
     let (mut last_logged, capacity) = (None, memory_limit::state_capacity());
     loop {
-        // Sleep first, so that the replica has loaded its disk before its status is read.
+        // Sleep first, so that the replica has loaded its storage before this loop reads the raft status.
         sleep(MEMBERSHIP_POLL_INTERVAL).await;
         let status = serving.replica.status().borrow().clone();
         let reply = match status.leader {
@@ -112,7 +112,7 @@ fn others(serving: &ServerContext, me: &ServerIdentity) -> BTreeSet<ServerId> {
     recorded.into_iter().chain(me.peers.keys().copied()).filter(|id| *id != serving.id).collect()
 }
 
-/// Asks every other server to add this one as a voter. Only the leader does.
+/// Asks every other server to add this one as a voter. Only the leader can grant the request.
 async fn request_voter_status(serving: &ServerContext, me: &ServerIdentity) -> MembershipReply {
     let mut reason = "no other server is known".to_owned();
     for id in others(serving, me) {
@@ -129,8 +129,8 @@ async fn request_voter_status(serving: &ServerContext, me: &ServerIdentity) -> M
     MembershipReply::NotYet(reason)
 }
 
-/// Checks whether a voter without a leader was removed while it was paused or partitioned. It would then receive no messages
-/// and campaign forever. Servers that know of the removal refuse all its requests.
+/// Asks the other servers whether this voter, which sees no leader, was removed while it was paused or partitioned. A
+/// removed server receives no messages and would campaign forever. Servers that know of the removal refuse all its requests.
 async fn check_still_member(serving: &ServerContext, me: &ServerIdentity) -> MembershipReply {
     for id in others(serving, me) {
         let Ok(channel) = serving.peers.channel(id) else { continue };

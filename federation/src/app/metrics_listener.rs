@@ -25,7 +25,7 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn serve(listener: TcpListener, serving: ServerContext, stop: CancellationToken) {
     let permits = Arc::new(Semaphore::new(MAX_METRICS_CONNECTIONS));
     loop {
-        // The semaphore is never closed.
+        // The semaphore is never closed, so acquiring a permit cannot fail.
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let stream = tokio::select! {
             () = stop.cancelled() => return,
@@ -46,7 +46,7 @@ pub(super) async fn serve(listener: TcpListener, serving: ServerContext, stop: C
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(16 * 1024);
-            // Ignore errors: the scraper reconnects.
+            // Ignore connection errors and timeouts: the scraper reconnects.
             let _ = timeout(MAX_CONNECTION_AGE, http.serve_connection(TokioIo::new(stream), service)).await;
         });
     }

@@ -36,7 +36,8 @@ pub async fn restore(args: RestoreArgs, backup: VerifiedBackup) -> Result<()> {
     let root = root_authority(&args, &backup)?;
     let VerifiedBackup { mut machine, taken, .. } = backup;
     ensure_empty_dir(&args.dir, None)?;
-    // The administrator's old context usually outlives the servers. It is replaced; any other content is refused.
+    // The administrator's old context directory usually outlives the servers. A context of this federation is overwritten;
+    // any other non-empty directory is refused.
     if args.new_identity || !is_context_of(&args.admin_out, machine.state.meta.federation) {
         ensure_empty_dir(&args.admin_out, None)?;
     }
@@ -71,7 +72,7 @@ pub async fn restore(args: RestoreArgs, backup: VerifiedBackup) -> Result<()> {
     Ok(())
 }
 
-/// Whether a directory holds a context for this federation.
+/// Whether a directory holds an administrator's `context.json` for this federation.
 fn is_context_of(directory: &Path, federation: FederationId) -> bool {
     let text = file::read_text(&directory.join("context.json"), MAX_CONTEXT_BYTES).unwrap_or_default();
     let context: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();

@@ -78,7 +78,7 @@ pub struct RunningServer {
     /// The state shared by request handlers.
     pub serving: ServerContext,
     tasks: TaskTracker,
-    /// The reason, once the federation refuses this server.
+    /// Holds the reason once the other servers refuse this server as a member.
     refused: watch::Receiver<Option<String>>,
     /// Stops the listeners and background tasks.
     stop: CancellationToken,
@@ -131,9 +131,9 @@ pub struct ServerSettings {
     pub wal: WalConfig,
     /// The lifetime of agent certificates and of this server's certificate.
     pub certificate_ttl: Duration,
-    /// An administrator's context whose certificate this server renews.
+    /// The directory of an administrator's context, whose certificate this server renews.
     pub renew_admin: Option<PathBuf>,
-    /// The web UI listener with sign-in.
+    /// The settings of the web UI listener with OIDC sign-in. `None` if it is off.
     pub web: Option<web::WebListenerConfig>,
 }
 
@@ -147,7 +147,7 @@ impl Default for ServerSettings {
 /// Like [`start`], with explicit settings.
 ///
 /// # Errors
-/// Like [`start`], with explicit settings.
+/// Fails in the same cases as [`start`].
 pub async fn start_with(
     directory: ServerDirectory,
     listeners: ServerListeners,
@@ -348,7 +348,8 @@ async fn renew_admin_loop(pki: Arc<ServerPki>, context: PathBuf) {
     }
 }
 
-/// Keeps the revocation rule up to date, which closes the connections of removed members.
+/// Keeps the listeners' certificate revocation check in sync with the membership. The check closes the connections of
+/// removed clusters and servers.
 async fn update_revocations_loop(serving: ServerContext, revocations: Revocations) {
     // Every membership change alters at least one of these numbers, because ids are never reused.
     let shape = |s: &State| {
@@ -366,7 +367,7 @@ async fn update_revocations_loop(serving: ServerContext, revocations: Revocation
             let state = serving.state();
             previous = Some(shape(&state));
             let federation = serving.trust_domain.clone();
-            // Keep only the membership maps, so that the rule does not pin old catalogs in memory.
+            // Drop the catalog data, so that the revocation check does not keep old catalogs in memory.
             let rule = State {
                 shards: Default::default(),
                 exported: Default::default(),
@@ -387,7 +388,8 @@ fn is_removed(state: &State, svid: &Svid, principal: Option<Principal>) -> bool 
             let id = svid.cluster_id;
             match state.cluster_named(&name).filter(|member| Some(member.id) == id) {
                 Some(member) => member.is_generation_revoked(svid.generation),
-                // A server that lags does not know the newest members yet.
+                // An unknown cluster counts as removed unless its id is newer than this state: a lagging server does not
+                // know the newest members yet.
                 None => id.is_none_or(|id| id.0 < state.meta.next_cluster),
             }
         }

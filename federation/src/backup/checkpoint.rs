@@ -1,8 +1,8 @@
 //! Membership checkpoints: computes which revocations a restored state is missing. Pure: no I/O.
 //!
-//! Servers sign the membership, and every agent stores the latest version. After a restore or a recovery, agents return it.
-//! A checkpoint can only revoke, and only what a server revoked before, so an old or repeated one does no harm.
-//! `rpc/checkpoints.rs` signs, sends and verifies them.
+//! Servers sign the membership, and every agent stores the latest version as a checkpoint. After a restore or a recovery,
+//! agents send their checkpoints back. A checkpoint can only revoke, and only what a server revoked before, so an old or
+//! repeated one does no harm. `rpc/checkpoints.rs` signs, sends and verifies checkpoints.
 
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::model::trust_bundle::Bundle;
@@ -20,7 +20,8 @@ pub(crate) enum MissingRevocation {
     Cluster(ClusterName),
     /// The cluster was admitted again: its agent keys below this generation are revoked.
     AgentKeys { cluster: ClusterId, generation: u32 },
-    /// The cluster published a newer bundle. It is written as the next write of the session that the backup holds.
+    /// The cluster published a newer trust bundle. The bundle is committed as the next write of the cluster's export session
+    /// in the backup.
     Roots { cluster: ClusterName, id: ClusterId, session: SessionId, sequence: u64, bundle: Bundle },
 }
 
@@ -53,7 +54,7 @@ pub(crate) fn missing_revocations(
     }
     let members: BTreeMap<u64, &CheckpointMember> = checkpoint.members.iter().map(|m| (m.id, m)).collect();
     let mut missing = Vec::new();
-    // A cluster that joined later is unknown to the checkpoint, even if a restore gave it a known id.
+    // Skip clusters that joined after the checkpoint was made, even if a restore gave them an id that the checkpoint covers.
     let is_known = |c: &&Arc<Cluster>| c.id.0 < checkpoint.next_cluster && c.joined.0 <= checkpoint.time_ms;
     for cluster in state.clusters.values().filter(is_known) {
         match members.get(&cluster.id.0) {
@@ -79,7 +80,7 @@ fn newer_roots(
     time_ms: u64,
     bundles: &[Bundle],
 ) -> Option<MissingRevocation> {
-    // An agent that opened a session since then publishes its own bundle.
+    // Skip a cluster whose agent opened a session after the checkpoint was made: that agent publishes its own trust bundle.
     let session = cluster.session.as_ref().filter(|session| session.opened.0 <= time_ms)?;
     let bundle = bundles.iter().find(|bundle| {
         bundle.trust_domain == cluster.trust_domain

@@ -1,4 +1,5 @@
-//! History queries across servers: the one with the longest complete history answers, and all add their observations.
+//! History queries across servers. The server with the longest complete history supplies the changes, and all servers add
+//! the server events that they observed.
 
 use super::ServerContext;
 use crate::history::{HistoryLogEntry, HistoryPage, HistoryQuery, MAX_HISTORY_ENTRIES, server_events};
@@ -13,14 +14,14 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// Timeout for asking a peer how far back its history is complete, and for its observations.
+/// Timeout for asking a peer server how far back its history is complete, and for the server events that it observed.
 const HISTORY_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for fetching a peer's entries.
+/// Timeout for fetching history entries from a peer server.
 const HISTORY_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum response size. Entries are short, apart from rare long messages.
+/// Maximum size of a peer server's history response. Entries are short, apart from rare long messages.
 const MAX_HISTORY_REPLY_BYTES: usize = 32 << 20;
 
-/// A history response, with its source and the servers that did not respond.
+/// A history response, with the server that supplied it and the servers that did not respond.
 #[derive(Debug)]
 pub(crate) struct MergedHistory {
     /// The server whose history was used.

@@ -5,7 +5,7 @@ use crate::history;
 use sealane_core::diagnostics::history::{HistoryChange, leader_elected, started};
 
 impl ServerContext {
-    /// Records observations in the history.
+    /// Records server events that this server observed in the change history.
     pub(crate) fn observe(&self, changes: impl IntoIterator<Item = HistoryChange>) {
         let (revision, at) = (self.replica.state().1.revision(), self.writer.clock().now());
         let by = format!("server {}", self.id);
@@ -15,9 +15,9 @@ impl ServerContext {
     }
 }
 
-/// Records this server's start, and every later leader.
+/// Records this server's start and every later leader election in the change history.
 pub(crate) async fn follow_leaders(serving: ServerContext) {
-    // Wait for the agreed time, because the local clock may be wrong.
+    // Wait until the servers have agreed on the time, because the local clock may be wrong.
     while !serving.writer.clock().is_agreed() {
         serving.writer.clock().agreed().await;
     }
@@ -27,7 +27,7 @@ pub(crate) async fn follow_leaders(serving: ServerContext) {
         let elected =
             status.wait_for(|status| status.leader.is_some() && Some(status.term) != previous).await;
         let Ok((Some(leader), term)) = elected.map(|status| (status.leader, status.term)) else { return };
-        // Skip the first leader found, which may have led for a long time, unless it is this server.
+        // Do not record the first leader found as an election, unless it is this server: it may have led for a long time.
         if previous.replace(term).is_some() || leader == serving.id {
             serving.observe([leader_elected(leader, term)]);
         }

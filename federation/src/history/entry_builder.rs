@@ -1,4 +1,4 @@
-//! Turns notes into history entries. Pure: no I/O.
+//! Turns the state machine's notes of applied commands into history entries. Pure: no I/O.
 //!
 //! Invariant: every change up to the revision of a [`HistoryWatermark`] is written, or covered by a gap entry.
 
@@ -18,7 +18,7 @@ pub(super) const GAP_CODE: &str = "gap";
 pub(super) const CLUSTER_KIND: &str = "cluster";
 /// The `kind` of a history entry about a service.
 pub(super) const SERVICE_KIND: &str = "service";
-/// Maximum message length. Only very long port or name lists reach it.
+/// Maximum length of a history entry's message. Only very long port or name lists reach it.
 const MAX_MESSAGE_BYTES: usize = 2_000;
 /// How many outage starts and ends per minute, service and cluster are recorded immediately instead of aggregated.
 const MAX_OUTAGE_ENTRIES_PER_MINUTE: u8 = 6;
@@ -26,11 +26,11 @@ const MAX_OUTAGE_ENTRIES_PER_MINUTE: u8 = 6;
 /// One history entry, in its stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryLogEntry {
-    /// The resulting revision. For an observation, the server's revision at that time.
+    /// The revision that the change produced. For an observed server event, the observing server's revision at that time.
     pub revision: String,
     /// The time of the change in milliseconds, by the servers' shared clock.
     pub at: u64,
-    /// The author.
+    /// Who made the change.
     pub by: String,
     /// The code for the type of change.
     pub code: String,
@@ -40,7 +40,7 @@ pub struct HistoryLogEntry {
     pub kind: String,
     /// The name of the changed object.
     pub name: String,
-    /// The subject's cluster, if any.
+    /// The cluster of the changed object, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
 }
@@ -50,7 +50,7 @@ pub struct HistoryLogEntry {
 pub(super) struct HistoryWatermark {
     /// Everything up to this revision is recorded.
     pub(super) revision: Revision,
-    /// The log time of the watermark.
+    /// The timestamp of that revision in the replicated log.
     pub(super) at: Millis,
     /// The time since which the history has no gaps.
     pub(super) complete_since: Millis,
@@ -60,29 +60,30 @@ pub(super) struct HistoryWatermark {
 #[derive(Debug)]
 pub(super) struct HistoryLedger {
     server: ServerId,
-    /// How far changes are recorded or pending here. `None` before the first state is known.
+    /// How far changes are written or buffered in this ledger. `None` before the first state is known.
     reached: Option<HistoryWatermark>,
-    /// Whether this process has already followed a state machine.
+    /// Whether this ledger has already received a state machine's initial state. If so, the next one comes from a snapshot
+    /// install.
     follows: bool,
     withdrawn: WithdrawnClusters,
     pending_standings: PendingStandingChecks,
     sums: BTreeMap<(ServiceKey, ClusterName), EndpointAggregate>,
-    /// The number of outage entries written immediately since the last flush.
+    /// The number of outage entries per service and cluster that bypassed aggregation since the last flush.
     outage_entries: BTreeMap<(ServiceKey, ClusterName), u8>,
     ready: Vec<HistoryLogEntry>,
     marked: Option<HistoryWatermark>,
 }
 
-/// The clusters whose standing may have changed. They are checked once per round, because in a mass failure every witness
-/// sends its own commands.
+/// The clusters whose standing (withdrawn or not) may have changed. They are checked once per writer round, because in a
+/// mass failure every cluster that probes them sends its own commands.
 #[derive(Debug, Default)]
 struct PendingStandingChecks {
-    /// From replayed commands that are already recorded.
+    /// The clusters named by replayed commands, which are already in the history.
     replayed: BTreeSet<ClusterId>,
     fresh: BTreeSet<ClusterId>,
     /// The revision of the latest command that needs a standing check.
     latest: Revision,
-    /// Whether commands are missing, so that all standings must be recomputed.
+    /// Whether notes of commands were dropped, so that the standing of every cluster must be recomputed.
     lost: bool,
 }
 
@@ -118,7 +119,7 @@ impl HistoryLedger {
         }
     }
 
-    /// Processes drained notes.
+    /// Turns the notes drained from the state machine's queue into history entries.
     pub(super) fn take(&mut self, drained: DrainedNotes) {
         if let Some(state) = &drained.begun {
             self.begin(state);
@@ -134,7 +135,7 @@ impl HistoryLedger {
         }
     }
 
-    /// Adds entries that come from no command.
+    /// Adds entries that come from no command, such as observed server events.
     pub(super) fn add(&mut self, entries: Vec<HistoryLogEntry>) {
         self.ready.extend(entries);
     }
@@ -151,7 +152,7 @@ impl HistoryLedger {
             true => "this server was so far behind that it was sent the whole state",
         };
         match self.reached {
-            // An empty previous state leaves no gap.
+            // Record a gap only if the watermark is of a non-empty state.
             Some(reached) if reached.revision.generation > 0 => self.gap(revision, at, why),
             _ => self.reached = Some(HistoryWatermark { revision, at, complete_since: at }),
         }
@@ -233,10 +234,10 @@ impl HistoryLedger {
         });
     }
 
-    /// Advances to `state`. All notes up to it must have been processed.
+    /// Advances the watermark to `state`. The notes of all commands up to that state must have been processed.
     pub(super) fn advance_to(&mut self, state: &State) {
         let (revision, at) = (state.meta.revision, state.meta.now);
-        // If the notes are newer than the state, wait for the next state.
+        // If the processed notes are newer than `state`, postpone the standing checks until the next state.
         if self.pending_standings.latest <= revision {
             let PendingStandingChecks { mut replayed, fresh, lost, .. } =
                 std::mem::take(&mut self.pending_standings);

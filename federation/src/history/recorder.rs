@@ -1,5 +1,5 @@
-//! Takes notes from the state machine and writes their entries. A failed write is retried, and meanwhile new notes stay
-//! queued.
+//! Drains the state machine's notes of applied commands and writes them as history entries. A failed write is retried, and
+//! new notes stay queued until it succeeds.
 
 use super::entry_builder::{HistoryLedger, HistoryLogEntry, HistoryWatermark};
 use super::segments::HistorySegments;
@@ -34,7 +34,7 @@ pub(super) struct HistoryWriter {
 }
 
 impl HistoryWriter {
-    /// Creates a writer. The files are opened in the first round.
+    /// Creates a writer. The history files are opened on the first call to `round`.
     pub(super) fn new(server: ServerId, history: ChangeHistory) -> Self {
         let (open, notes, unwritten, last_failure) = (None, None, None, None);
         HistoryWriter { server, history, open, notes, last_flush: Instant::now(), unwritten, last_failure }

@@ -28,14 +28,14 @@ const FORMAT_VERSION: &str = "1";
 /// The first word of a history file's header.
 const FILE_MAGIC: &str = "sealane-history";
 const EXTENSION: &str = "history";
-/// The size and the age at which a new file is started.
+/// The size at which a new history file is started. A new file is also started after a day.
 const MAX_SEGMENT_BYTES: u64 = 4 << 20;
 const DAY_MS: u64 = 86_400_000;
-/// Maximum total size of all files.
+/// Maximum total size of all history files.
 const MAX_TOTAL_BYTES: u64 = 64 << 20;
 /// The retention period of history entries.
 const RETENTION_PERIOD_MS: u64 = 7 * DAY_MS;
-/// How much later than their changes aggregates can be written.
+/// The maximum delay between an endpoint change and the write of its aggregated entry.
 const MAX_AGGREGATE_DELAY_MS: u64 = 2 * 60_000;
 
 /// One history segment file.
@@ -53,7 +53,7 @@ pub(super) struct HistorySegments {
     directory: PathBuf,
     all: VecDeque<HistorySegment>,
     last: Option<File>,
-    /// The server's latest observations.
+    /// The latest server events (starts, losses, elections) that this server observed.
     observed: Arc<Vec<HistoryLogEntry>>,
 }
 
@@ -174,7 +174,7 @@ impl HistorySegments {
             return Err(io::Error::other("the history has no file"));
         };
         if let Err(error) = file.write_all(&text) {
-            // Remove the partial write. If that fails, start a new file.
+            // Truncate the partial write. If truncating fails, the next append starts a new file.
             if file.set_len(segment.bytes).is_err() {
                 self.last = None;
             }
@@ -191,7 +191,7 @@ impl HistorySegments {
         let mut segment = HistorySegment { number, begun, bytes: 0 };
         let path = segment.path(&self.directory);
         let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
-        // Discard the leftovers of an earlier attempt.
+        // Discard what an earlier, failed attempt to create this file left in it.
         file.set_len(0)?;
         let header = format!("{FILE_MAGIC} {FORMAT_VERSION} {}\n", begun.0);
         file.write_all(header.as_bytes())?;
@@ -225,7 +225,7 @@ impl HistorySegments {
         self.all.iter().copied().collect()
     }
 
-    /// The server's latest observations.
+    /// The latest server events (starts, losses, elections) that this server observed.
     pub(super) fn observed(&self) -> Arc<Vec<HistoryLogEntry>> {
         Arc::clone(&self.observed)
     }
@@ -238,7 +238,7 @@ impl HistorySegments {
     }
 }
 
-/// Caches an entry in memory if it is an observation.
+/// Caches an entry in memory if it is an observed server event.
 fn cache_observation(latest: &mut Arc<Vec<HistoryLogEntry>>, entry: &HistoryLogEntry) {
     if entry.is_observed() {
         let latest = Arc::make_mut(latest);
@@ -260,7 +260,7 @@ pub(super) fn read(
         if next.is_some_and(|next| next.begun.0.saturating_add(MAX_AGGREGATE_DELAY_MS) < query.since.0) {
             continue;
         }
-        // The file may have been pruned in the meantime.
+        // Skip an unreadable file: it may have been pruned since the segments were listed.
         let Ok(bytes) = fs::read(segment.path(directory)) else { continue };
         let Some((_, mut at)) = header(&bytes) else { continue };
         while let Some((line, end)) = line(&bytes, at) {

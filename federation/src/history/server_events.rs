@@ -1,5 +1,5 @@
-//! Observations of servers about each other: starts, losses and leaders. They are not in the log, so each server records its
-//! own.
+//! Server events that servers observe: starts, losses and leader elections. These observations are not in the raft log, so
+//! each server records its own.
 //!
 //! Invariant: no server observes everything, least of all its own downtime. So a response merges the observations of all
 //! servers and lists each event once.
@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How many recent observations a server keeps in memory. Older ones are only in its files.
 pub(super) const MAX_CACHED_OBSERVATIONS: usize = 1_000;
-/// All running servers notice the same event within this window.
+/// The deduplication window: all running servers notice the same server event within this time.
 const DEDUP_WINDOW_MS: u64 = 60_000;
 
 impl HistoryLogEntry {
-    /// Whether this entry is a server's observation.
+    /// Whether this entry is an observed server event (a start, loss or election) instead of the result of a command.
     pub(super) fn is_observed(&self) -> bool {
         Kind::OBSERVED.iter().any(|kind| self.is(*kind))
     }
@@ -53,7 +53,7 @@ fn deduplicate(mut observations: Vec<HistoryLogEntry>) -> Vec<HistoryLogEntry> {
     observations.sort_by(|one, other| (one.at, &one.by, &one.code).cmp(&(other.at, &other.by, &other.code)));
     observations.dedup();
     let mut elections = BTreeSet::new();
-    // By server: whether its last kept entry was a loss, and that entry's time.
+    // By server name: whether the last kept entry about that server reported it lost, and that entry's time.
     let mut last = BTreeMap::<String, (bool, u64)>::new();
     observations.retain(|entry| {
         if entry.is(Kind::LeaderElected) {

@@ -117,7 +117,7 @@ fn dropped_notes_are_counted() {
         Action::Found { federation: FederationId([1; 16]), trust_domain, limits: CatalogLimits::default() };
     let command = Command { min_version: 1, at: Millis(1), principal: None, action };
     before.meta.revision = at(1, 0);
-    // Each command has one change and a weight of two.
+    // Each command has one change, and counts as two towards the note queue's limit.
     for index in 1..=20_000 {
         after.meta.revision = at(1, index);
         notes.note(&before, &command, &after, &sealane_core::apply::events::StateEvents::default());
@@ -245,7 +245,7 @@ fn a_file_of_a_newer_version_is_left_alone() {
 fn write_errors_pause_only_the_history_and_lose_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let home = directory.path().join("history");
-    // A file where the directory should be.
+    // Put a file where the history directory should be, so that writes fail.
     fs::write(&home, "").unwrap();
     let history = ChangeHistory::new(home.clone());
     let mut keeper = super::recorder::HistoryWriter::new(ServerId(1), history.clone());

@@ -44,7 +44,7 @@ pub(crate) fn warnings(
     own_warnings(pki, now).into_iter().chain(others).chain(agents).chain(roots).collect()
 }
 
-/// The certificate expiries that are not in the state.
+/// The certificate expiry times that the replicated state does not hold directly.
 pub(crate) fn certificate_expiries(
     pki: &ServerPki,
     state: &State,
@@ -70,13 +70,15 @@ fn renewal_warning_period(pki: &ServerPki) -> Duration {
     pki.ttl / 4
 }
 
-/// The warning period for agents. Any server may have issued an agent's certificate, so the shortest TTL applies.
+/// The remaining lifetime below which an agent's certificate gets a warning. Any server may have issued the certificate, so
+/// the shortest TTL of all servers applies.
 fn agent_warning_period(pki: &ServerPki, servers: &BTreeMap<ServerId, ServerObservation>) -> Duration {
     let reported = servers.values().filter_map(|server| server_warning_period(server.health.as_ref()?));
     reported.fold(renewal_warning_period(pki), Duration::min)
 }
 
-/// The warning period of another server. `None` for older servers, which do not report their certificate TTL.
+/// The remaining lifetime below which another server's certificate gets a warning. `None` for older servers, which do not
+/// report their certificate TTL.
 fn server_warning_period(health: &ServerHealthReport) -> Option<Duration> {
     Some(Duration::from_millis(health.certificate_ttl_ms) / 4).filter(|late| !late.is_zero())
 }
@@ -114,7 +116,8 @@ pub(crate) fn own_warnings(pki: &ServerPki, now: Millis) -> Vec<String> {
     own.into_iter().chain(root).chain(issuer).collect()
 }
 
-/// Warns about a cluster's root. Only the last to expire counts, because another may be in rotation.
+/// Warns if a cluster's root certificate expires soon. Only the root that expires last counts, because an earlier one may be
+/// being rotated out.
 fn cluster_root_warning(
     name: &ClusterName,
     roots: impl Iterator<Item = Validity>,

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long keys are used without refetching. A key that the issuer withdrew stays trusted for this long.
+/// How long an OIDC issuer's keys are used without refetching. A key that the issuer withdrew stays trusted for this long.
 const JWKS_CACHE_TTL: Duration = Duration::from_secs(300);
 /// How long stale keys are used while the issuer is unreachable.
 const JWKS_MAX_STALE_AGE: Duration = Duration::from_secs(3_600);
@@ -62,7 +62,7 @@ struct JwksCacheEntry {
     in_flight: Option<JwksFetchFuture>,
 }
 
-/// The cache's action for a token.
+/// What the JWKS cache does to get the keys for a token.
 enum JwksCacheAction {
     Use(IssuerKeySet),
     Wait(JwksFetchFuture),
@@ -178,7 +178,7 @@ fn evict_oldest(entries: &mut BTreeMap<JwksSource, JwksCacheEntry>, wanted: &Jwk
     while entries.len() >= MAX_CACHED_ISSUERS && !entries.contains_key(wanted) {
         let idle = entries.iter().filter(|(_, entry)| entry.in_flight.is_none());
         let oldest = idle.min_by_key(|(_, entry)| entry.last_fetch).map(|(source, _)| source.clone());
-        // If every entry has a fetch in flight, exceed the limit until one finishes.
+        // If every entry has a fetch in flight, let the cache exceed its size limit until a fetch finishes.
         let Some(oldest) = oldest else { return };
         entries.remove(&oldest);
     }

@@ -64,7 +64,7 @@ pub enum PkiError {
     /// A CA is invalid or cannot sign.
     #[error(transparent)]
     Issue(#[from] IssueError),
-    /// The root bundle is invalid.
+    /// The federation's root certificate bundle is invalid.
     #[error(transparent)]
     Bundle(#[from] BundleError),
     /// This server's own certificate is invalid.
@@ -124,7 +124,8 @@ impl ServerPki {
         Self::load_from(dir, id)
     }
 
-    /// Stores the issuer certificate signed by the root's holder, and creates this server's leaf.
+    /// Stores this server's issuer certificate, signed by the server that has the root key, and creates this server's leaf
+    /// certificate.
     ///
     /// # Errors
     /// Fails if the chain is not an issuer's, or a file cannot be written.
@@ -253,7 +254,7 @@ impl ServerPki {
     }
 
     /// Renews an administrator's certificate after half of its lifetime, in a directory made by [`ServerPki::write_admin`]
-    /// or the chart's `enter`. Returns whether it did. The key is kept, so only one file changes and no reader sees a
+    /// or `sealane kubernetes enter`. Returns whether it did. The key is kept, so only one file changes and no reader sees a
     /// mismatched pair.
     ///
     /// # Errors
@@ -336,7 +337,8 @@ fn server_leaf(
     let key = new_key(Path::new("server.key"))?;
     let spiffe_id = SpiffeId::server(issuer.trust_domain(), id);
     let now = clock::now();
-    // Backdate generously: a server that starts with a fast clock must stay reachable, so that it can learn of the skew.
+    // Backdate by a third of the lifetime: a server that starts with a fast clock must stay reachable, so that it can learn
+    // of the clock skew.
     let Validity { not_after, .. } = Validity::starting(now, ttl);
     let not_before = Millis(now.0.saturating_sub(not_after.since(now) / 3));
     let validity = Validity { not_before, not_after };
@@ -450,7 +452,7 @@ mod tests {
         let (dir, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let pki = ServerPki::create(dir.path(), &domain(), ServerId(1)).unwrap();
         let name = ServiceAccount::parse("kubernetes").unwrap();
-        // Issue it from the root, as `sealane kubernetes enter` does.
+        // Issue the administrator's certificate from the root CA, as `sealane kubernetes enter` does.
         write_admin(pki.root.as_ref().unwrap(), out.path(), &name).unwrap();
         let read = || {
             let certificates = read_certificates(&out.path().join("identity.pem")).unwrap();

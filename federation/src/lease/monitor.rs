@@ -23,9 +23,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Timeout for one heartbeat batch to the leader.
 const HEARTBEAT_RELAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// A follower fetches the leader's contact table once in this many ticks.
+/// A follower fetches the leader's table of last agent contacts once in this many lease ticks.
 const TICKS_PER_TABLE_FETCH: u32 = 4;
-/// Maximum stored size of an agent's error text, including its overflow count.
+/// Maximum stored size of an agent's error text, including the count of omitted errors.
 const MAX_ERROR_BYTES: usize = service_errors::MAX_REPORT_BYTES + 96;
 /// Maximum stored length of an agent's version.
 const MAX_VERSION_BYTES: usize = 64;
@@ -37,7 +37,7 @@ const MAX_TOTAL_ERROR_BYTES: usize = 2 << 20;
 pub struct LastAgentContact {
     /// The time of the last heartbeat, by this process's clock.
     pub last_heartbeat: Option<Instant>,
-    /// The server that received it.
+    /// The server that received the last heartbeat.
     pub server: ServerId,
     /// The view revision that the agent last applied, and its error text.
     pub applied: Option<(Revision, String)>,
@@ -80,20 +80,20 @@ struct LeaseManagerInner {
 struct LeaseManagerState {
     leases: LeaseTable,
     stall_detector: StallDetector,
-    /// Contacts received by this server, directly or relayed to it as the leader.
+    /// Agent contacts received by this server, directly or relayed to it as the leader.
     own: AgentContacts,
-    /// The leader's last contact table, and since when the leader suspects itself.
+    /// The table of agent contacts last fetched from the leader.
     from_leader: AgentContacts,
     suspected: Option<Instant>,
     /// Heartbeats and applied revisions to relay to the leader.
     pending_heartbeats: BTreeMap<ClusterId, SessionId>,
     pending_applied: BTreeSet<ClusterId>,
-    /// The term whose leader has been sent all agent reports.
+    /// The raft term for whose leader all agent reports have been queued.
     term: u64,
     ticks: u32,
     /// On the leader: when each server last reported, and the command version it supports.
     servers: BTreeMap<ServerId, (Instant, u32)>,
-    /// The clock readings in those reports.
+    /// On the leader: the clock reading in each server's last report.
     clocks: BTreeMap<ServerId, ClockReading>,
     /// The last time this server was the leader or got a reply from the leader.
     last_leader_contact: Option<Instant>,
@@ -276,7 +276,7 @@ impl LeaseManager {
         Ok(pb::BeatReply { term, table, suspected_ms, now_ms })
     }
 
-    /// On the leader: derives the agreed time from all known server clocks.
+    /// On the leader: sets the servers' agreed time to the median of all known server clocks.
     fn update_agreed_time(&self, tracker: &LeaseManagerState) {
         let others = tracker.clocks.values().copied().map(extrapolate_to_now);
         if let Some(time) = median_time(others.chain([clock::now()])) {
@@ -400,7 +400,7 @@ impl LeaseManager {
                 }
             };
             let Ok(command) = writer.command(None, command) else { continue };
-            // Try only once: the lease table repeats a proposal that has no effect.
+            // Try the write only once: the lease table repeats a proposal that has no effect.
             tokio::spawn(async move {
                 if let Err(error) = writer.attempt(command).await {
                     tracing::debug!(%error, "cannot commit a lease change");
@@ -473,7 +473,7 @@ impl LeaseManagerState {
             return;
         }
         let rows = reply.table.into_iter().map(|row| {
-            // An older leader sends no report age, so use the last heartbeat's.
+            // An older leader does not send the report's age, so use the age of the last heartbeat.
             let reported_at = row.applied.as_ref().and_then(|a| a.age_ms.or(row.heard_ms)).and_then(ago);
             let version = row.applied.as_ref().map(|a| a.version.clone()).unwrap_or_default();
             let applied = row.applied.and_then(|a| Some((Revision::from_wire(a.revision?).ok()?, a.error)));
@@ -487,8 +487,8 @@ impl LeaseManagerState {
     }
 }
 
-/// Merges another server's contact with a cluster. The newest heartbeat and the newest report win, whichever server received
-/// them.
+/// Merges another server's record of its last contact with a cluster's agent. The newest heartbeat and the newest report
+/// win, whichever server received them.
 fn merge_contact(contacts: &mut AgentContacts, cluster: ClusterId, theirs: LastAgentContact) {
     let Some(existing) = contacts.get_mut(&cluster) else {
         contacts.insert(cluster, theirs);

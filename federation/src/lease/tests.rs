@@ -249,7 +249,7 @@ fn heartbeats_read_after_a_stall_are_ignored() {
     };
     beats(&mut pulse, 250, 5_000);
     assert!(pulse.accepts_heartbeats(ms(6_250)), "a late beat is no stall yet");
-    // This holds whether the tick or the socket backlog comes first.
+    // Old heartbeats are ignored whether the lease loop ticks or the socket backlog is read first after the stall.
     assert!(!pulse.accepts_heartbeats(ms(9_000)));
     assert!(pulse.tick(ms(9_001)));
     assert!(!pulse.accepts_heartbeats(ms(9_002)));

@@ -15,10 +15,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Maximum number of services with their own label. The others are summed under [`OVERFLOW_SERVICE_LABEL`].
+/// Maximum number of services with their own metric label. The others are summed under [`OVERFLOW_SERVICE_LABEL`].
 const MAX_SERVICE_LABELS: usize = 200;
 const OVERFLOW_SERVICE_LABEL: &str = "_other";
-/// How long an administrator is tracked after their last request.
+/// How long an administrator's certificate counts for the expiry metric after their last request.
 const ADMIN_ACTIVITY_WINDOW: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum number of tracked administrators.
 const MAX_TRACKED_ADMINS: usize = 1_000;

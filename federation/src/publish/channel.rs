@@ -1,8 +1,8 @@
 //! One cluster's view as a change log: the latest value of every item, ordered by its last change.
 //!
 //! A watcher is only a position in that order, so a slow one costs nothing. Invariant: each item has one position, that of
-//! its latest change. A deletion leaves a tombstone. Only the latest few thousand are kept, and no watcher may resume from
-//! before a pruned one.
+//! its latest change. A deletion leaves a tombstone. Only the latest few thousand tombstones are kept, and no watcher may
+//! resume from before a pruned one.
 
 mod item_cache;
 
@@ -19,12 +19,12 @@ use std::sync::Arc;
 
 /// Maximum number of tombstones, which bounds how many deletions a resume can span.
 const MAX_TOMBSTONES: usize = 8_192;
-/// Maximum item bytes per delta. A larger item is sent alone.
+/// Maximum total size of the items in one view delta message. A larger item is sent alone.
 const MAX_DELTA_BYTES: usize = 256 * 1024;
 /// Maximum upserts and deletions per delta.
 const MAX_DELTA_ITEMS: usize = 1_000;
 
-/// A position in the change order.
+/// A position in a view's change log: a revision, and a sequence number within that revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct ChangePosition {
     revision: Revision,
@@ -121,7 +121,7 @@ impl ViewChannel {
 /// Why a watcher cannot resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ResumeError {
-    /// Deletions since that revision were pruned, or this server started the view at a later revision.
+    /// Deletions since the requested revision were pruned, or this server started the view at a later revision.
     #[error("revision {asked} is older than {oldest}, the oldest that this server can resume from")]
     Compacted {
         /// The revision that the client asked to resume from.
@@ -129,7 +129,7 @@ pub enum ResumeError {
         /// The oldest resumable revision.
         oldest: Revision,
     },
-    /// This server skipped that revision, or no longer remembers it.
+    /// This server never published the requested revision, or no longer remembers it.
     #[error("this server no longer has the view at revision {asked}")]
     Between {
         /// The revision that the client asked to resume from.
@@ -151,18 +151,19 @@ pub struct ViewCursor {
     sent: ChangePosition,
     /// The revision that the current series of deltas leads to.
     target: Option<Revision>,
-    /// During a full sync: the sorted positions of the items whose digests matched. An item that changes later gets a later
-    /// position.
+    /// During a full sync: the sorted positions of the items that the watcher already holds, judged by their digests. An
+    /// item that changes later gets a later position, and so is sent.
     held: Option<Vec<ChangePosition>>,
     /// Deletions still to send, for items that the watcher holds but that no longer exist.
     deletes: Vec<types::ViewKey>,
-    /// Set while the watcher awaits its `Synced`. True for a full sync.
+    /// Set until the watcher is sent its first `Synced` message: `true` for a full sync, `false` for a resume.
     syncing: Option<bool>,
     announced: Revision,
 }
 
 impl ViewCursor {
-    /// Starts a full sync that skips the items whose digests match. The digests themselves are not kept.
+    /// Starts a full sync that skips the items whose digests match those in `held`, which the watcher sent. The digests
+    /// themselves are not kept.
     #[must_use]
     pub fn full(channel: &ViewChannel, digests: BTreeMap<ViewKey, ViewItemDigest>) -> Self {
         let (mut same, mut deletes) = (Vec::new(), Vec::new());

@@ -253,7 +253,8 @@ fn resume_from_skipped_revision_is_refused() {
     bench.export(1, "shop/a");
     bench.publish();
     let before = bench.machine.revision();
-    // Another server published the revision without the export. This one skips it and sees no change.
+    // Another server published the revision in which the export was absent. This server skips that revision and sees no
+    // change.
     let service = ServiceKey::parse("shop/a").unwrap();
     bench.write(1, CatalogChange::RemoveExport { service });
     let between = bench.machine.revision();

@@ -1,4 +1,5 @@
-//! The queue from the state machine to the history. It never blocks: on overflow, commands are only counted.
+//! The queue that carries notes of applied commands from the state machine to the change history. It never blocks: on
+//! overflow, notes are dropped and only counted.
 
 use sealane_core::apply::events::StateEvents;
 use sealane_core::command::Command;
@@ -9,10 +10,11 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Maximum queued changes, about 10 MB. A catalog of 10,000 services arrives in writes of 1,000 changes.
+/// Maximum number of changes queued for the history, about 10 MB. A catalog of 10,000 services arrives in writes of 1,000
+/// changes.
 const MAX_QUEUED_CHANGES: usize = 32_768;
 
-/// The queued notes of one state machine.
+/// The notes of applied commands that one state machine has queued for the change history.
 #[derive(Debug)]
 pub(crate) struct NoteQueue(Mutex<NoteQueueState>);
 
@@ -29,7 +31,7 @@ struct NoteQueueState {
 pub(crate) struct CommandNote {
     /// The revision after the command.
     pub(crate) revision: Revision,
-    /// The log time of the command.
+    /// The command's timestamp in the replicated log.
     pub(crate) at: Millis,
     /// The changes that the command made.
     pub(crate) changes: CommandChanges,
@@ -42,14 +44,14 @@ pub(crate) struct DroppedNotes {
     pub(crate) commands: u64,
     /// The revision after the last dropped command.
     pub(crate) to: Revision,
-    /// The log time of the last dropped command.
+    /// The timestamp of the last dropped command in the replicated log.
     pub(crate) at: Millis,
 }
 
 /// The notes since the last drain.
 #[derive(Debug, Default)]
 pub(crate) struct DrainedNotes {
-    /// The machine's initial state. Returned only once.
+    /// The state machine's initial state. Only the first drain returns it.
     pub(crate) begun: Option<State>,
     /// The notes, in order.
     pub(crate) notes: Vec<CommandNote>,
@@ -86,7 +88,8 @@ impl NoteQueue {
                 queue.weight += 1 + changes.changes.len() + changes.endpoints.len();
                 queue.notes.push_back(CommandNote { revision, at, changes });
             }
-            // Drop everything until the next drain, so that there is one gap instead of many.
+            // After one note is dropped, drop all notes until the next drain, so that the history has one gap instead of
+            // many.
             None => {
                 let commands = queue.missed.map_or(0, |missed| missed.commands) + 1;
                 queue.missed = Some(DroppedNotes { commands, to: revision, at });

@@ -21,17 +21,17 @@ use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// Maximum queued commands per stream. Beyond that, writers get `Busy`.
+/// Maximum number of commands queued for forwarding to one leader. Beyond that, writers get `Busy`.
 const FORWARD_QUEUE_CAPACITY: usize = 1024;
-/// Maximum unanswered commands per stream.
+/// Maximum number of forwarded commands per stream that the leader has not answered yet.
 const MAX_IN_FLIGHT_COMMANDS: usize = 4096;
-/// Maximum commands per batch.
+/// Maximum number of commands in one batch forwarded to the leader.
 const MAX_BATCH_COMMANDS: usize = 128;
 /// Maximum command bytes per batch, to stay below the server's decoding limit.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// Maximum batches buffered per connection.
+/// Maximum number of command batches buffered on one forwarding stream.
 const MAX_IN_FLIGHT_BATCHES: usize = 4;
-/// How often a full stream checks for writers that gave up.
+/// How often a forwarding stream at its in-flight limit checks for writers that timed out, to free their slots.
 const ABANDONED_WRITE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 type ForwardResult = Result<CommittedWrite, WriteError>;
@@ -45,7 +45,7 @@ struct ForwardedCommand {
 impl ForwardedCommand {
     /// Fails a command that was never sent.
     fn refuse(self) {
-        // Ignore send errors, here and below, if the writer has stopped waiting.
+        // Ignore send errors: they only mean that the writer has stopped waiting.
         let _ = self.answer.send(Err(WriteError::NoLeader));
     }
 }
@@ -62,11 +62,12 @@ impl LeaderForwarder {
         LeaderForwarder { dial, streams: Mutex::default() }
     }
 
-    /// Forwards a command for the leader to commit. The command is ordered at the first poll.
+    /// Forwards a command for the leader to commit. The command's position among other commands is fixed when the future is
+    /// first polled.
     pub(crate) async fn forward(&self, leader: ServerId, command: Bytes) -> ForwardResult {
         let (answer, outcome) = oneshot::channel();
         self.enqueue(leader, ForwardedCommand { command, answer })?;
-        // The stream may end after the command is sent and before its reply arrives.
+        // If the stream ends after the command is sent and before its reply arrives, the outcome is unknown.
         outcome.await.unwrap_or(Err(WriteError::Unknown))
     }
 
@@ -103,7 +104,7 @@ async fn run_stream(leader: ServerId, channel: Channel, mut commands: mpsc::Rece
         Err(status) => Some(sealane_runtime::error_text::error_chain(&status)),
     };
     tracing::debug!(%leader, reason, "the stream of commands to the leader ended");
-    // Drain after closing, so that a command being queued right now is refused too.
+    // Close the queue before draining it, so that a command being queued right now is refused too.
     commands.close();
     while let Some(unsent) = commands.recv().await {
         unsent.refuse();
@@ -120,7 +121,8 @@ async fn exchange(
     let mut sent = InFlightCommands::default();
     let mut poll = tokio::time::interval(ABANDONED_WRITE_POLL_INTERVAL);
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Reserve before dequeuing, so that a command still in the queue is known to be unsent.
+    // Reserve stream capacity before dequeuing a command, so that every command is either sent or still queued and known to
+    // be unsent.
     let mut permit = None;
     loop {
         tokio::select! {
@@ -150,7 +152,7 @@ struct InFlightCommands {
 }
 
 impl InFlightCommands {
-    /// Whether another command may be sent. Abandoned commands are dropped only when a slot is needed.
+    /// Whether another command may be sent. Commands whose writers stopped waiting are dropped only when a slot is needed.
     fn has_capacity(&mut self) -> bool {
         if self.waiting.len() >= MAX_IN_FLIGHT_COMMANDS {
             self.waiting.retain(|_, answer| !answer.is_closed());

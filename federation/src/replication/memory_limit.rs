@@ -1,14 +1,15 @@
-//! The server's state capacity: a fraction of the memory that it may use.
+//! How large the replicated state may be on this server: a fraction of the machine's memory or of the cgroup memory limit.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
-/// The state may use a third of the memory: a restart briefly holds it twice, and the connected clusters' views come on top.
+/// The replicated state may use a third of the memory: a restart briefly holds the state twice, and the connected clusters'
+/// views need memory too.
 const MEMORY_TO_STATE_RATIO: u64 = 3;
 /// The assumed memory if the kernel does not report it.
 const DEFAULT_MEMORY_BYTES: u64 = 2 << 30;
 
-/// The state capacity in bytes.
+/// The maximum size in bytes of the replicated state that this server can hold.
 pub(crate) fn state_capacity() -> u64 {
     let read = |path: &Path| read_to_string(path).ok();
     let machine =

@@ -25,7 +25,7 @@ pub enum PeerChannelError {
     Channel(#[from] ChannelError),
 }
 
-/// Server addresses from outside the state, because a joining server has no state yet.
+/// Server addresses known without the replicated state, because a joining server has no state yet.
 pub type ServerAddressMap = BTreeMap<ServerId, String>;
 
 /// Channels to the other servers, created on demand and cached.

@@ -18,13 +18,14 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The advice for an entry at which every server stops.
+/// The advice appended to the error for a log entry that no server can apply.
 const SKIP_ENTRY_ADVICE: &str =
     ". `sealane-federation recover --force-new-cluster` skips the entry and reports what is lost";
-/// The advice for an entry that this version cannot decode.
+/// The advice appended to the error for a log entry that this version cannot decode.
 const UNREADABLE_ENTRY_ADVICE: &str = ". If no version can: `sealane-federation recover --force-new-cluster` skips the entry and reports what is lost";
 
-/// Maximum number of journal entries. Beyond that the oldest are merged, so a lagging publisher loses no change.
+/// Maximum number of entries in the change journal. Beyond that the oldest are merged, so a lagging view publisher loses no
+/// change.
 const MAX_JOURNAL_ENTRIES: usize = 4_096;
 
 /// The replicated state with its journal. Clones share structure.
@@ -134,8 +135,8 @@ impl ChangeJournal {
         }
     }
 
-    /// Takes the events after index `after` up to `to`. `None` if either falls inside a merged entry. Earlier entries are
-    /// always removed, or they would be merged with later ones.
+    /// Takes the events after log index `after` up to `to`. `None` if either index falls inside a merged journal entry.
+    /// Entries up to `to` are removed even then, or they would be merged with later ones.
     fn take(&self, after: u64, to: u64) -> Option<StateEvents> {
         let mut journal = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut is_known = journal.taken <= after;
@@ -170,7 +171,7 @@ impl StateMachine for FederationMachine {
             )
         })?;
         let before = self.state.clone();
-        // A panic here is deterministic on every server, so report it as an apply failure, not a raft failure.
+        // A panic while applying a command recurs on every server, so report it as an apply failure, not a raft failure.
         let applied = catch_unwind(AssertUnwindSafe(|| self.state.apply(index, &command)));
         let applied = applied.map_err(|_| {
             let what = "cannot be applied because of a bug in Sealane: please report it";

@@ -115,7 +115,8 @@ impl std::fmt::Debug for ReplicaHandle {
 /// # Errors
 /// Fails if the command does not pass validation.
 pub fn command(at: Millis, principal: Option<Principal>, action: Action) -> Result<Bytes, WriteError> {
-    // Use the lowest version that can express the action: the federation's version is at most that of its oldest server.
+    // Use the lowest command version that can express the action, because the federation's command version is at most that
+    // of its oldest server.
     let command = Command { min_version: action.version(), at, principal, action };
     command.encode_checked().map(Bytes::from).map_err(|e| WriteError::Refused(e.to_string()))
 }
@@ -205,7 +206,8 @@ impl CommandWriter {
                     may_be_done |= error == WriteError::Unknown;
                     self.wait_for_leader_change_until(Instant::now() + pause).await;
                 }
-                // A leader replicates a command before it finds that its own disk is full.
+                // Report an unknown outcome: an earlier attempt may have been committed, because a leader replicates a
+                // command before it finds that its own disk is full.
                 Err(WriteError::Full) if may_be_done => return Err(WriteError::Unknown),
                 done => return done,
             }

@@ -1,5 +1,5 @@
-//! `/ask`: sends a diagnostic query to a cluster. Only administrators may, because it makes proxies connect and logs reveal
-//! user activity.
+//! `/ask`: sends a diagnostic query to a cluster. Only administrators may use it, because a query makes proxies open
+//! connections, and logs reveal user activity.
 
 use super::ApiErrorResponse;
 use super::auth::Administrator;
@@ -34,13 +34,13 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Timeout for a cluster's response. The agent times out earlier.
+/// Timeout for a cluster's complete response to a diagnostic query. The agent's own timeout is shorter.
 const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(45);
 /// The program name that selects the logs of the agent and all its proxies.
 const ALL_PROGRAMS: &str = "*";
 /// Maximum number of proxies on other agent replicas whose logs are requested.
 const MAX_EXTRA_PROXY_LOGS: usize = 48;
-/// Response parts buffered for a slow client.
+/// The number of response parts buffered for a slow client.
 const RESPONSE_BUFFER_PARTS: usize = 4;
 /// Points the sender of an invalid query to the valid kinds.
 const OPENAPI_HINT: &str = "see /api/v1/openapi.json";
@@ -85,7 +85,7 @@ pub(super) async fn ask(
     })?;
     let (to, parts) = mpsc::channel(RESPONSE_BUFFER_PARTS);
     tokio::spawn(async move {
-        // Ignore the error if the client has disconnected.
+        // Report a timeout to the client, and ignore the send error if the client has disconnected.
         if timeout(CLUSTER_QUERY_TIMEOUT, stream_response(&serving, id, &ask, answers, &to)).await.is_err() {
             let why = format!("the response was not complete after {} s", CLUSTER_QUERY_TIMEOUT.as_secs());
             let _ = to.try_send(Ok(line(&AnswerPart::Refused(why))));
@@ -150,7 +150,7 @@ async fn stream_response(
 /// The connected proxies whose logs are missing from the response.
 fn proxies_without_logs(summary: &ClusterHealthSummary, received: &BTreeSet<String>) -> Vec<String> {
     let is_heard = |pod: &str| {
-        // The name of a proxy without a pod is followed by its address.
+        // A proxy that is not in a pod is listed as `NAME at ADDRESS`, so match that form too.
         received.iter().any(|name| {
             name.strip_prefix(pod).is_some_and(|rest| rest.is_empty() || rest.starts_with(" at "))
         })

@@ -20,13 +20,14 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// The size of one response chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Chunks buffered for a slow client. Generation pauses while the buffer is full.
+/// The number of backup chunks buffered for a slow client. Backup generation pauses while the buffer is full.
 const RESPONSE_BUFFER_CHUNKS: usize = 4;
 /// The timeout for a client that has stopped reading the backup.
 const CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The total timeout of a download: 1 GiB at 1.2 MB a second.
+/// The total timeout of a backup download. It is enough for 1 GiB at 1.2 MB a second.
 const BACKUP_DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Maximum concurrent backups. They have their own limit, because each lasts as long as its client needs.
+/// Maximum number of concurrent backup downloads. They have a limit apart from other reads, because each lasts as long as
+/// its client takes to read it.
 pub const MAX_CONCURRENT_BACKUPS: usize = 2;
 
 /// A backup for `sealane restore`. Its trailing checksum proves that it is complete.
@@ -54,7 +55,7 @@ pub(super) async fn backup(reading: ReadContext) -> Result<Response, ApiErrorRes
         let state = serving.replica.state();
         if let Err(error) = backup::write(&state.1, &serving.pki, clock::now(), &mut pieces) {
             tracing::warn!(%error, "a backup ended before it was complete");
-            // If the buffer is full, the missing checksum signals the failure.
+            // If the buffer is full and the error cannot be sent, the client detects the failure by the missing checksum.
             let _ = pieces.to.try_send(Err(error));
         }
     });

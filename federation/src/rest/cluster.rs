@@ -55,7 +55,7 @@ pub(super) async fn clusters(
             (fits && state.clusters.contains_key(id)).then(|| name.clone())
         };
         let part = page.select(state.by_name.iter().filter_map(listed));
-        // A cluster that has not joined has no standing.
+        // A cluster that was added but has not joined has no standing, so a standing filter excludes it.
         let is_added = |name: &ClusterName| {
             let fits = standings.is_all() || part.keys.binary_search(name).is_ok();
             fits && part.spans(name) && names.admits(|| name.clone())
@@ -142,7 +142,8 @@ impl<'a> ClusterListContext<'a> {
     }
 }
 
-/// Fewer failed calls do not count against a gateway: packets get lost, and gateways are replaced.
+/// The minimum number of failed calls from one cluster that count against a gateway. Fewer are normal: packets get lost, and
+/// gateways are replaced.
 const MIN_GATEWAY_FAILURES: u64 = 3;
 
 /// How many clusters must fail to reach a gateway before it counts as down. A single one may lie or have blocked egress.
@@ -216,7 +217,8 @@ fn applied(contact: &LastAgentContact) -> Option<api::AppliedView> {
     })
 }
 
-/// The standing for the API. A cluster that never opened a session is `joining`, not `suspect`.
+/// A cluster's standing (live, suspect or withdrawn) as the API shows it. A cluster that never opened a session is
+/// `joining`, not `suspect`.
 pub(super) fn standing(liveness: &Liveness) -> api::Standing {
     match (liveness.lease, liveness.standing) {
         (Lease::Never, _) => api::Standing::Joining,
@@ -265,8 +267,8 @@ fn session(session: &Session) -> api::Session {
     }
 }
 
-/// Derives a gateway's readiness from other clusters too, because a stopped gateway and its stopped agent cannot report it.
-/// A single cluster's report is shown but decides nothing.
+/// Converts a gateway for the API. Its readiness also uses other clusters' reports, because a stopped gateway and its
+/// stopped agent cannot report their own failure. A single cluster's report is shown but does not change readiness.
 fn gateway(
     gateway: &Gateway,
     of: &ClusterName,

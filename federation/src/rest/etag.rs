@@ -62,7 +62,7 @@ mod tests {
         assert_eq!(answer("1.8", "3456", "east"), first);
         assert_ne!(answer("1.7", "null", "east"), first);
         assert_ne!(answer("1.7", "12", "west"), first);
-        // Text that looks like an age inside a string still counts.
+        // Text that looks like an `_ms` age field inside a JSON string still changes the ETag.
         assert_ne!(answer("1.7", "12", "x_ms\\\":1"), answer("1.7", "12", "x_ms\\\":2"));
         assert!(first.starts_with("W/\"") && first.ends_with('"'), "{first}");
     }

@@ -24,7 +24,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Maximum concurrent subscribers. Each uses one connection, and the listener accepts twice as many.
+/// Maximum number of concurrent event stream subscribers. Each uses one connection, and the status listener accepts twice as
+/// many connections.
 const MAX_SUBSCRIBERS: usize = 256;
 /// The minimum interval between events to a subscriber, and between problem checks.
 const EVENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,11 +36,11 @@ const TRAFFIC_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The timeout for a client that has stopped reading events.
 const CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum stream lifetime. The client must then reconnect and authenticate again.
+/// Maximum lifetime of an event stream. The client must then reconnect and authenticate again.
 const MAX_STREAM_AGE: Duration = Duration::from_secs(60 * 60);
 /// The SSE retry delay for browsers.
 const RECONNECT_DELAY: Duration = Duration::from_secs(2);
-/// Events buffered for a slow client.
+/// The number of events buffered for a slow client.
 const EVENT_BUFFER_SIZE: usize = 4;
 
 /// State shared by all subscribers. Clones share it.
@@ -47,7 +48,7 @@ const EVENT_BUFFER_SIZE: usize = 4;
 pub(super) struct EventFeed {
     permits: Arc<Semaphore>,
     found: Arc<Mutex<CachedProblemsEvent>>,
-    /// The last traffic outline, and when it was computed.
+    /// The last traffic fingerprint (totals and a hash), and when it was computed.
     traffic: Arc<Mutex<Option<(Instant, traffic::TrafficFingerprint)>>>,
 }
 
@@ -60,7 +61,8 @@ struct CachedProblemsEvent {
 }
 
 impl CachedProblemsEvent {
-    /// Stores new results. A different `since` alone is no change, because it is measured anew each time.
+    /// Stores the latest problems. A problem that differs only in `since` counts as unchanged, because that time is measured
+    /// anew at each check.
     fn put(&mut self, problems: Vec<api::Problem>) {
         let same = |(old, new): (&api::Problem, &api::Problem)| {
             *old == api::Problem { since: old.since.clone(), ..new.clone() }
@@ -88,14 +90,15 @@ impl EventFeed {
     async fn problems(&self, serving: &ServerContext) -> Option<Arc<str>> {
         let mut found = self.found.lock().await;
         if found.checked_at.is_none_or(|at| at.elapsed() >= EVENT_POLL_INTERVAL) {
-            // Set the time first, so that a subscriber that disconnects midway does not trigger another check at once.
+            // Set `checked_at` before the check, so that a subscriber that disconnects midway does not trigger another check
+            // at once.
             found.checked_at = Some(Instant::now());
             found.put(problems::all(serving, None).await.iter().map(problems::to_api_problem).collect());
         }
         found.event.clone()
     }
 
-    /// The traffic outline, at most [`TRAFFIC_POLL_INTERVAL`] old.
+    /// The traffic fingerprint (totals and a hash), at most [`TRAFFIC_POLL_INTERVAL`] old.
     async fn traffic(&self, serving: &ServerContext) -> Option<traffic::TrafficFingerprint> {
         let mut last = self.traffic.lock().await;
         if last.as_ref().is_none_or(|(at, _)| at.elapsed() >= TRAFFIC_POLL_INTERVAL) {
@@ -115,7 +118,7 @@ fn data(of: &impl Serialize) -> Option<String> {
     text.inspect_err(|error| tracing::error!(%error, "cannot encode an event")).ok().map(escape_control)
 }
 
-/// Where a client resumes.
+/// The query parameter that says from which revision a client resumes the event stream.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct EventResumeQuery {
@@ -195,7 +198,7 @@ async fn stream_events(
     while began.elapsed() < MAX_STREAM_AGE {
         poll.tick().await;
         let revision = serving.replica.state().1.revision();
-        // The client may come from a server that is ahead of this one.
+        // Send only a newer revision: the client may have reconnected from a server that is ahead of this one.
         if last_revision.is_none_or(|last_revision| revision > last_revision) {
             last_revision = Some(revision);
             let id = revision.to_string();

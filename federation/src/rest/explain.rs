@@ -88,7 +88,8 @@ pub(super) async fn explain(
     }))
 }
 
-/// The view that the importer actually holds, which may lag behind the servers'.
+/// The view that the importing cluster's agent has actually applied, which may lag behind the view that the servers
+/// computed.
 fn held_view(reading: &ReadContext, key: &ServiceKey, importer: &Cluster, now: Millis) -> api::HeldView {
     let contacts = reading.serving.leasing.contacts();
     let applied = contacts.get(&importer.id).and_then(|contact| contact.applied.as_ref());
@@ -97,8 +98,9 @@ fn held_view(reading: &ReadContext, key: &ServiceKey, importer: &Cluster, now: M
     observations::held_view(importer, applied.map(|(revision, _)| *revision), (changed, settled), now)
 }
 
-/// Whether the importer's clients can connect, with the reasons for those that cannot. Even with usable candidates, the
-/// importer's agent may report that the import is not ready, as the import's condition does.
+/// Whether the importer's clients can connect to the service, with the reasons for those that cannot. Even with usable
+/// candidates, the result is not ready if the importer's agent reports the import as not ready. This matches the import's
+/// condition.
 fn reachability(report: &ServiceReport, agent_messages: &[api::Trouble]) -> (Option<bool>, Vec<String>) {
     let own = agent_messages.iter().find(|reported| reported.cluster == report.importer.as_str());
     let failed =
@@ -230,7 +232,7 @@ fn describe_liveness(liveness: &Liveness, now: Millis) -> String {
     }
 }
 
-/// The candidates currently in use, best first, each with whether it is unreachable for all clients.
+/// The candidate endpoints and gateways currently in use, best first, each with whether it is unreachable for all clients.
 pub(super) fn in_use(report: &ServiceReport) -> Vec<(&Candidate, bool)> {
     let used = used(report, ReadyAccess::of(report));
     let mut used: Vec<(&Candidate, bool)> =
@@ -352,7 +354,8 @@ fn is_unreached(access: Option<ClientAccess>, front: ImportDataplane) -> bool {
     matches!(access.and_then(|access| access.gap(front)), Some((ClientGroup::All, _)))
 }
 
-/// Which clients can reach a ready candidate, and so do not use draining ones.
+/// Whether clients with and without a sidecar can each reach a ready candidate. Clients that can do not use draining
+/// candidates.
 #[derive(Debug, Clone, Copy)]
 struct ReadyAccess {
     with_sidecar: bool,
@@ -403,7 +406,8 @@ fn why_drained(
 fn access_gap_suffix(access: Option<ClientAccess>, front: ImportDataplane) -> String {
     let gap = access.and_then(|access| access.gap(front));
     gap.map_or_else(String::new, |(clients, why)| {
-        // Among chosen candidates, `NotAllowed` can only mean a stray endpoint.
+        // Among chosen candidates, `NotAllowed` can only mean an endpoint address that belongs to no pod and that
+        // `--allow-endpoints` does not allow.
         let why = if why == UnreachableReason::NotAllowed { STRAY_ENDPOINT_MESSAGE } else { why.cause() };
         format!("; {} there: {why}", clients.unreachable_phrase())
     })
@@ -554,7 +558,7 @@ mod tests {
         assert_eq!(agent_text(behind("west", true, Ok(()))), (vec![(behind_it, false), (chosen, false)], 1));
         let nobody = Err(UnreachableReason::NoAddress);
         assert_eq!(agent_text(behind("west", false, nobody)), (vec![(behind_it, true), (chosen, true)], 1));
-        // A ready candidate elsewhere replaces it.
+        // A ready candidate in another cluster replaces the draining gateway.
         let elsewhere = behind("north", false, Ok(())).remove(1);
         let both = [behind("west", true, Ok(())), vec![elsewhere]].concat();
         assert_eq!(agent_text(both), (vec![(rejected, false), (rejected, false), (chosen, false)], 1));

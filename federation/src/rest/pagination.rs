@@ -20,7 +20,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryParams<T>
     type Rejection = ApiErrorResponse;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiErrorResponse> {
-        // A duplicate is the only way that parsing optional strings can fail.
+        // Parsing optional strings fails only if a parameter is repeated.
         let twice = "a parameter is repeated: pass it once, with comma-separated values";
         let Query(params) = Query::try_from_uri(&parts.uri).map_err(|_| ApiErrorResponse::invalid(twice))?;
         Ok(QueryParams(params))
@@ -68,7 +68,7 @@ pub(super) struct PageKeys<K> {
     /// The keys of the page, in order.
     pub(super) keys: Vec<K>,
     after: Option<K>,
-    /// The last key, if more follow.
+    /// The last key of the page, if more keys follow it.
     last: Option<K>,
 }
 

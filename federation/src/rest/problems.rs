@@ -25,9 +25,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
-/// How often a server runs the diagnosis on its own, for its metrics and to date problems.
+/// How often a server checks for problems without a request, to update its metrics and to record when each problem began.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
-/// A synchronized clock is within this of the others, including network delay.
+/// The largest offset from the other servers' clocks at which a clock counts as synchronized, including network delay.
 pub(super) const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 
 /// An administrator's name and certificate expiry.
@@ -121,7 +121,7 @@ fn admin_certificate_problem(
     problems.pop()
 }
 
-/// How far this server's clock is ahead of the others'.
+/// How many milliseconds this server's clock is ahead of the other servers' clocks.
 pub(super) fn clock_offset(serving: &ServerContext, collected: &CollectedObservations) -> Option<i64> {
     collected.servers.get(&serving.id)?.health.as_ref()?.clock_ms
 }
@@ -143,7 +143,8 @@ pub(crate) async fn diagnosis_loop(serving: ServerContext) {
     loop {
         ticks.tick().await;
         let (problems, collected) = problems_with_input(&serving, None).await;
-        // A server that has never seen a leader has no agreed time, and cannot tell whether it is the one that is cut off.
+        // Record other servers' losses only once the time is agreed. A server that has never seen a leader has no agreed
+        // time, and cannot tell whether it is the one that is cut off.
         if serving.writer.clock().is_agreed() {
             serving.observe(server_health.record_poll(&collected.servers, &collected.unresponsive));
         }

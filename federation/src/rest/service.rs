@@ -16,7 +16,7 @@ use sealane_core::view::{self, Candidate};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
-/// The importer that a request is about.
+/// The query parameter that names the importing cluster.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ImporterQuery {
@@ -117,7 +117,7 @@ pub(super) async fn service(
     Ok(ApiJson(api::OneService { service, freshness: reading.freshness }))
 }
 
-/// Lists the candidates for a cluster's connections to a service.
+/// Lists the endpoints and gateways that an importing cluster uses for its connections to a service.
 #[utoipa::path(get, path = "/api/v1/services/{namespace}/{name}/endpoints",
     params(("namespace" = String, Path, description = "The service's namespace"),
            ("name" = String, Path, description = "The service's name"), ImporterQuery, super::openapi::ConsistentParam),
@@ -169,7 +169,7 @@ fn service_of(computation: &ViewComputation<'_>, key: &ServiceKey) -> Option<api
     })
 }
 
-/// A service's exporters with their shards, oldest first.
+/// The clusters that export a service, each with its shard (its export and endpoints), oldest export first.
 fn exports<'a>(state: &'a State, key: &ServiceKey) -> Vec<(&'a Cluster, &'a Shard)> {
     let shards = state.shards_of(key);
     let mut all: Vec<(&Cluster, &Shard)> =
@@ -194,7 +194,7 @@ pub(crate) fn conflicts_and_ready_count(
     (merged(&exports).map_or(0, |merged| merged.conflicts.len()), ready)
 }
 
-/// The number of ready endpoints. 0 for a withdrawn cluster, which no other cluster uses.
+/// The number of a service's ready endpoints in one cluster. 0 for a withdrawn cluster, which no other cluster uses.
 fn ready(computation: &ViewComputation<'_>, cluster: &Cluster, shard: &Shard) -> usize {
     match computation.standing(cluster.id) {
         view::Standing::Withdrawn => 0,

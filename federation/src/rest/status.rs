@@ -19,7 +19,7 @@ use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A server, which reports to the leader every second, counts as unreachable after this much silence.
+/// How long the leader waits for a server's report before it counts that server as unreachable. Servers report every second.
 const SERVER_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The status of this server and of the federation.
@@ -111,7 +111,8 @@ fn reachable(id: ServerId, reading: &ReadContext) -> Option<bool> {
         return Some(true);
     }
     let progress = raft.progress.get(&id).filter(|_| raft.is_leader())?;
-    // Raft resets its `active` flag at each quorum check, so the flag alone would flap.
+    // Also use the time of the server's last report: raft resets its `active` flag at each quorum check, so the flag alone
+    // would flap.
     let lately =
         reading.serving.leasing.server_last_seen(id).is_some_and(|at| at.elapsed() < SERVER_SILENCE_TIMEOUT);
     Some(progress.active || lately)
@@ -198,7 +199,7 @@ fn cause(standing: &str) -> &'static str {
     }
 }
 
-/// Warns if the state nears the capacity of some server.
+/// Warns if the replicated state has reached 80% of the size that some server can hold in memory.
 fn state_size_warning(state: &State) -> Option<String> {
     let (server, capacity) = state.capacity()?;
     let weight = state.estimated_bytes();
@@ -212,7 +213,8 @@ fn state_size_warning(state: &State) -> Option<String> {
     })
 }
 
-/// Explains the missing leader. A server with large clock skew has lost no data, so it does not suggest recovery.
+/// The warning that there is no leader. If this server's clock skew is the cause, no data is lost, so the warning does not
+/// suggest recovery.
 fn no_leader(clock_ms: Option<i64>) -> String {
     match clock_ms.and_then(describe_skew) {
         Some(off) => format!(

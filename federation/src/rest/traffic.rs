@@ -81,7 +81,8 @@ fn percentile(waited: &[u64], percent: u64) -> Option<u64> {
         .flatten()
 }
 
-/// Sums the callers' reports. The called side would count the same connections again.
+/// Sums the traffic stats by pair of clusters, from the callers' reports only. The called side would count the same
+/// connections again.
 fn pairs<'a>(
     summaries: impl Iterator<Item = (&'a ClusterName, &'a ClusterHealthSummary)>,
     service: Option<&ServiceKey>,

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use utoipa::openapi::path::{Operation, ParameterIn};
 
-/// Maximum number of parameters warned about.
+/// Maximum number of unknown query parameters that one response warns about.
 const MAX_WARNINGS: usize = 8;
 /// Maximum length of a parameter name in a warning.
 const MAX_ECHOED_NAME_CHARS: usize = 64;

@@ -21,7 +21,7 @@ use sealane_core::text::encoding::decode_strict;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of imports compared. One cluster's exports may be imported 500,000 times.
+/// Maximum number of imports that one what-if simulation compares. One cluster's exports may be imported 500,000 times.
 const MAX_COMPARED_IMPORTS: usize = 10_000;
 /// The keyword that selects every gateway or endpoint.
 const ALL_ADDRESSES: &str = "all";

@@ -30,10 +30,10 @@ use tonic::{Request, Response, Status};
 
 /// The timeout for a membership change.
 pub(super) const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this delay raft has reset its record of active peers. It is three election timeouts, because raft's clock pauses
-/// while its disk is slow.
+/// How long to wait before a quorum check, so that raft has reset its record of active peers. It is three election timeouts,
+/// because raft's clock pauses while its disk is slow.
 const ACTIVITY_RESET_DELAY: Duration = Duration::from_millis(1_500);
-/// How long to wait after that for live servers to show as active.
+/// How long to wait, after `ACTIVITY_RESET_DELAY`, for live servers to show as active.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves [`Admin`].
@@ -66,7 +66,7 @@ impl AdminService {
         }
         let written =
             self.serving.writer.write(Some(Principal::Admin(admin)), Action::Admin { key, action }).await?;
-        // Wait for the local apply, so that the caller's next read here sees the write.
+        // Wait until this server has applied the write, so that the caller's next read from this server sees it.
         let deadline = Instant::now() + Duration::from_secs(2);
         let _ = self.serving.replica.wait_applied(written.index, deadline).await;
         Ok((written.index, written.reply))
@@ -108,11 +108,12 @@ impl ServerContext {
         }
     }
 
-    /// Checks that the other voters have an active majority without server `id`. Returns one of them that could lead.
+    /// Checks that the other voters have an active majority without server `id`. Returns an active voter that could become
+    /// the leader.
     async fn check_quorum_without(&self, id: ServerId) -> Result<Option<ServerId>, Status> {
-        // Wait first, because a server that just died still counts as active.
+        // Wait before checking, because a server that just died still counts as active in raft.
         tokio::time::sleep(ACTIVITY_RESET_DELAY).await;
-        // Accumulate over time, because right after raft resets its flags no server is active.
+        // Collect the active servers over time, because right after raft resets its `active` flags no server is active.
         let mut active = BTreeSet::new();
         let silent = |status: &RaftStatus, active: &BTreeSet<ServerId>| {
             let others = status.voters.iter().copied().filter(|v| *v != id && !active.contains(v));
@@ -176,7 +177,7 @@ impl ServerContext {
         let action = Action::RemoveServer { id };
         match self.writer.write(Some(Principal::Admin(admin)), action).await?.reply {
             Reply::Done => Ok(()),
-            // An earlier attempt removed the record, or the server never wrote one.
+            // Not an error: an earlier attempt removed the server's record, or the server never wrote one.
             Reply::Refused(refusal) if refusal.code == RefusalCode::NotFound => Ok(()),
             Reply::Refused(refusal) => Err(refused(&refusal)),
             _ => Err(unexpected()),

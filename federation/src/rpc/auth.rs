@@ -1,4 +1,4 @@
-//! Authenticates gRPC callers, and checks that the state still knows them.
+//! Authenticates gRPC callers, and checks in the replicated state that they are still members.
 
 use crate::context::ServerContext;
 use prost::Message;
@@ -19,20 +19,20 @@ pub struct AuthenticatedAgent {
     pub id: ClusterId,
     /// The cluster's name.
     pub name: ClusterName,
-    /// The generation of the presented key.
+    /// The generation of the key in the agent's certificate. Readmitting the cluster revokes older generations.
     pub generation: u32,
 }
 
 impl AuthenticatedAgent {
-    /// The principal for commands.
+    /// The principal under which this agent's commands are written.
     #[must_use]
     pub fn principal(&self) -> Principal {
         Principal::Agent(self.name.clone())
     }
 }
 
-/// Whether a server is a member or was admitted to join. A new server's empty state refuses no one. A lagging state must
-/// never return false by mistake, because a refused server shuts down.
+/// Whether a server is a member or was admitted to join. Always true while this server's own state is still empty. A lagging
+/// state must never return false by mistake, because a refused server shuts down.
 #[must_use]
 pub fn is_member_server(state: &State, id: ServerId) -> bool {
     let admitted = |scope: &TokenScope| *scope == TokenScope::ServerRecord { id };

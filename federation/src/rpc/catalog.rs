@@ -12,7 +12,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Replies buffered per stream. They are small, and a client that does not read them stalls only itself.
+/// The number of replies buffered per export stream. They are small, and a client that does not read them stalls only
+/// itself.
 const REPLY_BUFFER_SIZE: usize = 64;
 
 /// Serves [`Catalog`].
@@ -68,8 +69,8 @@ impl Catalog for CatalogService {
 }
 
 /// Records in the log that this session's stream ended, so that a restarted agent need not wait for the lease to expire. A
-/// server that is shutting down skips this, because a live agent can always reconnect as the same instance. Without a
-/// leader, lease expiry has the same effect.
+/// server that is shutting down skips this, because a live agent can always reconnect as the same instance. If the write
+/// fails for lack of a leader, lease expiry has the same effect.
 async fn close(serving: &ServerContext, cluster: ClusterId, session: SessionId) {
     let machine = serving.replica.state();
     let current = machine.1.state.clusters.get(&cluster).and_then(|c| c.session.as_ref());

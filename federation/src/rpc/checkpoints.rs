@@ -1,4 +1,5 @@
-//! Sends membership checkpoints to agents, and replays the revocations of those that agents return after a restore.
+//! Sends membership checkpoints to agents. After a restore, reads the checkpoints that agents return and replays the
+//! revocations in them.
 //!
 //! A revocation is replayed by the ordinary commands, so every server version applies it. `backup/checkpoint.rs` decides what
 //! is missing.
@@ -25,7 +26,8 @@ use tonic::{Status, Streaming};
 
 /// How long an agent may take to send its checkpoint, and this server to apply a replayed command.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
-/// A replay can lose a race with another agent's, and is then retried.
+/// Maximum attempts to replay a checkpoint's revocations. A replay can lose a race with that of another agent's checkpoint,
+/// and is then retried.
 const MAX_REPLAY_ATTEMPTS: usize = 3;
 /// The lifetime of the token that a replayed readmission consumes. Its secret is never known to anyone.
 const REPLAY_TOKEN_TTL_MS: u64 = 600_000;
@@ -39,13 +41,13 @@ pub(super) struct CheckpointCache(Arc<Mutex<Option<CacheEntry>>>);
 #[derive(Debug)]
 struct CacheEntry {
     index: u64,
-    /// The checkpoint's data for each member, in a form that is cheap to compare.
+    /// The id, key generation and bundle sequence number of each member at signing, to detect membership changes cheaply.
     members: Vec<(ClusterId, u32, Option<u64>)>,
     signed: Arc<pb::SignedCheckpoint>,
 }
 
 impl CheckpointCache {
-    /// Signs a new checkpoint only if the membership changed.
+    /// Returns the current signed checkpoint. Signs a new one only if the membership changed.
     fn current(&self, serving: &ServerContext) -> Option<Arc<pb::SignedCheckpoint>> {
         let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let machine = serving.replica.state();
@@ -135,7 +137,8 @@ impl ServerContext {
                 let (cluster, what) = self.describe(&revocation);
                 tracing::warn!(cluster, what, known_by = %agent.name, "replaying a revocation that the backup lacks");
                 match self.replay(revocation).await {
-                    // Retrying a rejected command cannot help. The failure is logged below.
+                    // Retrying a rejected command cannot help. Revocations that are still missing after all attempts are
+                    // logged.
                     Ok(()) | Err(WriteError::Refused(_)) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -155,7 +158,8 @@ impl ServerContext {
     fn verify_checkpoint(&self, signed: pb::SignedCheckpoint) -> anyhow::Result<pb::Checkpoint> {
         let chain = signed.chain.into_iter().map(CertificateDer::from).collect();
         let signed = SignedStatement { statement: signed.checkpoint, signature: signed.signature, chain };
-        // The server that signed the checkpoint is lost, and its certificate may have expired since.
+        // Accept an expired certificate: the server that signed the checkpoint is lost, and its certificate may have expired
+        // since.
         let verified =
             signed.verify_expired(&self.pki.bundle, CHECKPOINT_PURPOSE, self.writer.clock().now())?;
         let signer = &verified.spiffe_id;
@@ -194,8 +198,8 @@ impl ServerContext {
                 let expires = self.writer.clock().now().plus(REPLAY_TOKEN_TTL_MS);
                 self.write_as_admin(AdminAction::CreateToken { hash, scope, expires }).await?;
                 let former = PreviousKey { cluster, generation: generation.saturating_sub(1) };
-                // The recorded key must match no real one: else the revoked key could retry its join token and get a new
-                // certificate.
+                // Record a random key hash that matches no real key. Otherwise the holder of the revoked key could retry its
+                // join token and get a new certificate.
                 self.writer.write(None, Action::Readmit { token: hash, former, key: hash, not_after }).await?
             }
         };

@@ -1,7 +1,8 @@
-//! The stream by which an agent receives its cluster's view.
+//! The discovery stream by which an agent receives its cluster's view: the counterpart of a delta xDS stream between the
+//! servers and an agent.
 //!
-//! Only one delta at a time is in flight. A slow client just stays at its position in the channel, where newer values
-//! replace older ones.
+//! Only one delta at a time is in flight. A slow agent just stays at its position in the view's change log, where newer
+//! values replace older ones.
 
 use super::checkpoints::{CheckpointCache, CheckpointSender};
 use super::leader_timeout::LeaderlessTimer;
@@ -27,14 +28,14 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Timeout for the client's first message.
+/// Timeout for the agent's `Subscribe` message, the first on a watch stream.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a lagging server may take to reach a revision that the client saw elsewhere.
+/// How long a lagging server may take to reach the revision that an agent received from another server.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How soon an idle client gets a progress message that covers its own cluster's writes.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Progress for other clusters' writes is sent only once in this many intervals: often enough for callers that wait for all
-/// clusters to reach a revision, and cheap even with 500 clusters.
+/// An idle agent gets a progress message for other clusters' writes only once in this many progress intervals. That is often
+/// enough for callers that wait for all clusters to reach a revision, and cheap even with 500 clusters.
 const TICKS_PER_GLOBAL_PROGRESS: u64 = 10;
 
 /// Serves [`Discovery`].
@@ -69,7 +70,7 @@ impl Discovery for DiscoveryService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let agent = self.serving.agent(&request)?;
         let stream_permit = self.streams.acquire(&agent)?;
-        // Buffer one delta. The next is built only after it was taken.
+        // Buffer only one delta. The next is built only after the client's stream has taken the previous one.
         let (answers, stream) = mpsc::channel(1);
         let serving = self.serving.clone();
         let guard = serving.metrics.stream(RpcKind::Watch);
@@ -138,7 +139,7 @@ impl WatchStreamHandler {
                 return Ok(pb::WatchReply { kind: Some(kind) });
             }
             Kind::Subscribed(_) | Kind::ResumeRefused(_) => ViewMessage::Opening,
-            // These messages are not view traffic.
+            // Queries and server lists are not counted in the view metrics.
             Kind::Ask(_) | Kind::Servers(_) => return Ok(pb::WatchReply { kind: Some(kind) }),
         };
         let reply = pb::WatchReply { kind: Some(kind) };
@@ -172,7 +173,8 @@ impl WatchStreamHandler {
         self.subscribe(&mut watcher, subscribe).await?;
         let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Stagger by cluster id, so that agents that connected together do not get progress together.
+        // Stagger the tick counter by cluster id, so that agents that connected together do not get their progress messages
+        // at the same time.
         let mut ticks = self.agent.id.0;
         let (mut more, mut pending) = (true, None);
         let (mut sent_servers, mut leaderless) = (Vec::new(), LeaderlessTimer::default());
@@ -202,7 +204,8 @@ impl WatchStreamHandler {
                     // Send the checkpoint before the delta, so that the agent stores both together.
                     if let Some(checkpoint) = checkpoints.take_new(&self.serving) {
                         permit.send(self.reply(Kind::Checkpoint(checkpoint)));
-                        // If no delta follows, the next progress message makes the agent store it.
+                        // Bring the next progress message forward: if no delta follows, that message makes the agent store
+                        // the checkpoint.
                         ticks = TICKS_PER_GLOBAL_PROGRESS - 1;
                         continue;
                     }
@@ -274,7 +277,8 @@ impl WatchStreamHandler {
         Ok(())
     }
 
-    /// Creates the view watcher, after the publisher has caught up with the state that knows the agent.
+    /// Creates the view watcher, after the view publisher has caught up with the state in which the agent's cluster is a
+    /// member.
     async fn watcher(&self) -> Result<ViewSubscription, Status> {
         let index = self.serving.replica.state().0;
         self.wait_published(index).await;
@@ -282,7 +286,7 @@ impl WatchStreamHandler {
         watching.map_err(|e| Status::internal(e.to_string()))?.map_err(|gone| self.removed(gone))
     }
 
-    /// Waits with a timeout until an index is published.
+    /// Waits, with a timeout, until this server has applied a log index and published the views for it.
     async fn wait_published(&self, index: u64) {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         if self.serving.replica.wait_applied(index, deadline).await.is_err() {
@@ -291,9 +295,9 @@ impl WatchStreamHandler {
         self.serving.publisher.advance_async(self.serving.replica.state().1.clone()).await;
     }
 
-    /// The resume token's scope, which a token must match to resume. It covers the cluster, the server version and long-name
-    /// support, because each can change the view computed from the same state. Raise the view number whenever the
-    /// computation changes.
+    /// The scope that a resume token must match to resume. It covers the cluster, the server version and long-name support,
+    /// because each can change the view computed from the same state. Raise the number after "view" in the hashed text
+    /// whenever the view computation changes.
     fn scope(&self) -> Vec<u8> {
         let (federation, cluster, version) =
             (self.serving.federation, self.agent.id, env!("CARGO_PKG_VERSION"));
@@ -315,7 +319,8 @@ impl WatchStreamHandler {
         let (cluster, scope) = (self.agent.name.to_string(), self.scope());
         let subscribed = Kind::Subscribed(pb::Subscribed { hello, cluster, scope });
         let Some(token) = subscribe.resume else {
-            // Consume the digests first, so that they are not held while a client fails to read.
+            // Consume the agent's item digests before sending, so that they do not stay in memory while a stalled client
+            // blocks the send.
             watcher.restart(parse_held_digests(subscribe.held)?).map_err(|gone| self.removed(gone))?;
             return self.send(subscribed).await;
         };
@@ -335,7 +340,8 @@ impl WatchStreamHandler {
             return Ok(Err("the resume token is from another federation".to_owned()));
         }
         let after: Revision = field::required(token.revision, "resume.revision").map_err(|e| invalid(&e))?;
-        // The agent's last view is better than the restored one until all clusters have republished.
+        // After a restore, refuse to resume until all clusters have republished: the agent's last view is more complete than
+        // the restored one.
         if after.generation < self.serving.replica.state().1.revision().generation
             && let Some(cluster) = self.serving.cluster_awaited_after_restore()
         {

@@ -32,7 +32,7 @@ use tonic::{Request, Response, Status};
 
 /// Timeout for a linearizable read.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a join waits until this server has applied it.
+/// How long a join request waits for this server to apply the join command before it replies.
 const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves [`Enroll`].
@@ -88,7 +88,7 @@ impl EnrollService {
         let validity = self.validity();
         let action = Action::Join { token, key: csr.public_key_hash(), not_after: validity.not_after };
         let written = self.serving.writer.write(None, action).await?;
-        // Wait for the local apply, because the joiner's next call may come to this server.
+        // Wait until this server has applied the join, because the new member's next call may come to this server.
         let _ = self
             .serving
             .replica
@@ -141,7 +141,7 @@ impl EnrollService {
 
     fn validity(&self) -> Validity {
         let wanted = Validity::starting(self.serving.writer.clock().now(), self.serving.pki.ttl);
-        // Match the certificate's encoding: whole seconds, and no later than the issuer's expiry.
+        // Compute the expiry as the certificate will encode it: in whole seconds, and no later than the issuer's expiry.
         let end = wanted.not_after.min(self.serving.pki.issuer.not_after());
         Validity { not_after: Millis(end.0 / 1000 * 1000), ..wanted }
     }

@@ -1,7 +1,7 @@
 //! One export stream: it opens a session, compares digests, then carries ordered writes and heartbeats.
 //!
-//! Writes are pipelined up to a window, and answered in order once applied. A write interrupted by an election is retried
-//! after all earlier ones are answered. The state deduplicates by sequence number.
+//! Writes are pipelined up to `MAX_IN_FLIGHT_WRITES`, and answered in order once applied. A write interrupted by an election
+//! is retried after all earlier ones are answered. The state deduplicates by sequence number.
 
 use super::leader_timeout::LeaderlessTimer;
 use super::{AuthenticatedAgent, invalid, refused, unexpected};
@@ -29,9 +29,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
-/// Timeout for the client's first message.
+/// Timeout for the agent's `Open` message, the first on an export stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client may be silent: a few heartbeats longer than a lease.
+/// The idle timeout of an export stream. It is several heartbeats longer than the lease TTL.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum pipelined writes: enough to keep a fast writer busy during a quorum round trip.
 const MAX_IN_FLIGHT_WRITES: usize = 32;
@@ -85,7 +85,7 @@ impl ExportStreamHandler {
     pub(super) async fn run(mut self) -> Result<(), Status> {
         let session = self.open().await?;
         let mut window = InFlightWrites::new();
-        // The retry of the write at the head of the window.
+        // The retry, if one is in progress, of the oldest unanswered write.
         let mut retrying: Option<BoxFuture<'static, WriteAttempt>> = None;
         let mut last_received = Instant::now();
         loop {
@@ -152,12 +152,12 @@ impl ExportStreamHandler {
         let session = SessionId(field::id(&open.session, "session").map_err(|e| invalid(&e))?);
         let instance = InstanceId(field::id(&open.instance, "instance").map_err(|e| invalid(&e))?);
         let uid = field::optional_name(open.uid.as_deref(), "uid").map_err(|e| invalid(&e))?;
-        // A federation below command version 2 cannot store the UID.
+        // Drop the Kubernetes cluster's UID if the federation is below command version 2, which cannot store it.
         let uid = uid.filter(|_| self.serving.replica.state().1.state.meta.cluster_version >= 2);
         let action = Action::OpenSession { cluster: self.agent.id, session, instance, uid };
         let written = self.serving.writer.write(Some(self.agent.principal()), action).await?;
         match written.reply {
-            // A stream opens one session, so the cell is empty.
+            // A stream opens only one session, so setting the cell cannot fail.
             Reply::Session(Ok(())) => self.opened.set(session).unwrap_or_default(),
             Reply::Session(Err(error @ SessionError::NotMember)) => {
                 return Err(Status::permission_denied(error.to_string()));
@@ -233,8 +233,8 @@ impl ExportStreamHandler {
         })
     }
 
-    /// Checks that the session is still current, so that a fenced agent learns it at its next heartbeat, not only at its
-    /// next write.
+    /// Checks that the session is still the cluster's current one, so that an agent whose session was replaced learns that
+    /// at its next heartbeat, not only at its next write.
     fn check_session(&self, session: SessionId) -> Result<(), Status> {
         if self.long_names_withheld && self.serving.supports_long_names() {
             return Err(Status::aborted(
@@ -266,14 +266,16 @@ impl ExportStreamHandler {
             changes.map(|change| Ok(change?.downgrade_to(version))).collect::<Result<Vec<_>, Status>>()?;
         let (cluster, sequence) = (self.agent.id, write.sequence);
         let action = Action::Catalog { cluster, session, sequence, changes };
-        // The agent was told not to send long names, which would stop older servers.
+        // Reject long cluster names while older servers cannot decode them, because they would stop those servers. The agent
+        // was told not to send any.
         if action.version() >= LONG_NAMES_VERSION && !self.serving.supports_long_names() {
             return Err(Status::failed_precondition("a cluster is named by more than 40 characters"));
         }
         Ok((sequence, self.serving.writer.command(Some(self.agent.principal()), action)?))
     }
 
-    /// Compares digests with the state. Runs on a blocking thread, because a large catalog takes a while.
+    /// Compares the agent's catalog digests with the replicated state, and returns the parts that the agent must resend.
+    /// Runs on a blocking thread, because a large catalog takes a while.
     async fn want(&self, digests: pb::Digests) -> Result<pb::Want, Status> {
         let (machine, id) = (self.serving.replica.state(), self.agent.id);
         let compared = tokio::task::spawn_blocking(move || {

@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Maximum undecided commands per forwarding server.
+/// Maximum number of commands from one forwarding server that are proposed but have no outcome yet.
 const MAX_IN_FLIGHT_COMMANDS: usize = 4096;
-/// Maximum outcomes per message.
+/// Maximum number of command outcomes in one reply to a forwarding server.
 const MAX_BATCH_OUTCOMES: usize = 256;
 
 type ForwardOutcomeSender = mpsc::Sender<Result<pb::ForwardedBatch, Status>>;
@@ -95,7 +95,8 @@ impl PeerService {
     /// Checks that the leader can accept a forwarded command. The error is the reply to send.
     fn check_forwarded(&self, by: ServerId, command: &[u8]) -> Result<(), Kind> {
         let refused = |reason| Kind::Refused(pb::Refused { reason });
-        // A retryable error, because a new leader learns the missing facts a moment later.
+        // A retryable error for checks that may pass soon: a new leader learns the state and the other servers' versions and
+        // clocks a moment after its election.
         let not_yet = || Kind::NotLeader(pb::NotLeader { leader: None });
         let command = decode_forwarded(by, command).map_err(refused)?;
         match self.serving.replica.state().1.state.can_apply(&command) {

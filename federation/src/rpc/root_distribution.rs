@@ -1,4 +1,5 @@
-//! Finds the clusters that have not yet received another cluster's roots. A root rotation waits for them.
+//! Finds the clusters that have not yet received another cluster's root certificates. A root rotation waits for those
+//! clusters.
 
 use super::{AuthenticatedAgent, invalid};
 use crate::context::ServerContext;
@@ -26,7 +27,8 @@ impl ServerContext {
     }
 }
 
-/// An agent that applied a view at or after that revision has the roots.
+/// Lists the live clusters that import from or export to the agent's cluster and lack its roots. A cluster has the roots
+/// once its agent has applied a view at or after `published`.
 fn holders(
     state: &State,
     contacts: &AgentContacts,

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// How long one call waits for a new server to catch up. The server retries after that.
+/// How long one `AddServer` call waits for the new server to catch up with the log. After that the new server calls again.
 const LEARNER_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves [`Servers`].
@@ -51,8 +51,8 @@ impl ServersService {
         Ok(())
     }
 
-    /// Makes a server a learner and then records it. The order matters, because a record without membership means an
-    /// unfinished removal. Returns the membership lock and the log index of the record.
+    /// Makes a server a raft learner and then records it in the replicated state. The order matters, because a record
+    /// without membership means an unfinished removal. Returns the membership lock and the log index of the record.
     async fn ensure_learner(
         &self,
         id: ServerId,
@@ -88,7 +88,7 @@ impl ServerContext {
     /// The servers that have a record but are no longer raft members, after an unfinished removal or a recovery.
     pub(crate) async fn removed_but_recorded(&self) -> Vec<ServerId> {
         let recorded = self.replica.state();
-        // Wait for a status at least as new as the state, because an older one lacks the newest members.
+        // Wait for a raft status at least as new as the replicated state, because an older status lacks the newest members.
         let mut status = self.replica.status();
         let Ok(now) = status.wait_for(|s| s.applied >= recorded.0).await else { return Vec::new() };
         recorded.1.state.servers.keys().copied().filter(|id| !now.is_member(*id)).collect()

@@ -1,6 +1,7 @@
-//! Limits the streams of one kind that a cluster's agents may open to this server.
+//! Limits how many streams of one kind (export or watch) a cluster's agents may open to this server.
 //!
-//! Each agent replica uses one, and dead connections may leave a few more. Anything beyond that only ties up server memory.
+//! Each agent replica uses one stream of each kind, and dead connections may leave a few more. Anything beyond that only
+//! ties up server memory.
 
 use super::AuthenticatedAgent;
 use sealane_core::identity::ClusterId;

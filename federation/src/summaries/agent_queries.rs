@@ -13,9 +13,9 @@ use tonic::Status;
 
 /// Maximum concurrent queries per cluster.
 const MAX_OPEN_QUERIES_PER_CLUSTER: usize = 4;
-/// Maximum parts per response.
+/// Maximum number of parts in an agent's response to one diagnostic query.
 const MAX_RESPONSE_PARTS: usize = 256;
-/// Maximum bytes per response, enough for the last 2,000 log lines.
+/// Maximum size of an agent's response to one diagnostic query, enough for the last 2,000 log lines.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 /// A response part, or the error that ends the response.
@@ -60,7 +60,7 @@ impl ResponseBudget {
 #[derive(Debug)]
 struct OpenQuery {
     to: AgentConnectionKey,
-    /// The caller's own number for the query.
+    /// The number that the caller gave the query. It is restored in each response part.
     number: u64,
     bounds: ResponseBudget,
     parts: mpsc::Sender<QueryResponsePart>,
@@ -88,7 +88,7 @@ impl AgentQueryRouter {
         self.open.retain(|_, open| {
             if open.to == key {
                 let why = Status::unavailable("the agent disconnected before its response was complete");
-                // The caller may have disconnected too.
+                // Ignore the send error: the query's caller may have disconnected too.
                 let _ = open.parts.try_send(Err(why));
             }
             open.to != key
@@ -116,7 +116,7 @@ impl AgentQueryRouter {
             TrySendError::Closed(_) => AgentQueryError::NoAgent,
         })?;
         self.last += 1;
-        // Make room for all parts plus a final error.
+        // Size the channel for all response parts plus a final error.
         let (parts, answer) = mpsc::channel(MAX_RESPONSE_PARTS + 1);
         self.open.insert(self.last, OpenQuery { to, number, bounds: ResponseBudget::default(), parts });
         Ok((self.last, answer))

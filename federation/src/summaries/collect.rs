@@ -35,7 +35,7 @@ pub(super) struct CollectionResult {
     pub(super) collected: Arc<CollectedObservations>,
     /// For each cluster, the servers connected to its agent, with the summary received there.
     pub(super) holders: BTreeMap<ClusterId, Vec<(ServerId, Arc<ClusterHealthSummary>)>>,
-    /// The summaries cached from each peer, which it need not resend.
+    /// The summaries cached from each peer server, which that server need not resend.
     cached: BTreeMap<ServerId, PeerSummaryCache>,
 }
 
@@ -47,9 +47,9 @@ struct ServerCollectReply {
     summaries: Vec<(ClusterId, ReplicaSummary)>,
     /// For how many milliseconds each agent has lagged behind the view that this server sent.
     behind: Vec<(ClusterId, u64)>,
-    /// The server's clock, read only if the collect request failed.
+    /// The peer server's clock reading, fetched only if the collect request failed.
     time: Option<Millis>,
-    /// The summaries cached from this server's earlier replies.
+    /// The summaries cached from the same peer server's earlier replies.
     before: PeerSummaryCache,
     /// The summaries that this reply confirmed as current.
     known: PeerSummaryCache,
@@ -76,7 +76,7 @@ pub(super) struct LastResponse {
 }
 
 impl LastResponse {
-    /// The record after one more request.
+    /// Updates the record after a collect request, which the server answered if `is_alive` is set.
     fn next(before: Option<LastResponse>, is_alive: bool, now: Instant) -> LastResponse {
         match before {
             Some(before) if before.missed && !is_alive => before,
@@ -128,8 +128,8 @@ impl ServerCollectReply {
         self.summaries.push((key.0, ReplicaSummary { summary, number, age_ms, clock_ms }));
     }
 
-    /// Whether the server responded at all. A clock reading alone does not count, because then the two reject each other's
-    /// certificates.
+    /// Whether the server responded at all. A clock reading alone does not count, because it means that the two servers
+    /// reject each other's certificates.
     fn is_alive(&self) -> bool {
         self.ended != CollectStatus::Unresponsive || self.health.is_some()
     }
@@ -139,7 +139,8 @@ impl SummaryService {
     /// The cached result if it is younger than [`COLLECT_CACHE_TTL`], otherwise a new one.
     pub(super) async fn gathered(&self) -> Arc<CollectionResult> {
         let all = self.clone();
-        // Use a separate task, so that it survives the first caller's cancellation and concurrent callers share it.
+        // Collect in a separate task, so that the collection survives the first caller's cancellation and concurrent callers
+        // share it.
         let gathering = tokio::spawn(async move {
             let mut last = all.0.gathered.lock().await;
             if let Some((began, cached)) = &*last
@@ -200,7 +201,7 @@ impl SummaryService {
         reply
     }
 
-    /// All servers in the raft group or the state. A joining or leaving server may be in only one.
+    /// All servers in the raft group or the replicated state. A joining or leaving server may be in only one of the two.
     pub(super) fn members(&self) -> BTreeSet<ServerId> {
         let parts = &self.0.parts;
         let raft = parts.replica.status().borrow().clone();
@@ -246,7 +247,8 @@ impl SummaryService {
         {
             let reason = sealane_runtime::error_text::error_chain(&status);
             tracing::debug!(%server, reason, "a server did not return its summaries");
-            // Large clock skew makes certificates fail, which hides the skew itself. So read the clock separately.
+            // Large clock skew makes certificate verification fail, which hides the skew itself. So read the peer's clock
+            // with a separate request that ignores certificate expiry.
             if self.0.parts.writer.clock().agreed_now().is_none() {
                 let response = timeout_at(end, self.0.parts.peers.time_of(server)).await;
                 reply.time = response.ok().and_then(Result::ok);
@@ -292,7 +294,8 @@ impl SummaryService {
             } else {
                 cached.insert(id, reply.known);
             }
-            // The leader gets a report from each server every second.
+            // On the leader, prefer the time of the server's last report, which arrives every second. Otherwise use its last
+            // collect response.
             let at = parts
                 .leasing
                 .server_last_seen(id)
@@ -337,7 +340,7 @@ impl SummaryService {
         let health = self.own_health(&raft, self.own_clock(std::iter::empty()), disk);
         let first = Kind::Server(server_health::to_wire(health));
         let summaries = self.0.store().summaries(Instant::now()).into_iter();
-        // Encode lazily, as the peer reads.
+        // Encode the summaries lazily, as the peer reads the stream.
         let there = peer_cache::cached_by_peer(holds);
         let summaries =
             summaries.map(move |(key, piece)| Kind::Summary(peer_cache::to_wire(key, &piece, &there)));

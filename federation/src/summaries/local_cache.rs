@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of agent replicas per cluster whose summaries are kept.
 const MAX_REPLICAS_PER_CLUSTER: usize = 8;
-/// How long a summary is kept after its connection ends. The agent may reconnect here or at another server.
+/// How long an agent's summary is kept after its connection ends. The agent may reconnect to this server or to another.
 const DISCONNECTED_SUMMARY_TTL: Duration = Duration::from_secs(60);
 /// Maximum memory for all summaries, enough for 500 clusters with 100 KiB each.
 const MAX_TOTAL_BYTES: usize = 64 << 20;
-/// The approximate heap size of the names in one entry.
+/// The approximate heap size of the service and cluster names in one entry of a summary.
 const NAME_OVERHEAD_BYTES: usize = 96;
 
 /// One agent's connection: its cluster, and a number that no other connection to this server has.
@@ -93,8 +93,8 @@ impl SummaryStore {
         self.held.iter().map(|(key, stored)| (*key, piece(stored))).collect()
     }
 
-    /// Makes room for a new connection. Evicts a disconnected one's summary, which the reconnecting agent will resend, or
-    /// else the oldest if the cluster is at its limit.
+    /// Makes room for a cluster's new agent connection. Evicts the summary of a closed connection, which the reconnecting
+    /// agent will resend, or else the cluster's oldest summary if the cluster is at its replica limit.
     fn evict_for_new_connection(&mut self, cluster: ClusterId) {
         let of_cluster = || self.held.range((cluster, 0)..=(cluster, u64::MAX));
         let lost = of_cluster()

@@ -1,8 +1,8 @@
 //! Merges the summaries of an agent's replicas into one for the cluster. Pure.
 //!
 //! Each replica reports its own proxies, so most data is simply concatenated. A proxy that moved between replicas appears in
-//! both for a while, and the connected one wins. If a replica has unlisted sidecars, those that other replicas lost may be
-//! among them, and are omitted.
+//! both summaries for a while, and the connected entry wins. If one replica's proxy list is truncated, sidecars that other
+//! replicas report as disconnected are omitted, because they may have moved to that replica.
 
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, InvalidObjectReport, ProxyRole,
@@ -15,8 +15,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How much older than the newest a summary may be to be merged. Replicas report every ten seconds; one that is silent for
-/// longer is gone, and its proxies have moved to the others.
+/// How much older than a cluster's newest summary another replica's summary may be and still be merged. Replicas report
+/// every ten seconds; one that is silent for longer is gone, and its proxies have moved to the other replicas.
 pub(super) const MAX_REPLICA_SUMMARY_AGE_MS: u64 = 15_000;
 
 /// The summary of one agent replica.
@@ -26,9 +26,9 @@ pub(super) struct ReplicaSummary {
     pub(super) summary: Arc<ClusterHealthSummary>,
     /// The summary's number, unique on the server that received it.
     pub(super) number: u64,
-    /// Milliseconds since it was received.
+    /// Milliseconds since the summary was received.
     pub(super) age_ms: u64,
-    /// The replica's clock offset at that time.
+    /// How far the replica's clock was ahead of the servers' agreed time when the summary was received.
     pub(super) clock_ms: i64,
 }
 

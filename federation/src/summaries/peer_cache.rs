@@ -1,4 +1,4 @@
-//! Caches a peer's summaries, so that it sends each only once. Pure.
+//! Caches the agent summaries received from a peer server, so that the peer sends each only once. Pure.
 
 use super::local_cache::AgentConnectionKey;
 use super::merge::ReplicaSummary;
@@ -9,7 +9,8 @@ use sealane_proto::servers::v1 as pb;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The summaries received from one peer, by its connections, with its summary numbers.
+/// The agent summaries received from one peer server, keyed by that server's agent connections, each with the sequence
+/// number that the server assigned.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PeerSummaryCache(BTreeMap<AgentConnectionKey, (u64, Arc<ClusterHealthSummary>)>);
 
@@ -37,7 +38,8 @@ impl PeerSummaryCache {
         }
     }
 
-    /// Adds the previous cache after an incomplete reply, so that the next reply gets further.
+    /// Adds the entries of the previous cache after an incomplete reply, so that the peer need not resend them and its next
+    /// reply gets further.
     pub(super) fn with(mut self, before: PeerSummaryCache, max: usize) -> PeerSummaryCache {
         let free = max.saturating_sub(self.0.len());
         for (key, cached) in before.0.into_iter().take(free) {

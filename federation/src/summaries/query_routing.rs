@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-/// The timeout for a whole answer, including its last part.
+/// The timeout for an agent's whole answer to a diagnostic query, including the last part.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for another server to accept or reject a forwarded query.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);

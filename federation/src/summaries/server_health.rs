@@ -108,7 +108,7 @@ impl DiskMonitor {
         if !self.0.polling.swap(true, Ordering::AcqRel) {
             let disk = self.0.clone();
             let poll = tokio::task::spawn_blocking(move || disk.poll());
-            // After a timeout the poll continues, and its result serves the next caller.
+            // After a timeout the disk poll continues in the background, and its result serves the next caller.
             let _ = timeout(STATVFS_TIMEOUT, poll).await;
         }
         *self.0.last.lock().unwrap_or_else(PoisonError::into_inner)

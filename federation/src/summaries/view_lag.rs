@@ -7,10 +7,10 @@ use sealane_core::time::Revision;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// Revisions sent within this window share one entry.
+/// View revisions sent to an agent within this time of each other share one entry in the lag tracker.
 const COALESCE_WINDOW: Duration = Duration::from_secs(1);
-/// The maximum number of entries per connection. Beyond it, the oldest entries stay and the last entry takes the newest
-/// revision.
+/// The maximum number of unapplied revisions tracked per agent connection. Beyond it, the oldest entries stay and the last
+/// entry takes the newest revision.
 const MAX_ENTRIES_PER_CONNECTION: usize = 60;
 
 /// Sent revisions with their send times, by connection, oldest first.

@@ -147,7 +147,8 @@ impl WebAuthenticator {
             now: clock::now(),
         };
         let person = token.verify_id_token(&keys, &expected).map_err(|refusal| match refusal {
-            // Signing in again would not help.
+            // Respond with 403 instead of 401: the token omits the user's groups because there are too many, and signing in
+            // again would not help.
             IdTokenError::GroupsOverage(_) => WebAuthRejection(StatusCode::FORBIDDEN, refusal.to_string()),
             _ => WebAuthRejection::unauthorized(refusal),
         })?;

@@ -92,7 +92,7 @@ impl PageApiClient {
         let status = response.status();
         let body = to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await;
         let body = body.map_err(|error| internal_error(&error))?;
-        // Parsing a large response is slow and must not delay the streams.
+        // Parse on a blocking thread: a large response is slow to parse and must not delay the agents' streams.
         let read = tokio::task::spawn_blocking(move || parse_response(status, &body)).await;
         read.map_err(|error| internal_error(&error))?
     }

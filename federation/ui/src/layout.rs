@@ -42,7 +42,7 @@ pub(super) struct HtmlPage {
     pub(super) title: String,
     /// The navigation section that the page belongs to.
     pub(super) section: NavSection,
-    /// The freshness of the page's data; `None` for a static page.
+    /// The revision and age of the page's data; `None` for a static page.
     pub(super) freshness: Option<Freshness>,
     /// The content below the heading.
     pub(super) content: Markup,

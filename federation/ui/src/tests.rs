@@ -142,7 +142,8 @@ fn service_pages_escape_user_input() {
         traffic: Ok(traffic_of(&evil)),
         explanation: Some(Ok(answer(&fresh(explanation)))),
     };
-    // Typed input does not pass through the API, and browsers ignore control characters in an input field.
+    // Use a harmless caller name: typed input does not pass through the API's escaping, and browsers ignore control
+    // characters in an input field.
     assert_escaped("service", service::render(&answers, "east", NOW));
 }
 
@@ -203,7 +204,7 @@ fn map_node_count_is_bounded() {
         (html.matches("<circle").count(), worst)
     };
     assert_eq!(drawn(3, 1, json!({})), (3, "c0002".to_owned()));
-    // Grouped by region, then the worst clusters of one region.
+    // With many clusters, the map groups them by region. Within one region it shows only the worst clusters.
     assert_eq!(drawn(300, 4, json!({})), (4, "c0299".to_owned()));
     assert_eq!(drawn(300, 4, json!({"region": "r3"})), (16, "c0299".to_owned()));
     assert_eq!(drawn(300, 1, json!({"q": "C001"})), (10, "c0010".to_owned()));

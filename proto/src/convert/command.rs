@@ -121,7 +121,7 @@ impl Wire for TokenScope {
                 exports: required(m.exports, "cluster.exports")?,
                 imports: required(m.imports, "cluster.imports")?,
             }),
-            // The id is 0 in a command, because `apply` assigns it.
+            // Accept server id 0 here: a command carries 0, because `apply` assigns the id.
             Kind::Server(number) => Ok(TokenScope::ServerRecord { id: ServerId(number) }),
             Kind::Member(number) => Ok(TokenScope::Member { id: ClusterId(number) }),
         }

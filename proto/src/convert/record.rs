@@ -18,11 +18,11 @@ use std::sync::Arc;
 
 /// The newest record version that this build reads and writes.
 ///
-/// 2: admissions, and the UID of a cluster.
+/// Version 2 added admissions and the UID of a cluster.
 ///
-/// 3: readmitted clusters and their tokens, and a server's state capacity.
+/// Version 3 added readmitted clusters and their tokens, and a server's state capacity.
 ///
-/// 4: admissions managed by Admission objects.
+/// Version 4 added admissions managed by Admission objects.
 pub(super) const RECORD_VERSION: u32 = 4;
 
 /// The lowest version that can represent the record, so that older builds can read records without new fields.

@@ -1,6 +1,6 @@
 //! Conversions of connection stats, which proxies report to their agent and agents to the servers.
 //!
-//! Receivers keep these in memory, so the message, each list and each text have a size limit.
+//! Receivers keep the stats in memory, so the message, each list and each text have a size limit.
 
 use super::field::{check_max_len, list, name, optional, required, texts, to_list};
 use super::{InvalidMessage, Wire, WireEnum, wire_enum};
@@ -17,7 +17,7 @@ use sealane_core::time::Millis;
 
 /// The maximum size of one proxy's report.
 const MAX_PROXY_STATS_BYTES: usize = 512 * 1024;
-/// The maximum number of entries in one list.
+/// The maximum number of entries in each list of a summary or a proxy's stats report.
 const MAX_LIST_ENTRIES: usize = 1_000;
 
 wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node]);

@@ -160,7 +160,8 @@ fn unreached(m: &wire::UnreachedCluster) -> Result<(ClusterName, UnreachableReas
     Ok((name(&m.cluster, "cluster")?, UnreachableReason::from_number(m.exactly, "exactly").unwrap_or(legacy)))
 }
 
-/// The closest reason that the first release knows. Its agents reject a whole view that has an unknown reason.
+/// The closest unreachable reason that the first release knows. Agents of that release reject a whole view that has an
+/// unknown reason.
 fn legacy_reason(why: UnreachableReason) -> UnreachableReason {
     match why {
         UnreachableReason::NoGateway | UnreachableReason::NoPort | UnreachableReason::ClusterWithdrawn => why,

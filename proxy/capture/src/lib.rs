@@ -1,4 +1,5 @@
-//! `sealane capture`: installs the nftables rules that redirect a pod's connections to its sidecar.
+//! `sealane capture`: installs the nftables rules that redirect a pod's connections to its sidecar. It is the counterpart of
+//! the iptables setup in Linkerd's proxy-init and Istio's istio-init.
 //!
 //! It runs once, as the pod's first init container. It is the only privileged part of a sidecar (CAP_NET_ADMIN, in the
 //! pod's network namespace only). Building the rules and encoding the messages are pure; this file has the netlink
@@ -21,7 +22,8 @@ use sealane_core::net::cidr::Cidr;
 use std::num::NonZeroU16;
 use std::{fs, io};
 
-/// The buffer for the kernel's replies. Each is a header, followed by the rejected message in case of an error.
+/// The size of the buffer for the kernel's netlink replies. Each reply is a header, followed by the rejected message in case
+/// of an error.
 const RECV_BUFFER_SIZE: usize = 64 * 1024;
 
 /// The file that lists a pod's IPv6 addresses. It is missing if IPv6 is disabled.
@@ -49,11 +51,12 @@ pub struct CaptureArgs {
     /// Do not capture connections to this port. Repeat the option for several ports.
     #[arg(long = "exclude-port", value_name = "PORT")]
     pub excluded_ports: Vec<NonZeroU16>,
-    /// Capture connections from this source port even though they are the sidecar's: the port of its --test-capture.
+    /// Capture the sidecar's own connections from this source port, which are otherwise excluded. Use the port of the
+    /// sidecar's --test-capture.
     #[arg(long, value_name = "PORT")]
     pub test_port: Option<NonZeroU16>,
-    /// The port of the sidecar's --inbound. While the sidecar restarts, connections of other proxies to it wait, as the
-    /// pod's own connections do.
+    /// The port of the sidecar's --inbound. While the sidecar restarts, other proxies' connections to this port wait instead
+    /// of being refused at once, as the pod's own connections do.
     #[arg(long, value_name = "PORT")]
     pub peer_port: Option<NonZeroU16>,
     /// Also capture inbound connections, and redirect them to this port: that of the sidecar's --capture-inbound.
@@ -90,7 +93,8 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
         .with_context(|| format!("cannot redirect this pod's connections to its sidecar ({FALLBACK_HINT})"))
 }
 
-/// Whether the pod has an IPv6 address other than loopback. Each line ends with an interface name.
+/// Whether the pod has an IPv6 address other than loopback. `list` is the content of /proc/net/if_inet6, where each line
+/// ends with an interface name.
 fn has_ipv6(list: &str) -> bool {
     list.lines().any(|line| line.split_whitespace().next_back().is_some_and(|interface| interface != "lo"))
 }
@@ -106,7 +110,8 @@ fn apply_batch(batch: &nfnetlink::NftBatch) -> Result<()> {
     ensure!(sent == batch.bytes.len(), "the kernel accepted only a part of the rules");
     let mut buffer = vec![0_u8; RECV_BUFFER_SIZE];
     loop {
-        // The kernel processes and answers the batch before `send` returns, so a blocking read could hang forever.
+        // Read without blocking: the kernel answers the batch before `send` returns, so a blocking read for a missing reply
+        // would hang forever.
         let (_, length) = match recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT) {
             Ok(received) => received,
             Err(Errno::INTR) => continue,

@@ -117,7 +117,7 @@ fn append_message(
 pub(super) struct NetlinkAck {
     /// The errno; 0 on success.
     pub(super) error: i32,
-    /// The message's sequence number. That of the batch's begin message refers to the whole batch.
+    /// The sequence number of the acknowledged message. The number of the batch's begin message refers to the whole batch.
     pub(super) sequence: u32,
 }
 

@@ -1,4 +1,5 @@
-//! The nftables rules, for each address family that has something to capture.
+//! The nftables traffic capture rules (the counterpart of iptables REDIRECT rules), for each address family that has
+//! something to capture.
 //!
 //! - Outbound TCP to the captured ranges is redirected to the sidecar, except the sidecar's own traffic, pod-local traffic
 //!   and exclusions.
@@ -17,8 +18,8 @@ const INBOUND_CHAIN: &str = "inbound";
 const RESTART_CHAIN: &str = "restart";
 const REFUSED_PORTS_SET: &str = "waited";
 
-/// How long a refused source port is remembered: longer than the SYN retransmission delay (1 s), and shorter than a busy
-/// caller takes to reuse its ports.
+/// How long a caller's source port is remembered after its first RST was dropped: longer than the SYN retransmission delay
+/// (1 s), and shorter than a busy caller takes to reuse its ports.
 const REFUSED_PORT_TTL_MS: u64 = 2_000;
 
 // The following constants are from `linux/netfilter/nf_tables.h`, `linux/netfilter.h` and `linux/netlink.h`.
@@ -34,7 +35,7 @@ const HOOK_OUTPUT: u32 = 3;
 const VERDICT_ACCEPT: i32 = 1;
 const VERDICT_DROP: i32 = 0;
 const VERDICT_RETURN: i32 = -5;
-/// The registers: one for the verdict, one for data.
+/// The nftables register that holds a rule's verdict.
 const VERDICT_REGISTER: u32 = 0;
 const DATA_REGISTER: u32 = 1;
 const CMP_EQUAL: u32 = 0;
@@ -50,7 +51,8 @@ const TYPE_PORT: u32 = 13;
 const TCP: u8 = 6;
 /// The interface index of `lo` in every network namespace.
 const LOOPBACK_INTERFACE_INDEX: u32 = 1;
-/// The offset and length of TCP header fields.
+/// The offset and length of the source port in the TCP header. The following constants describe other header fields in the
+/// same way.
 const SOURCE_PORT: (u32, u32) = (0, 2);
 const TARGET_PORT: (u32, u32) = (2, 2);
 const TCP_SEQUENCE_FIELD: (u32, u32) = (4, 4);
@@ -70,7 +72,7 @@ pub(super) struct CaptureRules<'a> {
     pub(super) excluded_ranges: &'a [Cidr],
     /// The ports that are not captured.
     pub(super) excluded_ports: &'a [NonZeroU16],
-    /// The source port of the capture test, which is captured although it is the sidecar's.
+    /// The source port of the sidecar's capture test. Connections from it are captured although they are the sidecar's own.
     pub(super) test_port: Option<u16>,
     /// The inbound capture, if enabled.
     pub(super) inbound: Option<InboundRules<'a>>,
@@ -154,7 +156,7 @@ impl CaptureRules<'_> {
                 NLM_F_CREATE,
                 chain(OUTBOUND_CHAIN, "nat", (HOOK_OUTPUT, -100)),
             ),
-            // Run before conntrack, which would treat the RST as the end of the connection.
+            // Run this chain before conntrack, which would treat the dropped RST as the end of the connection.
             message(
                 "a filter chain",
                 NEW_CHAIN,
@@ -187,7 +189,7 @@ impl CaptureRules<'_> {
         if let Some(port) = self.test_port {
             let is_sidecar = vec![meta(META_SOCKET_UID), compare(CMP_EQUAL, &self.user.to_ne_bytes())];
             let is_test = vec![field(TRANSPORT_HEADER, SOURCE_PORT), compare(CMP_EQUAL, &port.to_be_bytes())];
-            // Before the rule that excludes the sidecar's other traffic.
+            // Insert the capture test's rule before the rule that excludes the sidecar's other traffic.
             rules.insert(1, [is_sidecar, is_test, redirect(self.port)].concat());
         }
         let of_family = |ranges: &[Cidr]| -> Vec<(IpAddr, u8)> {
@@ -229,7 +231,8 @@ fn exclude_port(port: NonZeroU16) -> Vec<NetlinkAttributes> {
     vec![field(TRANSPORT_HEADER, TARGET_PORT), is_port, decide(VERDICT_RETURN)]
 }
 
-/// Rules that drop the first RST from a port without a listener. Such an RST follows no data, so its sequence number is 0.
+/// Rules that drop the first RST from a sidecar port without a listener, so that the caller retransmits its SYN while the
+/// sidecar restarts. Such an RST follows no data, so its sequence number is 0.
 fn restart_rules(port: u16) -> [Vec<NetlinkAttributes>; 2] {
     let refusal = || {
         vec![
@@ -264,7 +267,7 @@ fn chain(name: &str, kind: &str, (hook, priority): (u32, i32)) -> NetlinkAttribu
     NetlinkAttributes::default().text(1, TABLE_NAME).text(3, name).nested(4, &hook).text(7, kind)
 }
 
-/// The set of source ports that were refused once.
+/// The nftables set of caller source ports whose first RST was dropped.
 fn refused_ports_set() -> NetlinkAttributes {
     let size = NetlinkAttributes::default().number(1, u16::MAX.into());
     NetlinkAttributes::default()
@@ -292,7 +295,7 @@ fn value(bytes: &[u8]) -> NetlinkAttributes {
     NetlinkAttributes::default().bytes(1, bytes)
 }
 
-/// Loads packet metadata.
+/// An nftables expression that loads packet metadata into the data register.
 fn meta(key: u32) -> NetlinkAttributes {
     expression("meta", &NetlinkAttributes::default().number(2, key).number(1, DATA_REGISTER))
 }
@@ -307,7 +310,7 @@ fn field(header: u32, (offset, length): (u32, u32)) -> NetlinkAttributes {
     expression("payload", &data)
 }
 
-/// Masks the loaded value.
+/// An nftables expression that applies a bit mask to the data register.
 fn mask(bits: &[u8]) -> NetlinkAttributes {
     let length = u32::try_from(bits.len()).expect("a mask is at most as long as an address");
     let data =
@@ -315,7 +318,7 @@ fn mask(bits: &[u8]) -> NetlinkAttributes {
     expression("bitwise", &data.nested(4, &value(bits)).nested(5, &value(&vec![0; bits.len()])))
 }
 
-/// Ends the rule for packets that fail the comparison.
+/// An nftables expression that compares the data register with a value. The rule ends for packets that fail the comparison.
 fn compare(operation: u32, with: &[u8]) -> NetlinkAttributes {
     expression(
         "cmp",

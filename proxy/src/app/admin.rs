@@ -1,5 +1,6 @@
-//! The admin listener: liveness, readiness, metrics, the config dump and the connection log. Plain HTTP, on loopback by
-//! default. No response contains a secret. Remote clients can reach only the probe and metrics routes.
+//! The admin listener, the counterpart of Envoy's admin interface: liveness, readiness, metrics, the config dump and the
+//! connection log. Plain HTTP, on loopback by default. No response contains a secret. Remote clients can reach only the
+//! probe and metrics routes.
 
 mod dump;
 
@@ -24,12 +25,12 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-/// Concurrent connections; further ones wait. With [`HEADER_READ_TIMEOUT`] it bounds how long idle connections can delay a
-/// probe.
+/// Maximum concurrent admin connections; further ones wait. With [`HEADER_READ_TIMEOUT`] it bounds how long idle connections
+/// can delay a health probe.
 const MAX_CONNECTIONS: usize = 512;
 /// Timeout for reading the request headers.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections are closed at this age. Scrapers reconnect.
+/// Admin connections are closed at this age. Metrics scrapers reconnect.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(300);
 
 /// State of the admin listener.
@@ -91,10 +92,11 @@ pub(crate) enum ProxyHeader {
     Optional,
 }
 
-/// Serves forever, also while the proxy drains.
+/// Serves the admin listener forever, also while the proxy drains.
 pub(crate) async fn serve(state: Arc<ProxyAdminState>, listener: TcpListener, proxy_header: ProxyHeader) {
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    // Without a limit, any remote client could use up all slots, and the kubelet would restart a healthy proxy.
+    // Limit remote clients separately. Otherwise one could use up all admin connection slots, and the kubelet would restart
+    // a healthy proxy.
     let limiter = ConnectionLimiter::new(ListenerLimits::for_probe_port());
     loop {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
@@ -114,7 +116,8 @@ pub(crate) async fn serve(state: Arc<ProxyAdminState>, listener: TcpListener, pr
                             None => std::future::pending().await,
                         }
                     };
-                    // Cut off slow clients. They can repeat the request.
+                    // Close the connection at its maximum age, or when the limiter evicts it. The client can repeat the
+                    // request.
                     tokio::select! {
                         _ = tokio::time::timeout(MAX_CONNECTION_AGE, connection(state, stream, origin, proxy_header)) => {}
                         () = evicted => {}
@@ -163,7 +166,7 @@ async fn connection(
     }
     let service = service_fn(move |request: Request<Incoming>| {
         let response = if request.headers().contains_key(header::ORIGIN) {
-            // Only browsers send `Origin`, on behalf of a web page.
+            // Reject requests with `Origin`: only browsers send it, on behalf of a web page.
             text(StatusCode::FORBIDDEN, "requests from web pages are not allowed\n")
         } else {
             answer(&state, origin, request.method(), request.uri().path())

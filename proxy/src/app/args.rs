@@ -155,10 +155,11 @@ pub(crate) enum Role {
 }
 
 impl Role {
-    /// Rejects an identity of the other role, for which the agent would send no configuration.
+    /// Rejects a gateway identity for a sidecar, and any other identity for a gateway. The agent would send no configuration
+    /// for either.
     ///
     /// # Errors
-    /// The error says how to get the right identity.
+    /// Fails if the identity is for the other role. The error says how to get the right identity.
     fn check_identity(self, id: &SpiffeId, credential: CredentialKind) -> anyhow::Result<()> {
         let of_gateway = *id == SpiffeId::gateway(id.trust_domain());
         let (role, token, account) = match self {
@@ -207,10 +208,10 @@ impl Args {
         inapplicable.map(|(flag, _, _, why)| (flag, why))
     }
 
-    /// Rejects an identity of the other role.
+    /// Rejects an identity that does not match `--role`.
     ///
     /// # Errors
-    /// The error says how to get the right identity.
+    /// Fails if the identity is for the other role. The error says how to get the right identity.
     pub(crate) fn check_identity(&self, id: &SpiffeId) -> anyhow::Result<()> {
         let credential = match self.service_account_token_file {
             Some(_) => CredentialKind::ServiceAccount,

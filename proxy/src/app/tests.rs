@@ -1,4 +1,4 @@
-//! Tests of a proxy against a mock agent: enrollment by token, the config stream, and restarts without either.
+//! Tests of a proxy against a mock agent: enrollment by token, the config stream, and restarts without a token or an agent.
 
 use super::*;
 use crate::config::items::ConfigItem;
@@ -576,7 +576,7 @@ async fn gateway_gets_delegated_certificate_from_agent() {
     let background = serve(args, Drain::default()).await.unwrap();
     assert!(crate::role::tests::read_response(gateway_addr).await.is_err());
     let connections: serde_json::Value = serde_json::from_str(&get(admin, "/connections").await.1).unwrap();
-    // The gateway got a certificate, but had no endpoint.
+    // This reason shows that the gateway got its delegated certificate, and failed only for lack of an endpoint.
     assert_eq!(connections[0]["reason"], "this cluster has no route to any of its endpoints");
     assert_eq!(connections[0]["service"], "shop/cart");
     drop(background);
@@ -677,7 +677,7 @@ async fn a_certificate_that_expired_while_the_agent_was_away_is_renewed_when_it_
     assert_eq!(get(admin, "/readyz").await, (200, "ok\n".into()), "its application lives");
     drop(background);
 
-    // A proxy that restarts meanwhile has only a used token, and does not need one.
+    // A proxy that restarts while the agent is down has only a used token, and does not need a new one.
     let (args, admin) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
     measured(admin, "sealane_proxy_certificate_expired 1").await;

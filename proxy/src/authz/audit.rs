@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// The maximum number of entries, which is also the limit of one report to the agent.
+/// The maximum number of caller and policy pairs that are counted, which is also the limit of one report to the agent.
 const MAX_ENTRIES: usize = 64;
 
 /// The outcome of an audited call.

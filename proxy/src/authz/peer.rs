@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 /// A cluster that this proxy calls, is called by, or probes.
 #[derive(Debug)]
 pub(crate) struct PeerCluster {
-    /// The pod's name.
+    /// The peer cluster's name.
     pub(crate) name: ClusterName,
     /// The peer cluster's trust domain.
     pub(crate) trust_domain: TrustDomain,
@@ -21,7 +21,7 @@ pub(crate) struct PeerCluster {
     pub(crate) imports_from_us: bool,
     /// Whether the peer is this proxy's own cluster.
     pub(crate) own: bool,
-    /// The addresses of its gateways, which are probed.
+    /// The addresses of the peer cluster's gateways, which this proxy probes.
     pub(crate) probes: Vec<GatewayAddress>,
     /// Cancelled when the cluster is removed, which terminates its connections.
     pub(crate) removed: CancellationToken,

@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// A policy's action for callers that it does not match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PolicyMode {
-    /// Deny them.
+    /// Deny callers that the policy does not match.
     Enforce,
-    /// Allow and report them.
+    /// Allow and report callers that the policy does not match.
     Audit,
 }
 
@@ -44,7 +44,8 @@ pub(crate) struct AccessPolicy {
 /// access.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct AccessRule {
-    /// SPIFFE IDs, in which `*` matches any run of characters. An ID that a gateway attests differs from the workload's own.
+    /// The SPIFFE IDs that the rule matches; `*` matches any run of characters. The ID that a gateway attests for a workload
+    /// differs from that workload's own ID.
     pub(crate) identities: Vec<String>,
     /// The caller clusters that the rule matches.
     pub(crate) clusters: Vec<String>,

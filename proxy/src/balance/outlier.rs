@@ -1,5 +1,6 @@
-//! Passive outlier detection. An endpoint that fails is ejected for 1 s, doubling each time up to 30 s. It is then
-//! half-open: one trial connection uses it, and all others treat it as ejected until the trial ends.
+//! Passive outlier detection, a per-endpoint circuit breaker (Linkerd's failure accrual). An endpoint that fails is ejected
+//! for 1 s, doubling each time up to 30 s. It is then half-open: one trial connection uses it, and all others treat it as
+//! ejected until the trial ends.
 //!
 //! Failures of connections that began before the last ejection ended are ignored. They may share one cause, as when an
 //! application restarts under a dozen connections.
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 const INITIAL_EJECTION_PERIOD_MS: u64 = 1_000;
 const MAX_EJECTION_PERIOD_MS: u64 = 30_000;
-/// How long a trial connection may take before another one may start.
+/// How long the trial connection to a half-open endpoint may take before another trial may start.
 const TRIAL_TIMEOUT_MS: u64 = 5_000;
 
 /// The ejection state of an endpoint.
@@ -32,7 +33,7 @@ pub(crate) struct EndpointHealth {
     failures: AtomicU32,
     /// The end of the ejection or of the running trial; 0 = healthy.
     ejected_until: AtomicU64,
-    /// When the last ejection ends.
+    /// When the last ejection ends. Failures of connections that began before this time are ignored.
     last_ejection_end: AtomicU64,
     /// Whether a background probe is running, which decides when the ejection ends.
     is_probing: AtomicBool,
@@ -76,7 +77,7 @@ impl EndpointHealth {
         self.ejected_until.swap(now + period, Ordering::Relaxed) == 0
     }
 
-    /// Claims the background probe; false if one is running.
+    /// Claims the right to run this endpoint's background probe. Returns false if a probe is already running.
     pub(super) fn start_probing(&self) -> bool {
         !self.is_probing.swap(true, Ordering::Relaxed)
     }
@@ -140,7 +141,7 @@ mod tests {
         let failed: Vec<bool> = (0..12).map(|n| health.record_failure(900 + n, 1_000 + n)).collect();
         assert_eq!((failed[0], failed[1..].contains(&true)), (true, false));
         assert_eq!(health.stats(1_000), (1, 1_000));
-        // A fallback attempt during the ejection does not extend it either.
+        // A failed last-resort attempt during the ejection does not extend the ejection either.
         health.record_failure(1_500, 1_600);
         assert_eq!(health.stats(1_000), (1, 1_000));
     }

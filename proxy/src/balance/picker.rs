@@ -24,7 +24,8 @@ pub(crate) struct CandidateState {
 pub(crate) enum PickSeed {
     /// A random number, for a weighted random choice.
     Random(u64),
-    /// A client's hash. It selects the same endpoint each time, in every proxy.
+    /// The hash of the client's address, for ClientIP session affinity. It selects the same endpoint each time, in every
+    /// proxy.
     Client(u64),
 }
 
@@ -43,8 +44,8 @@ pub(crate) fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Picks the candidate for the next attempt: by weight, from the first priority that has one that is not ejected. If all are
-/// ejected, picks the best of those.
+/// Picks the candidate for the next attempt: by weight, from the first priority that has a candidate that is not ejected. If
+/// all are ejected, picks among the ejected ones in the same way.
 pub(crate) fn pick(candidates: &[CandidateState], seed: PickSeed) -> Option<usize> {
     let open = |c: &CandidateState| !c.tried && c.weight > 0;
     weighted(candidates, seed, |c| open(c) && c.state != EjectionState::Ejected)
@@ -61,7 +62,8 @@ fn weighted(
     let random = match seed {
         PickSeed::Random(random) => random,
         PickSeed::Client(client) => {
-            // All routes to one endpoint have the same hash. Spread clients over them.
+            // All routes to one endpoint have the same affinity hash, so break ties per client to spread clients over those
+            // routes.
             let tie_break = |at: usize| mix(client ^ at as u64);
             let nearest = of_priority().min_by(|(at, a), (bt, b)| {
                 distance(client, a)

@@ -1,15 +1,17 @@
 //! Limits the connections that are opened to an application for callers that have not authenticated yet.
 //!
-//! The proxy connects to the application before the handshake, so that a dead application fails the handshake and the caller
-//! retries elsewhere. If the caller then fails to authenticate, the application sees an empty connection. That uses one of
-//! its slots, and some applications block a host after a few of those in a row. So pending callers, plus those that failed
-//! since the last success, share a small limit. Above it, a caller must authenticate first.
+//! The proxy connects to the application before the TLS handshake ends, so that a dead application fails the handshake and
+//! the caller retries elsewhere. If the caller then fails to authenticate, the application sees an empty connection. That
+//! uses one of the application's connection slots, and some applications block a host after a few empty connections in a
+//! row. So pending callers, plus those that failed since the last success, share a small limit. Above it, a caller must
+//! authenticate first.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// The limit for pending plus empty connections. MySQL may block a host after ten.
+/// The limit for connections to an application whose caller has not authenticated yet, plus those whose caller failed to
+/// since the last success. MySQL may block a host after ten empty connections.
 const MAX_PREAUTH_CONNECTS: u32 = 3;
 
 /// Whether the caller has authenticated when the proxy connects to the application.
@@ -59,7 +61,7 @@ enum ConnectOutcome {
     Harmless,
     /// The connection closed without any data.
     Empty,
-    /// A connection that the application has not accepted.
+    /// The application has not accepted the connection yet.
     Connecting,
 }
 
@@ -93,8 +95,9 @@ impl PreauthLimiter {
         })
     }
 
-    /// Like `try_acquire`, but delays `None` while connects are pending, until one succeeds. A finished handshake ties the
-    /// caller to this endpoint, so it must not finish while the application may be dead or hung.
+    /// Like `try_acquire`, but while other connects to the application are pending, waits for one to succeed before
+    /// returning `None`. A finished handshake ties the caller to this endpoint, so the handshake must not finish while the
+    /// application may be dead or hung.
     pub(crate) async fn acquire(self: &Arc<Self>, caller: CallerAuth) -> Option<PreauthPermit> {
         let connected = self.connected.load(Ordering::SeqCst);
         loop {

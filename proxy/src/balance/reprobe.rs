@@ -1,4 +1,5 @@
-//! Background probes of unresponsive endpoints, so that no call has to wait on one to learn whether it has recovered.
+//! Active health checks (background probes) of unresponsive endpoints, so that no call has to wait on such an endpoint to
+//! learn whether it has recovered.
 //!
 //! A probe repeats the connection attempt that got no response, without carrying a call. An application sees one empty
 //! connection when its endpoint recovers. An endpoint that refuses quickly needs no probe: a call can try it cheaply.
@@ -9,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The pause before each probe.
+/// The pause before each background probe of an unresponsive endpoint.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps an ejected endpoint ejected until `probe` succeeds, or fails faster than `hedge_delay`.
 ///
-/// At most one probe runs for each endpoint. It ends when the endpoint leaves the configuration, so it must not hold `health`.
+/// At most one probe task runs for each endpoint. The task ends when the endpoint leaves the configuration and `health` is
+/// dropped, so `probe` must not hold a strong reference to `health`.
 pub(crate) fn spawn<F>(
     health: &Arc<EndpointHealth>,
     hedge_delay: Duration,

@@ -1,5 +1,5 @@
-//! Decides whether a failed connection is retried and whether its endpoint is ejected. Ejecting an endpoint that is not at
-//! fault would only reduce capacity.
+//! The retry policy: decides whether a failed connection is retried and whether its endpoint is ejected. Ejecting an
+//! endpoint that is not at fault would only reduce capacity.
 
 use rustix::io::Errno;
 use std::io;
@@ -11,7 +11,7 @@ pub(crate) fn is_local_exhaustion(error: &io::Error) -> bool {
         || error.kind() == io::ErrorKind::AddrNotAvailable
 }
 
-/// Why a connection to a peer failed after our side of the handshake.
+/// Why a connection to a peer proxy failed after this proxy finished its side of the TLS handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailureCause {
     /// The local application's side failed.
@@ -50,8 +50,8 @@ pub(crate) enum RetryDecision {
     Fail,
 }
 
-/// Decides on a retry. A peer that rejects our certificate has forwarded nothing, so the data can be replayed. After any
-/// other peer failure that is unknown.
+/// Decides on a retry. A peer that rejects this proxy's certificate has forwarded nothing, so buffered data can be replayed.
+/// After any other peer failure, the data may already have reached the application.
 pub(crate) fn decide_retry(cause: FailureCause, replay: ReplayState) -> RetryDecision {
     match (cause, replay) {
         (FailureCause::Application | FailureCause::CertExpired, _) => RetryDecision::Fail,

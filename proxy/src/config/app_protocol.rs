@@ -1,8 +1,8 @@
 //! The application protocol of a port: the extension point for HTTP. All ports are opaque today, whatever their Service
 //! declares.
 //!
-//! The protocol comes from the declaration, once per config change. Connections are never sniffed, because a server-first
-//! protocol would wait forever.
+//! There is no protocol detection: the protocol comes from the Service's declaration, once per config change. Connections
+//! are never sniffed, because a server-first protocol would wait forever.
 
 use sealane_core::model::service::Port;
 

@@ -54,7 +54,7 @@ pub(crate) struct SnapshotBuilder {
     on_kubernetes: bool,
     /// This proxy's region and zone.
     locality: Locality,
-    /// Whether the locality changed since the choices were built.
+    /// Whether this proxy's locality changed since the upstream choices of the imports were built.
     locality_changed: bool,
     version: u64,
     revision: Revision,
@@ -72,7 +72,7 @@ pub(crate) struct SnapshotBuilder {
     claims: BTreeMap<SocketAddr, BTreeSet<ServiceKey>>,
     gateway_ports: GatewayPortTable,
     client_tls: BTreeMap<ClientTlsKey, Weak<rustls::ClientConfig>>,
-    /// Each session pool, with its TLS configuration. New roots need new sessions.
+    /// Each session pool, with the TLS configuration that it was created for. New root certificates need a new pool.
     pools: BTreeMap<PoolCacheKey, (Weak<SessionPool>, Weak<rustls::ClientConfig>)>,
     health: BTreeMap<HealthKey, Weak<EndpointHealth>>,
     loads: BTreeMap<SocketAddr, Weak<AtomicU32>>,
@@ -259,7 +259,8 @@ impl SnapshotBuilder {
         self.sweep();
     }
 
-    /// Drops unused cache entries, once they could be as many as the used ones.
+    /// Drops unused cache entries once the largest cache reaches `sweep_at`, which is about twice its size after the last
+    /// sweep.
     fn sweep(&mut self) {
         let cached = |b: &SnapshotBuilder| {
             let backends = b.health.len().max(b.loads.len()).max(b.preauth.len());
@@ -368,8 +369,8 @@ impl SnapshotBuilder {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
                 let existing = self.affinity_choices(item, port, candidate);
-                // Pods that started while no server was reachable are behind the same gateway. If no known endpoint answers,
-                // let the gateway choose.
+                // Add the gateway itself as a last resort, and let it pick the endpoint: it also knows pods that started
+                // while no federation server was reachable.
                 let rest = (!existing.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
                 choices.extend(existing);
                 let candidate = rest.as_ref().unwrap_or(candidate);
@@ -416,9 +417,9 @@ impl SnapshotBuilder {
         ends
     }
 
-    /// With ClientIP affinity, returns one choice for each endpoint behind a gateway, since the gateway does not know the
-    /// client. Returns none if the gateway picks the endpoint. That includes a gateway that terminates TLS for some
-    /// endpoints, as only it knows which.
+    /// With ClientIP affinity, returns one upstream choice for each endpoint behind a gateway, since the gateway does not
+    /// know the client's address. Returns none if the gateway must pick the endpoint, as when it terminates TLS for some
+    /// endpoints: only the gateway knows which.
     fn affinity_choices(
         &mut self,
         item: &OutboundItem,
@@ -456,13 +457,14 @@ impl SnapshotBuilder {
         Some(Arc::new(self.choice(&item.import.service, port.port, (candidate, turn), spec)))
     }
 
-    /// The priority of a candidate.
+    /// The failover priority of a candidate, from its tier, its zone and whether it is draining.
     fn priority(&self, candidate: &Candidate, traffic: TrafficPolicy) -> FailoverPriority {
         let turn = traffic.priority(candidate.tier, self.is_same_zone(&candidate.path));
         if candidate.draining { turn.of_draining() } else { turn }
     }
 
-    /// Adds the choices of a candidate for a port: none, one, or several gateways that terminate TLS for it.
+    /// Adds the upstream choices of a candidate for a port: none, one, or one for each gateway that terminates TLS for the
+    /// candidate.
     fn choices(
         &mut self,
         service: &ServiceKey,
@@ -516,8 +518,8 @@ impl SnapshotBuilder {
         locality.zone.is_some() && *locality == self.locality
     }
 
-    /// Adds the choices for a gateway. If it terminates TLS for only some endpoints, its own identity is accepted only for
-    /// their share of the calls.
+    /// Adds the upstream choices for a gateway. If the gateway terminates TLS for only some endpoints, its own identity is
+    /// accepted only for those endpoints' share of the calls.
     fn gateway_choices(
         &self,
         candidate: &Candidate,
@@ -557,7 +559,7 @@ impl SnapshotBuilder {
         }));
     }
 
-    /// Builds one choice of a candidate.
+    /// Builds one upstream choice for a candidate, with its dial settings, health state and affinity hash.
     fn choice(
         &mut self,
         service: &ServiceKey,

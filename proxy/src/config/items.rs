@@ -42,7 +42,7 @@ pub(crate) enum ConfigItem {
 /// The configuration of an imported service.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct OutboundItem {
-    /// The import, as in the view.
+    /// The import, as the federation server computed it for this cluster.
     pub(crate) import: Import,
     /// The import's virtual IP addresses.
     pub(crate) addresses: Vec<IpAddr>,
@@ -61,7 +61,7 @@ pub(crate) struct InboundItem {
     pub(crate) ports: BTreeMap<u16, Vec<TargetItem>>,
     /// The clusters that may call the service.
     pub(crate) importers: BTreeSet<ClusterName>,
-    /// Whether callers may use sessions.
+    /// Whether callers may multiplex their connections over HTTP/2 sessions.
     pub(crate) multiplex_mode: MultiplexMode,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct PeerItem {
     pub(crate) exports_to_us: bool,
     /// Whether the peer imports from this cluster.
     pub(crate) imports_from_us: bool,
-    /// The gateway addresses at which it is probed.
+    /// The gateway addresses at which the peer cluster is probed.
     pub(crate) probes: Vec<GatewayAddress>,
     /// Whether it is this proxy's own cluster.
     pub(crate) own: bool,
@@ -106,7 +106,7 @@ pub(crate) struct PeerItem {
 pub(crate) struct ConfigDelta {
     /// The agent's config version after this delta.
     pub(crate) version: u64,
-    /// The revision of the view that it was built from.
+    /// The revision of the cluster's view from which the agent built this delta.
     pub(crate) revision: Revision,
     /// Whether this is a full delta, which deletes all items that it does not contain.
     pub(crate) full: bool,
@@ -182,7 +182,7 @@ impl RejectedItems {
     }
 }
 
-/// The key of a possibly invalid item, so that its previous version can be deleted.
+/// Extracts the key of an item that may be invalid, so that the item's previous version can be deleted.
 fn item_key(message: &wire::ProxyItem) -> Option<ConfigKey> {
     use wire::proxy_item::Kind;
     let service = |s: &Option<sealane_proto::types::v1::ServiceKey>| {
@@ -246,7 +246,8 @@ fn gateway_ports(
     Ok(gateway_ports)
 }
 
-/// Parses origins. An address with an invalid workload is deleted, so that its callers are not taken for the previous owner.
+/// Parses the mapping of source addresses to workloads. An address with an invalid workload is deleted, so that its callers
+/// are not mistaken for the address's previous owner.
 fn origins(message: wire::Origins) -> OriginsUpdate {
     let address = |bytes: &[u8]| field::address(bytes, "origins.address").map(|ip| ip.to_canonical());
     let mut update = OriginsUpdate { watched: message.watched, ..OriginsUpdate::default() };

@@ -1,7 +1,7 @@
 //! Saves the last configuration on disk, so that a restarted proxy can serve while its agent is down.
 //!
-//! One file: the SHA-256 of the rest, then two length-delimited messages, the welcome and a full delta. A damaged file is
-//! logged and ignored; it is never used in part.
+//! The file holds a SHA-256 checksum of its remaining bytes, then two length-delimited messages: the agent's `ProxyWelcome`
+//! and a full `ProxyDelta`. A damaged file is logged and ignored; it is never used in part.
 
 use super::items::ConfigKey;
 use prost::Message;

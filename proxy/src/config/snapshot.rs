@@ -32,11 +32,11 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct ConfigSnapshot {
     /// The agent's config version.
     pub(crate) version: u64,
-    /// The revision of the view that it was built from.
+    /// The revision of the cluster's view from which the agent built this configuration.
     pub(crate) revision: Revision,
     /// This proxy's cluster, once known.
     pub(crate) cluster: Option<ClusterName>,
-    /// Whether it is a Kubernetes cluster, whose nodes are shared by many pods.
+    /// Whether this proxy's cluster is a Kubernetes cluster, whose nodes are shared by many pods.
     pub(crate) on_kubernetes: bool,
     /// The imported services.
     pub(crate) outbound: OrdMap<ServiceKey, Arc<OutboundConfig>>,
@@ -89,7 +89,7 @@ pub(crate) struct OutboundPort {
     pub(crate) protocol: AppProtocol,
     /// The candidates, ordered by priority.
     pub(crate) choices: Vec<Arc<UpstreamChoice>>,
-    /// For each endpoint with its own gateway port, the choices that reach only that endpoint.
+    /// For each endpoint with its own gateway port, the upstream choices that reach only that endpoint.
     pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>>,
 }
 
@@ -102,8 +102,8 @@ pub(crate) struct UpstreamChoice {
     pub(crate) tier: Tier,
     /// The priority; lower values are used first.
     pub(crate) priority: FailoverPriority,
-    /// The weight within its priority, in units of [`ENDPOINT_SHARE`]. Every endpoint has the same total, however many
-    /// routes reach it.
+    /// The load balancing weight among choices of the same priority; one endpoint weighs [`ENDPOINT_SHARE`]. Every endpoint
+    /// has the same total, however many routes reach it.
     pub(crate) share: u32,
     /// The route to the candidate: direct or through a gateway.
     pub(crate) via: UpstreamRoute,
@@ -120,13 +120,14 @@ pub(crate) struct UpstreamChoice {
 pub(crate) enum UpstreamRoute {
     /// The endpoint's own inbound proxy.
     Direct(EndpointId),
-    /// A gateway of its cluster, which picks the endpoint.
+    /// A gateway of the upstream's cluster, which picks the endpoint.
     Gateway,
-    /// A gateway of its cluster, which terminates TLS for the endpoints without a proxy, when others have one.
+    /// A gateway of the upstream's cluster, which terminates TLS for the endpoints without a proxy. Used when only some of
+    /// the service's endpoints have a proxy.
     GatewayItself,
-    /// A gateway of its cluster, which terminates TLS for this endpoint.
+    /// A gateway of the upstream's cluster, which terminates TLS for this endpoint.
     GatewayFor(EndpointId),
-    /// A gateway of its cluster, which forwards only to this endpoint.
+    /// A gateway of the upstream's cluster, which forwards only to this endpoint.
     GatewayTo(EndpointId),
 }
 
@@ -137,11 +138,12 @@ pub(crate) struct DialConfig {
     pub(crate) address: GatewayAddress,
     /// The target to name in the SNI.
     pub(crate) target: SniTarget,
-    /// The same target as a rustls server name.
+    /// The SNI target as a rustls server name.
     pub(crate) server_name: rustls::pki_types::ServerName<'static>,
     /// The server identities that are accepted.
     pub(crate) accepted: BTreeSet<SpiffeId>,
-    /// The TLS configuration, which accepts only those identities under their cluster's roots.
+    /// The TLS client configuration. It accepts only the identities in `accepted`, verified against the upstream cluster's
+    /// roots.
     pub(crate) tls: Arc<rustls::ClientConfig>,
     /// Cancelled when the cluster is removed.
     pub(crate) cluster_removed: CancellationToken,
@@ -178,11 +180,11 @@ pub(crate) struct InboundConfig {
     pub(crate) importers: BTreeSet<ClusterName>,
     /// The backends of each Service port.
     pub(crate) ports: BTreeMap<u16, Vec<Arc<Backend>>>,
-    /// Authorizes exactly the importers.
+    /// The certificate verifier, which accepts only callers from the clusters in `importers`.
     pub(crate) verifier: Arc<CallerVerifier>,
-    /// The TLS configuration with that check, for backends without access policies.
+    /// The TLS server configuration that uses `verifier`, for backends without access policies.
     pub(crate) tls: Arc<rustls::ServerConfig>,
-    /// Whether callers may use sessions.
+    /// Whether callers may multiplex their connections over HTTP/2 sessions.
     pub(crate) multiplex_mode: MultiplexMode,
 }
 
@@ -205,14 +207,15 @@ pub(crate) struct Backend {
     pub(crate) load: Arc<AtomicU32>,
     /// The outlier detection state.
     pub(crate) health: Arc<EndpointHealth>,
-    /// Limits connections to its application for unauthenticated callers.
+    /// Limits connections to the backend's application for callers that have not authenticated yet.
     pub(crate) preauth: Arc<PreauthLimiter>,
 }
 
-/// The weight of one endpoint. It is divisible by each possible number of gateways that terminate for it.
+/// The load balancing weight of one endpoint. It divides evenly among any possible number of gateways that terminate TLS for
+/// the endpoint.
 pub(crate) const ENDPOINT_SHARE: u32 = 120;
 
-/// The weight of a choice that stands for `part` in `of` of these endpoints.
+/// The load balancing weight of an upstream choice that represents the fraction `part / of` of `endpoints` endpoints.
 pub(crate) fn share(endpoints: u32, part: u32, of: u32) -> u32 {
     let share = u128::from(endpoints) * u128::from(ENDPOINT_SHARE) * u128::from(part) / u128::from(of.max(1));
     match (endpoints, part) {
@@ -348,7 +351,7 @@ impl SharedConfig {
 /// The bind status of the gateway ports, for the agent and for `/readyz`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct GatewayPortStatus {
-    /// Whether some port of the first configuration has never been bound.
+    /// Whether some gateway port of the proxy's first configuration has never been bound.
     pub(crate) is_pending: bool,
     /// The ports that cannot be bound, and why; empty if all are bound.
     pub(crate) error: String,

@@ -1,4 +1,5 @@
-//! Maps this cluster's pod addresses to workloads, as reported by the agent. A gateway identifies plaintext callers by it.
+//! Maps this cluster's pod addresses to workloads, as reported by the agent. A gateway uses the mapping to identify
+//! plaintext callers.
 //!
 //! Invariant: the mapping is trusted only while the agent watches the pods, and for a minute afterwards. So it is never
 //! saved to disk: a gateway that starts while the agent is down identifies no caller, however recent its saved configuration
@@ -86,8 +87,8 @@ pub(crate) enum UnknownSource {
 #[derive(Debug, Clone, Default)]
 struct OriginMap {
     current: OrdMap<IpAddr, Arc<AddressOwner>>,
-    /// Entries from before the last full delta that it did not repeat. An agent that does not watch the pods yet cannot
-    /// delete them.
+    /// Entries from before the last full delta that the delta did not repeat. They stay valid until the agent watches the
+    /// pods, since only then can it tell that a pod is gone.
     previous: OrdMap<IpAddr, Arc<AddressOwner>>,
     /// When each address lost its pod. Entries are kept for `STALE_ORIGIN_TTL`.
     removed_at: OrdMap<IpAddr, Instant>,

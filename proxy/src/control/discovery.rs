@@ -1,4 +1,5 @@
-//! The config stream from the agent. Deltas come down; applied versions and probe results go up.
+//! Configuration discovery, the counterpart of Envoy's delta xDS stream. The agent sends config deltas; the proxy reports
+//! applied versions and probe results.
 //!
 //! A lost stream is reopened after a backoff with full jitter, and the last configuration stays in use. An agent outage
 //! affects only the mapping of source addresses to workloads.
@@ -35,7 +36,8 @@ use tonic::transport::Channel;
 
 /// Capacity of the request queue. A healthy agent reads requests at once.
 const REQUEST_QUEUE_LEN: usize = 64;
-/// Capacity of the separate queue for query responses, so that a long log does not look like a stuck agent.
+/// Capacity of the separate queue for query responses. It keeps a long log tail from filling the request queue, which would
+/// look like a stuck agent.
 const ANSWER_QUEUE_LEN: usize = 2;
 const INITIAL_RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(5);
@@ -289,7 +291,8 @@ impl DiscoveryClient {
         tracing::debug!(version = applied.0, revision = %applied.1, outbound = snapshot.outbound.len(),
             inbound = snapshot.inbound.len(), peers = snapshot.peers.len(), "applied a configuration");
         self.current.store(snapshot);
-        // Update origins after the snapshot, so that no caller is trusted at a gateway port whose target is outdated.
+        // Update the source address mapping after the snapshot, so that no caller is trusted at a gateway port whose target
+        // is outdated.
         if full || origins.is_some() {
             self.current.origins.apply(origins.unwrap_or_default(), full);
         }

@@ -1,4 +1,5 @@
-//! Probes of other clusters: a TLS handshake with their gateway identity, once a second, at all addresses of a cluster.
+//! Active health checks of other clusters: once a second, a TLS handshake with the cluster's gateway at each of its
+//! addresses.
 //!
 //! A probe checks the whole path of real traffic: address, port, certificate and roots. The agent receives and debounces the
 //! results. A probe that fails from local resource exhaustion has no result.

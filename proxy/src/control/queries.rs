@@ -29,7 +29,7 @@ const MAX_PATH_LEN: usize = 1024;
 #[derive(Clone)]
 pub(crate) struct ProxyQueryHandler {
     context: Arc<ProxyContext>,
-    /// In a gateway: the delegated certificates for test calls.
+    /// In a gateway: the cache of delegated certificates, for test calls on behalf of pods without a proxy.
     delegated_certs: Option<Arc<DelegatedCertCache>>,
     permits: Arc<Semaphore>,
 }
@@ -108,7 +108,7 @@ fn parse(call: Call) -> Result<TestCallRequest, String> {
     let service = field::required(service, "service").map_err(invalid)?;
     let port = field::optional_port(port, "port").map_err(invalid)?;
     let cluster = field::optional_name(cluster.as_deref(), "cluster").map_err(invalid)?;
-    // The path goes into an HTTP request line.
+    // Validate the path, because it is written into an HTTP request line.
     let is_path = |path: &String| {
         path.starts_with('/')
             && path.len() <= MAX_PATH_LEN

@@ -1,6 +1,6 @@
 //! The credentials with which the proxy proves its identity to the agent: a single-use workload token, or the pod's
-//! ServiceAccount token, which the kubelet refreshes. The pod's files are reread on every use. Their roots show when a
-//! compromised root was dropped, which invalidates the certificate early.
+//! ServiceAccount token, which the kubelet refreshes. The pod's token and root certificate files are reread on every use. If
+//! a compromised root disappears from the root file, the certificate that it signed is replaced early.
 
 use super::expiry::is_trusted_by;
 use super::token_file::ProxyToken;
@@ -78,7 +78,8 @@ impl PodFiles {
         loop {
             tokio::time::sleep(RENEWAL_POLL_INTERVAL).await;
             let Some(current) = self.current_roots().await else { continue };
-            // Require a change: a new certificate may come from a root that the kubelet has not delivered yet.
+            // Act only if the root file has changed: a new certificate may be signed by a root that the kubelet has not
+            // delivered yet.
             if before.as_ref().is_some_and(|before| *before != current) && !is_trusted_by(ours, &current) {
                 return;
             }
@@ -110,7 +111,7 @@ impl IssueFailure {
             | Code::NotFound
             | Code::FailedPrecondition
             | Code::AlreadyExists => IssueFailure::Refused(status.message().to_owned()),
-            // Every release supports workload tokens, so this is about ServiceAccount tokens.
+            // Every agent release supports workload tokens, so `Unimplemented` can only refer to ServiceAccount tokens.
             Code::Unimplemented => IssueFailure::Transient(
                 "the agent is too old for ServiceAccount tokens: upgrade it".to_owned(),
             ),

@@ -1,9 +1,9 @@
 //! Delegated certificates, with which a gateway calls on behalf of workloads without a proxy.
 //!
 //! A certificate is requested when the first connection needs it, with one request for all waiting connections. It is
-//! renewed when used past half-life, or after the gateway's own certificate changed, since the cluster may have dropped the
-//! root that signed both. In that case peers reject the old one, and connections wait for the new one. Entries unused for an
-//! hour are evicted.
+//! renewed when used past half its lifetime, or after the gateway's own certificate changed, since the cluster may have
+//! dropped the root that signed both. If the root was dropped, peers reject the old certificate, and connections wait for
+//! the new one. Entries unused for an hour are evicted.
 
 use super::AGENT_RPC_TIMEOUT;
 use super::attestation::IssueFailure;
@@ -26,9 +26,10 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// How long a connection waits for a certificate: the same as for a handshake.
+/// How long a connection waits for a delegated certificate: the same as the handshake timeout.
 const CERT_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A failure is cached for this long, so that many connections do not cause as many requests.
+/// How long a failed certificate request is cached, so that a burst of connections does not cause a burst of requests to the
+/// agent.
 const FAILURE_CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long an unused certificate is cached.
 const UNUSED_CERT_TTL: Duration = Duration::from_secs(3600);
@@ -82,7 +83,7 @@ struct CertCacheEntry {
 
 struct CertCacheState {
     identity: Option<TlsIdentity>,
-    /// The serial of the gateway certificate that requested it.
+    /// The serial of the gateway certificate with which this delegated certificate was requested.
     gateway_serial: Option<SerialNumber>,
     failed: Option<(Instant, DelegatedCertError)>,
     last_used: Instant,
@@ -99,8 +100,8 @@ impl CertCacheEntry {
         CertCacheEntry { request_lock: Arc::default(), state: Mutex::new(state) }
     }
 
-    /// The cached result: a valid certificate, or a recent failure. While `gateway_serial` is unchanged, no root was
-    /// dropped.
+    /// The cached result: a valid certificate, or a recent failure. The certificate is verified against the current roots
+    /// only if the gateway's own certificate has changed, since otherwise no root was dropped.
     fn cached(
         &self,
         now: Instant,

@@ -1,5 +1,5 @@
-//! The workload token file that an agent wrote, and the saved part of it: the agent's addresses and roots. The secret is
-//! used once. Only its hash is saved, to recognize a new token.
+//! Reads the workload token file that an agent wrote, and saves the agent's addresses and roots from it. The token's secret
+//! is used once. Only its hash is saved, to recognize a new token.
 
 use data_encoding::{BASE64URL, BASE64URL_NOPAD, HEXLOWER};
 use sealane_core::name::{NameError, TrustDomain};
@@ -112,8 +112,8 @@ impl ProxyToken {
         &self.secret
     }
 
-    /// Whether this token differs from the one that obtained the directory's identity. A directory without that record
-    /// adopts this token.
+    /// Whether this token differs from the one that obtained the identity saved in `directory`. If no used token is recorded
+    /// there, records this one and returns `false`.
     pub(crate) fn is_new(&self, directory: &Path) -> bool {
         match file::read(&directory.join(SPENT_TOKEN_FILE), 64) {
             Ok(spent) => spent != self.hash().as_bytes(),

@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 /// Whether connections to the application's own ports are redirected to the proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InboundCapture {
-    /// They are redirected to the proxy.
+    /// Connections to the application's ports are redirected to the proxy.
     Enabled,
     /// Connections to the application's ports bypass the proxy.
     Disabled,
@@ -86,7 +86,7 @@ async fn handle_captured(
             return reset_on_drop(&stream);
         }
     };
-    // There is no handshake, so the connection is never evicted.
+    // Plaintext has no TLS handshake. Mark it as finished, so that the connection limiter never evicts the connection.
     permit.end_handshake();
     let Some(to) = original_dst(&stream).filter(|to| !context.is_own(*to)) else {
         context.metrics.rejected("made_to_the_capture_listener");
@@ -98,7 +98,8 @@ async fn handle_captured(
 /// Forwards a plaintext connection to the application, or rejects it.
 async fn forward_or_reject(context: &ProxyContext, stream: TcpStream, from: SocketAddr, to: SocketAddr) {
     let connection = context.connections.begin(TrafficDirection::Plain, None, from);
-    // Read the mode after the connection is recorded, so that a later change revokes it.
+    // Read the mTLS mode after the connection is recorded, so that a later change to strict mode finds and revokes the
+    // connection.
     let answer = plaintext_outcome(context.current.load().mtls);
     if let Some(outcome) = answer {
         let caller = from.ip().to_canonical().to_string();

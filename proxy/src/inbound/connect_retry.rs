@@ -1,8 +1,8 @@
 //! Connect retries over the backends of one inbound connection, with hedging. Backends are picked by power of two choices,
 //! each once, and eight at most.
 //!
-//! Backends that fail or are overtaken are ejected. The calling code records success, because a proxy that accepts
-//! connections may have a dead application.
+//! Outlier detection: a backend is ejected if it fails, or if a later attempt to another backend answers first. The calling
+//! code records success, because a proxy that accepts connections may have a dead application.
 
 use crate::balance::EjectionState;
 use crate::balance::picker::{self, pick_backend};
@@ -38,7 +38,7 @@ pub(crate) enum BackendFallback {
     None,
     /// Fall back to the gateway's other group of endpoints: those with a sidecar, or those without.
     OtherEndpoints,
-    /// The stream's caller retries on a new connection, where a busy endpoint gets the full timeout.
+    /// The caller of a session stream retries on a new connection, where a busy endpoint gets the full timeout.
     CallerRetry,
 }
 
@@ -237,7 +237,8 @@ impl<'a> BackendAttempts<'a> {
         let backend = &self.backends[at];
         self.tried[at] = true;
         if states[at].state == EjectionState::HalfOpen {
-            // Use this backend even if another connection has the trial: it is the best one left.
+            // Use this half-open backend even if another connection is already making the trial attempt: it is the best one
+            // left.
             let _ = backend.health.claim_trial(now);
         }
         Some(backend)

@@ -1,5 +1,5 @@
-//! A dedicated connection to which a caller migrates a stream of its session. No application is dialled: the stream already
-//! has one.
+//! Accepts a dedicated connection to which a caller migrates one stream of its multiplexed session. No application is
+//! dialled: the stream is already connected to one.
 
 use super::{IncomingTls, evicted};
 use crate::config::snapshot::InboundConfig;
@@ -17,8 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for the caller's confirmation. Much longer than the caller waits for ours, since a missed confirmation would
-/// break the transfer.
+/// Timeout for the caller's confirmation of a stream migration. It is much longer than the caller's timeout for our reply,
+/// since a missed confirmation would break the transfer.
 const MIGRATION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Verifies the caller, hands the connection to the migrating stream, and waits until that ends.
@@ -56,14 +56,14 @@ pub(super) async fn serve(
     if confirmed {
         context.metrics.sessions.migrated(TrafficDirection::Inbound);
         let finished = CancellationToken::new();
-        // If the stream has just ended, the connection is dropped, and the guard with it.
+        // If the migrating stream has just ended, the connection is dropped, which also cancels `finished`.
         let _ = handover.send(DedicatedConnection::new(stream, Some(finished.clone().drop_guard())));
         // Hold the connection permit until the stream ends.
         finished.cancelled().await;
     }
 }
 
-/// Finds the stream for the caller's token, and tells the caller whether it exists.
+/// Finds the stream for the caller's migration token, and tells the caller whether the stream exists.
 async fn find_stream(context: &ProxyContext, stream: &mut ServerStream) -> io::Result<MigrationHandover> {
     let token = stream.read_u128().await?;
     let caller = tls::server::peer(stream);

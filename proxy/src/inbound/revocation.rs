@@ -1,8 +1,8 @@
-//! Revocation of open connections. They outlive their export, or their caller's authorization, only for a grace period.
+//! Revokes open connections whose export was removed, or whose caller is no longer authorized, after a grace period.
 //!
-//! The called side decides for both. A connection is revoked only because of its service or its caller's cluster, never
-//! because of new roots or certificates. If an access policy denies it, it ends at once: a denial is deliberate, while an
-//! export may be missing by mistake.
+//! The proxy on the server side decides for both sides. A connection is revoked only because of its service or its caller's
+//! cluster, never because of new roots or certificates. A connection that an access policy denies ends at once: a denial is
+//! deliberate, while an export may be missing by mistake.
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::imports;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-/// Bounds of the check interval. A revocation may be late by one interval.
+/// Bounds of the interval between revocation checks. A revocation may be late by one interval.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// The target of a server name.
 #[derive(Debug)]
 pub(crate) enum InboundRoute {
-    /// An exported service, its ready backends, and the slot that the caller prefers.
+    /// An exported service, its ready backends, and the endpoint slot that the caller named in the SNI, if any.
     Service(Arc<InboundConfig>, Vec<Arc<Backend>>, Option<EndpointSlot>),
     /// This cluster's probe endpoint.
     Probe,
@@ -68,9 +68,9 @@ impl RouteError {
 /// Whether this proxy answers its cluster's probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProbeHandling {
-    /// A gateway answers them.
+    /// Probes from other clusters are answered, as in a gateway.
     Answered,
-    /// A sidecar refuses them.
+    /// Probes from other clusters are refused, as in a sidecar.
     Refused,
 }
 

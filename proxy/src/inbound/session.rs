@@ -1,8 +1,9 @@
 //! The server side of a session. Each accepted stream is forwarded to the application like a connection.
 //!
-//! The certificate is verified once, in the handshake. Authorization is checked for each stream against the current
-//! configuration. A session accepts no new streams once its certificate has expired, its root is gone, or its service has
-//! disabled sessions; the caller then reconnects. The same applies while applications leave much data unread.
+//! The caller's certificate is verified once, in the handshake. Authorization is checked for each stream against the current
+//! configuration. A session accepts no new streams once the certificate has expired, its root is gone, or the service has
+//! disabled sessions; the caller then reconnects. New streams are also refused under memory pressure, when applications
+//! leave much data unread.
 
 use super::{AppConnectError, AppConnection, dial, dial_allowed_backend, record_denial};
 use crate::authz::peer::PeerCluster;
@@ -52,7 +53,8 @@ use tokio_util::sync::CancellationToken;
 /// How long the application connection that was dialled for the first stream is held. That stream normally follows the
 /// handshake at once.
 const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval of the idle check, and so the minimum idle timeout of a session. Callers close theirs sooner.
+/// The interval between checks for an idle inbound session, and so its minimum idle timeout. Callers close idle sessions
+/// sooner.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long to try to deliver the final GOAWAY. Without this limit, a caller that reads nothing would hold its permit
@@ -169,7 +171,7 @@ async fn drive(
                 Some(Ok((request, respond))) => {
                     let stream_permit = caller_slot.as_ref().and_then(SessionPermit::stream);
                     if stream_permit.is_none() {
-                        // A caller over its limits gets only the stream that it opened the session for.
+                        // A caller over its session or stream limit gets only the stream that it opened the session for.
                         session.goaway.cancel();
                     }
                     let is_late = is_used && session.goaway.is_cancelled();
@@ -374,8 +376,8 @@ struct NewStream {
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
     first: Option<FirstStream>,
-    /// The stream arrived after GOAWAY. The final stream ID is sent only once the caller answers a ping, so a caller could
-    /// otherwise open streams forever.
+    /// Whether the stream arrived after GOAWAY, and must be refused. h2 sends the final stream ID only once the caller
+    /// answers a ping, so a caller could otherwise open streams forever.
     is_late: bool,
     /// The permit within the caller's stream limit.
     stream_permit: Option<OwnedSemaphorePermit>,
@@ -474,7 +476,7 @@ impl NewStream {
     }
 }
 
-/// Routes, authorizes and dials for a later stream; `None` if it was refused.
+/// Routes, authorizes and dials for any stream after the session's first; `None` if the stream was refused.
 async fn dial_for_stream(
     context: &ProxyContext,
     session: &InboundSession,
@@ -498,7 +500,8 @@ async fn dial_for_stream(
         }
     };
     let connection = session.record(context, &service);
-    // A caller may send a whole window before any application accepts the stream.
+    // Count the stream against the memory budget already: a caller may send a whole flow-control window before any
+    // application accepts the stream.
     let _counted = session.buffer_account(context, &connection).track(receive.flow_control().clone());
     let cancelled = poll_fn(|cx| match recv_buffer.fill(receive, cx) {
         Ok(()) => respond.poll_reset(cx).map(drop),

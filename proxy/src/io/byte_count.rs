@@ -23,7 +23,7 @@ impl ByteCounters {
         ByteCounters { sent, received, peer_eof: OnceLock::new(), sent_metric, received_metric }
     }
 
-    /// When the other side ended its direction, in milliseconds.
+    /// When the peer sent EOF, in milliseconds.
     pub(crate) fn eof_at(&self) -> Option<u64> {
         self.peer_eof.get().copied()
     }
@@ -34,7 +34,7 @@ impl ByteCounters {
         self.sent_metric.inc_by(n as u64);
     }
 
-    /// Counts bytes in the opposite direction.
+    /// Counts bytes from the peer to the application's side (in a gateway: the client's side).
     pub(crate) fn received(&self, n: usize) {
         self.received.fetch_add(n as u64, Ordering::Relaxed);
         self.received_metric.inc_by(n as u64);

@@ -86,7 +86,7 @@ fn liveness(state: TcpState) -> PeerLiveness {
     } else {
         return PeerLiveness::Idle;
     };
-    // The sum of all intervals before the current one; each is half of the next.
+    // The time spent retransmitting so far: the sum of all earlier intervals, each of which is half of the next.
     let tried_for = pause - pause / 2u32.saturating_pow(lost);
     let limit = if state.is_unconfirmed { APP_CONNECT_TIMEOUT } else { DEAD_PEER_TIMEOUT };
     if lost >= MIN_LOST_RETRANSMITS && tried_for >= limit {

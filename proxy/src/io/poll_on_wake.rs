@@ -1,7 +1,7 @@
 //! Futures that are polled only when their own waker fired.
 //!
-//! Normally all futures of a task are polled whenever one is woken. For every relayed message that includes the other
-//! direction and every cancellation signal, which adds up to a tenth to the cost.
+//! Normally all futures of a task are polled whenever one is woken. For every relayed message, that would poll the opposite
+//! direction and every cancellation signal too, and cost up to 10 % more.
 
 use pin_project_lite::pin_project;
 use std::future::Future;

@@ -1,8 +1,8 @@
 //! The relay between an application's plain stream and the TLS stream of its peer.
 //!
-//! Each direction closes separately: EOF on the plain stream becomes close_notify, and the reverse. A stream that
-//! breaks (no close_notify) resets the other one, so that a truncated response is never mistaken for a complete one.
-//! The reset follows the [final flush](final_flush) of the data that it had sent. The same holds for a session stream.
+//! Each direction closes separately: EOF on the plain stream becomes close_notify, and the reverse. If one stream breaks (no
+//! close_notify), the other is reset, so that a truncated response is never mistaken for a complete one. The reset follows
+//! the [final flush](final_flush) of the data that the broken stream had sent. The same holds for a session stream.
 //!
 //! An idle direction holds no buffer. Small messages are forwarded as they arrive. In a bulk transfer several records go
 //! into one write, which costs less than waking the receiver for each.
@@ -60,7 +60,7 @@ impl ReplayBuffer {
         !self.disabled && traffic.totals().1 == 0
     }
 
-    /// How many more bytes may be read.
+    /// How many more bytes may be read from the application without overflowing the replay buffer.
     fn room(&self) -> usize {
         if self.disabled { MAX_PLAINTEXT_CHUNK } else { MAX_REPLAY_BYTES - self.bytes.len() }
     }
@@ -128,7 +128,7 @@ pub(crate) async fn relay<T>(
 where
     T: PeerStream,
 {
-    // Reset by default, which also covers the end of a drain and a killed process.
+    // Make a close send a reset until the relay ends cleanly. This also covers the end of a drain and a killed process.
     reset_on_drop(plain);
     let (mut up, mut down) = (replay.initial_state(), DownloadState::Reading);
     let mut on_accepted = Some(on_accepted);
@@ -180,7 +180,7 @@ where
             end_on_drop(plain);
             return Ok(());
         }
-        // A read from a dead peer's socket would never end.
+        // Skip the final flush: a read from a dead peer's socket would never end.
         Err(broken) if is_gone => return Err(broken),
         Err(broken) => match broken.side {
             RelaySide::Plain => Box::pin(flush_to_peer(plain, tls, (&mut up, &down), traffic, broken)),

@@ -53,7 +53,8 @@ const PIPE_RETRY_DELAY_MS: u64 = 1_000;
 /// The maximum number of idle pipes in the pool.
 const MAX_IDLE_PIPES: usize = 16;
 
-/// After this many bytes in large chunks, a direction is a bulk transfer and waits for larger chunks.
+/// After this many bytes in large chunks, a direction counts as a bulk transfer, and raises its socket's low-water mark to
+/// read larger chunks.
 const BULK_THRESHOLD_BYTES: usize = 1024 * 1024;
 /// The low-water mark of a bulk transfer: the capacity of a pipe. Larger chunks cost less per byte.
 const BULK_LOW_WATER_BYTES: i32 = 1024 * 1024;
@@ -62,7 +63,8 @@ const BULK_REMAINDER_BYTES: u64 = 256 * 1024;
 /// How long a smaller chunk of a bulk transfer, including its last, may wait for more data. The timer has millisecond
 /// resolution.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(3);
-/// The bytes that must arrive within that delay for batching to continue: 43 MB/s. Less is not worth the wait.
+/// The bytes that must arrive within `MAX_BATCH_DELAY` for a bulk transfer to keep batching reads: 43 MB/s. At a lower rate
+/// the wait is not worth it.
 const MIN_BULK_PROGRESS_BYTES: usize = 128 * 1024;
 
 /// Which byte counter a direction updates.
@@ -209,9 +211,9 @@ pub(crate) async fn splice_bidirectional(
     on_progress: impl FnOnce() + Send,
 ) -> io::Result<()> {
     for socket in [near, far] {
-        // Otherwise the urgent byte would be lost.
+        // Receive TCP urgent data inline, or the urgent byte would be lost.
         set_socket_oobinline(socket, true)?;
-        // Reset by default, which also covers a killed process.
+        // Make a close send a reset until forwarding ends cleanly. This also covers a killed process.
         reset_on_drop(socket);
     }
     let sent = pin!(poll_on_wake(splice_direction(
@@ -377,7 +379,8 @@ async fn drain_pipe(
         let write = |socket: &TcpStream| {
             let spliced = splice(pipe, None, socket, None, left, flags);
             match (std::mem::replace(&mut was_short, spliced.is_ok()), spliced) {
-                // A short splice may have swallowed the socket's first error, so this one does not prove a FIN.
+                // A partial splice may have consumed the socket's first error. So this `EPIPE` does not prove that the peer
+                // sent a FIN: report a reset.
                 (true, Err(Errno::PIPE)) => Err(Errno::CONNRESET.into()),
                 (_, spliced) => Ok(spliced?),
             }

@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// The most plaintext moved at once. It fits, also as TLS records, into the kernel's largest segment of just under 64 KiB.
-/// With 64 KiB, a second segment of a few bytes would follow each write.
+/// The most plaintext relayed in one write. With TLS record overhead it still fits into the kernel's largest TCP segment of
+/// just under 64 KiB. With 64 KiB, a second segment of a few bytes would follow each write.
 pub(crate) const MAX_PLAINTEXT_CHUNK: usize = 60 * 1024;
 /// The size of a pooled buffer: the four TLS records of one plaintext chunk.
 pub(crate) const POOLED_BUFFER_SIZE: usize = MAX_PLAINTEXT_CHUNK + 4 * 22;
@@ -97,7 +97,7 @@ impl FilledBuffer {
     }
 }
 
-/// Reads up to `max_len` bytes into a buffer that is taken from the pool only then. `None` at EOF.
+/// Reads up to `max_len` bytes into a pooled buffer, which is taken only once the socket is readable. `None` at EOF.
 pub(crate) fn poll_read_pooled(
     stream: &mut TcpStream,
     max_len: usize,
@@ -123,7 +123,7 @@ pub(crate) fn poll_read_pooled(
 /// Sets `TCP_NODELAY` and TCP keepalive. Idle connections have no timeout, so keepalive must detect a vanished peer, after
 /// about two minutes.
 ///
-/// With data in flight, dead peer detection notices it within seconds.
+/// With data in flight, dead peer detection notices a vanished peer within seconds.
 ///
 /// # Errors
 /// Fails if the socket is already closed.
@@ -191,8 +191,8 @@ pub(crate) trait PeerStream: AsyncBufRead + AsyncWrite + Unpin + Send {
     }
 
     /// Called when the relay cannot make progress, as when the application is not reading. The stream may buffer incoming
-    /// data meanwhile. Ready if the peer breaks while it is not being read. As for a socket, the error is `BrokenPipe` if it
-    /// had sent everything.
+    /// data during that time. Ready if the peer's side breaks while the stream is not being read. As for a socket, the error
+    /// is `BrokenPipe` if the peer had sent all its data.
     fn poll_idle(&mut self, _is_blocked: bool, _: &mut Context<'_>) -> Poll<io::Error> {
         Poll::Pending
     }

@@ -1,7 +1,9 @@
-//! Forwards Kubernetes probes to the application in pods that reject plaintext callers. The kubelet is such a caller, and
-//! shares its address with others. So it probes a dedicated port of the proxy, and the proxy probes the application.
+//! Forwards Kubernetes probes to the application in pods that reject plaintext callers. The kubelet calls in plaintext, and
+//! cannot be allowed by its address, which other callers share. So it probes a dedicated port of the proxy, and the proxy
+//! probes the application.
 //!
-//! The port is unauthenticated. It reveals only whether the application is healthy, and passes nothing else to it.
+//! The probe port is unauthenticated. It reveals only whether the application is healthy, and forwards no caller data to the
+//! application.
 
 mod insecure_tls;
 pub(crate) mod probe;
@@ -23,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// The path prefix of probes, followed by the container and the kind.
+/// The URL path prefix of probes, followed by the container name and the probe kind, such as `liveness`.
 const PATH_PREFIX: &str = "/app-health/";
 /// Timeout for reading the request headers.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,9 +1,10 @@
 //! Connection limits and rate limits for listeners that unauthenticated peers can reach: connections in total and per
 //! source, new connections per second, and pending handshakes.
 //!
-//! When too many handshakes are pending, the oldest one of the busiest source is evicted. A flood thus evicts itself, and a
-//! prompt client gets through. Recent handshakes have a grace period unless the limit is far exceeded: when a whole cluster
-//! reconnects from one address, its handshakes are not dropped just before they finish.
+//! When too many handshakes are pending, the oldest one of the source with the most pending handshakes is evicted. So a
+//! flood evicts its own connections, and a fast client gets through. Recent handshakes have a grace period unless the limit
+//! is far exceeded: when a whole cluster reconnects from one address, its handshakes are not dropped just before they
+//! finish.
 
 use sealane_core::net::cidr::Cidr;
 use sealane_runtime::eviction::EvictionQueue;
@@ -16,18 +17,18 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// The maximum number of tracked sources.
+/// The maximum number of source addresses that a connection limiter tracks.
 const MAX_SOURCES: usize = 16 * 1024;
 const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(1);
 /// New handshakes are not evicted for this long. It covers a few intercontinental round trips, and queueing behind other
 /// handshakes.
 const EVICTION_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// The grace period ends when pending handshakes exceed this multiple of the limit.
+/// The eviction grace period does not apply while pending handshakes exceed this multiple of `max_handshakes`.
 const OVERLOAD_FACTOR: usize = 4;
-/// The limit for load balancer connections whose PROXY protocol header is outstanding. It normally arrives at once; until
-/// then no per-source limit applies.
+/// The limit for load balancer connections whose PROXY protocol header has not arrived yet. The header normally arrives at
+/// once; until then no per-source limit applies.
 const MAX_PENDING_PROXY_HEADERS: usize = 1024;
-/// At a gateway's ports, one pod may use at most the total limit divided by this.
+/// At a gateway's ports, one pod may use at most the total connection limit divided by this.
 const POD_SHARE_DIVISOR: usize = 10;
 
 /// The connection limits of a listener.
@@ -41,7 +42,7 @@ pub(crate) struct ListenerLimits {
     pub(crate) rate: u32,
     /// Maximum connections whose peer has not finished the handshake.
     pub(crate) max_handshakes: usize,
-    /// How long a pending handshake is safe from eviction, unless four times the limit are pending.
+    /// How long a pending handshake is safe from eviction, unless more than four times `max_handshakes` are pending.
     pub(crate) eviction_grace: Duration,
     /// The allowed source ranges; empty allows all.
     pub(crate) allow: Vec<Cidr>,
@@ -68,8 +69,8 @@ impl Default for ListenerLimits {
 }
 
 impl ListenerLimits {
-    /// Limits for a port that the kubelet probes a few times a second. Other clients must not be able to delay it, so they
-    /// evict each other long before the port is full.
+    /// Limits for a port that the kubelet probes a few times a second. Other clients must not be able to delay the kubelet,
+    /// so their connections evict each other long before the connection limit is reached.
     pub(crate) fn for_probe_port() -> Self {
         let eviction_grace = Duration::ZERO;
         ListenerLimits {
@@ -95,9 +96,9 @@ impl ListenerLimits {
 pub(crate) enum LimitRejection {
     /// The source address is not in an allowed range.
     NotAllowed,
-    /// The total limit is reached.
+    /// The limit on total connections is reached.
     TooManyConnections,
-    /// The per-source limit is reached.
+    /// The limit on connections per source address is reached.
     TooManyFromSource,
     /// The source exceeds its rate limit.
     RateLimited,

@@ -1,9 +1,9 @@
 //! Transparent outbound capture: connections that the kernel redirected here, with their original destination
 //! (SO_ORIGINAL_DST).
 //!
-//! The redirect rule must exclude the proxy's own traffic, or connections loop forever: by its user (`meta skuid`), or by
-//! the socket mark that it sets if permitted (`meta mark 0x5ea1 return`). A connection made directly to the listener has no
-//! other destination and is refused.
+//! The iptables or nftables redirect rule must exclude the proxy's own traffic, or connections loop forever. The rule can
+//! match the proxy's user (`meta skuid`), or the socket mark that the proxy sets if permitted (`meta mark 0x5ea1 return`). A
+//! connection made directly to the listener has no other destination and is refused.
 
 use crate::config::snapshot::ImportPort;
 use crate::context::ProxyContext;

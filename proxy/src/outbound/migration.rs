@@ -1,8 +1,8 @@
 //! The caller's side of stream migration. To move a bulk transfer out of its session, the caller opens a dedicated
 //! connection to the same endpoint.
 //!
-//! Nothing changes until the called proxy is ready. An earlier failure leaves the transfer in its session, is not retried,
-//! and counts against no endpoint.
+//! The stream is unaffected until the called proxy reports that it is ready. A failure before that leaves the transfer in
+//! its session, is not retried, and counts against no endpoint.
 
 use super::OutboundCall;
 use crate::config::snapshot::{DialConfig, tls_name};
@@ -58,7 +58,7 @@ async fn migrate(
     // transfer breaks.
     let _ = timeout(HANDSHAKE_TIMEOUT, send(&mut stream, &[MIGRATION_GO])).await;
     context.metrics.sessions.migrated(TrafficDirection::Outbound);
-    // The stream may have ended meanwhile.
+    // Ignore the error: the stream may have ended while the dedicated connection was being opened.
     let _ = handover.send(DedicatedConnection::new(stream, None));
 }
 
@@ -75,7 +75,7 @@ async fn connect_to_stream_owner(
     let name = tls_name(&ServerName::Service(target));
     let name =
         name.ok_or_else(|| io::Error::other("the endpoint's name is too long for a TLS server name"))?;
-    // If a DNS name has several gateways, use the same one.
+    // Dial the session's IP address, so that the same gateway is used even if its DNS name has several.
     let address =
         GatewayAddress { host: GatewayHost::Ip(reached.address.ip()), port: reached.address.port() };
     let tls = client::for_migration(&call.tls(dial));

@@ -35,8 +35,8 @@ use tokio_util::sync::CancellationToken;
 const LATE_REFUSAL_WINDOW: Duration = Duration::from_secs(1);
 /// The timeout for the application's response to a test request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Total timeout for all attempts. A person waits for the result, so a check gives up on a busy endpoint sooner than a call
-/// does.
+/// Total timeout for all attempts of a test call. A person waits for the result, so a test call gives up on a busy endpoint
+/// sooner than an application's call does.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a test call waits for the peer to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

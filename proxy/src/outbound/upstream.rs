@@ -1,7 +1,8 @@
 //! Gets the upstream for one connection: a stream of a pooled session, or a dedicated connection.
 //!
-//! Every handshake offers both, and the called proxy chooses. Through a gateway with several endpoints, a session is shared
-//! only if the gateway supports slots. Otherwise all of a caller's connections would go to one endpoint.
+//! Every TLS handshake offers both modes, and the called proxy chooses. Through a gateway with several endpoints, a session
+//! is shared only if the gateway supports slots: numbers in the SNI that map to different endpoints. Otherwise all of a
+//! caller's connections would go to one endpoint.
 
 use super::OutboundCall;
 use crate::config::snapshot::{DialConfig, ENDPOINT_SHARE, UpstreamChoice, UpstreamRoute, tls_name};
@@ -44,7 +45,7 @@ pub(super) struct OpenedUpstream {
     pub(super) reached: RemotePeer,
     /// The TCP connect time; zero for a pooled session.
     pub(super) connect_time: Duration,
-    /// The slot lease, which must be held while the connection is open.
+    /// The lease on the gateway slot, which must be held while the connection is open.
     pub(super) lease: Option<SlotLease>,
 }
 
@@ -53,7 +54,7 @@ pub(super) struct OpenedUpstream {
 pub(super) enum PoolPolicy {
     /// Use a pooled session if there is one.
     Reuse,
-    /// Open a new connection, in this slot if one is given.
+    /// Open a new connection, with this gateway slot in the SNI if one is given.
     Bypass(Option<EndpointSlot>),
 }
 
@@ -88,7 +89,7 @@ impl ConnectPlan {
 enum SessionSharing {
     /// Any stream may use any session.
     AllStreams,
-    /// Each session has one of this many slots.
+    /// Each session is bound to one of this many gateway slots, which map to different endpoints.
     Slots(u32),
     /// Each session carries one stream.
     Never,
@@ -250,7 +251,7 @@ pub(super) async fn connect(
     })
 }
 
-/// Waits for a handshake. If it is slow, marks its slot as avoided before the caller hedges.
+/// Waits for a handshake. If it is slow, marks its gateway slot as avoided, so that a hedged attempt picks another slot.
 async fn avoid_slot_while_slow<T>(
     lease: Option<&SlotLease>,
     handshake: impl Future<Output = Result<T, DialError>>,
@@ -267,7 +268,8 @@ async fn avoid_slot_while_slow<T>(
     result.inspect(|_| lease.restore())
 }
 
-/// Dials a candidate with a slot SNI, and falls back to the plain SNI.
+/// Dials a candidate with the gateway slot in the SNI. Falls back to the SNI without a slot if the gateway does not
+/// recognize the name.
 async fn dial_with_slot(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
@@ -276,7 +278,7 @@ async fn dial_with_slot(
     deadline: tokio::time::Instant,
 ) -> Result<(ClientStream, RemotePeer, Duration), DialError> {
     let mut dialer = dialer(context, call, dial);
-    // An unpooled session would use much more memory than a dedicated connection.
+    // Offer no session if it could not be pooled: an unpooled session uses much more memory than a dedicated connection.
     if context.memory_budget.under_outbound_pressure() || !dial.pool.has_room(&call.pool_key(context)) {
         dialer.tls = client::without_sessions(&dialer.tls);
     }
@@ -317,7 +319,8 @@ impl Upstream {
         }
     }
 
-    /// Starts counting the stream, and returns the channel on which it can request migration out of its session.
+    /// Starts counting the stream in the session metrics, and returns the channel on which the stream can request migration
+    /// to a dedicated connection.
     pub(super) fn migration_requests(
         &mut self,
         context: &ProxyContext,

@@ -5,11 +5,12 @@
 //! gateway terminates TLS under the gateway identity, unless the caller accepts only proxies. It never forwards to another
 //! gateway or cluster, or unauthenticated bytes to an application.
 //!
-//! A caller that pools sessions requests a numbered slot, so that its sessions go to different endpoints.
+//! A caller that pools sessions puts a slot number in the SNI. The gateway maps slots to endpoints, so that the caller's
+//! sessions go to different endpoints.
 //!
 //! An inbound proxy whose application does not answer, or whose certificate has expired, sends the alert `internal_error`.
-//! That counts as a failure of its endpoint, and the same ClientHello is retried on the next one. So is one that gets no
-//! response.
+//! That counts as a failure of its endpoint, and the same ClientHello is retried on the next endpoint. A ClientHello that
+//! gets no response is retried too.
 
 pub(crate) mod gateway_port;
 pub(crate) mod port_listeners;
@@ -109,8 +110,8 @@ pub(crate) async fn handle_connection(
     }
 }
 
-/// Forwards to the chosen endpoint's inbound proxy, or terminates TLS here if it has none. If no application answers, tries
-/// the endpoints of the other kind.
+/// Forwards to the chosen endpoint's inbound proxy, or terminates TLS here if it has none. If no application answers, falls
+/// back from the endpoints with a proxy to those without, or the reverse.
 async fn route_to_backend(
     context: &Arc<ProxyContext>,
     permit: &ConnectionPermit,
@@ -158,7 +159,7 @@ async fn route_to_backend(
     }
 }
 
-/// Whether to use an endpoint without a proxy. Both kinds are balanced as one set.
+/// Whether to use an endpoint without a proxy. Endpoints with and without a proxy are load balanced as one set.
 fn picks_unproxied(proxied: &[Arc<Backend>], unproxied: &[Arc<Backend>]) -> bool {
     let now = now_ms();
     let states: Vec<picker::BackendState> = (proxied.iter().chain(unproxied))
@@ -172,7 +173,7 @@ fn picks_unproxied(proxied: &[Arc<Backend>], unproxied: &[Arc<Backend>]) -> bool
     pick_backend(&states, rand::random()).is_some_and(|at| at >= proxied.len() && usable(&states[at]))
 }
 
-/// The index of the endpoint that owns a slot.
+/// The index of the endpoint that a slot number from the SNI maps to.
 fn slot_owner(slot: EndpointSlot, backends: &[Arc<Backend>]) -> Option<usize> {
     let hashes: Vec<u64> =
         backends.iter().map(|backend| picker::stable_hash(backend.endpoint.as_str().as_bytes())).collect();
@@ -249,8 +250,8 @@ async fn splice_to_sidecar(
             splice::write_initial(&near, &bytes[..n]).await?;
             connection.traffic().received(n);
         }
-        // Anyone can replay a ClientHello, so the connection stays evictable until the handshake continues. The inbound
-        // proxy ends a fake handshake within 5 s.
+        // Anyone can replay a ClientHello, so the connection limiter may evict the connection until the caller continues the
+        // handshake. The inbound proxy ends a fake handshake within 5 s.
         let on_progress = || permit.end_handshake();
         splice::splice_bidirectional(&near, &far, connection.traffic(), &context.pipes, on_progress).await
     };

@@ -148,7 +148,7 @@ impl TestProxy {
         TestProxy { context, builder, version: 0 }
     }
 
-    /// Adds items to its configuration.
+    /// Adds items to this proxy's configuration.
     pub(crate) fn apply(&mut self, items: Vec<ConfigItem>) {
         self.change(items, Vec::new());
     }

@@ -1,6 +1,7 @@
 //! Adjusts the flow control window of a session's streams. It shrinks while the peer's streams buffer much unread data.
 //!
-//! The peer applies a new size to open streams too. Those with more in flight send nothing until that is read.
+//! The peer applies a new window size to open streams too. A stream with more data in flight than the new window sends
+//! nothing until that data is read.
 
 use super::memory_budget::{HeavyPeers, MemoryBudget};
 use super::{REDUCED_WINDOW_SIZE, STREAM_WINDOW_SIZE};
@@ -9,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// The retry delay while the peer has not acknowledged the last size.
+/// The delay before retrying a window size change while the peer has not acknowledged the previous SETTINGS frame.
 const SETTINGS_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Decides the stream window size of one session.
@@ -17,9 +18,9 @@ const SETTINGS_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct WindowSizer {
     heavy: watch::Receiver<HeavyPeers>,
     peer: Arc<str>,
-    /// The size last announced to the peer.
+    /// The stream window size last announced to the peer.
     announced: u32,
-    /// The earliest time to announce another size.
+    /// The earliest time to announce another stream window size.
     not_before: Instant,
 }
 
@@ -34,7 +35,7 @@ impl WindowSizer {
         if is_heavy { REDUCED_WINDOW_SIZE } else { STREAM_WINDOW_SIZE }
     }
 
-    /// Waits until another size should be announced, and returns it.
+    /// Waits until another stream window size should be announced, and returns it.
     pub(crate) async fn next_change(mut self) -> (Self, u32) {
         sleep_until(self.not_before).await;
         loop {
@@ -49,7 +50,7 @@ impl WindowSizer {
         }
     }
 
-    /// Records whether h2 accepted the size. It accepts none until the peer has acknowledged the last one.
+    /// Records whether h2 accepted the new window size. It accepts none until the peer has acknowledged the previous one.
     pub(crate) fn record_result(mut self, size: u32, result: Result<(), h2::Error>) -> Self {
         match result {
             Ok(()) => self.announced = size,

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 /// The header with the drain time, in seconds, that every gateway of the called cluster guarantees.
 const DRAIN_HEADER: &str = "sealane-drain";
-/// The drain time if the header is missing: the default of released gateways.
+/// The gateway drain time assumed if the `sealane-drain` header is missing: the default of gateways of earlier releases.
 const DEFAULT_DRAIN_SECS: u32 = 30;
-/// The minimum time that the last stream of a session gets, in seconds.
+/// The minimum time, in seconds, that the last stream of a session gets before a draining gateway closes the connection.
 const MIN_LAST_STREAM_SECS: u32 = 15;
 
 fn max_age_secs(drain: Option<u32>) -> u64 {
@@ -40,12 +40,12 @@ impl Default for GatewaySessionAge {
 }
 
 impl GatewaySessionAge {
-    /// The value from the most recent new session.
+    /// The maximum session age, as learned from the most recent new session.
     pub(crate) fn get(&self) -> Duration {
         Duration::from_secs(self.0.load(Ordering::Relaxed))
     }
 
-    /// Updates the value from the response to a session's first stream.
+    /// Updates the maximum session age from the response to a session's first stream.
     pub(super) fn update(&self, headers: &HeaderMap) {
         let drain = headers.get(DRAIN_HEADER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
         self.0.store(max_age_secs(drain), Ordering::Relaxed);

@@ -1,9 +1,9 @@
 //! The memory budget for data that session streams buffer until their applications read it, and the limits on inbound
 //! sessions.
 //!
-//! A stream buffers at most one window, and a session one for each stream. That bounds one abusive peer, but is far too much
-//! for all peers together. So all streams are checked periodically: heavy peers get smaller windows, and if that does not
-//! help, the largest streams are terminated.
+//! A stream buffers at most one flow-control window, and a session one window for each of its streams. That bounds one
+//! abusive peer, but is far too much for all peers together. So all streams are checked periodically: heavy peers, whose
+//! streams buffer the most, get smaller windows, and if that does not help, the largest streams are terminated.
 
 use crate::telemetry::connections::{RevocationReason, RevocationSignal};
 use h2::FlowControl;
@@ -20,20 +20,24 @@ use tokio::time::Instant;
 const MAX_TOTAL_BYTES: usize = 64 * 1024 * 1024;
 /// The limit for the bytes buffered by the streams of one peer.
 const MAX_PEER_BYTES: usize = MAX_TOTAL_BYTES / 2;
-/// Above this total no stream is added: a dedicated connection buffers no unread data here. One peer alone cannot exceed it,
-/// so it cannot take sessions away from others.
+/// Above this total of buffered bytes, new connections are dedicated instead of session streams: a dedicated connection
+/// buffers no unread data in the proxy. One peer alone cannot exceed the threshold, so it cannot take sessions away from
+/// others.
 const PRESSURE_BYTES: usize = MAX_TOTAL_BYTES / 2;
-/// The same threshold for outbound streams, which is independent of other peers.
+/// Above this many bytes buffered by outbound streams, new outbound connections are dedicated instead of session streams.
+/// Inbound streams of other peers do not count.
 const OUTBOUND_PRESSURE_BYTES: usize = MAX_PEER_BYTES / 2;
-/// Above this, a peer's streams get small windows. Under memory pressure the threshold is a quarter of it.
+/// A peer whose streams buffer more bytes than this is heavy, and gets small flow-control windows. Under memory pressure the
+/// threshold is a quarter of this.
 const HEAVY_PEER_BYTES: usize = MAX_PEER_BYTES / 4;
-/// How long a peer with small windows may exceed its limit, while its applications read the backlog.
+/// How long a peer may exceed its memory limit after its flow-control windows shrink, so that applications can read the
+/// buffered data.
 const HEAVY_PEER_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The interval between budget checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The check interval while a peer is heavy, or after a burst of new streams.
+/// The interval between memory budget checks while some peer buffers much data, or after a burst of new streams.
 const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// This many new streams trigger an immediate check.
+/// This many new streams trigger an immediate check of the memory budget.
 const NEW_STREAM_BURST: usize = 16;
 
 /// The limits on inbound sessions: per peer, per cluster, and in total.
@@ -41,9 +45,9 @@ const MAX_SESSIONS_PER_PEER: usize = 1_000;
 const MAX_SESSIONS_PER_CLUSTER: usize = 3_000;
 const MAX_INBOUND_SESSIONS: usize = 4_000;
 
-/// The limit for one peer's streams in shared sessions. Each further one needs its own connection, which a gateway's limiter
-/// counts against the peer's address. The limiter here sees only the gateway's address, so all callers behind it share that
-/// limit.
+/// The limit for one peer's streams in shared sessions. Each further stream needs its own connection, which a gateway's
+/// connection limiter counts against the peer's address. This proxy's own connection limiter cannot do that: it sees only
+/// the gateway's address, which all callers share.
 const MAX_STREAMS_PER_PEER: usize = 2_500;
 
 /// The reason for a stream that was terminated to free memory.
@@ -83,7 +87,8 @@ impl BufferAccount {
     }
 }
 
-/// Counts a stream until dropped. It also keeps the stream alive in h2, so it must be dropped first.
+/// Counts a stream in the memory budget until dropped. It also keeps the stream alive in h2, so it must be dropped before
+/// the stream's other handles.
 #[derive(Debug)]
 pub(crate) struct TrackedStreamGuard {
     budget: Arc<MemoryBudget>,
@@ -201,7 +206,7 @@ impl MemoryBudget {
         self.under_outbound_pressure.load(Ordering::Relaxed)
     }
 
-    /// Subscribes to the set of heavy peers.
+    /// Subscribes to the set of heavy peers: those whose streams buffer much unread data.
     pub(super) fn heavy(&self) -> watch::Receiver<HeavyPeers> {
         self.heavy.subscribe()
     }
@@ -232,8 +237,8 @@ impl MemoryBudget {
         let is_any_heavy = !self.heavy.borrow().is_empty();
         for stream in self.streams().values_mut() {
             if is_any_heavy {
-                // A smaller window may leave a fully read stream without credit, and h2 reopens it only on a release. The
-                // call fails for a closed stream.
+                // A smaller window may leave a fully read stream without flow-control credit, and h2 sends a window update
+                // only when capacity is released. Ignore the error: the call fails for a closed stream.
                 let _ = stream.flow.release_capacity(0);
             }
             let bytes = stream.flow.used_capacity();
@@ -241,7 +246,8 @@ impl MemoryBudget {
             streams.push((Arc::clone(&stream.peer), bytes, Arc::clone(&stream.revocation)));
         }
         let buffered: Vec<(&str, usize)> = streams.iter().map(|(peer, bytes, _)| (&**peer, *bytes)).collect();
-        // Count a peer only up to its limit, so that its grace period does not affect others.
+        // Count a peer's bytes only up to the per-peer limit, so that a peer in its grace period does not cause memory
+        // pressure for others.
         let counted: usize = bytes_by_peer(&buffered).values().map(|bytes| bytes.min(&MAX_PEER_BYTES)).sum();
         self.under_pressure.store(counted > PRESSURE_BYTES, Ordering::Relaxed);
         self.under_outbound_pressure.store(ours > OUTBOUND_PRESSURE_BYTES, Ordering::Relaxed);
@@ -288,7 +294,8 @@ fn bytes_by_peer<'a>(buffered: &[(&'a str, usize)]) -> BTreeMap<&'a str, usize> 
     by
 }
 
-/// The peers that are heavy now. A peer stays heavy until it falls to half the threshold, so that windows do not flap.
+/// The peers whose buffered bytes exceed the heavy threshold. A peer stays heavy until it falls to half the threshold, so
+/// that its window size does not flap.
 fn heavy(buffered: &[(&str, usize)], previous: &HeavyPeers, now: Instant) -> HeavyPeers {
     let all: usize = buffered.iter().map(|(_, bytes)| bytes).sum();
     let threshold = if all > PRESSURE_BYTES { HEAVY_PEER_BYTES / 4 } else { HEAVY_PEER_BYTES };

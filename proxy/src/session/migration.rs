@@ -1,10 +1,11 @@
 //! Stream migration. A client connection starts as a stream of a session, and migrates to a dedicated connection once it is
 //! a bulk transfer. Otherwise each packet that it loses would delay all other streams.
 //!
-//! The response that accepts the stream carries a ticket. With it the caller opens a connection to the same endpoint, using
-//! the ALPN protocol `ALPN_CONTINUE`, and sends the token. The called proxy answers [`MIGRATION_READY`]; until then nothing
-//! has changed. The caller confirms with [`MIGRATION_GO`]. Each end then closes its direction of the stream with a trailer
-//! that announces the migration, and continues on the connection. If that connection breaks, so does the client's.
+//! The response that accepts the stream carries a ticket: the endpoint's id and a secret token. The caller opens a
+//! connection to that endpoint, using the ALPN protocol `ALPN_CONTINUE`, and sends the token. The called proxy answers
+//! [`MIGRATION_READY`]; until then the stream is unaffected. The caller confirms with [`MIGRATION_GO`]. Each end then closes
+//! its direction of the stream with a trailer that announces the migration, and continues on the dedicated connection. If
+//! that connection breaks, so does the client's.
 
 pub(crate) mod pending;
 mod state;
@@ -28,9 +29,9 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio_util::sync::DropGuard;
 
-/// The called proxy knows the token, and waits for the confirmation.
+/// The reply that the called proxy knows the migration token, and waits for the caller's confirmation.
 pub(crate) const MIGRATION_READY: u8 = b'+';
-/// The called proxy does not know the token.
+/// The reply that the called proxy does not know the migration token.
 pub(crate) const MIGRATION_UNKNOWN: u8 = b'-';
 /// The caller's confirmation. The stream's data follows.
 pub(crate) const MIGRATION_GO: u8 = b'!';
@@ -169,7 +170,7 @@ impl<S: PeerStream> MigratableStream<S> {
     /// Switches to the dedicated connection, if it has arrived.
     fn poll_migration(&mut self, cx: &mut Context<'_>) {
         let MigrationState::Pending(pending) = &mut self.migration else { return };
-        // Most streams never migrate, so skip the poll for them.
+        // Only bulk transfers migrate, so skip the poll for all other streams.
         if self.read_path != DirectionPath::Dedicated && !self.stream.as_ref().is_some_and(Tunnel::is_bulk) {
             return;
         }

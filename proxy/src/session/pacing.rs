@@ -1,8 +1,9 @@
 //! Pacing. On a slow link a stream with much data sends it in rounds, so that little of it queues ahead of other streams.
 //!
-//! Flow control windows cannot do that: they are large, and a gateway buffers all that they allow in its socket. So a stream
-//! sends its share, the session sends a ping after it, and the stream continues when the reply arrives. A stream that sends
-//! less than a share per round trip never waits. The share adapts to the measured delay.
+//! Flow control windows cannot limit that queue: they are large, and a gateway buffers all that they allow in its socket. So
+//! in each round a stream sends a limited number of bytes, its share; the session sends a ping after them, and the stream
+//! continues when the reply arrives. A stream that sends less than a share per round trip never waits. The share adapts to
+//! the measured delay.
 //!
 //! A session has one ping outstanding at most, so its keepalive pings are sent here too.
 
@@ -23,22 +24,24 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Timeout for the ping of a round.
+/// Timeout for the ping that ends a pacing round.
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The timeout for a keepalive ping. It matches TCP keepalive, which an unacknowledged ping suspends.
+/// The timeout for a keepalive ping. It matches the timeout of TCP keepalive, which does not run while a ping is
+/// unacknowledged.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Paces the streams of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Pacer {
-    /// Kept outside the lock, so that streams on a fast link take none.
+    /// Whether the link is fast enough to need no pacing. Kept outside the mutex, so that streams on a fast link take no
+    /// lock.
     is_quick: AtomicBool,
     /// The link estimate, and when the link was last used; `None` until the first ping is answered.
     estimate: Mutex<Option<(LinkEstimate, Instant)>>,
-    /// Notified when a stream waits for a round.
+    /// Notified when a stream waits for the next pacing round.
     round_requested: Notify,
-    /// Notified when a round ends.
+    /// Notified when a pacing round ends.
     round_ended: Arc<Notify>,
 }
 
@@ -49,8 +52,8 @@ impl Pacer {
         self.run(pings, None).await;
     }
 
-    /// Like `run_rounds`, with keepalive pings between rounds. Only the caller sends them: a gateway would end the session
-    /// if a ping from behind it met a short outage of the link to the caller.
+    /// Like `run_rounds`, with keepalive pings between rounds. Only the calling proxy sends them: a ping from the called
+    /// proxy during a short outage between gateway and caller would make the gateway end the session.
     pub(crate) async fn run_with_keepalive(&self, pings: Option<PingPong>) {
         self.run(pings, Some(PING_INTERVAL)).await;
     }
@@ -129,7 +132,8 @@ async fn ping(pings: &mut PingPong) -> Duration {
 pub(super) struct StreamPacing {
     bytes: usize,
     since: Option<Instant>,
-    /// The stream's limit per round. Each stream has its own slow start, since many may start at once.
+    /// The most bytes that this stream may send per pacing round. Each stream has its own slow start, since many may start
+    /// at once.
     max_share: usize,
     round_wait: Option<Pin<Box<OwnedNotified>>>,
 }

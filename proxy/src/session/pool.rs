@@ -1,7 +1,7 @@
 //! The connection pool: a caller's sessions with one candidate, which is an endpoint's proxy or a gateway.
 //!
-//! Invariant: a session carries the streams of one origin under one certificate. Removing a candidate drops its pool, and
-//! its sessions close with their last streams.
+//! Invariant: a session carries the streams of only one source pod, under one client certificate. Removing a candidate drops
+//! its pool, and its sessions close with their last streams.
 
 use super::flow_control::WindowSizer;
 use super::frames::FrameScanner;
@@ -40,28 +40,32 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// The maximum number of pooled sessions per pool key. Streams beyond them get dedicated connections.
+/// The maximum number of pooled sessions per pool key. Connections that do not fit into these sessions get dedicated
+/// connections.
 pub(crate) const MAX_SESSIONS_PER_CALLER: usize = if cfg!(test) { 6 } else { 64 };
 /// The maximum pool size over all keys. There are many keys only in a gateway that calls for pods.
 const MAX_POOLED_SESSIONS: usize = 512;
-/// After a gateway rejects a slot SNI, use the plain SNI for this long.
+/// After a gateway rejects an SNI with a slot number, use the SNI without a slot for this long.
 const PLAIN_SNI_PERIOD_MS: u64 = 60_000;
 
 /// How long a stream waits for a session that another stream is opening. Without the wait, concurrent streams would each
-/// make a handshake and share nothing. They still do if the peer is further away than this.
+/// make a handshake and share nothing. That still happens if opening a session takes longer than this.
 const SESSION_WAIT_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The idle timeout of a session while the proxy drains. Its application may call again at once.
+/// The idle timeout of a session while the proxy drains. It is not zero, because the local application may call again at
+/// once.
 const DRAINING_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// On a fast link, a stream sends early data only if the session responded to another stream within this many response
-/// times. Early data held by a frozen peer cannot be retried. Waiting for the response instead costs at most a twentieth of
-/// the idle time.
+/// On a fast link, a new stream sends data before it is accepted (early data) only if the session responded to another
+/// stream within this many response times. Early data sent to a frozen peer cannot be retried. Waiting for the response
+/// instead costs at most a twentieth of the time that the session was idle.
 const EARLY_DATA_RTTS: u32 = 20;
-/// The minimum early data window, well above the clock's resolution.
+/// The minimum time after a session's last response during which new streams may send early data. It is well above the
+/// clock's resolution.
 const MIN_EARLY_DATA_WINDOW: Duration = Duration::from_millis(10);
 
-/// How long a slot is avoided after a slow handshake. Released gateways keep a frozen endpoint in its slot.
+/// How long a gateway slot is avoided after a slow handshake. Gateways of earlier releases keep routing the slot to a frozen
+/// endpoint.
 const SLOT_AVOIDANCE_PERIOD_MS: u64 = 30_000;
 /// The penalty added to an avoided slot's connection count, so that every other slot is preferred.
 const SLOT_AVOIDANCE_PENALTY: u32 = 1 << 24;
@@ -94,7 +98,7 @@ pub(crate) struct RemotePeer {
     pub(crate) address: SocketAddr,
     /// The requested server name.
     pub(crate) name: String,
-    /// The slot in the server name.
+    /// The gateway slot number in the requested server name, if any.
     pub(crate) slot: Option<EndpointSlot>,
     /// The peer's verified identity.
     pub(crate) peer: Option<SpiffeId>,
@@ -136,7 +140,7 @@ pub(crate) struct PooledSessionDump {
     age_ms: u64,
     slot: Option<String>,
     answers_us: u32,
-    /// Whether a bulk transfer keeps new streams out for now.
+    /// Whether the session takes no new streams for now, because it carries a bulk transfer.
     has_bulk: bool,
 }
 
@@ -177,7 +181,8 @@ pub(crate) async fn handshake(
 }
 
 impl ClientSession {
-    /// Reserves one more stream. The first stream holds `opening`, so that others do not open a session meanwhile.
+    /// Reserves one more stream. The session's first stream holds `opening` until it is accepted, so that other streams do
+    /// not open a second session.
     pub(crate) fn reserve_stream(self: &Arc<Self>, opening: Option<OpeningGuard>) -> StreamPermit {
         self.streams.fetch_add(1, Ordering::Relaxed);
         if self.unanswered.load(Ordering::Relaxed) == 0 {
@@ -220,8 +225,8 @@ impl ClientSession {
             age: self.began.elapsed(),
             latency_us: self.latency_us.load(Ordering::Relaxed),
             is_confirmed: self.is_confirmed.load(Ordering::Relaxed),
-            // On a slow link a bulk transfer is paced until it migrates, and a new session would cost a stream more round
-            // trips.
+            // Avoid a session with a bulk transfer only on a fast link. On a slow link the transfer is paced until it
+            // migrates, and opening a new session would cost more round trips.
             has_bulk: self.bulk.load(Ordering::Relaxed) > 0 && self.transport.pacer.is_quick(),
             is_stalled: self.is_stalled(),
         }
@@ -241,7 +246,7 @@ fn elapsed_since(ms: u64) -> Duration {
 #[derive(Debug)]
 pub(crate) struct StreamPermit {
     session: Arc<ClientSession>,
-    /// Held by the first stream until it is accepted.
+    /// Marks the session as being opened. Only its first stream holds this, until that stream is accepted.
     opening: Option<OpeningGuard>,
     is_bulk: bool,
     is_answered: bool,
@@ -264,7 +269,8 @@ impl StreamPermit {
         Ok(Tunnel::outbound(sent, self, state, account))
     }
 
-    /// The timeout for the stream's response. The first stream of a session is not refused while its application is busy.
+    /// The timeout for the stream's response. It is longer for a session's first stream, which the called proxy keeps
+    /// waiting, instead of refusing it, while the application is busy.
     pub(crate) fn answer_timeout(&self) -> Duration {
         if self.session.is_confirmed.load(Ordering::Relaxed) { STREAM_TIMEOUT } else { CANDIDATE_TIMEOUT }
     }
@@ -346,13 +352,14 @@ pub(crate) struct SessionPool {
     is_opening: AtomicBool,
     /// Notified when an attempt to open a session ends.
     opened: Notify,
-    /// The peer last negotiated a dedicated connection, so streams do not wait for a session.
+    /// Whether the last handshake with the peer negotiated a dedicated connection. If so, streams do not wait for a session
+    /// to open.
     is_single: AtomicBool,
-    /// Until when the plain SNI is used instead of slots.
+    /// The time until which the SNI carries no slot number, because the gateway rejected one.
     plain_until: AtomicU64,
     /// How long sessions through a gateway accept new streams.
     pub(crate) max_age: GatewaySessionAge,
-    /// The use of each slot, by origin and slot number. Lock it after `entries`.
+    /// The usage of each gateway slot, by source pod and slot number. Lock it after `entries`.
     slots: Mutex<SlotTable>,
     /// The health of the addresses, if the candidate is a DNS name.
     pub(crate) addresses: Arc<AddressHealth>,
@@ -368,7 +375,7 @@ struct SlotUsage {
     avoided_until: AtomicU64,
 }
 
-/// Counts one connection against its slot until it is dropped.
+/// Counts one connection against its gateway slot until dropped.
 #[derive(Debug)]
 pub(crate) struct SlotLease {
     /// The leased slot.
@@ -463,7 +470,7 @@ impl SessionPool {
             .unwrap_or_else(|| self.open(None))
     }
 
-    /// Bypasses the pooled sessions to open a new connection: in this slot, or else in the least loaded one.
+    /// Bypasses the pooled sessions to open a new connection: in the given gateway slot, or else in the least loaded one.
     pub(crate) fn checkout_new(
         self: &Arc<Self>,
         pool_key: &PoolKey,
@@ -551,7 +558,7 @@ impl SessionPool {
         self.entries().retain(|entries| !Arc::ptr_eq(&entries.session, session));
     }
 
-    /// Whether to use the plain SNI instead of a slot.
+    /// Whether to leave the slot number out of the SNI, because the gateway recently rejected one.
     pub(crate) fn uses_plain_sni(&self) -> bool {
         now_ms() < self.plain_until.load(Ordering::Relaxed)
     }

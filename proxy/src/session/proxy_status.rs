@@ -17,7 +17,7 @@ pub(crate) enum StreamRefusal {
     Application,
     /// The caller is not authorized.
     Denied,
-    /// The requested service is not served there.
+    /// The called proxy does not serve the requested service.
     Unknown,
     /// The called proxy's connection limit is reached.
     Full,
@@ -105,14 +105,14 @@ pub(crate) enum UnacceptedStream {
 }
 
 impl UnacceptedStream {
-    /// Extracts this from a relay's error.
+    /// Extracts an `UnacceptedStream` from a relay's I/O error, if it holds one.
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref::<UnacceptedStream>().copied()
     }
 
-    /// Classifies the failure for the retry decision. A session that carried other streams may just have closed, or its one
-    /// endpoint of several may have failed since. A new session then reaches another endpoint, or is refused in its
-    /// handshake. A session that never carried a stream counts as a failed handshake.
+    /// Classifies the failure for the retry decision. If the session carried other streams before, it may just have closed,
+    /// or only its own endpoint may have failed. So a new session is tried, which reaches another endpoint or is refused in
+    /// its handshake. A session that never carried a stream counts as a failed handshake.
     pub(crate) fn failure_cause(self, replay: ReplayState) -> FailureCause {
         match self {
             UnacceptedStream::Refused { was_confirmed: true, .. }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// The window in which cancelled and refused streams are counted.
 const RESET_WINDOW_MS: u64 = 10_000;
-/// The limit per window. A caller whose applications disconnect at once causes some too.
+/// The limit on a session's cancelled and refused streams per `RESET_WINDOW_MS`. A well-behaved caller causes some too, when
+/// its applications disconnect at once.
 const MAX_RESETS_PER_WINDOW: u32 = 128;
 // Before a well-behaved caller receives GOAWAY, it may cancel all its open streams and have as many new ones refused.
 const _: () = assert!(2 * super::MAX_STREAMS <= MAX_RESETS_PER_WINDOW);

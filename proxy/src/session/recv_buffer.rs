@@ -8,7 +8,7 @@ use h2::RecvStream;
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 
-/// Chunks of at least this size are not coalesced.
+/// Received chunks of at least this size are buffered separately; smaller ones are coalesced.
 const LARGE_CHUNK_BYTES: usize = 4 * 1024;
 
 /// The received chunks of a stream, in order.
@@ -20,11 +20,11 @@ pub(crate) struct RecvBuffer {
 }
 
 impl RecvBuffer {
-    /// Drains all received data from h2, including data behind a large chunk, which would otherwise stay there while the
+    /// Moves all received data out of h2, including data behind a large chunk, which would otherwise stay in h2 while the
     /// application reads nothing. The end of the stream is handled after all earlier data is read.
     ///
     /// # Errors
-    /// Fails if the stream broke after that data.
+    /// Fails if the stream broke after the data that was received.
     pub(crate) fn fill(&mut self, receive: &mut RecvStream, cx: &mut Context<'_>) -> Result<(), h2::Error> {
         while let Poll::Ready(Some(chunk)) = receive.poll_data(cx) {
             self.push(chunk?);

@@ -1,8 +1,8 @@
-//! Selects the pooled session for a new stream, or decides to open one. Pure. Sessions that lead to different endpoints are
-//! selected by slot instead.
+//! Selects the pooled session for a new stream, or decides to open one, without I/O. Sessions through a gateway with several
+//! endpoints are selected by the `slots` module instead.
 //!
-//! Sessions are opened only on demand, because an unused one would cost its application an empty connection. While one
-//! stream opens a session, the others use the existing ones.
+//! Sessions are opened only on demand, because an unused one would open an empty connection to the called application. While
+//! one stream opens a session, the other streams use the existing sessions.
 
 use super::MAX_STREAMS;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const BULK_THRESHOLD_BYTES: u64 = 1024 * 1024;
 pub(crate) struct SessionLoad {
     /// The number of open streams in the session.
     pub(crate) streams: u32,
-    /// The peer's limit of concurrent streams. One more would wait until another ends.
+    /// The peer's limit of concurrent streams in the session. A stream beyond the limit would wait until another ends.
     pub(crate) max_streams: u32,
     /// The time since the session was opened.
     pub(crate) age: Duration,
@@ -61,7 +61,7 @@ pub(crate) enum SessionChoice {
     Open,
 }
 
-/// Chooses the fullest session that has room, so that streams share packets and spare sessions time out.
+/// Chooses the fullest session that has room, so that streams share packets and spare sessions reach their idle timeout.
 pub(crate) fn choose(sessions: &[SessionLoad], max_age: Duration, is_opening: bool) -> SessionChoice {
     let usable = sessions.iter().enumerate().filter(|(_, s)| s.is_usable(max_age));
     match usable.min_by_key(|(_, s)| (s.is_expiring(max_age), MAX_STREAMS - s.streams)) {

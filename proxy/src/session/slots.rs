@@ -1,8 +1,8 @@
-//! Numbered slots: how a caller balances over pods that it does not know, through a gateway that does not decrypt.
+//! Numbered slots: load balancing by a caller over pods that it does not know, through a gateway that does not decrypt.
 //!
-//! A caller knows how many endpoints there are, and asks for slot i of n. The gateway assigns slots to its ready endpoints:
-//! each has one before any has two, and adding or removing an endpoint moves few slots besides its own. The caller's n is
-//! only informative; a slot keeps its endpoint when n changes.
+//! A caller knows how many endpoints there are, and asks in the SNI for slot i of n. The gateway assigns slots to its ready
+//! endpoints: each endpoint has one before any has two, and adding or removing an endpoint moves few slots besides its own.
+//! The caller's n is only informative; a slot keeps its endpoint when n changes.
 
 use super::DEFAULT_SLOTS;
 use crate::balance::picker::mix;
@@ -47,8 +47,8 @@ pub(crate) enum SlotDecision {
 
 /// The index of the endpoint that owns a slot, given the endpoints' hashes in any order.
 ///
-/// Rendezvous hashing without replacement: in each round, the slots in turn take the remaining endpoint with their highest
-/// score.
+/// Rendezvous hashing without replacement: in slot order, each slot takes the endpoint with its highest score among those
+/// not yet taken. When all endpoints are taken, a new round begins.
 pub(crate) fn slot_owner(slot: EndpointSlot, hashes: &[u64]) -> Option<usize> {
     let number = usize::from(slot.number());
     let first = number - number.checked_rem(hashes.len())?;

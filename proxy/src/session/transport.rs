@@ -3,7 +3,7 @@
 //! It records what h2 discards: the TLS alert with which the peer refused us, and whether the peer is alive. It closes
 //! gracefully: the side that closes first waits for the other, so that no middlebox sees a broken connection.
 //!
-//! A blocked write never stops reading. The library reads nothing while a control frame waits behind a data frame, so two ends with
+//! A blocked write never stops reading. h2 reads nothing while a control frame waits behind a data frame, so two ends with
 //! full sockets would deadlock. Such a write goes to a bounded overflow buffer instead.
 
 use super::frames::FrameScanner;
@@ -29,14 +29,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 
-/// `TCP_NOTSENT_LOWAT`: the kernel accepts more only below this many unsent bytes. That is one segment, which holds one of
-/// our frames. More would only queue ahead of the next stream's data. It costs a bulk transfer one wakeup per segment.
+/// `TCP_NOTSENT_LOWAT`: the kernel accepts more data only while a socket has fewer unsent bytes than this. That limits the
+/// send queue to about one segment, which holds one of our frames. More would only queue ahead of the next stream's data.
+/// The cost for a bulk transfer is one wakeup per segment.
 const NOTSENT_LOWAT_BYTES: u32 = 16 * 1024;
-/// The minimum receive buffer of the socket, in bytes: one stream's window. Progress does not depend on it.
+/// The minimum receive buffer of a session's socket, in bytes: one stream's flow-control window. The session also makes
+/// progress with a smaller buffer.
 const MIN_RECV_BUFFER_SIZE: i32 = 512 * 1024;
-/// The maximum size of the overflow buffer, in bytes. Each control frame adds at most one data frame, and a conforming peer
-/// has few outstanding: a ping and settings in each direction, and a GOAWAY with its ping. Reading from any other peer
-/// pauses until that peer reads.
+/// The maximum size of the overflow buffer for blocked writes, in bytes. Each control frame adds at most one data frame, and
+/// a conforming peer has few outstanding: a ping and settings in each direction, and a GOAWAY with its ping. If a peer fills
+/// the buffer, reading from it pauses until it reads.
 const MAX_OVERFLOW: usize = 8 * MAX_PLAINTEXT_CHUNK;
 /// The length of a PING frame, and its type (RFC 9113, 6.7).
 const PING_LENGTH: usize = 17;
@@ -46,10 +48,11 @@ const MAX_BYTES_PER_TURN: usize = MAX_PLAINTEXT_CHUNK;
 /// After reading this many frames, yield to the stream tasks. h2 stores each frame separately until they read it, and many
 /// arrive at once after a lost packet.
 pub(super) const MAX_FRAMES_PER_TURN: usize = 128;
-/// How long the peer may take to close. It closes once it has received everything, which a slow network may delay. If our
-/// socket were gone by then, the peer's next packet would reset the connection and lose the data in flight.
+/// How long to wait for the peer to close a session's connection. It closes once it has received everything, which a slow
+/// network may delay. If our socket were gone by then, the peer's next packet would reset the connection and lose the data
+/// in flight.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// After receiving nothing for this long, the peer may be gone.
+/// If a session has received nothing for this long, its peer may be gone.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a session's transport that its streams share.
@@ -104,7 +107,8 @@ pub(crate) struct SessionTransport<S> {
     is_reading: bool,
     state: Arc<TransportState>,
     dead_peer: Pin<Box<DeadPeerDetector>>,
-    /// Bytes written so far, without pings: a short outage must not end an idle session.
+    /// Bytes written so far, for dead peer detection. Pings are left out, so that a short outage does not end an idle
+    /// session.
     written: u64,
     /// Bytes read since the last yield.
     bytes_in_turn: usize,
@@ -269,8 +273,8 @@ impl<S: PeerStream> AsyncWrite for SessionTransport<S> {
             blocked => blocked,
         };
         if flushed.is_pending() && this.must_overflow() {
-            // The stream wakes the task when it is writable, and the HTTP/2 library flushes after each read that finds no
-            // data.
+            // Report the flush as done, so that h2 keeps reading. The data is still sent: the stream wakes the task when it
+            // is writable, and h2 flushes after each read that finds no data.
             return Poll::Ready(Ok(()));
         }
         this.check_write(flushed, cx)

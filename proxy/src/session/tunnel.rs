@@ -29,7 +29,8 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// A client connection that is a stream of a session.
 pub(crate) struct Tunnel {
-    /// Declared first, so that it is dropped before the stream that it would keep alive.
+    /// Counts the stream in the memory budget. Declared first, so that it is dropped before the h2 stream, which it would
+    /// keep alive.
     budget_guard: Option<TrackedStreamGuard>,
     state: TunnelState,
     send: SendStream<Bytes>,
@@ -94,8 +95,8 @@ impl Tunnel {
         Tunnel::new(answer, send, transport, account, Some(stream_permit))
     }
 
-    /// Creates the tunnel for a caller's stream that a local application accepted. The buffer has the data received
-    /// meanwhile.
+    /// Creates the tunnel for a caller's stream that a local application accepted. The buffer holds the data received while
+    /// the application was being dialled.
     pub(crate) fn inbound(
         (mut receive, recv_buffer): (RecvStream, RecvBuffer),
         send: SendStream<Bytes>,
@@ -157,7 +158,8 @@ impl Tunnel {
         }
     }
 
-    /// Lets other streams use the session again. Little data is left to receive, and the application is not reading it.
+    /// Clears the stream's bulk transfer mark, so that other streams may use the session again. Called when little data is
+    /// left to receive, and the application is not reading it.
     pub(super) fn clear_bulk(&mut self) {
         if let Some(stream_permit) = &mut self.permit {
             stream_permit.clear_bulk();
@@ -320,7 +322,8 @@ impl PeerStream for Tunnel {
 
     fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let TunnelState::Pending { .. } = self.state {
-            // The called proxy limits resets before its response. Reading waits for that response, and wakes the task.
+            // Do not allow a reset yet: the called proxy limits the streams that are reset before its response. The read
+            // side waits for that response, and wakes the task.
             return Poll::Pending;
         }
         if let Some(end_sent) = &mut self.end_sent {

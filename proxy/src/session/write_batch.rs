@@ -1,7 +1,8 @@
 //! Write batching for a session's small frames: one TLS record and one system call for many streams.
 //!
-//! The HTTP/2 library writes and flushes each frame of 256 bytes or more by itself. So a flush here only wakes the session's task
-//! once more, and the bytes go out when that task reads again. They wait for no timer and for no further frame.
+//! The HTTP/2 library writes and flushes each frame of 256 bytes or more separately. To batch them, a flush here only wakes
+//! the session's task once more, and the bytes are sent when that task next reads. They wait for no timer and for no further
+//! frame.
 
 use crate::io::tcp_stream::PooledBuffer;
 use std::io::{self, IoSlice};

@@ -1,8 +1,8 @@
 //! The capture self-test: checks that the kernel redirects the pod's connections to this proxy.
 //!
-//! Some networks rewrite a connection's destination before the redirect rules see it, and the bypass would go unnoticed. So
-//! the proxy connects to a Service as the application does. The rules exclude the proxy's own traffic, except from the
-//! test's source port.
+//! Some networks rewrite a connection's destination before the iptables redirect rules see it, and the bypass would go
+//! unnoticed. So the proxy connects to a Service as the application does, and checks that the connection comes back to it.
+//! The rules exclude the proxy's own traffic, except from the test's source port.
 
 use crate::io::linger::reset_on_drop;
 use crate::telemetry::metrics::ProxyMetrics;
@@ -18,11 +18,12 @@ use tokio::time::{sleep, timeout};
 
 /// Timeout for the test connection, which does not leave the pod.
 const CAPTURE_TEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval between tests. A cluster's network rarely changes.
+/// Interval between capture self-tests. A cluster's network rarely changes.
 const CAPTURE_TEST_INTERVAL: Duration = Duration::from_secs(3600);
 /// The delay before an inconclusive test is repeated.
 const CAPTURE_TEST_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// Consecutive failures before a bypass is reported. A single one may be due to a busy node.
+/// Consecutive failed capture self-tests before the proxy reports that traffic bypasses it. A single failure may be due to a
+/// busy node.
 const FAILURE_THRESHOLD: u32 = 3;
 
 /// The message when test connections never arrive.
@@ -34,7 +35,7 @@ const BYPASS_MESSAGE: &str = "the pod's connections to Services do not come to i
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CaptureTestTarget {
     from: NonZeroU16,
-    /// `None` if the pod's environment had no valid address. The proxy must start anyway.
+    /// The Service address to connect to; `None` if the pod's environment had no valid one. The proxy must start anyway.
     to: Option<SocketAddr>,
 }
 
@@ -66,7 +67,8 @@ impl CaptureTest {
     /// Whether a captured connection is the test connection. If so, the test has succeeded.
     pub(crate) fn claim_test_connection(&self, from: SocketAddr) -> bool {
         let (port, order) = (from.port(), Ordering::Relaxed);
-        // This runs for every captured connection, and nearly all are the application's.
+        // Do a cheap load before the compare-exchange: this runs for every captured connection, and nearly all are the
+        // application's.
         let is_back = self.in_flight_port.load(order) == port
             && self.in_flight_port.compare_exchange(port, 0, order, order).is_ok();
         if is_back {
@@ -110,7 +112,7 @@ impl CaptureTest {
                 self.arrived.notified().await;
             }
         };
-        // Ignore the timeout: only the arrival counts.
+        // Ignore the timeout: the test passes only if the connection arrived at the capture listener.
         let _ = timeout(CAPTURE_TEST_TIMEOUT, trip).await;
         Some(self.in_flight_port.swap(0, Ordering::Relaxed) == 0)
     }

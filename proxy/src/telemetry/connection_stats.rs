@@ -31,7 +31,7 @@ pub(crate) struct StatsKey<'a> {
 }
 
 impl StatsKey<'_> {
-    /// The end at which this proxy is; `None` if it does not count the connection.
+    /// Whether this proxy is the calling or the called side of the connection; `None` if it does not count the connection.
     fn side(self) -> Option<ConnectionSide> {
         match self.direction {
             TrafficDirection::Outbound => Some(ConnectionSide::Calling),
@@ -96,7 +96,7 @@ impl ConnectionStats {
 
     /// Counts the bytes sent into TLS and received from it.
     pub(crate) fn record_bytes(&self, pair: StatsKey<'_>, (sent, received): (u64, u64)) {
-        // This runs for every open connection, and most are idle.
+        // Return early: this runs for every open connection, and most are idle.
         if (sent, received) == (0, 0) {
             return;
         }

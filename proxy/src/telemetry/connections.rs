@@ -1,5 +1,5 @@
-//! The connection log: the peers, path and result of each connection. It keeps the last 256 connections, and separately the
-//! last 16 probes, which are frequent.
+//! The connection log, the counterpart of Envoy's access log: the peers, path and result of each connection. It keeps the
+//! last 256 connections, and separately the last 16 probes, which are frequent.
 //!
 //! The identities in a record come from that connection's certificates, never from the configuration.
 
@@ -137,8 +137,8 @@ impl ConnectionRecord {
         (since(before_sent, sent), since(before_received, received))
     }
 
-    /// The local application, if it never responded on this connection and has long ignored the caller's EOF. Without an
-    /// EOF, the caller may just be long-polling.
+    /// The local application's address, if it never responded on this connection and has ignored the caller's EOF for
+    /// `APP_HANG_TIMEOUT_MS`. Without an EOF, the caller may just be long-polling.
     fn unresponsive_app(&self, now: u64) -> Option<SocketAddr> {
         let (answered, request_bytes) = self.traffic.totals();
         let since = self.traffic.eof_at().filter(|_| answered == 0 && request_bytes > 0)?;
@@ -269,7 +269,7 @@ impl ConnectionLog {
         entries.iter().map(|e| ConnectionDump::of(e)).collect()
     }
 
-    /// Counts a failure in the agent's stats that has no connection record.
+    /// Counts a failure that has no connection record in the stats reported to the agent.
     pub(crate) fn failed(&self, direction: TrafficDirection, service: &ServiceKey, failure: ConnectFailure) {
         self.stats.record_failures(StatsKey { direction, service, cluster: None }, &[failure], now_ms());
     }

@@ -27,7 +27,7 @@ pub(crate) enum TrafficDirection {
     Passthrough,
     /// A plaintext caller reaches a local application.
     Plain,
-    /// A liveness probe, or a test call.
+    /// A health probe between clusters, or a test call.
     Probe,
 }
 

@@ -45,8 +45,8 @@ pub(crate) fn config(
     sealane_trust::tls::client_config(Some(identity), Arc::new(policy), terminator.protocols())
 }
 
-/// The same configuration with another client identity. Cloning is cheaper than a cache lookup, since all large parts are
-/// shared.
+/// Copies a client configuration with another client identity. Cloning is cheaper than a cache lookup, since all large parts
+/// are shared.
 pub(crate) fn with_identity(
     config: &rustls::ClientConfig,
     identity: &TlsIdentity,
@@ -56,15 +56,15 @@ pub(crate) fn with_identity(
     Arc::new(config)
 }
 
-/// The same configuration for a dedicated connection.
+/// Copies a client configuration without the session protocol in ALPN, so that it negotiates a dedicated connection.
 pub(crate) fn without_sessions(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.alpn_protocols.retain(|protocol| protocol != ALPN_SESSION);
     Arc::new(config)
 }
 
-/// The same configuration for a stream migration. It also offers the plain protocol, because released gateways forward only
-/// callers that do.
+/// Copies a client configuration for a stream migration. The copy also offers `sealane-tcp/1`, because gateways of earlier
+/// releases forward only callers that offer it.
 pub(crate) fn for_migration(config: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     let mut config = config.clone();
     config.alpn_protocols.retain(|protocol| protocol != ALPN_SESSION);
@@ -183,7 +183,7 @@ pub(crate) struct Dialer {
     pub(crate) tls: Arc<rustls::ClientConfig>,
     /// The socket mark.
     pub(crate) mark: Option<u32>,
-    /// Whether addresses of this machine in DNS answers are ignored.
+    /// Whether this proxy runs on Kubernetes. If so, loopback and link-local addresses in DNS answers are ignored.
     pub(crate) on_kubernetes: bool,
     /// Resolves the names of gateways.
     pub(crate) dns: &'static DnsCache,
@@ -347,8 +347,8 @@ async fn lookup(
     dialable_addresses(found.into_iter(), on_kubernetes).map_err(failed)
 }
 
-/// Filters the addresses that may be dialled. The name's owner controls them, and on Kubernetes a loopback or link-local
-/// address would reach other software on the node.
+/// Keeps only the addresses from a DNS answer that may be dialled. The owner of the DNS name controls the answer, and on
+/// Kubernetes a loopback or link-local address would reach other software on the node.
 fn dialable_addresses(
     found: impl Iterator<Item = SocketAddr>,
     on_kubernetes: bool,

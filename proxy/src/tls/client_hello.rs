@@ -1,4 +1,5 @@
-//! The ClientHello parser. It extracts SNI and ALPN without decrypting, with bounded memory for unauthenticated input.
+//! The TLS ClientHello parser, the counterpart of Envoy's TLS inspector. It extracts SNI and ALPN without decrypting, with
+//! bounded memory for unauthenticated input.
 //!
 //! Invariant: at most 16 KiB in at most 64 records are parsed. Input that is not a prefix of exactly one well-formed
 //! ClientHello is rejected. The original bytes are kept, because a gateway forwards them, and rustls needs them replayed.
@@ -51,7 +52,7 @@ pub(crate) enum HelloError {
     /// The first handshake message is not a ClientHello.
     #[error("the first message is not a ClientHello")]
     NotClientHello,
-    /// It is larger than [`MAX_HELLO_SIZE`], or spans more than 64 records.
+    /// The ClientHello is larger than [`MAX_HELLO_SIZE`], or spans more than 64 records.
     #[error("the ClientHello is larger than 16 KiB, or has more than 64 records")]
     TooLarge,
     /// The ClientHello's fields do not match their declared lengths.

@@ -33,7 +33,7 @@ impl TlsTerminator {
         }
     }
 
-    /// Reads the caller's hint.
+    /// Reads from the ClientHello's ALPN list which peer the caller expects to terminate TLS.
     pub(crate) fn from_hello(hello: &ClientHello) -> Self {
         if hello.offers(ALPN_BY_PROXY) {
             TlsTerminator::Proxy

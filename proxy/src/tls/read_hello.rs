@@ -21,7 +21,7 @@ pub(crate) enum HelloReadError {
     /// The bytes are not a valid ClientHello.
     #[error(transparent)]
     ReceivedHello(#[from] HelloError),
-    /// It did not arrive within 5 s.
+    /// The ClientHello did not arrive within 5 s.
     #[error("the client did not send a complete ClientHello within 5 s")]
     Timeout,
     /// The client closed the connection before the ClientHello was complete.
@@ -71,7 +71,7 @@ async fn read(stream: &mut TcpStream) -> Result<ReceivedHello, HelloReadError> {
         if stream.read_buf(&mut received).await? == 0 {
             return Err(HelloReadError::Closed);
         }
-        // The parser rejects anything as large as a pooled buffer, so the copy below is complete.
+        // The parser accepts only a ClientHello that is smaller than a pooled buffer, so the copy below is complete.
         if let Some(parsed) = parse(&received)? {
             let mut buffer = PooledBuffer::take();
             let n = received.len().min(buffer.len());

@@ -73,7 +73,7 @@ pub(crate) enum MultiplexMode {
     /// Use a session if the caller supports it.
     #[default]
     Sessions,
-    /// Use a dedicated connection for each.
+    /// Use a dedicated TLS connection for each client connection.
     Dedicated,
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn config_with_policy(
     sealane_trust::tls::server_config(identity, ClientAuth::Required(policy), multiplex_mode.protocols())
 }
 
-/// The same configuration for a dedicated connection.
+/// Copies a server configuration without the session protocol in ALPN, so that it negotiates a dedicated connection.
 pub(crate) fn without_sessions(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut config = config.clone();
     config.alpn_protocols =
@@ -103,7 +103,7 @@ pub(crate) fn without_sessions(config: &rustls::ServerConfig) -> Arc<rustls::Ser
     Arc::new(config)
 }
 
-/// The same configuration for a stream migration.
+/// Copies a server configuration with only the stream migration protocol in ALPN.
 pub(crate) fn for_migration(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut config = config.clone();
     config.alpn_protocols = vec![ALPN_CONTINUE.to_vec()];

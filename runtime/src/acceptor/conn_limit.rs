@@ -15,7 +15,7 @@ pub(super) enum ConnectionPhase {
     Verified,
 }
 
-/// The limit that a connection hit.
+/// The connection limit that was reached: in total, or for one source address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectionLimitError {
     Connections,
@@ -78,7 +78,7 @@ impl ConnectionRegistry {
     }
 
     fn lock(&self) -> MutexGuard<'_, ConnectionTable> {
-        // Nothing panics under this lock, and no update is left half done.
+        // Ignore poisoning: nothing panics under this lock, and no update is left half done.
         self.0.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -15,9 +15,9 @@ pub struct AcceptorLimits {
     pub handshakes: usize,
     /// The TLS handshake timeout.
     pub handshake_timeout: Duration,
-    /// The drain period: after shutdown, and before a peer's certificate expires.
+    /// How long open connections may drain: after shutdown, and before a peer's certificate expires.
     pub drain: Duration,
-    /// The maximum age of a connection that was accepted with an expired certificate, for renewal.
+    /// The maximum age of a connection that was accepted with an expired certificate, so that the peer can renew it.
     pub expired_peer_timeout: Duration,
     /// How long a revoked peer's connection stays open, so that the peer can be told why. Zero rejects it at once.
     pub revocation_grace_period: Duration,
@@ -41,7 +41,7 @@ impl Default for AcceptorLimits {
         AcceptorLimits {
             connections: 4096,
             anonymous: 256,
-            // All peers may share one address: behind a NAT, or 127.0.0.1 on one machine.
+            // The limit is high, because all peers may share one address: behind a NAT, or 127.0.0.1 on one machine.
             per_source: 2048,
             // Each handshake holds about 20 KiB.
             handshakes: 512,

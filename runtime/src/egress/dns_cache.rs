@@ -14,7 +14,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// The minimum time between the starts of two lookups of a name. The system resolver does not report TTLs.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after the start of a lookup [`DnsCache::resolve_fresh`] still waits for it.
+/// How long after the start of a DNS lookup [`DnsCache::resolve_fresh`] still waits for it, if the name has cached
+/// addresses.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// The maximum number of cached names. The name with the oldest lookup is evicted.
 const MAX_NAMES: usize = 4096;
@@ -120,7 +121,7 @@ impl DnsCache {
     }
 
     fn entry(&self, host: &str) -> watch::Sender<CacheEntry> {
-        // No update under this lock can be left half done.
+        // Ignore poisoning: no update under this lock can be left half done.
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(entry) = names.get(host) {
             return entry.clone();

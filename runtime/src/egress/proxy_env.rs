@@ -17,7 +17,8 @@ pub const PROXY_ENV_VARS: [&str; 8] = [
     "no_proxy",
 ];
 
-/// An invalid proxy URL is reported only for connections that would use it.
+/// A configured forward proxy, or the error in its URL. The error is reported only for connections that would use that
+/// proxy.
 type ProxySetting = Result<ForwardProxy, ProxyUrlError>;
 
 /// The parsed proxy settings.
@@ -34,7 +35,7 @@ pub(super) struct ProxyRules {
 /// Whether loopback targets go through the proxy. A remote proxy would connect to its own loopback interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LoopbackPolicy {
-    /// Only if the proxy itself has a loopback address.
+    /// Loopback targets use the proxy only if the proxy itself has a loopback address.
     IfProxyIsLocal,
     Never,
     Always,

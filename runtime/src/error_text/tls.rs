@@ -5,7 +5,7 @@ use rustls_pki_types::UnixTime;
 use sealane_core::time::Millis;
 use sealane_trust::verify::VerifyError;
 
-/// For a server that presents a CA certificate, which most tools create when asked for a self-signed one.
+/// The message for a server that presents a CA certificate, which most tools create when asked for a self-signed one.
 const CA_AS_LEAF_MESSAGE: &str = "the peer presented a CA certificate (CA:TRUE), which cannot be used as a server certificate: give the \
      server a certificate signed by this CA, or a self-signed one with CA:FALSE";
 

@@ -218,7 +218,7 @@ impl CertificateExpiryGuard {
     fn of(stream: &TlsStream<EgressStream>) -> Self {
         match tls::peer(stream.get_ref().1) {
             Some(peer) => CertificateExpiryGuard(Box::pin(sleep_until_wall_clock(peer.not_after))),
-            // Cannot happen after a successful handshake. Treat it as expired.
+            // A missing peer certificate cannot happen after a successful handshake. Treat it as expired.
             None => CertificateExpiryGuard(Box::pin(std::future::ready(()))),
         }
     }

@@ -1,6 +1,7 @@
 //! Tracks when a connection last received bytes.
 //!
-//! A stream ends the same way whether the client closed it or stopped answering pings. The idle time distinguishes the two.
+//! A gRPC stream ends the same way whether the client closed it or stopped answering pings. The time since the last received
+//! byte distinguishes the two.
 
 use crate::guarded_stream::ReadGuard;
 use std::io;

@@ -248,7 +248,7 @@ async fn channel_fails_over_from_unresponsive_server_within_a_lease() {
     blocked.cancel();
     let began = std::time::Instant::now();
     wait_for_abort(stream).await;
-    // 4 s plus slack for a busy machine. With one address it takes 10 s.
+    // Failover takes 4 s, plus slack for a busy machine. A channel with only one address takes 10 s to detect the loss.
     assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
     assert!(call(&mut channel, "/").await.is_ok(), "and the other one is found");
 }

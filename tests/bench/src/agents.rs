@@ -1,4 +1,4 @@
-//! Measures the servers' cost of one endpoint flap, with few and with many connected agents.
+//! Measures the federation servers' cost of one endpoint change (a flap), with few and with many connected agents.
 //!
 //! All agents are simulated in this process. Each enrolls and keeps its own connection, catalog session and watch. One
 //! service of the first agent flaps, and a fixed few others import it. Each flap waits until the previous one has reached
@@ -33,9 +33,9 @@ const FLAPPING_SERVICE: (&str, &str) = ("shop", "cart");
 const NETWORK: &str = "lan";
 /// The number of agents that enroll concurrently.
 const ENROLL_CONCURRENCY: usize = 16;
-/// The minimum interval of progress messages to an agent after its own writes.
+/// The minimum interval between progress messages, which carry only the current revision, to an agent after its own writes.
 const OWN_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval of progress messages after other clusters' writes.
+/// The interval between progress messages, which carry only the current revision, to an agent after other clusters' writes.
 const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for every wait, generous for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -163,7 +163,7 @@ impl AgentFleet {
         self.settle().await
     }
 
-    /// Flaps the endpoint to flush the work caused by joining, before counting starts.
+    /// Flaps the endpoint twice before counting starts, so that the servers finish the work caused by joining agents.
     async fn settle(&mut self) -> Result<()> {
         self.flap().await?;
         self.flap().await?;
@@ -206,7 +206,7 @@ impl AgentFleet {
 
     /// Changes the endpoint's address and waits until every importer has it. Returns the slowest latency.
     async fn flap(&mut self) -> Result<Duration> {
-        // Both values give the same message size.
+        // Alternate between two addresses that give the same message size.
         self.value = if self.value == 1 { 2 } else { 1 };
         let change = catalog::endpoint(&flapping()?, self.value)?;
         let began = Instant::now();

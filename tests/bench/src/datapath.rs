@@ -41,7 +41,7 @@ pub(crate) struct DatapathArgs {
     /// The number of repetitions, each with new processes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     repetitions: u16,
-    /// The duration of each load. The open loop runs four turns of this length.
+    /// The duration of each load. The open-loop load runs four times, each of this length.
     #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// The number of clients in the closed-loop load.
@@ -142,8 +142,9 @@ const LOADS: [LoadKind; 5] =
     [LoadKind::Requests, LoadKind::Paced, LoadKind::Upload, LoadKind::Download, LoadKind::Connects];
 
 impl LoadKind {
-    /// The number of turns per target. One response in a hundred decides the open loop's p99, and one slow second of the
-    /// machine delays hundreds. So it runs longer, in turns that spread such noise over all targets.
+    /// How many times a load runs on each target. The slowest response in a hundred decides the open loop's p99, and one
+    /// slow second of the machine delays hundreds. So that load runs longer, alternating between targets to spread such
+    /// noise over all of them.
     fn turns(self) -> usize {
         if self == LoadKind::Paced { 4 } else { 1 }
     }
@@ -262,7 +263,7 @@ fn measure(
     let turns = LOADS.into_iter().filter(wanted).flat_map(|load| std::iter::repeat_n(load, load.turns()));
     for (index, load) in turns.enumerate() {
         let mut order: Vec<_> = targets.iter().filter(|(contender, _)| contender.carries(load)).collect();
-        // Rotate the order, because the first target may suffer from the previous load's leftovers.
+        // Rotate the order of the targets, because the first one may be slowed by work left over from the previous load.
         let first = (index + number) % order.len();
         order.rotate_left(first);
         for (contender, target) in order {

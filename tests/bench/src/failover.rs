@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 /// The goal for the failover time.
 const GOAL_FAILOVER_DELAY: Duration = Duration::from_secs(1);
-/// The timeout for the next write. Exceeding it aborts the run.
+/// The timeout for the first acknowledged write after the leader is lost. Exceeding it aborts the run.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -33,7 +33,7 @@ const HEDGE_DELAY: Duration = Duration::from_millis(100);
 enum LeaderFailure {
     /// The leader is killed with SIGKILL, so its connections are reset.
     Killed,
-    /// By SIGSTOP: its connections stay open but nothing responds, as after a power loss.
+    /// The leader is frozen with SIGSTOP: its connections stay open but nothing responds, as after a power loss.
     Frozen,
 }
 
@@ -62,7 +62,7 @@ impl FailoverTimes {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FailoverArgs {
-    /// How often each leader is killed, and how often frozen.
+    /// How many times the leader of each store is killed, and how many times it is frozen.
     #[arg(long, default_value_t = 20)]
     repetitions: usize,
     /// The data directory of the stores [default: target/bench].
@@ -125,7 +125,7 @@ async fn fail_sealane(
     let leader = federation.leader().await?;
     let mut writers = Vec::new();
     for at in (0..federation.servers.len()).filter(|at| *at != leader) {
-        // A cluster's sessions fence each other, so use one cluster per server.
+        // Use a different cluster for each server, because a cluster's new catalog session fences its previous one.
         let (member, address) = (members[at].clone(), federation.servers[at].grpc.to_string());
         let session = BenchSession::open(&member, &address).await?;
         writers.push(async move { write_until_acked(session, member, address).await });

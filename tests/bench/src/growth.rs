@@ -25,14 +25,14 @@ const ADDRESSES: &str = "240.0.0.0/16";
 /// The network numbers of `west` and `east` in the lab's address block.
 const WEST: u8 = 1;
 const EAST: u8 = 3;
-/// The range of the endpoints, which have no pods and are never called.
+/// The address range of the exported endpoints, which have no pods and are never called.
 const ENDPOINTS: &str = "192.0.2.0/24";
 /// The timeouts for all imports to reach `east`, and for one change.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The wait before each measurement, so that late writes of the previous step are not counted.
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
-/// Long enough for everything to be idle before each change.
+/// The interval between two measured changes: long enough for all processes to become idle.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(1_500);
 /// The number of runs of each CLI command.
 const REPETITIONS: usize = 5;

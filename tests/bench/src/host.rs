@@ -1,4 +1,4 @@
-//! Describes the machine, without which a result means nothing.
+//! Describes the machine that runs a benchmark, since results depend on it.
 
 use std::fs;
 

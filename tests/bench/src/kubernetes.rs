@@ -43,7 +43,8 @@ pub(crate) struct KubernetesBenchArgs {
     /// The time limit for each load. Results up to then are reported.
     #[arg(long, default_value = "120", value_name = "SECONDS")]
     limit: u64,
-    /// How many other Services the first cluster exports. It has as many again that it does not export.
+    /// How many background Services the first cluster exports. It also has the same number of Services that it does not
+    /// export.
     #[arg(long, default_value_t = 300)]
     services: u32,
     /// The number of endpoints of each background Service.
@@ -52,7 +53,8 @@ pub(crate) struct KubernetesBenchArgs {
     /// Background changes per second. Each rate runs once evenly spaced and once as a Poisson process.
     #[arg(long, value_delimiter = ',', default_values_t = [50, 500])]
     rates: Vec<u32>,
-    /// The mean pause between an arrival and the next change. It varies from 0.5 to 1.5 times this.
+    /// The mean pause between the arrival of one measured change and the start of the next. It varies from 0.5 to 1.5 times
+    /// this.
     #[arg(long, default_value = "150", value_name = "MILLISECONDS")]
     pause: u64,
     /// The number of exports to measure.

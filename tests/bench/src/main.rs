@@ -71,10 +71,11 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let report = runtime.block_on(async {
         match args.what {
-            // These clean up their clusters themselves, also when interrupted.
+            // These two benchmarks clean up their clusters themselves, also when interrupted.
             BenchCommand::Withdrawal(args) => withdrawal::run(args).await,
             BenchCommand::Datapath(args) if args.needs_clusters() => datapath::run(args).await,
-            // Shut down in order, so that third-party processes, which outlive their parent, are stopped too.
+            // On Ctrl-C, drop the benchmark instead of exiting at once, so that third-party processes, which outlive their
+            // parent, are stopped too.
             what => tokio::select! {
                 report = measure(what) => report,
                 _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),

@@ -63,7 +63,7 @@ pub(crate) struct PagesArgs {
     /// The number of open browsers.
     #[arg(long, default_value_t = 100)]
     browsers: usize,
-    /// How often each list and page is requested.
+    /// The number of requests for each list and page.
     #[arg(long, default_value_t = 20)]
     repetitions: usize,
     /// The measurement time in seconds, with and without browsers.

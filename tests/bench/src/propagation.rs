@@ -29,7 +29,7 @@ use tokio::time::timeout;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long background changes run before the first measured one.
 const WARM_UP_PERIOD: Duration = Duration::from_secs(1);
-/// The latency goals above the baseline watch.
+/// The p50 and p99 goals for the propagation latency in excess of a plain file watch.
 const GOAL_P50_DELAY_MS: f64 = 10.0;
 const GOAL_P99_DELAY_MS: f64 = 30.0;
 
@@ -47,7 +47,8 @@ pub(crate) struct PropagationArgs {
     /// Background changes per second, with one run for each rate.
     #[arg(long, value_delimiter = ',', default_values_t = [50, 500])]
     rates: Vec<u32>,
-    /// The mean pause between an arrival and the next change. It varies from 0.5 to 1.5 times this.
+    /// The mean pause between one measured change's arrival at the proxy and the next change. Each pause is 0.5 to 1.5 times
+    /// this value.
     #[arg(long, default_value = "150", value_name = "MILLISECONDS")]
     pause: u64,
 }
@@ -112,7 +113,7 @@ async fn measure(
         arrival_rate: 0.0,
     };
     for number in 0..args.changes {
-        // Vary the pause, or the change would synchronize with the background changes.
+        // Vary the pause, or the measured changes would synchronize with the background changes.
         let pause = args.pause / 2 + u64::from(number.wrapping_mul(7919)) % args.pause.max(1);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let ready = work.manifests.ready();
@@ -146,7 +147,7 @@ struct BaselineWatch {
 
 impl BaselineWatch {
     fn watch(directory: PathBuf) -> Result<Self> {
-        // Drained at every change, so the load bounds its size.
+        // The unbounded channel is drained before every measured change, so the background change rate bounds its size.
         let (sender, notices) = mpsc::unbounded_channel();
         let mut watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
             let now = Instant::now();

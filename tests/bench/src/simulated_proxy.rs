@@ -56,7 +56,7 @@ pub(crate) struct SimulatedProxy {
 /// Counts of the imports received so far.
 #[derive(Debug, Default)]
 struct ImportCounters {
-    /// The number of imports of other services received, in all deltas.
+    /// The number of imports received for services other than the measured one, summed over all deltas.
     others: AtomicU64,
     /// The number of distinct services received.
     known: AtomicU32,
@@ -107,12 +107,12 @@ impl SimulatedProxy {
         timeout(limit, synced).await.context("the services did not all come to the proxy")?
     }
 
-    /// The number of updates received for other services.
+    /// The number of updates received for services other than the measured one.
     pub(crate) fn others(&self) -> u64 {
         self.seen.others.load(Ordering::Relaxed)
     }
 
-    /// Sets the weight to wait for, and discards earlier arrivals.
+    /// Sets the measured service's import weight to wait for, and discards earlier updates.
     pub(crate) fn expect(&mut self, weight: u32) {
         while self.arrivals.try_recv().is_ok() {}
         self.wanted = weight;

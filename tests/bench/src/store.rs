@@ -1,4 +1,5 @@
-//! Measures acknowledged commands per second on three servers with real fsync, in turns with a three-node etcd.
+//! Measures acknowledged commands per second on three servers with real fsync, alternating with a three-node etcd for
+//! comparison.
 //!
 //! Each client has its own connection and one 256-byte command outstanding, acknowledged by its own commit. A Sealane client
 //! is the agent of its own cluster and changes an endpoint; an etcd client puts a value. The stores share one disk, and each
@@ -23,7 +24,7 @@ use session::BenchSession;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How often a time slice is attempted if the leader changes during it.
+/// The maximum number of attempts to measure a time slice. A leader change during the slice causes a retry.
 const MAX_ATTEMPTS: usize = 3;
 /// The number of sessions opened concurrently.
 const OPEN_CONCURRENCY: usize = 32;
@@ -146,7 +147,7 @@ impl EntryServer {
         }
     }
 
-    /// The index of the clients' server among three, given the leader's.
+    /// The index (0 to 2) of the server that the clients connect to, given the leader's index.
     fn server(self, leader: usize) -> usize {
         match self {
             EntryServer::Leader => leader,

@@ -19,10 +19,10 @@ use std::time::Instant;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WithdrawalArgs {
-    /// How often the cluster is frozen, and resumed after its withdrawal.
+    /// The number of times to freeze the cluster. It is resumed after each withdrawal.
     #[arg(long, default_value_t = 10)]
     repetitions: usize,
-    /// How often the cluster is killed. Both clusters are recreated each time.
+    /// The number of times to kill the cluster. Both clusters are recreated each time.
     #[arg(long, default_value_t = 3)]
     kills: usize,
     /// The data directory of the clusters [default: target/bench].
@@ -30,7 +30,7 @@ pub(crate) struct WithdrawalArgs {
     directory: Option<PathBuf>,
 }
 
-/// The measurements so far.
+/// The withdrawal and recovery times measured so far.
 #[derive(Default)]
 struct WithdrawalResults {
     hung: WithdrawalTimes,

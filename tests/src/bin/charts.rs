@@ -25,7 +25,7 @@ fn main() -> Result<()> {
     let mut out = std::io::stdout().lock();
     let golden = root().join("tests/golden");
     for chart in CHARTS {
-        // Remove old renders, whose values file may be gone.
+        // Remove the old golden renders, because a render's values file may have been deleted.
         match std::fs::remove_dir_all(golden.join(chart)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(error).context("tests/golden");

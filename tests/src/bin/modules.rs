@@ -1,4 +1,4 @@
-//! Regenerates the committed tables in the Terraform modules' READMEs.
+//! Regenerates the committed input and output tables in the Terraform modules' READMEs.
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};

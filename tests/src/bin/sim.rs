@@ -63,7 +63,7 @@ fn main() -> Result<ExitCode> {
     let first = args.seed.unwrap_or(0);
     let seeds = args.seeds.unwrap_or(if args.seed.is_some() { 1 } else { 200 });
     let threads = args.threads.or_else(|| std::thread::available_parallelism().ok()).map_or(1, usize::from);
-    // Silence panics: a replica that breaks an invariant panics, and the outcome reports it.
+    // Do not print panics: a replica that breaks an invariant panics, and the simulation's outcome reports that panic.
     std::panic::set_hook(Box::new(|_| {}));
     let started = Instant::now();
     let mut tally = SweepTotals {

@@ -4,7 +4,7 @@ use super::{CHARTS, render, root, variants};
 use anyhow::Result;
 use std::path::PathBuf;
 
-/// One golden render of a chart.
+/// One golden render: the committed Helm output for a chart and a values file.
 #[derive(Debug)]
 pub struct GoldenRender {
     /// The chart's name.

@@ -102,7 +102,7 @@ impl EnvironmentCgroups {
 
     fn remove(&self) -> bool {
         let all = self.hierarchies.iter().flat_map(|h| tree(&h.mount.join(&self.name)));
-        // Try all of them, even if one is not empty yet.
+        // Try to remove every cgroup, even if one of them is not empty yet.
         all.filter(|group| std::fs::remove_dir(group).is_err()).count() == 0
     }
 
@@ -120,8 +120,8 @@ impl CgroupHierarchy {
         }
     }
 
-    /// Gives a cgroup four times the default CPU weight. Otherwise all processes of its clusters together get as much CPU as
-    /// one process of another test.
+    /// Gives an environment's cgroup four times the default CPU weight. Otherwise all processes of its clusters together get
+    /// only as much CPU as one process of another test.
     fn raise_cpu_weight(&self, group: &str) -> Result<()> {
         let (file, weight) = match &self.controllers {
             None => ("cpu.weight", "400"),
@@ -148,7 +148,8 @@ impl CgroupHierarchy {
             made => made.with_context(failed)?,
         }
         if self.controllers.as_ref().is_some_and(|c| c.contains("cpuset")) {
-            // These are empty in a new cgroup, which prevents processes from joining it.
+            // `cpuset.cpus` and `cpuset.mems` are empty in a new cgroup, which prevents processes from joining it. Copy them
+            // from the parent.
             for file in ["cpuset.cpus", "cpuset.mems"] {
                 let value = std::fs::read_to_string(above.join(file)).with_context(failed)?;
                 std::fs::write(group.join(file), value.trim()).with_context(failed)?;

@@ -17,7 +17,7 @@ pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Arguments of kubectl for a server-side apply. The API server validates the objects. Client-side validation would download the
 /// OpenAPI document, which times out on a busy machine.
 pub(super) const APPLY: [&str; 3] = ["apply", "--server-side", "--validate=false"];
-/// Keeps Helm from downloading the OpenAPI document, for the same reason.
+/// Keeps Helm from downloading the OpenAPI document, which times out on a busy machine.
 pub(super) const NO_OPENAPI: &str = "--disable-openapi-validation";
 
 /// Builds a command with arguments and no stdin.
@@ -63,7 +63,7 @@ fn command_line(command: &Command) -> String {
     for arg in command.get_args() {
         let _ = write!(text, " {}", arg.to_string_lossy());
     }
-    // The beginning is enough to identify a script.
+    // Truncate the command line: its beginning is enough to identify a script in an error message.
     text.chars().take(200).collect()
 }
 

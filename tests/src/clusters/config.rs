@@ -87,7 +87,8 @@ pub(super) fn kubelet(state: &Path, pki: &Path, node: NodePlan<'_>, group: &str)
         "volumePluginDir": state.join("plugins"),
         "serializeImagePulls": false,
         "maxPods": 200,
-        // The machine is shared, so keep eviction and image garbage collection from reacting to its memory and disk.
+        // The machine is shared, so keep the kubelet's eviction and image garbage collection from reacting to the machine's
+        // memory and disk usage.
         "evictionHard": {"memory.available": "50Mi", "nodefs.available": "1%", "imagefs.available": "1%"},
         "imageGCHighThresholdPercent": 100,
         "imageGCLowThresholdPercent": 99,
@@ -108,7 +109,7 @@ pub(super) fn proxy(state: &Path, node: NodePlan<'_>) -> Value {
         "clientConnection": {"kubeconfig": state.join("kube-proxy.kubeconfig")},
         "hostnameOverride": node.name(),
         "clusterCIDR": node.cluster.pods().join(","),
-        // The conntrack settings belong to the machine, and a namespace must not change them.
+        // Keep kube-proxy from changing the conntrack settings, which apply to the whole machine.
         "conntrack": {
             "maxPerCore": 0, "min": 0, "tcpEstablishedTimeout": "0s", "tcpCloseWaitTimeout": "0s",
         },

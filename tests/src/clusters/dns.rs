@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 const NAMESPACE: &str = "kube-system";
 
-/// Each zone has its own server block, so that `cluster.local` works before the MCS CRDs are installed. External names are
-/// refused, because the clusters have no internet access.
+/// The CoreDNS configuration. Each zone has its own server block, so that `cluster.local` works before the MCS CRDs are
+/// installed. External names are refused, because the clusters have no internet access.
 const COREFILE: &str = "\
 .:53 {
     errors

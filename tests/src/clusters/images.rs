@@ -19,7 +19,7 @@ pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10";
 pub(super) const COREDNS_IMAGE: &str = "registry.k8s.io/coredns/coredns:v1.15.0";
 /// A userland image with `socat` as its entrypoint, which an MCS API conformance suite requires.
 pub(super) const SOCAT_IMAGE: &str = "docker.io/alpine/socat:1.7.4.4";
-/// The same userland image without an entrypoint, so a pod's arguments are the whole command.
+/// The Debian userland image without an entrypoint, so a pod's arguments are the whole command.
 const NETSHOOT_IMAGE: &str = "docker.io/nicolaka/netshoot:v0.15";
 
 /// The Debian packages in the userland image.
@@ -60,7 +60,8 @@ async fn program(folder: &Path, name: &str, tool: &'static tools::GoTool) -> Res
     Ok(archive)
 }
 
-/// Builds the userland image under both names. They share an archive, so that a node reads and hashes it once.
+/// Builds the userland image under the names `SOCAT_IMAGE` and `NETSHOOT_IMAGE`. They share an archive, so that a node reads
+/// and hashes it once.
 async fn user_lands(folder: &Path, progress: &dyn Fn(&str)) -> Result<PathBuf> {
     let hash = tools::short_hash(&sealane_trust::sha256(
         format!("{DEBIAN_SUITE} {DEBIAN_PACKAGES} {EXCLUDED_PATHS:?}").as_bytes(),
@@ -115,7 +116,7 @@ fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<OciImage>>) -> Resu
 /// Imports an archive into a node. Returns the image names that containerd prints.
 pub(super) async fn import(init: ProcessIdentity, archive: &Path) -> Result<String> {
     let file = File::open(archive).with_context(|| format!("can not open {}", archive.display()))?;
-    // Pipe the archive in, because the node may not see its path.
+    // Pass the archive on stdin, because its path may not be visible in the node's mount namespace.
     let ctr = ["ctr", "--address", CONTAINERD_SOCKET, "--namespace=k8s.io", "images", "import", "-"];
     let mut command = super::node::enter(init, &ctr);
     command.stdin(Stdio::from(file));

@@ -1,7 +1,8 @@
 //! Verifies that clusters on different networks are isolated, before any test runs between them.
 //!
-//! Each cluster gets pods, one with the same address as a pod of another cluster, that other clusters reach only through a
-//! NodePort. They stay, to keep the addresses overlapping and to provide a plaintext client and server.
+//! Each cluster gets test pods that other clusters reach only through a NodePort. One pod has the same address as a pod of
+//! another cluster. The pods keep running after the check, to keep the addresses overlapping and to provide a plaintext
+//! client and server.
 
 use super::layout::{Plan, Topology};
 use super::{Environment, images};
@@ -13,11 +14,11 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The namespace of the pods and the name of their Service, which listens on port 42.
+/// The namespace of the isolation test pods and the name of their Service, which listens on port 42.
 pub const ISOLATION_NAMESPACE: &str = "apart";
-/// The NodePort at which the pods answer other clusters in plaintext.
+/// The NodePort at which the isolation test pods answer other clusters in plaintext.
 pub const PLAINTEXT_NODE_PORT: u16 = 30_042;
-/// The timeout for the pods to start on a busy machine.
+/// The timeout for the isolation test pods to start on a busy machine.
 const POD_START_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Environment {
@@ -74,7 +75,7 @@ impl Environment {
         .await?;
 
         let mut ports = listening(&self.node(&to.first().name(), &["ss", "-Hltn"]).await?);
-        // An empty port list would prove nothing.
+        // Check that the list of listening ports was read correctly: probing an empty list would prove nothing.
         ensure!(ports.contains(&PORT), "the API server of {} is not among {ports:?}", to.name);
         ports.insert(PLAINTEXT_NODE_PORT);
         let ports = words(&ports);
@@ -119,7 +120,8 @@ fn listening(output: &str) -> BTreeSet<u16> {
     outside.filter_map(|(_, port)| port.parse().ok()).collect()
 }
 
-/// Two pods that each read a line and respond. One is not enough: a cluster's first address may belong to a terminated pod.
+/// The manifests of two pods that each read a line and respond. One pod is not enough to get overlapping addresses: a
+/// cluster's first pod address may belong to a terminated pod.
 fn objects(cluster: &str) -> Value {
     let labels = json!({"app": ISOLATION_NAMESPACE});
     let serve = format!("SYSTEM:read asked; echo {}", answer(cluster));

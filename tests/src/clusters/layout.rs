@@ -23,7 +23,7 @@ pub enum Topology {
 /// The name, addresses and nodes of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// The name of the cluster, of its first node and of its context.
+    /// The name of the cluster, of its first node and of its kubeconfig context.
     pub name: String,
     /// The cluster's number, starting at 1. It is the last part of the cluster's addresses.
     pub number: u8,
@@ -192,7 +192,7 @@ impl NodePlan<'_> {
         Ipv4Addr::new(10, 87, 0, 10 * (self.number + 1) + self.cluster.number)
     }
 
-    /// The node's IPv6 address on that network.
+    /// The node's IPv6 address on the network between the clusters.
     #[must_use]
     pub fn address_6(&self) -> Ipv6Addr {
         let last = 0x10 * (u16::from(self.number) + 1) + u16::from(self.cluster.number);

@@ -18,8 +18,8 @@ pub struct ClusterLossFixture {
 }
 
 impl ClusterLossFixture {
-    /// Starts the clusters. `west` exports `shop/echo`. Waits until `east` has its endpoints and a successful probe of
-    /// `west`, without which it is not a witness.
+    /// Starts the clusters. `west` exports `shop/echo`. Waits until `east` has west's endpoints and has probed `west`
+    /// successfully. Without such a probe, `east` does not count as a witness of west's loss.
     ///
     /// # Errors
     /// Fails if a step times out.
@@ -28,7 +28,7 @@ impl ClusterLossFixture {
         for cluster in ["east", "west"] {
             environment.apply(cluster, &shop(cluster).to_string()).await?;
         }
-        // Remove the local Service, because its endpoints would be preferred.
+        // Remove east's own `echo` Service, because its endpoints would be preferred to west's.
         environment.kubectl("east", &["delete", "service/echo", "--namespace=shop"]).await?;
         environment.apply("west", &export("echo").to_string()).await?;
         environment.install(product).await?;
@@ -49,7 +49,7 @@ impl ClusterLossFixture {
         &self.environment
     }
 
-    /// Signals all of west (`STOP` or `KILL`), and returns the time until east has none of its endpoints.
+    /// Sends `STOP` or `KILL` to every process of west, and returns the time until east has none of west's endpoints.
     ///
     /// # Errors
     /// Fails on timeout.
@@ -117,7 +117,7 @@ impl ClusterLossFixture {
         Ok(())
     }
 
-    /// Waits until west has this standing.
+    /// Waits until `sealane clusters` shows this standing for west, such as `live` or `withdrawn`.
     ///
     /// # Errors
     /// Fails on timeout.

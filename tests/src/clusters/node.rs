@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The timeout for a daemon to become ready on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Only the local API server connects to etcd.
+/// etcd, the controller manager and the scheduler listen on loopback. Only the node's own API server connects to etcd.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The client identities of a cluster's own components: file, name, group.
 const USERS: [(&str, &str, &str); 5] = [

@@ -18,8 +18,8 @@ const RECEIVE_BUFFER_BYTES: usize = 64 * 1024 * 1024;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Environment {
-    /// Runs an action while capturing all traffic between the clusters. Returns the texts that appeared in plaintext. Each
-    /// text must be sent in one write, because frames are searched one by one.
+    /// Runs an action while capturing all traffic between the clusters. Returns those of `texts` that appeared in plaintext.
+    /// Each text must be sent in one write, because frames are searched one by one.
     ///
     /// # Errors
     /// Fails if the capture or the action fails.
@@ -28,7 +28,8 @@ impl Environment {
         texts: &[&str],
         action: impl AsyncFnOnce() -> Result<()>,
     ) -> Result<BTreeSet<String>> {
-        // A socket stays in the network namespace in which its thread created it.
+        // Create the socket on a separate thread that enters the clusters' network namespace. The socket stays in that
+        // namespace.
         let socket = std::thread::scope(|scope| scope.spawn(|| self.tap()).join());
         let socket = socket.map_err(|_| anyhow!("it panicked"))??;
         let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
@@ -55,7 +56,7 @@ impl Environment {
     }
 }
 
-/// Sets the stop flag on drop, however the action ends.
+/// Stops the packet capture on drop, however the captured action ends.
 #[derive(Debug, Default)]
 struct StopOnDrop(Arc<AtomicBool>);
 

@@ -28,7 +28,7 @@ use tempfile::NamedTempFile;
 /// The timeout for a Helm command. An uninstall waits for a Job.
 const HELM_TIMEOUT: Duration = Duration::from_secs(360);
 
-/// Each release is named after its chart.
+/// The Helm release names. Each release is named after its chart.
 const CRDS: &str = "sealane-crds";
 const FEDERATION: &str = "sealane-federation";
 const CLUSTER: &str = "sealane-cluster";
@@ -98,7 +98,7 @@ impl Product {
     }
 }
 
-/// Installs the CRDs. Call this before CoreDNS starts, because it looks for them at startup.
+/// Installs the CRDs. Call this before CoreDNS starts, because CoreDNS looks for the MCS CRDs at startup.
 pub(super) async fn crds(hub: &Path, kubeconfig: &Path, product: &Product) -> Result<()> {
     let config = kubeconfig.display().to_string();
     let namespace = json!({
@@ -150,7 +150,7 @@ impl Environment {
     /// it has its own network.
     ///
     /// # Errors
-    /// Fails if they do not become ready.
+    /// Fails if the agents or gateways do not become ready.
     pub async fn join(&self, federation: &str, plan: &Plan, product: &Product) -> Result<()> {
         let cluster = &plan.name;
         self.provision_join_token(federation, cluster).await?;

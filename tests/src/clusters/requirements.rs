@@ -56,7 +56,7 @@ pub(super) async fn install(progress: &dyn Fn(&str)) -> Result<()> {
     let mut arguments = vec!["install", "--yes", "--no-install-recommends"];
     arguments.extend(missing.iter().copied());
     if run(&mut get(&arguments), INSTALL_TIMEOUT).await.is_err() {
-        // The package lists may be missing or stale.
+        // apt's package lists may be missing or stale, so update them and retry.
         run(&mut get(&["update"]), INSTALL_TIMEOUT).await?;
         run(&mut get(&arguments), INSTALL_TIMEOUT).await?;
     }

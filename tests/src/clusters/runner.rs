@@ -15,12 +15,13 @@ pub fn two_flat_clusters() -> Vec<Plan> {
     plan(2, Topology::Flat, &["east".to_owned()]).expect("two clusters, of which one is named east")
 }
 
-/// Ensures that only one test in this process has clusters at a time. `./test` decides which tests run in other processes
-/// meanwhile.
+/// Ensures that only one test in this process has clusters at a time. `./test` decides which tests run concurrently in other
+/// processes.
 static CLUSTERS_LOCK: Mutex<()> = Mutex::new(());
 
-/// Runs a test [`beside_no_clusters`] with its own state directory, and removes its clusters afterwards. On failure, first
-/// prints the logs of Sealane's pods. Skips with a warning if clusters cannot run here.
+/// Runs a test with its own state directory while no other test of this process has clusters, and removes its clusters
+/// afterwards. On failure, first prints the logs of Sealane's pods. Skips with a warning if this machine cannot run
+/// clusters.
 ///
 /// # Panics
 /// Panics if the test fails.
@@ -30,7 +31,7 @@ pub fn in_clusters(name: &str, test: impl AsyncFnOnce(Place) -> Result<()>) {
     }
 }
 
-/// Runs a test while no other test of this process has clusters. The test starts and removes its own.
+/// Runs a test while no other test of this process has clusters. The test itself must start and remove its clusters.
 ///
 /// # Panics
 /// Panics if the test fails.

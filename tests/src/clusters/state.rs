@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 /// The environment variable that names the state directory. The default is `/var/lib/sealane-clusters`.
 pub const STATE_ENV_VAR: &str = "SEALANE_CLUSTERS";
 
-/// The marker file of an environment's directory, which is also its lock.
+/// The file that marks a directory as a test environment's state directory. It is also the environment's lock file.
 pub(super) const MARKER_FILE: &str = ".sealane-clusters";
 
-/// The content of `environment.json`, written once everything runs.
+/// The content of `environment.json`, which is written once all clusters are ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EnvironmentRecord {
     pub(super) clusters: Vec<RunningCluster>,
@@ -86,7 +86,8 @@ impl Place {
         let folder: PathBuf =
             std::path::absolute(folder).context("no working directory")?.components().collect();
         let text = folder.to_str().with_context(|| format!("{} is no text", folder.display()))?;
-        // The path is used in shell words, TOML strings and Unix socket paths.
+        // Allow only plain characters, because the path is used unquoted in shell commands, and in TOML strings and Unix
+        // socket paths.
         let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
         anyhow::ensure!(text.chars().all(plain), "the path {text} may have letters, digits and /-_. only");
         Ok(Place(folder))
@@ -166,7 +167,7 @@ impl Place {
         }
     }
 
-    /// Reads the record, which exists only after a complete start.
+    /// Reads `environment.json`, which exists only after all clusters have started.
     pub(super) fn record(&self) -> Result<Option<EnvironmentRecord>> {
         let path = self.0.join("environment.json");
         match std::fs::read(&path) {
@@ -229,7 +230,7 @@ mod tests {
         assert!(folders[0].is_locked().unwrap() && !folders[1].is_locked().unwrap());
         folders[1].lock().unwrap();
         drop(lock);
-        // A process forked by another test holds copies of our descriptors, and so the lock, until it execs.
+        // A process forked by another test holds copies of this process's file descriptors, and so the lock, until it execs.
         eventually(|| !folders[0].is_locked().unwrap());
         eventually(|| folders[0].lock().is_ok());
         assert_eq!(folders[0].record().unwrap(), None);

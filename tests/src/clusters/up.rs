@@ -37,7 +37,7 @@ pub(super) struct StartRequest<'a> {
     pub(super) place: &'a Place,
     pub(super) groups: &'a EnvironmentCgroups,
     pub(super) plans: &'a [Plan],
-    /// The source of the image and CRDs. `None` for clusters without Sealane.
+    /// The Sealane build that supplies the image and CRDs. `None` for clusters without Sealane.
     pub(super) product: Option<&'a Product>,
     pub(super) progress: ProgressLog,
 }
@@ -123,7 +123,7 @@ async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) ->
     Ok(RunningCluster { plan: plan.clone(), inits })
 }
 
-/// The base objects of every cluster, as one list.
+/// The Kubernetes objects that every cluster starts with, as one list: CoreDNS, the StorageClass and the Nodes.
 fn objects(plan: &Plan) -> Value {
     let mut items = dns::objects(plan);
     items.push(volumes::class());
@@ -135,7 +135,7 @@ fn objects(plan: &Plan) -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": items})
 }
 
-/// Writes one kubeconfig with a context for each cluster. The first is current.
+/// Writes one kubeconfig with a context for each cluster. The first cluster is the current context.
 fn merge(env_dir: &Place, plans: &[Plan]) -> Result<()> {
     let folders: Vec<PathBuf> = plans.iter().map(|plan| env_dir.cluster(&plan.name).join("pki")).collect();
     let access = plans.iter().zip(&folders).map(|(plan, pki)| KubeconfigEntry {

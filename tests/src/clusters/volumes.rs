@@ -25,7 +25,7 @@ pub(super) fn class() -> Value {
     })
 }
 
-/// Starts the provisioner.
+/// Starts the volume provisioner script on a node.
 pub(super) fn serve(node: &mut StartingNode<'_>, state: &Path, plan: &Plan, kubectl: &Path) -> Result<()> {
     let script = state.join("volumes.sh");
     std::fs::write(&script, SCRIPT).context("can not write volumes.sh")?;

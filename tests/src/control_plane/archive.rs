@@ -14,7 +14,7 @@ use sealane_demo::harness::wait::until;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The second API server's port.
+/// The port of the second API server, which has no watch cache.
 const ARCHIVE_PORT: u16 = 6444;
 
 /// A second API server, used to read the watch history.
@@ -52,7 +52,7 @@ impl ControlPlane {
 }
 
 impl UncachedApiServer<'_> {
-    /// Runs kubectl against it as admin and returns the output.
+    /// Runs kubectl as admin against the uncached API server, and returns the output.
     ///
     /// # Errors
     /// Fails with kubectl's stderr.

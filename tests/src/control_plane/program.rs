@@ -43,7 +43,7 @@ impl RestartableProgram {
         Some(format!("{} ended ({status}):\n{}", self.name, self.tail()))
     }
 
-    /// The last lines of its output.
+    /// The last lines of the program's output.
     pub(super) fn tail(&self) -> String {
         let output = self.running.as_ref().map(ChildProcess::log_text).unwrap_or_default();
         let lines: Vec<&str> = output.lines().collect();

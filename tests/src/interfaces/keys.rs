@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// Bounds the walk through a schema that refers to itself.
+/// The maximum depth of the schema walk, so that it ends on a recursive schema.
 const MAX_DEPTH: usize = 24;
 
 /// The path of every key in a value.

@@ -40,7 +40,7 @@ const COMMANDS: [&str; 21] = [
 const ADMIN_PATHS: [&str; 8] =
     ["/config", "/connections", "/drain", "/livez", "/metrics", "/proxies", "/readyz", "/status"];
 
-/// Two clusters, with one working and one failing service.
+/// A federation of two clusters with one working and one failing service, from which the public interfaces are sampled.
 pub(super) struct InterfaceScenario {
     lab: LocalLab,
     pair: ClusterPair,
@@ -85,7 +85,8 @@ impl InterfaceScenario {
         for command in COMMANDS {
             let keys = keys::of_value(&self.run(command).await?);
             found.extend(keys.iter().map(|key| format!("json sealane {command} {key}")));
-            // The help hides this variable. `run` names the credentials by it alone, so an answer proves that it works.
+            // `--help` hides `SEALANE_CONTEXT`. `run` passes the credentials only through that variable, so output from
+            // `status` proves that it works.
             if command == "status" && !keys.is_empty() {
                 found.insert("env SEALANE_CONTEXT".to_owned());
             }

@@ -13,7 +13,7 @@ pub const ETCD_PORT: u16 = 2379;
 /// The settings of an API server.
 #[derive(Debug, Clone)]
 pub struct ApiServerOptions<'a> {
-    /// The issuer of its ServiceAccount tokens.
+    /// The issuer of the API server's ServiceAccount tokens.
     pub issuer: &'a str,
     /// The API server's listen address.
     pub bind: IpAddr,
@@ -50,7 +50,7 @@ impl ApiServerOptions<'_> {
             format!("--kubelet-client-certificate={pki}/admin.pem"),
             format!("--kubelet-client-key={pki}/admin.key"),
             format!("--kubelet-certificate-authority={pki}/ca.pem"),
-            // Otherwise `exec` and `logs` hang while resolving the node's name.
+            // Reach kubelets by IP address, or `kubectl exec` and `kubectl logs` hang while resolving the node's name.
             "--kubelet-preferred-address-types=InternalIP".to_owned(),
             format!("--requestheader-client-ca-file={pki}/ca.pem"),
             // Without this flag, the API server refuses to start if the front proxy CA is also the client CA.

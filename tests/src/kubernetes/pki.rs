@@ -56,7 +56,7 @@ impl ClusterPki {
     /// Opens an existing CA.
     ///
     /// # Errors
-    /// Fails if its files cannot be read.
+    /// Fails if the CA's certificate or key file cannot be read.
     pub fn open(folder: &Path) -> Result<Self> {
         let read = |name: &str| std::fs::read_to_string(folder.join(name)).with_context(|| name.to_owned());
         let issuer = Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;

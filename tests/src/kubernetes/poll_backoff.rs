@@ -1,15 +1,15 @@
 //! Backoff for tests that poll with kubectl.
 //!
-//! Tests poll in tight loops, and each kubectl takes CPU from what they wait for. So a repeated query is delayed, longer
-//! each time. A different query is not delayed.
+//! Tests poll in tight loops, and each kubectl run takes CPU from the processes that the test waits for. So a repeated query
+//! is delayed, longer each time. A different query is not delayed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The delay before the first repeat. Each further delay is longer by this much.
+/// The delay before the first repeat of a kubectl query. Each further delay is longer by this much.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
-/// The maximum delay.
+/// The maximum delay before a repeated kubectl query.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// For each recent query: when it finished, and the delay before a repeat.

@@ -20,7 +20,8 @@ const LIBRARY_DIRS: [&str; 6] = [
 ];
 /// The size of a 64-bit ELF header, in bytes.
 const ELF_HEADER_SIZE: u64 = 64;
-/// Limits what a corrupt file can request. Far above what our programs need.
+/// The maximum number of shared objects per program, to bound the work on a corrupt file. Far above what Sealane's programs
+/// need.
 const MAX_OBJECTS: usize = 64;
 
 /// The direct dependencies of one ELF file.
@@ -42,7 +43,8 @@ pub(super) fn closure(program: &Path) -> Result<BTreeMap<String, PathBuf>> {
         found.insert(loader.clone(), PathBuf::from(loader));
     }
     while let Some(name) = waiting.pop_front() {
-        // libc lists the loader as a dependency too. Use the path from the program.
+        // Skip files that are already found. libc also lists the loader as a dependency, and the loader must keep the path
+        // that the program names.
         if found.keys().any(|path| path.rsplit('/').next() == Some(name.as_str())) {
             continue;
         }

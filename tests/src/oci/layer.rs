@@ -8,7 +8,7 @@ use std::path::Path;
 /// One layer of an image.
 #[derive(Debug, Clone)]
 pub enum ImageLayer {
-    /// A tree of files built here.
+    /// A tree of files built in memory.
     Tree(LayerTree),
     /// An existing tar archive, such as a userland from `mmdebstrap`. It is reproducible only if the tool that made it is.
     Tar(Vec<u8>),

@@ -41,7 +41,8 @@ pub fn image(binary: &Path, names: Vec<String>) -> Result<OciImage> {
     ];
     let mut image = program("sealane", binary, names)?;
     let authorities = pem::encode_certificates(webpki_root_certs::TLS_SERVER_ROOT_CERTS);
-    // Put this layer between the C library and the program, because it changes only with this checkout.
+    // Put the CA bundle's layer between the C library's and the program's, because the bundle changes only with this
+    // checkout.
     let at = image.layers.len().saturating_sub(1);
     image.layers.insert(at, LayerTree::new().file(CA_BUNDLE_PATH, 0o644, authorities).into());
     Ok(OciImage { labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(), ..image })

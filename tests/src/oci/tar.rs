@@ -60,7 +60,7 @@ impl<W: Write> TarWriter<W> {
         put(116, "0000000");
         put(124, &format!("{size:011o}"));
         put(136, "00000000000"); // The mtime is the epoch.
-        put(148, "        "); // The checksum field counts as spaces.
+        put(148, "        "); // The checksum is computed with the checksum field filled with spaces.
         put(
             156,
             match kind {

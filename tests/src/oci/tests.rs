@@ -55,7 +55,7 @@ fn archive_is_independent_of_insertion_order() {
     assert_eq!(archive(&pause(name)), archive(&other));
     let changed = OciImage { user: "0:0".to_owned(), ..pause(name) };
     assert_ne!(archive(&pause(name)).1, archive(&changed).1);
-    // The name does not affect the digest.
+    // The image name does not affect the digest.
     assert_eq!(archive(&pause(name)).1, archive(&pause("example.org/pause:2")).1);
 }
 

@@ -22,7 +22,7 @@ use std::sync::Arc;
 pub struct Violation {
     /// The name of the violated property.
     pub property: &'static str,
-    /// The message.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -44,13 +44,14 @@ pub(super) enum Observation<'a> {
     Started { server: u64, index: u64 },
     /// A server applied a command.
     Applied { server: u64, noted: &'a JournalEntry },
-    /// A server's state after a round.
+    /// A server's state is at this log index after a round of its driver loop.
     State { server: u64, index: u64 },
     /// A server sent a raft message.
     Sent { from: u64, message: &'a RaftMessage },
     /// A client received the acknowledgement of its command.
     Acknowledged { op: ClientOp, index: u64 },
-    /// A client's read returned `server_state`. `floor` was the highest acknowledged revision when it started.
+    /// A client's read returned the revision `server_state`. `floor` was the highest acknowledged revision when the read
+    /// started.
     Read { server_state: u64, floor: u64 },
     /// The end of the history, after time to converge. `healed` is when the network healed.
     End { finals: &'a [FinalState], clients: &'a [SimClient], healed: u64 },
@@ -70,7 +71,7 @@ pub(super) struct PropertySet(Vec<Box<dyn Property>>);
 impl PropertySet {
     pub(super) fn all() -> Self {
         PropertySet(vec![
-            // Check this first, so that a lagging replica is not reported as data loss.
+            // Check convergence first, so that a lagging replica is not reported as data loss.
             Box::new(convergence::Convergence),
             Box::new(acknowledged::AcknowledgedNeverLost::default()),
             Box::new(agreement::ReplicasAgree::default()),

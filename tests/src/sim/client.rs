@@ -88,7 +88,7 @@ pub(super) struct SimClient {
     pub(super) pending: Option<PendingClientRequest>,
     /// The server to try next.
     pub(super) server: u64,
-    /// The start time of its last completed request.
+    /// The start time of the client's last completed request.
     pub(super) finished_since: Option<u64>,
     numbers: u64,
     random: SimRng,

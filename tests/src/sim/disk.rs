@@ -26,7 +26,7 @@ pub(super) struct DiskState {
     log: LogState,
     image: ImageState,
     snapshots: SnapshotFiles,
-    /// The number of disk operations left until the process crashes.
+    /// The number of disk operations left until the process crashes, if a crash is scheduled.
     crash_after: Option<u32>,
     /// Whether the process has crashed. Its further disk operations have no effect.
     dead: bool,
@@ -45,7 +45,7 @@ pub(super) enum DiskFullMode {
     Syncs,
 }
 
-/// A handle to a disk. Only one thread uses it; the lock exists because the storage traits support several.
+/// A handle to a simulated disk. Only one thread uses it; the lock exists because the storage traits require thread safety.
 #[derive(Debug, Clone)]
 pub(super) struct SimDisk(Arc<Mutex<DiskState>>);
 
@@ -54,7 +54,7 @@ pub(super) struct SimDisk(Arc<Mutex<DiskState>>);
 pub(super) struct ProcessCrashed;
 
 impl DiskState {
-    /// Counts one operation, or crashes the process if the countdown is over.
+    /// Counts one disk operation, or crashes the process if the `crash_after` countdown has reached zero.
     fn count_operation(&mut self) -> Result<(), ProcessCrashed> {
         match &mut self.crash_after {
             Some(0) => self.dead = true,
@@ -91,7 +91,7 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts one effect other than a disk operation.
+    /// Counts an effect other than a disk operation towards the scheduled crash.
     pub(super) fn count_operation(&self) -> Result<(), ProcessCrashed> {
         self.lock().count_operation()
     }

@@ -23,19 +23,19 @@ use sealane_proto::peer::v1::RaftMessage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Faults stop at this time, in microseconds.
+/// The simulated time at which all faults end, in microseconds.
 const HEAL_AT_US: u64 = 9_000_000;
 /// Clients start no new requests after this time.
 const QUIET_AT_US: u64 = 13_000_000;
 /// The federation must have converged by this time.
 const END_AT_US: u64 = 15_000_000;
 const SERVERS: [u64; 3] = [1, 2, 3];
-/// The maximum transfer time of a snapshot.
+/// The maximum transfer time of a snapshot between servers, in microseconds.
 const MAX_SNAPSHOT_DELAY_US: u64 = 2_000_000;
 
 /// A scheduled event.
 enum SimEvent {
-    /// A server's round is due.
+    /// A server's next round of its driver loop is due.
     Wake(u64),
     /// A raft message arrives at a server.
     Message { from: u64, to: u64, message: Box<RaftMessage>, snapshot: Option<SimSnapshot> },
@@ -227,7 +227,7 @@ impl Simulation {
         }
     }
 
-    /// Schedules a server's next round as early as possible.
+    /// Schedules the next round of a server's driver loop as early as possible.
     fn schedule_round(&mut self, id: u64) {
         let now = self.now;
         let Some(server) = self.servers.get_mut(&id).filter(|s| s.station.is_some()) else { return };

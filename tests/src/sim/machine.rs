@@ -24,7 +24,7 @@ const META_RECORD_KEY: &[u8] = &[1];
 pub(super) enum ClientOp {
     /// A catalog write, by session and sequence number.
     Write(SessionId, u64),
-    /// Opening a session.
+    /// The opening of a catalog session.
     Open(SessionId),
     /// An admin command, by idempotency key.
     Admin([u8; 16]),
@@ -74,16 +74,17 @@ impl ApplyJournal {
 }
 
 thread_local! {
-    /// The journal of the server that is running. It is thread-local because `restore` takes no extra argument.
+    /// The apply journal of the simulated server that is currently running. It is thread-local because
+    /// `StateMachine::restore` cannot take it as an argument.
     static CURRENT: RefCell<ApplyJournal> = RefCell::default();
 }
 
-/// Makes new machines use this server's journal.
+/// Makes state machines that are restored from now on record into this server's journal.
 pub(super) fn enter(journal: &ApplyJournal) {
     CURRENT.with_borrow_mut(|current| *current = journal.clone());
 }
 
-/// The instrumented state machine. Clones are for readers and record nothing.
+/// The instrumented state machine, which records each applied command. Its clones serve only reads and record nothing.
 #[derive(Debug)]
 pub(super) struct ObservedMachine {
     machine: FederationMachine,

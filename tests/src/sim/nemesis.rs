@@ -1,4 +1,4 @@
-//! The nemesis: picks the faults to inject.
+//! The nemesis (as in Jepsen): picks the faults that the simulation injects.
 
 use super::profile::FaultProfile;
 use super::random::SimRng;
@@ -10,7 +10,7 @@ pub(super) enum NemesisFault {
     PowerCut,
     /// A process crashes.
     Crash(u64),
-    /// A process crashes after this many effects, in the middle of a round.
+    /// A server's process crashes in the middle of a round, after this many disk operations and other effects.
     CrashMidRound(u64, u32),
     /// A server is partitioned in both directions.
     Isolate(u64),
@@ -20,7 +20,7 @@ pub(super) enum NemesisFault {
     DropInbound(u64),
     /// A process pauses for this many microseconds.
     Pause(u64, u64),
-    /// Each sync takes this many microseconds from now on.
+    /// From now on, each fsync of a server's disk takes this many microseconds.
     SlowDisk(u64, u64),
     /// The leader is asked to transfer leadership.
     Transfer(u64),

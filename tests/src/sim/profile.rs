@@ -6,13 +6,13 @@ use sealane_federation_consensus::sim::NodeConfig;
 /// Network conditions. Rates are per thousand, and delays in microseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NetworkConditions {
-    /// The rate of lost messages.
+    /// Lost messages per thousand.
     pub(super) lose: u64,
-    /// The rate of duplicated messages.
+    /// Duplicated messages per thousand.
     pub(super) repeat: u64,
-    /// The rate of messages that arrive much later, after many others.
+    /// Messages per thousand that are delayed so long that many later messages overtake them.
     pub(super) late: u64,
-    /// The typical message delay.
+    /// The mean message delay, in microseconds.
     pub(super) delay: u64,
 }
 
@@ -26,13 +26,13 @@ impl NetworkConditions {
 #[derive(Debug, Clone)]
 pub(super) struct FaultProfile {
     pub(super) conditions: NetworkConditions,
-    /// The time between faults, in microseconds.
+    /// The mean time between faults, in microseconds.
     pub(super) faults_every: u64,
     /// The maximum downtime of a crashed server, in microseconds.
     pub(super) max_downtime: u64,
-    /// The weight of each kind of fault, in the order of the nemesis's list.
+    /// The relative probability of each kind of fault, in the order of the `NemesisFault` variants.
     pub(super) weights: [u64; 9],
-    /// How many rounds the restart image lags. A crash loses a random suffix of them.
+    /// The number of recent rounds that are not yet durable in the restart image. A crash loses a random suffix of them.
     pub(super) image_behind: usize,
     pub(super) node: NodeConfig,
 }
@@ -49,7 +49,7 @@ impl FaultProfile {
         for weight in &mut weights {
             *weight = random.pick(&[0, 1, 4]);
         }
-        // Always include crashes.
+        // Add weight to process crashes, so that every history can have them.
         weights[1] += 2;
         let node = NodeConfig {
             snapshot_entries: random.pick(&[8, 25, 120]),

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot::error::TryRecvError;
 
-/// Identifies a request: its client, its number, and the highest acknowledged revision when it was sent.
+/// Identifies a simulated request: its client, its number, and the highest acknowledged revision when it was sent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RequestTicket {
     pub(super) client: usize,
@@ -28,20 +28,20 @@ pub(super) struct RequestTicket {
     pub(super) floor: u64,
 }
 
-/// The outcome of a server's round.
+/// The outcome of one round of a server's driver loop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RoundOutcome {
     Completed,
     /// The process crashed at the scheduled point.
     Crashed,
-    /// The replica stopped by itself, which is always a bug here.
+    /// The replica stopped by itself, which in the simulation is always a bug.
     Stopped(String),
 }
 
 /// The state that a process started with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StartInfo {
-    /// The applied index.
+    /// The index of the last applied log entry.
     pub(super) index: u64,
     /// Whether the state was rebuilt from a snapshot, because the restart image was too old or unreadable.
     pub(super) from_snapshot: bool,
@@ -50,7 +50,7 @@ pub(super) struct StartInfo {
 /// A simulated federation server.
 pub(super) struct SimServer {
     pub(super) id: u64,
-    /// The number of times its process has started.
+    /// The number of times that the server's process has started.
     pub(super) run: u64,
     pub(super) disk: SimDisk,
     pub(super) station: Option<SimReplica<ObservedMachine, SimLog>>,
@@ -95,7 +95,7 @@ impl SimServer {
         }
     }
 
-    /// Starts the server's process from the data on its disk, as `open` does.
+    /// Starts the server's process from the data on its simulated disk, as a real replica's `open` does.
     pub(super) fn start(
         &mut self,
         now: Instant,
@@ -189,7 +189,7 @@ impl SimServer {
         }
     }
 
-    /// Runs one round of the server.
+    /// Runs one round of the server's driver loop.
     pub(super) fn step(&mut self, now: Instant) -> RoundOutcome {
         let Some(station) = &mut self.station else { return RoundOutcome::Completed };
         machine::enter(&self.journal);
@@ -220,7 +220,7 @@ impl SimServer {
         (self.wake_at, self.paused_until, self.busy_until) = (None, 0, 0);
     }
 
-    /// Proposes a client's command. Returns a reply if there is one at once.
+    /// Proposes a client's command. Returns a reply only if the proposal fails immediately.
     pub(super) fn propose(&mut self, ticket: RequestTicket, command: Vec<u8>) -> Option<ServerReply> {
         match self.station.as_ref()?.propose(command.into()) {
             Ok(answer) => {
@@ -238,7 +238,7 @@ impl SimServer {
         }
     }
 
-    /// The replies that became ready in this round. A read returns the current state.
+    /// The client replies that became ready in this round. A read is answered with the server's current revision.
     pub(super) fn answers(&mut self) -> Vec<(RequestTicket, ServerReply)> {
         let mut replies = Vec::new();
         self.waiting.retain_mut(|(ticket, answer)| {

@@ -4,7 +4,8 @@ use super::{InjectedFault, SimOutcome, run};
 use std::ops::{ControlFlow, Range};
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// Runs the histories of these seeds, and passes each outcome to the callback in order until it breaks.
+/// Runs the histories of these seeds, and passes each outcome to the callback in seed order, until the callback returns
+/// `Break`.
 ///
 /// Seeds are assigned to threads round-robin. Each thread is at most one history ahead of the callback.
 pub fn sweep(
@@ -23,7 +24,7 @@ pub fn sweep(
         };
         let lanes: Vec<Receiver<SimOutcome>> = (0..threads.max(1)).map(lane).collect();
         for (_, lane) in seeds.clone().zip(lanes.iter().cycle()) {
-            // A thread that ended early panicked, which the scope propagates.
+            // A worker thread ends early only if it panicked. The thread scope propagates the panic.
             let Ok(outcome) = lane.recv() else { return };
             if report(outcome).is_break() {
                 return;

@@ -4,15 +4,15 @@ use super::*;
 use std::ops::ControlFlow::{Break, Continue};
 use std::thread;
 
-/// Seeds of the first tier.
+/// The number of seeds that the first test tier runs.
 const SHORT_RUN_SEEDS: u64 = 20;
-/// Seeds of the nightly tier. The binary runs more.
+/// The number of seeds that the nightly test tier runs. The `sim` binary can run more.
 const SEEDS: u64 = 200;
 /// Every defect must be caught within this many seeds.
 const CAUGHT_WITHIN: u64 = 200;
 const THREADS: usize = 2;
 
-/// For each defect, the property that must catch it. Others may fail too.
+/// For each injected defect, the property that must catch it. Other properties may fail too.
 const DEFECTS: [(&str, &str); 7] = [
     ("no-fsync", "acknowledged-never-lost"),
     ("vote-not-persisted", "one-vote-a-term"),
@@ -81,7 +81,7 @@ fn a_seed_has_one_history() {
     let first = run(7, None);
     let other = run(8, None);
     assert_ne!(first.hash, other.hash);
-    // The same result after other seeds ran, and concurrently with others.
+    // A seed must give the same result after other seeds have run, and while they run concurrently.
     assert_eq!(run(7, None), first);
     let beside = thread::scope(|scope| {
         let threads = [8, 7].map(|seed| scope.spawn(move || run(seed, None)));

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 pub struct ManagedObject {
     /// The resource's address in Terraform.
     pub address: String,
-    /// The object's manifest. A Secret's content is never in the state.
+    /// The object's manifest. For a Secret it has no data, because the Terraform state never holds that.
     pub manifest: Value,
 }
 

@@ -27,22 +27,23 @@ enum PackageRegistry {
 
 /// The schema packages of the providers that the modules use.
 pub const PACKAGES: [SchemaPackage; 5] = [
-    // AWS 6.66.0
+    // Has the schema of the AWS provider 6.66.0.
     SchemaPackage { provider: "aws", registry: PackageRegistry::Npm, version: "25.7.0" },
-    // Google 8.7.0
+    // Has the schema of the Google provider 8.7.0.
     SchemaPackage { provider: "google", registry: PackageRegistry::PyPi, version: "21.1.0" },
-    // AzureRM 5.10.0
+    // Has the schema of the AzureRM provider 5.10.0.
     SchemaPackage { provider: "azurerm", registry: PackageRegistry::PyPi, version: "18.9.0" },
-    // Kubernetes 3.4.0
+    // Has the schema of the Kubernetes provider 3.4.0.
     SchemaPackage { provider: "kubernetes", registry: PackageRegistry::PyPi, version: "17.1.0" },
-    // Helm 3.3.0
+    // Has the schema of the Helm provider 3.3.0.
     SchemaPackage { provider: "helm", registry: PackageRegistry::PyPi, version: "15.1.0" },
 ];
 
 /// The file name of the downloaded package in its cache directory.
 const ARCHIVE_FILE: &str = "package.tgz";
 
-/// Extracts the JavaScript archive from a wheel. The wheel's Python version is several times larger.
+/// A Python script that extracts the bundled JavaScript archive from a wheel. The wheel's Python code is several times
+/// larger.
 const UNZIP_SCRIPT: &str = "import sys, zipfile
 with zipfile.ZipFile(sys.argv[1]) as wheel:
     wheel.extract(next(name for name in wheel.namelist() if name.endswith('.jsii.tgz')))";
@@ -100,7 +101,7 @@ impl SchemaPackage {
         for folder in folders {
             let (from, to) = (unfinished.path().join("package/lib").join(folder), unpacked.join(folder));
             std::fs::create_dir_all(&from)?;
-            // Another test may have created the directory meanwhile.
+            // Ignore the error if a concurrent test has already created the directory.
             if let Err(error) = std::fs::rename(&from, &to)
                 && !to.exists()
             {

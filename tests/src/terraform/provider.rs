@@ -1,7 +1,7 @@
 //! Fake Terraform providers for AWS, Google Cloud, Azure, Kubernetes and Helm, served on Unix sockets.
 //!
-//! Invariant: a fake knows each type's schema, and only the cloud behaviour listed in `platform`. A plan repeats the
-//! configuration, and computed values are generated on apply. It makes no network calls.
+//! Invariant: a fake provider knows each type's schema, and only the cloud behaviour listed in the `platform` module. Its
+//! plan repeats the configuration, and it generates computed values on apply. It makes no network calls.
 
 mod computed;
 mod platform;
@@ -36,7 +36,7 @@ const HOSTS: [&str; 2] = ["registry.terraform.io", "registry.opentofu.org"];
 #[derive(Debug)]
 pub struct FakeProviders {
     reattach: String,
-    /// `Some` until drop.
+    /// The Tokio runtime that serves the providers. It is `Some` until drop.
     runtime: Option<Runtime>,
     _sockets: TempDir,
 }
@@ -84,7 +84,7 @@ impl FakeProviders {
 }
 
 impl Drop for FakeProviders {
-    /// Shuts down without blocking, which would panic in an async test.
+    /// Shuts the runtime down in the background, because a blocking shutdown would panic in an async test.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();

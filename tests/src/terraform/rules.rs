@@ -30,9 +30,9 @@ const INTERNAL_LB_ANNOTATIONS: [(&str, &str); 3] = [
 /// The exposure to the internet that is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkExposure {
-    /// Nothing.
+    /// Nothing may have a public address.
     Private,
-    /// Load balancers, from their allowed source ranges.
+    /// Load balancers may have public addresses, but accept only their allowed source ranges.
     Public,
 }
 
@@ -108,7 +108,7 @@ fn exposure_violations(resource: &Value, reach: NetworkExposure) -> Vec<String> 
     wrong
 }
 
-/// Returns the ports that must not be open.
+/// Returns a violation message for each of these ports that is not in `ALLOWED_PORTS`.
 fn ports_of<'a>(ports: impl Iterator<Item = &'a Value>) -> Vec<String> {
     let closed = ports.filter(|port| number(port).is_none_or(|port| !ALLOWED_PORTS.contains(&port)));
     closed.map(|port| format!("opens port {port}")).collect()
@@ -127,7 +127,7 @@ fn is_narrow(network: &str) -> bool {
 /// The secrets that a resource stores in the Terraform state.
 fn secrets(resource: &Value) -> Vec<String> {
     let values = &resource["values"];
-    // The account's keys are useless if shared key access is disabled.
+    // An Azure storage account's keys are not secrets if shared key access is disabled, because they are then unusable.
     let locked =
         resource["type"] == "azurerm_storage_account" && values["shared_access_key_enabled"] == false;
     let stores_secret =
@@ -154,14 +154,14 @@ fn is_set(value: &Value) -> bool {
     }
 }
 
-/// A Helm release in the state.
+/// A Helm release in the Terraform state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HelmRelease {
     /// The resource's address in Terraform.
     pub address: String,
     /// The Helm release's name.
     pub name: String,
-    /// The chart's folder, relative to the example's.
+    /// The chart's directory, relative to the Terraform example's directory.
     pub chart: String,
     /// The release's values, as YAML.
     pub values: String,

@@ -79,7 +79,7 @@ impl TerraformRunner {
     /// Starts the fake providers. Builds OpenTofu first if neither it nor Terraform is in PATH.
     ///
     /// # Errors
-    /// Fails if a schema or the program is unavailable.
+    /// Fails if a provider's schema is unavailable, or neither Terraform nor OpenTofu is available.
     pub fn new() -> Result<Self> {
         Ok(TerraformRunner { program: program()?, providers: FakeProviders::start(&modules())? })
     }
@@ -165,7 +165,7 @@ impl TerraformOutput {
     /// Returns stdout if the run succeeded.
     ///
     /// # Errors
-    /// Fails with all output otherwise.
+    /// Fails with Terraform's stdout and stderr if the exit code is not 0.
     pub fn success(self) -> Result<String> {
         ensure!(self.code == Some(0), "{}\n{}", self.stdout.trim(), self.stderr.trim());
         Ok(self.stdout)

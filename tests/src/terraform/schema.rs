@@ -1,7 +1,7 @@
 //! The schemas of a provider's types (arguments and blocks), read from CDK Terrain packages.
 //!
-//! These packages are generated from the providers' own schemas. Each type is a JavaScript class whose comments and calls
-//! have everything that Terraform checks.
+//! The CDK Terrain packages are generated from the providers' own schemas. Each type is a JavaScript class, whose comments
+//! and calls contain all schema information that Terraform checks.
 
 mod source;
 
@@ -30,9 +30,9 @@ pub struct SchemaAttribute {
     pub required: bool,
     /// Whether the attribute may be set.
     pub optional: bool,
-    /// Whether the provider computes it if it is not set.
+    /// Whether the provider computes the attribute's value if it is not set.
     pub computed: bool,
-    /// Whether it is never stored in the state.
+    /// Whether the attribute is write-only, and so never stored in the Terraform state.
     pub write_only: bool,
     /// The attribute's type.
     pub shape: AttributeType,
@@ -58,7 +58,7 @@ pub struct NestedSchemaBlock {
     pub min_items: i64,
     /// The maximum number of blocks, or 0 for no limit.
     pub max_items: i64,
-    /// The schema of its body.
+    /// The schema of the nested block's body.
     pub block: SchemaBlock,
 }
 
@@ -79,7 +79,7 @@ impl SchemaBlock {
     /// Parses the schema of a type, or of a provider's configuration, from its JavaScript.
     ///
     /// # Errors
-    /// Fails if the text has no such class.
+    /// Fails if the JavaScript has no class for a resource, data source or provider.
     pub fn read(javascript: &str) -> Result<Self> {
         let source = SchemaSource::read(javascript)?;
         Ok(build(&source, source.main(), source.inputs(""), 0))
@@ -99,8 +99,8 @@ impl SchemaBlock {
     }
 }
 
-/// The packages' `isBlock` does not distinguish blocks from object attributes, so use the order: attributes come first, and
-/// no block precedes a plain attribute.
+/// Builds a block's schema from its parsed fields. The packages' `isBlock` does not distinguish blocks from object
+/// attributes, so use the field order: attributes come first, and no block precedes a plain attribute.
 fn build(
     source: &SchemaSource,
     fields: &[SourceField],

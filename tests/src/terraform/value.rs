@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(read, [("list".to_owned(), inner.as_slice()), ("null".to_owned(), NULL)]);
         let read = elements(&inner).unwrap().unwrap();
         assert_eq!(read, [&text("a")[..], UNKNOWN, &[0xcd, 1, 0], &[0xcb, 0, 0, 0, 0, 0, 0, 0, 0]]);
-        // The compact encoding that other writers use.
+        // Also decode the compact MessagePack form of a map, which other encoders use.
         assert_eq!(members(&[0x81, 0xa1, b'x', 0xc3]).unwrap(), Some(vec![("x".to_owned(), &[0xc3][..])]));
         assert_eq!((members(NULL).unwrap(), elements(UNKNOWN).unwrap()), (None, None));
     }

@@ -25,7 +25,8 @@ pub(super) fn is_go_installed() -> bool {
     result.is_ok_and(|status| status.success())
 }
 
-/// Builds the tools of the module in `sources` that are missing from `bin`. Another process may have built them meanwhile.
+/// Builds the tools of the Go module in `sources` that are missing from `bin`. Checks again after taking the lock, because
+/// another process may have built them during the wait.
 pub(super) fn build(tools: &[&GoTool], sources: &Path, bin: &Path) -> Result<()> {
     std::fs::create_dir_all(bin).with_context(|| format!("can not make {}", bin.display()))?;
     let _lock = lock(&bin.with_file_name("lock"))?;
@@ -99,9 +100,9 @@ fn go(tools: &[&GoTool], sources: &Path, folder: &Path, log: &Path) -> Result<Ch
         .env("CGO_ENABLED", "0")
         .env("GOFLAGS", "")
         .env("GOWORK", "off")
-        // `./test` may set GOMAXPROCS for the programs under test. Here it would serialize compilation.
+        // `./test` may set GOMAXPROCS for the programs under test. Remove it, or the Go compiler would not run in parallel.
         .env_remove("GOMAXPROCS")
-        // Turn off garbage collection, because compiler processes are short-lived.
+        // Turn off the Go compiler's garbage collection below the memory limit, because its processes are short-lived.
         .env("GOGC", "off")
         .env("GOMEMLIMIT", "2GiB")
         .args(["build", "-v", "-trimpath"])
@@ -124,7 +125,8 @@ fn binary_name(package: &str) -> &str {
     package.rsplit('/').find(|segment| !version(segment)).unwrap_or(package)
 }
 
-/// The linker flags. Without a version, an API server reports v0.0.0-master, and Helm rejects it.
+/// The Go linker flags, which set the Kubernetes and Helm versions. Without a version, an API server reports v0.0.0-master,
+/// and Helm rejects it.
 fn linker_flags(tools: &[&GoTool], sources: &Path) -> Result<String> {
     if tools.iter().all(|tool| tool.module != GoModule::Tools) {
         return Ok("-s -w".to_owned());

@@ -9,7 +9,7 @@ const FAILED: &str = "FAILED";
 /// The prefix of log lines about a retry.
 const RETRIED: &str = "AGAIN";
 
-/// Counts of requests since the first success.
+/// A traffic client's request counts. Failures before its first success are not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestCounts {
     /// Successful requests.
@@ -53,7 +53,7 @@ pub(super) enum RequestSuccess {
 pub(super) struct RequestCounter(RequestCounts);
 
 impl RequestCounter {
-    /// Records a finished request. Returns a log line if it is notable.
+    /// Records a finished request. Returns a log line if the request failed or was retried.
     pub(super) fn add(&mut self, took: Duration, done: Result<RequestSuccess>) -> Option<String> {
         let RequestCounter(count) = self;
         let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long conntrack sends a source port to the same backend: `nf_conntrack_udp_timeout_stream`, the longest UDP timeout.
+/// How long conntrack keeps sending packets from one source port to the same backend: `nf_conntrack_udp_timeout_stream`, the
+/// longest UDP timeout.
 const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The source ports that this client has used.
@@ -15,7 +16,7 @@ impl SourcePorts {
     /// Records a use of the port. Returns the time since its previous use, if conntrack may still have that entry.
     pub(super) fn record_use(&self, port: u16) -> Option<Duration> {
         let now = Instant::now();
-        // The number of ports bounds the map.
+        // The map needs no eviction, because it has at most one entry per port number.
         let before = self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(port, now);
         before.map(|then| now.duration_since(then)).filter(|ago| *ago <= CONNTRACK_TIMEOUT)
     }

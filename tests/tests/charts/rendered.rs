@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 const CRD: &str = "CustomResourceDefinition";
 
-/// `kubectl apply` treats a hook as an ordinary object, and overwrites an existing CRD.
+/// Rendered output must contain no Helm hook and no CRD: `kubectl apply` treats a hook as an ordinary object, and overwrites
+/// an existing CRD.
 #[test]
 fn what_is_rendered_neither_uninstalls_nor_replaces_crds() -> Result<()> {
     if !helm_available("what_is_rendered_neither_uninstalls_nor_replaces_crds") {
@@ -42,7 +43,7 @@ fn the_job_installs_the_crds_that_helm_would_install() -> Result<()> {
     Ok(())
 }
 
-/// The selected CRD groups are passed to the Job. Without any, there is no Job.
+/// The selected CRD groups are passed to the Job that installs CRDs. If none is selected, there is no Job.
 #[test]
 fn crd_job_gets_the_selected_crds() -> Result<()> {
     if !helm_available("crd_job_gets_the_selected_crds") {
@@ -65,7 +66,8 @@ fn crd_job_gets_the_selected_crds() -> Result<()> {
     Ok(())
 }
 
-/// Deleting a CRD deletes all its objects, and deleting the Secret loses the federation's root.
+/// Deployment tools must keep the CRDs and the federation's Secret. Deleting a CRD deletes all its objects, and deleting the
+/// Secret loses the federation's root.
 #[test]
 fn no_tool_deletes_what_has_to_outlive_a_release() -> Result<()> {
     if !helm_available("no_tool_deletes_what_has_to_outlive_a_release") {
@@ -129,7 +131,7 @@ fn cluster_ip_gateway_service_drops_its_node_port() -> Result<()> {
     Ok(())
 }
 
-/// Without a time zone, a schedule uses that of the controller manager.
+/// The backup schedule must name UTC. Without a time zone, a CronJob uses that of the Kubernetes controller manager.
 #[test]
 fn backups_are_scheduled_in_utc() -> Result<()> {
     if !helm_available("backups_are_scheduled_in_utc") {

@@ -41,7 +41,8 @@ fn unknown_values_are_rejected_by_name() -> Result<()> {
     assert_rejected_with_message(&refused)
 }
 
-/// Values that would crash-loop the pod because the program rejects them, or that would have no effect.
+/// The charts reject values that would crash-loop the pod because the program rejects them, and values that would have no
+/// effect.
 #[test]
 fn invalid_values_are_rejected_by_name() -> Result<()> {
     if !helm_available("invalid_values_are_rejected_by_name") {
@@ -136,7 +137,7 @@ const REFUSED_OF_CLUSTER: [(&str, &str, &str); 27] = [
 fn assert_rejected_with_message(refused: &[(&str, &str, &str)]) -> Result<()> {
     for (chart, value, expected) in refused {
         let Err(error) = render(chart, None, &[value]) else { bail!("{chart} takes {value}") };
-        // Remove the echoed input, which would always match.
+        // Remove the input value from Helm's error, or the expected text would always match.
         let error = format!("{error:#}").replace(value, "");
         assert!(error.contains(expected), "{chart} {value}: {error}");
     }

@@ -215,7 +215,7 @@ pub(crate) async fn x8_the_own_pods_come_first(stage: &SpecFixture) -> Result<()
     answers_in(stage.west(), PORT, &pod(stage.west()).await?).await
 }
 
-/// A deleted derived Service is recreated with the same address.
+/// A deleted derived Service (the local Service that backs an import) is recreated with the same address.
 pub(crate) async fn x9_an_address_stays(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     let pod = pod(stage.east()).await?;

@@ -70,12 +70,12 @@ pub(crate) struct SpecCluster {
 }
 
 impl SpecCluster {
-    /// Connects to a cluster. Call this inside the network between the clusters.
+    /// Connects to a cluster's API server. Call this from a thread in the network namespace between the clusters.
     pub(crate) async fn of(environment: &Environment, plan: &Plan) -> Result<Self> {
         let file = Kubeconfig::read_from(environment.kubeconfig())?;
         let options = KubeConfigOptions { context: Some(plan.name.clone()), ..KubeConfigOptions::default() };
         let mut config = Config::from_custom_kubeconfig(file, &options).await?;
-        // The machine's HTTP proxy cannot reach these networks.
+        // Bypass the machine's HTTP proxy, which cannot reach the test clusters' networks.
         config.proxy_url = None;
         let client = Client::try_from(config)?;
         let (plan, environment) = (plan.clone(), environment.clone());

@@ -9,7 +9,8 @@ use sealane_tests::clusters::{self, Environment, Place, Product};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Names the state directory of running clusters with Sealane. If unset, clusters are started and removed.
+/// The environment variable that names the state directory of running clusters with Sealane. If it is unset, the run starts
+/// its own clusters and removes them afterwards.
 pub(crate) const EXISTING_CLUSTERS_ENV_VAR: &str = "SEALANE_CONFORMANCE";
 /// The timeout for one spec.
 const SPEC_TIMEOUT: Duration = Duration::from_secs(300);
@@ -40,14 +41,14 @@ pub(crate) enum EnvironmentKind {
     /// Clusters on a flat network, with all features that any spec needs.
     #[default]
     Full,
-    /// The default of `clusters up 2`, where users run the official suite.
+    /// The clusters that `clusters up 2` starts by default, in which users run the official conformance suite.
     Usual,
     /// Clusters in separate networks with the same addresses, connected by gateways.
     Apart,
 }
 
 impl EnvironmentKind {
-    /// The kind of the existing clusters, if they are to be used.
+    /// The kind of the running clusters that `SEALANE_CONFORMANCE` names, or `None` if it is unset.
     pub(crate) fn running() -> Result<Option<Self>> {
         let Some(environment) = running()? else { return Ok(None) };
         let is_flat = environment.plans().all(|plan| plan.topology == Topology::Flat);

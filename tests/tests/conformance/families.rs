@@ -13,8 +13,8 @@ fn ready(import: &Value) -> Result<&Value> {
     conditions.iter().find(|c| c["type"] == "Ready").context("it has no condition Ready")
 }
 
-/// An IP family that only some exports have is reported as a conflict to all until they agree. The oldest export's families
-/// stay, and so do the import's addresses.
+/// An IP family that only some exports have is reported as a conflict on all exports until they agree. The import keeps the
+/// oldest export's families, and its own addresses.
 pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &SpecFixture) -> Result<()> {
     if !stage.east().is_dual_stack() {
         return Err(SpecSkipped::because("the first cluster needs both IP families"));
@@ -48,7 +48,8 @@ pub(crate) async fn x10_a_family_of_some_is_a_conflict(stage: &SpecFixture) -> R
     Ok(())
 }
 
-/// A cluster without the Service's IP family reports that, while another cluster still imports it.
+/// A cluster that lacks the Service's IP family reports the family as unsupported, while another cluster still imports the
+/// Service.
 pub(crate) async fn x11_a_family_that_is_not_supported(stage: &SpecFixture) -> Result<()> {
     if !stage.east().is_dual_stack() || stage.west().is_dual_stack() {
         let needed = "the first cluster needs both IP families, and the second one IPv4 alone";

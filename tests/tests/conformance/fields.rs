@@ -46,7 +46,7 @@ pub(crate) async fn r6_one_address_for_each_family(stage: &SpecFixture) -> Resul
     stage.export().await?;
     for cluster in &stage.clusters {
         let import = imported(cluster, "has one address a family", one_a_family).await?;
-        // Expect as many as a dual-stack Service gets in each cluster.
+        // Expect as many addresses as a dual-stack Service gets in each cluster.
         let probe = objects::service_with(json!({"selector": {"app": "nobody"}}));
         let probe = {
             let mut probe = probe;
@@ -132,7 +132,7 @@ pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &SpecFixt
 /// R9: for conflicting ports the oldest export wins, and both exports report a conflict.
 pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
-    // One port reuses a name with another number, and one a number with another name.
+    // One port reuses a name with a different number, and one reuses a number with a different name.
     let others = json!([
         {"name": "tcp", "protocol": "TCP", "port": 4242},
         {"name": "other", "protocol": "UDP", "port": 42},

@@ -37,7 +37,7 @@ impl SpecFixture {
         Ok(())
     }
 
-    /// The default setup: one pod behind the Service.
+    /// Deploys the default workload: the test Service with one pod.
     pub(crate) async fn hello(&self) -> Result<()> {
         self.deploy(&[objects::deployment(1), objects::service()]).await
     }

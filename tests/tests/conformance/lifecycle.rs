@@ -85,7 +85,7 @@ pub(crate) async fn r12_external_name_is_not_valid(stage: &SpecFixture) -> Resul
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": HELLO},
         "spec": {"type": "ExternalName", "externalName": "example.com"},
     });
-    // A valid export from the same namespace is imported meanwhile.
+    // Control: a valid export from the same namespace is imported in the same period.
     let mut other = objects::service();
     other["metadata"]["name"] = json!("other");
     stage.deploy(&[service, other, objects::export_of("other")]).await?;
@@ -152,7 +152,7 @@ pub(crate) async fn r14_unexported_is_inaccessible(stage: &SpecFixture) -> Resul
     }
     reached("cluster.local").await?;
     for cluster in &stage.clusters {
-        // An attempt that did not complete proves nothing.
+        // Retry a command that did not run to completion, because it proves nothing about reachability.
         for _ in 0..TRIES {
             let output = eventually("a try ends", CONVERGE_TIMEOUT, async || {
                 cluster.shell(&ask("clusterset.local")).await

@@ -23,8 +23,8 @@ fn texts(list: &Value) -> BTreeSet<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// The nslookup arguments for a name: for the pod's default server, and for each of Sealane's. Sealane's serve only the
-/// zone, so they get the absolute name without the pod's search list.
+/// The nslookup arguments to query a name at the pod's default DNS server, and at each of Sealane's DNS servers. Sealane's
+/// serve only `clusterset.local`, so they get the absolute name without the pod's search list.
 async fn nslookup_queries(cluster: &SpecCluster, name: &str) -> Result<Vec<String>> {
     let mut questions = vec![name.to_owned()];
     if name.ends_with("clusterset.local") {
@@ -91,7 +91,7 @@ pub(crate) async fn o4_name_is_the_clusterset_address(stage: &SpecFixture) -> Re
         wait_for_addresses(cluster, &name(cluster, "clusterset.local"), &texts(&import["spec"]["ips"]))
             .await?;
         let version = "dns-version.clusterset.local";
-        // The cluster's own DNS server need not have this record.
+        // Query only Sealane's DNS servers, because the cluster's own need not have the DNS version record.
         for question in &nslookup_queries(cluster, version).await?[1..] {
             let output = cluster.shell(&format!("nslookup -type=TXT {question}")).await?;
             ensure!(output.contains("text = \"1.0.0\""), "{question} in {}: {output}", cluster.name);
@@ -120,7 +120,7 @@ pub(crate) async fn o6_local_name_is_the_local_address(stage: &SpecFixture) -> R
     let import = imported(east, "has an address", addressed).await?;
     let local = texts(&east.get(ObjectKind::Service, HELLO).await?["spec"]["clusterIPs"]);
     ensure!(local.is_disjoint(&texts(&import["spec"]["ips"])), "both are {local:?}");
-    // By now the clusterset name resolves too, so the two can be told apart.
+    // Wait until the clusterset name resolves too, so that its address can be told apart from the local name's.
     wait_for_addresses(east, &name(east, "clusterset.local"), &texts(&import["spec"]["ips"])).await?;
     wait_for_addresses(east, &name(east, "cluster.local"), &local).await
 }
@@ -231,7 +231,7 @@ pub(crate) async fn o9_headless_has_an_srv_record_for_each_endpoint(stage: &Spec
     dashed(stage).await
 }
 
-/// Checks pods without a hostname.
+/// Checks the SRV records of pods without a hostname, which are named by their address with dashes.
 async fn dashed(stage: &SpecFixture) -> Result<()> {
     eventually("the named pods are gone", SLICE_TIMEOUT, async || {
         let left = stage.east().list(ObjectKind::Pod, &format!("app={HELLO}")).await?;

@@ -74,7 +74,7 @@ pub(crate) async fn x6_internal_traffic_policy_takes_effect(stage: &SpecFixture)
     let policy = |policy: &str| json!({"spec": {"internalTrafficPolicy": policy}});
     stage.east().patch(ObjectKind::Service, HELLO, &policy("Local")).await?;
     let name = name(stage.east(), "clusterset.local");
-    // Run both in one script, so that a client that reaches nothing does not pass.
+    // Call both Services in one script, so that a client that reaches nothing at all does not pass the test.
     let both = [name.replacen(HELLO, OPEN, 1), name].map(|name| connect(&name, PORT)).join("; echo; ");
     for (cluster, asking) in &clients[1..] {
         in_a_row(&format!("only {OPEN} answers {asking} in {}", cluster.name), 3, async || {
@@ -117,7 +117,7 @@ pub(crate) async fn x12_traffic_distribution_takes_effect(stage: &SpecFixture) -
             Ok(())
         })
         .await?;
-        // West has no node in those zones.
+        // West has no node in the pods' zones, so both pods answer its client.
         answered(stage.west(), REQUEST, &[near, far]).await.context(distribution)?;
         distribute(Value::Null).await?;
     }

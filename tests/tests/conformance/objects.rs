@@ -8,7 +8,7 @@ pub(crate) const HELLO: &str = "hello";
 pub(crate) const REQUEST: &str = "request";
 /// The port of the Service.
 pub(crate) const PORT: u16 = 42;
-/// The session affinity timeout.
+/// The session affinity timeout, in seconds.
 pub(crate) const AFFINITY_S: u32 = 10;
 
 /// A Service with TCP and UDP ports and client IP affinity, dual-stack where possible.

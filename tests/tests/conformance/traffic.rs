@@ -65,7 +65,8 @@ pub(crate) async fn o11_only_the_exporter_answers(stage: &SpecFixture) -> Result
     answers(stage, PORT, &exporter).await
 }
 
-/// Deploys the workload in both clusters, in the second with another port of this name.
+/// Deploys the workload in both clusters. The second cluster's Service has a different port number, with the port name
+/// `named`.
 async fn other_port(stage: &SpecFixture, named: &str) -> Result<(String, String)> {
     stage.hello().await?;
     stage.west().create(&objects::deployment(1)).await?;

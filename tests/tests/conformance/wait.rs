@@ -5,13 +5,14 @@ use sealane_demo::harness::wait::until;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// The timeout for imports, their removal and conditions, on a machine that runs other specs too.
+/// The timeout for an import to appear or disappear, or for a condition to be set, while other specs run on the same
+/// machine.
 pub(crate) const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a value that must not change is polled.
+/// How long a spec polls a value to check that it does not change.
 pub(crate) const STABILITY_PERIOD: Duration = Duration::from_secs(5);
 /// The timeout for EndpointSlices to reach the expected state.
 pub(crate) const SLICE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The delay between two clusters' exports, because creation timestamps have whole seconds.
+/// The delay between two clusters' exports, so that one is older: creation timestamps have only whole seconds.
 pub(crate) const EXPORT_ORDER_DELAY: Duration = Duration::from_millis(1100);
 /// The minimum number of polls of a stability check.
 const MIN_POLLS: u32 = 5;

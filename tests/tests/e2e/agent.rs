@@ -39,7 +39,7 @@ fn an_agent_restarts_with_the_store_away() {
 
 async fn reconnects(pair: &mut ClusterPair) -> Result<()> {
     pair.federation.start_all().await?;
-    // A new change propagates, so the agents reconnected by themselves.
+    // A new change propagates, which proves that the agents reconnected by themselves.
     pair.west.unexport("shop", "echo")?;
     wait::until_true("the un-export arrives in east", WAIT_TIMEOUT, async || {
         Ok(call(&pair.east, "echo").await.is_err())
@@ -94,9 +94,9 @@ fn a_bad_manifest_leaves_the_rest_as_it_was() {
     });
 }
 
-/// Two agents run on copies of one directory. The first keeps the session, the second reports the conflict, both are named,
-/// and they never alternate. When the first dies, the second takes over. A restarted agent does not wait for a lease to
-/// expire.
+/// Two agents run on copies of one state directory. The first keeps the catalog session and the second reports the conflict.
+/// Both instances are named, and the session never alternates between them. When the first dies, the second takes over. A
+/// restarted agent does not wait for a lease to expire.
 #[test]
 fn two_agents_on_a_copied_directory_settle_on_one() {
     in_lab(async |lab| {
@@ -134,7 +134,7 @@ fn two_agents_on_a_copied_directory_settle_on_one() {
     });
 }
 
-/// The instance that holds west's session, the session's id, and the instance that was refused.
+/// The agent instance that holds west's catalog session, the session's ID, and the instance that was refused, if any.
 async fn session(pair: &ClusterPair) -> Result<(String, String, Option<String>)> {
     let clusters = pair.federation.client()?.clusters().await?.clusters;
     let west = clusters.into_iter().find(|c| c.name == "west").context("no west")?;
@@ -142,7 +142,7 @@ async fn session(pair: &ClusterPair) -> Result<(String, String, Option<String>)>
     Ok((session.instance, session.id, session.refused.map(|r| r.instance)))
 }
 
-/// Starts a second agent on a copy of a site's state.
+/// Starts a second agent on a copy of a cluster's state directory.
 fn copied(lab: &LocalLab, site: &LabCluster) -> Result<ChildProcess> {
     let root = lab.directory("copied")?;
     copy(&site.state(), &root.join("state"))?;

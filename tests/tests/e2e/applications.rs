@@ -1,4 +1,4 @@
-//! Third-party servers and clients work through sessions as they do without a proxy.
+//! Third-party servers and clients work through multiplexed proxy sessions as they do without a proxy.
 
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// The size of the largest file, in bytes.
 const LARGE: usize = 50_000_000;
-/// A slow reader's bytes per second. The download then outlasts the period in which a gateway session accepts new streams.
+/// A slow reader's rate limit, in bytes per second. At this rate, the download outlasts the period in which a gateway
+/// session accepts new streams.
 const SLOW_READ_RATE: &str = "3000000";
 /// The number of rows in the test table.
 const ITEMS: u32 = 200_000;
@@ -62,7 +63,7 @@ fn third_party_applications_work_through_sessions() {
             clients.send_mail(),
             clients.sum(),
         )?;
-        // By now their original sessions accept no new streams.
+        // By now, the proxy sessions that carry the idle connections accept no new streams.
         clients.sql("NOTIFY orders, 'forty-two'", None).await?;
         orders.send_line("SELECT 1;").await?;
         orders.expect_output("\"orders\" with payload \"forty-two\"").await?;
@@ -76,7 +77,8 @@ fn third_party_applications_work_through_sessions() {
     });
 }
 
-/// Checks that there were few TLS handshakes. A gateway counts each TLS connection, whatever it carries.
+/// Checks that the gateway saw only a few TLS handshakes. It counts each TLS connection once, however many streams it
+/// carries.
 async fn few_handshakes(pair: &ClusterPair) -> Result<()> {
     let (caller, gateway) = (pair.east.pod("caller")?.admin, pair.west.gateway_admin());
     let outbound = [("direction", "outbound")];
@@ -196,7 +198,7 @@ impl<'a> ApplicationClients<'a> {
         self.curl(&[&whom[..], &["--write-out", "sent", "--upload-file", &letter, &url]].concat()).await
     }
 
-    /// The server responds only after the client half-closes.
+    /// Sends a file to the `sums` server and returns its checksum. The server responds only after the client half-closes.
     async fn sum_of(&self, file: &str) -> Result<Vec<u8>> {
         let (address, port) = self.address_of("sums")?;
         let args = ["-t", "60", "-", &format!("TCP:{address}:{port}")];
@@ -262,7 +264,7 @@ impl<'a> ApplicationClients<'a> {
         let (address, port) = self.address_of("cache")?;
         let twenty = ["-h", &address, "-p", &port, "-c", "20", "-q"];
         for args in [&["-t", "set,get", "-n", "5000"][..], &["-t", "ping_mbulk", "-n", "600", "-k", "0"]] {
-            // Without `-k`, the connections are reused.
+            // Without `-k`, redis-benchmark reuses its connections.
             run_client(&self.redis_benchmark, &[&twenty[..], args].concat(), None).await?;
         }
         Ok(())

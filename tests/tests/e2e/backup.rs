@@ -19,7 +19,7 @@ fn missing<'a>(site: &LabCluster, services: &[&'a str]) -> Result<Option<&'a str
     Ok(None)
 }
 
-/// Runs until one of the imports disappears, and then fails.
+/// Polls a cluster's imports of these services forever. Fails as soon as one of them disappears.
 async fn keeps(site: &LabCluster, services: &[&str]) -> Result<()> {
     loop {
         let gone = missing(site, services)?;
@@ -73,7 +73,7 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
         let backup = lab.path().join("federation.backup");
         let output = pair.federation.sealane(&["backup", &backup.display().to_string()]).await?;
         ensure!(output.starts_with("wrote "), "{output}");
-        // This service is newer than the backup.
+        // Export a service after the backup was taken, so that the backup does not contain it.
         pair.west.serve("shop", "late", 80)?;
         pair.west.export("shop", "late")?;
         let both = ["echo", "late"];
@@ -130,7 +130,7 @@ fn a_lost_hub_is_restored_while_clusters_call_each_other_and_nothing_is_withdraw
     });
 }
 
-/// The sequence number of the bundle of `west` that the calling pod trusts.
+/// The sequence number of west's trust bundle, as held by the proxy of the calling pod in east.
 async fn trusted_bundle(east: &LabCluster) -> Result<u64> {
     let config: Value = http::get(east.pod("client")?.admin, "/config").await?.json()?;
     let peers = config["peers"].as_array().context("no peers")?;

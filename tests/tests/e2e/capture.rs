@@ -9,12 +9,12 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The redirect target, for both IP families.
+/// The address of the proxy's capture listener, to which traffic of both IP families is redirected.
 const LISTENER: &str = "[::]:15001";
 /// Addresses that are not imports, in both IP families.
 const ELSEWHERE: [&str; 2] = ["10.77.0.2", "fd77::2"];
 
-/// Runs the next test as root in its own namespaces.
+/// Runs the ignored test `inside_the_namespace` as root in its own user and network namespaces.
 #[test]
 fn captured_connections_are_proxied_passed_through_or_refused() {
     let commands = ELSEWHERE.map(|address| format!("address add {address} dev lo"));
@@ -25,7 +25,7 @@ fn captured_connections_are_proxied_passed_through_or_refused() {
     });
 }
 
-/// Redirects traffic to these addresses, except the proxy's own.
+/// Redirects connections that are bound for these addresses to the capture listener, except the proxy's own connections.
 fn redirect(addresses: &[SocketAddr]) -> Result<()> {
     let rule = |address: &SocketAddr| {
         let family = if address.is_ipv4() { "ip" } else { "ip6" };

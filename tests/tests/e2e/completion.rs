@@ -33,7 +33,7 @@ const SHELLS: [CompletionShell; 3] = [
             printf '%s\n' "${COMPREPLY[@]}"
         "#,
     },
-    // zsh's completion functions need a terminal, so stub two of them.
+    // zsh's completion functions need a terminal, so replace `compdef` and `_describe` with stubs.
     CompletionShell {
         name: "zsh",
         inside: "bin/zsh",
@@ -78,7 +78,8 @@ impl CompletionShell {
         command
             .args(self.plain)
             .args(["-c", self.script])
-            // Fish passes all remaining words as arguments. The other shells use the first as `$0`.
+            // Fish passes all remaining words to the script as arguments. The other shells use the first as `$0`, so give
+            // them a dummy.
             .args((self.name != "fish").then_some(self.name))
             .args(words)
             .envs(program.environment.iter().cloned())
@@ -114,7 +115,7 @@ fn shells_offer_commands_and_the_names_of_clusters() {
             };
             for (words, expected) in [(&["stat"][..], "status"), (&["clusters", "we"], "west")] {
                 let what = format!("{} completes {words:?}", shell.name);
-                // Completion omits the names if the servers do not respond within a second.
+                // Retry, because completion omits the cluster names if the servers do not respond within a second.
                 wait::until_true(&what, WAIT_TIMEOUT, async || {
                     let offered = shell.offers(&program, &home, &federation.context, words).await?;
                     ensure!(offered == [expected], "it offers {offered:?}");

@@ -16,12 +16,12 @@ use tokio::net::{TcpStream, UdpSocket};
 /// The timeout for one DNS response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The address of the DNS server in a site's agent.
+/// The address of the DNS server in a cluster's agent.
 pub(super) fn server(lab: &LocalLab, block: u8) -> SocketAddr {
     lab.socket(block, 1, 15_053)
 }
 
-/// The spec of a site whose agent serves DNS.
+/// The spec of a lab cluster whose agent serves DNS.
 pub(super) fn site_with_dns(lab: &LocalLab, name: &str, block: u8) -> LabClusterSpec {
     let mut spec = LabClusterSpec::new(name, block);
     spec.agent = vec!["--dns-listen".into(), server(lab, block).to_string()];
@@ -90,7 +90,7 @@ async fn wait_for_answer(
     .await
 }
 
-/// The clusterset address of a site's import.
+/// The clusterset IP address of a service that a cluster imports.
 async fn own_address(site: &LabCluster, service: &str) -> Result<IpAddr> {
     let config = inspect::config(site.pod("client")?.admin).await?;
     let found = config.outbound.iter().find(|o| o.service == service).context("it is not imported")?;
@@ -148,7 +148,8 @@ fn a_name_comes_and_goes_with_its_export() {
     });
 }
 
-/// Names keep resolving while the store is down and across an agent restart. An agent without a view never answers NXDOMAIN.
+/// DNS names keep resolving while the federation servers are down and across an agent restart. An agent that has no view of
+/// the federation yet never answers NXDOMAIN.
 #[test]
 fn names_survive_the_store_and_a_restart() {
     in_lab(async |lab| {
@@ -207,13 +208,13 @@ fn pets(site: &LabCluster, endpoints: &[(&str, Option<&str>, bool)]) -> Result<(
     site.export("shop", "pets")
 }
 
-/// A headless name resolves only to ready endpoints that are directly reachable, because 10.2.0.1 in another network is a
-/// different host here.
+/// A headless name resolves only to ready endpoints that are directly reachable, because a pod address from another network,
+/// such as 10.2.0.1, is a different host in the caller's network.
 #[test]
 fn headless_name_resolves_only_directly_reachable_endpoints() {
     in_lab(async |lab| {
         let federation = LocalFederation::create(lab, &[]).await?;
-        // These endpoints have no pods, so allow their range.
+        // These endpoints belong to no pod, so allow their address range with `--allow-endpoints`.
         let agent = ["--allow-endpoints", "10.2.0.0/16"].map(str::to_owned).to_vec();
         let (east, north, west) = tokio::try_join!(
             LabCluster::enrol(&federation, lab, site_with_dns(lab, "east", 1).in_network("flat")),
@@ -297,7 +298,8 @@ fn headless_name_does_not_depend_on_ports() {
     });
 }
 
-/// A terminating agent reports not ready at once but keeps answering, because clients learn of it later.
+/// A terminating agent reports not ready at once but keeps answering DNS queries, because its clients learn of the
+/// termination later.
 #[test]
 fn terminating_agent_is_unready_but_keeps_answering() {
     in_lab(async |lab| {
@@ -314,7 +316,7 @@ fn terminating_agent_is_unready_but_keeps_answering() {
         let (code, version) = query(server(lab, 1), "dns-version", RecordType::TXT).await?;
         ensure!(code == ResponseCode::NoError && version == ["5 1.0.0"], "{code} {version:?}");
         ensure!(agent.exit_status().is_none(), "it ended: {}", agent.log_text());
-        // A second signal skips the wait.
+        // A second signal makes the agent exit without waiting out its shutdown delay.
         let ended = agent.terminate().await?;
         ensure!(ended.success(), "{ended}");
         Ok(())

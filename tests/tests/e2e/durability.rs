@@ -12,7 +12,8 @@ use sealane_tests::shim::in_lab_with;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::path::{Path, PathBuf};
 
-/// Small limits, so that a short test sees snapshots, compaction and many segments.
+/// Server flags with small snapshot and segment limits, so that a short test sees snapshots, compaction and many log
+/// segments.
 const SMALL_FILE_OPTIONS: [&str; 4] = ["--snapshot-entries", "20", "--segment-bytes", "4096"];
 
 fn cut_all(federation: &mut LocalFederation) -> Result<()> {
@@ -191,7 +192,7 @@ impl SingleServerFixture {
     }
 }
 
-/// The kernel may write unsynced data in any order, or not at all.
+/// A power cut loses no acknowledged write, even though the kernel may write unsynced data in any order, or not at all.
 #[test]
 fn power_cut_with_reordered_writes_loses_nothing_acknowledged() {
     in_lab_with("power", "whatever_was_written_early", async |lab, library| {
@@ -208,7 +209,7 @@ fn power_cut_with_reordered_writes_loses_nothing_acknowledged() {
     });
 }
 
-/// The same checks fail on a disk with a broken fsync, which proves that they can fail.
+/// The durability checks fail on a disk with a broken fsync, which proves that they can detect data loss.
 #[test]
 fn broken_fsync_is_detected_as_data_loss() {
     for lie in [BrokenFsync::Sync, BrokenFsync::Names] {
@@ -216,7 +217,7 @@ fn broken_fsync_is_detected_as_data_loss() {
             let honest = environment(library, UnsyncedDataLoss::All, None);
             let liar = environment(library, UnsyncedDataLoss::All, Some(lie));
             let mut alone = SingleServerFixture::new(lab, honest.clone(), liar).await?;
-            // Enough to create a segment whose directory entry is not synced.
+            // Export enough services to create a log segment whose directory entry is not synced.
             alone = alone.export(20).await?;
             power::cut(alone.directory())?;
             alone.federation.environment = honest;
@@ -250,7 +251,7 @@ fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapsh
             ensure!(started + refused < 12, "{started} started and {refused} refused: never the other");
             alone = alone.export(4).await?;
             let segments = alone.segments()?;
-            // The only segment is the active one.
+            // With only one log segment there is no old one to delete: it is the active segment.
             if segments.len() < 2 {
                 alone.has_everything().await?;
             } else if alone.starts_without(&segments[0]).await? {
@@ -315,7 +316,8 @@ async fn wait_for_disk_full(federation: &LocalFederation, at: usize, full: bool)
     .map(drop)
 }
 
-/// The server first drops its restart image. If the log has no space either, exports wait until there is some.
+/// A server with a full disk first deletes its restart image to free space. If the log still has no space, exports wait
+/// until there is some.
 #[test]
 fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
     in_lab_with("full", "a_server_whose_disk_is_full_answers", async |lab, library| {
@@ -339,7 +341,8 @@ fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
     });
 }
 
-/// If the disk of the leader of three servers is full, the others continue without it. It catches up once there is space.
+/// If the disk of the leader of three servers is full, the other two continue without it. The former leader catches up once
+/// it has space.
 #[test]
 fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     in_lab_with("full", "a_leader_whose_disk_is_full_is_replaced", async |lab, library| {
@@ -368,7 +371,8 @@ fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     });
 }
 
-/// The disk for log output is full, or its reader has exited.
+/// A server keeps running if its log lines cannot be written, because their disk is full or the reader of its output has
+/// exited.
 #[test]
 fn a_server_whose_log_lines_can_not_be_written_goes_on() {
     in_lab(async |lab| {

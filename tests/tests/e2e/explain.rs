@@ -10,7 +10,7 @@ use sealane_demo::topology::DemoEnvironment;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::collections::BTreeSet;
 
-/// A candidate, in a form that both sides share.
+/// A routing candidate, in a form in which the output of `sealane explain` and a proxy's configuration can be compared.
 type CandidateKey = (String, String, String, Option<String>, String);
 
 fn explained(explanation: &Explanation) -> BTreeSet<CandidateKey> {

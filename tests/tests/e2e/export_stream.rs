@@ -19,7 +19,7 @@ pub(crate) struct ExportStream {
 }
 
 impl ExportStream {
-    /// Starts a stream that continues after the given exports.
+    /// Starts exporting services continuously from a cluster, continuing after the already acknowledged exports.
     pub(crate) fn start(site: LabCluster, acknowledged: Vec<String>) -> Self {
         let acknowledged = Arc::new(Mutex::new(acknowledged));
         let noted = Arc::clone(&acknowledged);
@@ -56,7 +56,7 @@ async fn export_all(site: &LabCluster, acknowledged: &Mutex<Vec<String>>) -> Res
         site.serve("shop", &name, 80)?;
         site.export("shop", &name)?;
         let out = site.out();
-        // Poll manually, because this future must be `Send`.
+        // Poll in a plain loop instead of with the wait helpers, because this future must be `Send`.
         let start = Instant::now();
         while !inspect::is_exported(&out, "shop", &name)? {
             ensure!(start.elapsed() < WAIT_TIMEOUT, "{name} was not acknowledged within {WAIT_TIMEOUT:?}");
@@ -132,7 +132,7 @@ async fn unknown_services(client: &StatusClient, services: &[String]) -> Result<
     Ok(services.iter().filter(|s| !known.contains(*s)).cloned().collect())
 }
 
-/// The services that any running server lacks, by its first answer after consulting the leader.
+/// Returns the services that any running server lacks. Uses each server's first answer after it has consulted the leader.
 ///
 /// No agent may be running, because a reconnecting agent resyncs its catalog and hides a loss.
 pub(crate) async fn lost(federation: &LocalFederation, services: &[String]) -> Result<BTreeSet<String>> {

@@ -62,7 +62,7 @@ async fn administrators_context_ends_soon(world: &FailureFixture) -> Result<()> 
     Ok(std::fs::write(&file, original)?)
 }
 
-/// The CLI reports this itself, because no server would accept the certificate.
+/// The CLI itself reports an expired admin certificate, because no server would accept that certificate.
 async fn administrators_context_ended(world: &FailureFixture) -> Result<()> {
     let later = fixture::clock(&world.clock, "SEALANE_CLOCK_SHIFT", 91 * 24 * 3600);
     let context = world.federation.context.to_string_lossy().into_owned();

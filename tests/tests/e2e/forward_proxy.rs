@@ -7,8 +7,8 @@ use sealane_tests::kubernetes::pki::{CertificateSubject, ClusterPki};
 use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use std::path::PathBuf;
 
-/// An agent joins, exports and imports through the proxy, and admin commands use it too. Data path traffic and `NO_PROXY`
-/// targets do not. If the proxy refuses, the error names it.
+/// An agent joins, exports and imports through the HTTP proxy, and admin commands use the proxy too. Data path traffic and
+/// `NO_PROXY` targets bypass it. If the proxy refuses a tunnel, the error names the proxy.
 #[test]
 fn the_federation_is_reached_through_an_http_proxy() {
     in_lab(async |lab| {

@@ -110,7 +110,7 @@ async fn gateway(
     Ok(gateway)
 }
 
-/// The address owners: one pod without a proxy, and one agent.
+/// The `Origins` message that tells the gateway who owns which source address: one pod without a proxy, and one agent.
 fn origins(pod: Ipv4Addr, agent: Ipv4Addr) -> wire::Origins {
     let web = wire::Workload { namespace: "shop".to_owned(), service_account: "web".to_owned() };
     let origin = |address: Ipv4Addr, workload| wire::Origin { address: address.octets().to_vec(), workload };

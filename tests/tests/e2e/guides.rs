@@ -128,7 +128,7 @@ fn by_hand() -> Result<Vec<ConsoleEntry>> {
     for (name, before, after) in FOLLOW_UP_PAGES {
         let own = local_commands(&guide(name)?);
         ensure!(!own.is_empty(), "nothing of {name} can run here");
-        // These pages show output from other federations.
+        // Run only the commands of these pages and do not compare their output, which comes from other federations.
         let own = own.iter().map(|entry| entry.text.as_str());
         let texts = before.iter().copied().chain(own).chain(after.iter().copied());
         all.extend(texts.map(|text| ConsoleEntry { text: text.to_owned(), prints: Vec::new() }));
@@ -153,7 +153,7 @@ fn no_page_has_a_command_that_could_run_here_and_does_not() -> Result<()> {
     Ok(())
 }
 
-/// A signer identity without the repository would match any project's release.
+/// The documented signature check must name this repository: a signer identity without it would match any project's release.
 #[test]
 fn the_signature_of_a_release_is_checked_for_this_repository() -> Result<()> {
     let workflow = ".github/workflows/release.yml";

@@ -103,7 +103,7 @@ fn garbage_and_slow_clients_are_rejected_at_every_port() {
         let source = source_address(lab, 0);
         // Test all ports concurrently, because most of the time is spent waiting for timeouts.
         let encrypted = ports(&pair)?.into_iter().map(|port| is_rejected(source, port, garbage(), 64));
-        // The first two samples are valid for a plain HTTP port.
+        // Skip the first two garbage samples, because they are valid input for a plain HTTP port.
         let for_http = || garbage().map(|mut all| all.split_off(2));
         let plain = plain_ports(&pair)?.into_iter().map(|port| is_rejected(source, port, for_http(), 512));
         try_join_all(encrypted.chain(plain)).await?;
@@ -132,7 +132,8 @@ fn every_proxy_drops_a_client_that_stalls_mid_record() {
     });
 }
 
-/// The proxy connects to its application before the caller has authenticated, but only for a few callers.
+/// A proxy connects to its application before the caller has authenticated, but only for a limited number of unauthenticated
+/// callers.
 #[test]
 fn preauth_connections_to_the_application_are_limited() {
     in_lab(async |lab| {

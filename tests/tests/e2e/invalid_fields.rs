@@ -5,7 +5,8 @@ use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, wait};
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::collections::BTreeSet;
 
-/// One of three addresses is invalid, as are a port, a label and a zone. One document has a character in another encoding.
+/// Manifests with invalid fields: one of three endpoint addresses, a port, a label and a zone. One document also has a
+/// character in another encoding.
 const LEDGER: &str = "\
 apiVersion: v1
 kind: Namespace
@@ -84,7 +85,7 @@ fn invalid_field_is_skipped_and_reported_everywhere() {
             .find_map(|decision| decision.spiffe_id.as_deref());
         ensure!(identity.is_some_and(|id| id.ends_with("/ns/store/sa/ledger")), "{identity:?}");
 
-        // The condition lists all errors. Other interfaces show only the first.
+        // The ServiceExport's condition lists all invalid fields. Other interfaces show only the first.
         let wrong = ["endpoints[1].addresses[0]", "spec.ports[1]", "spec.selector", "endpoints[0].hostname"];
         let export = west.out().join("serviceexports/legacy.ledger.yaml");
         wait::until_true("the export's condition tells all", WAIT_TIMEOUT, async || {

@@ -86,7 +86,7 @@ async fn comes_back(world: &mut DemoEnvironment) -> Result<()> {
     Ok(())
 }
 
-/// Runs the test below in a network namespace where it controls nftables.
+/// Runs the ignored test `inside_the_namespace` in a network namespace where it controls nftables.
 #[test]
 fn packets_that_are_dropped_withdraw_a_cluster_only_when_its_witnesses_say_so() {
     beside_others(async || {
@@ -95,9 +95,9 @@ fn packets_that_are_dropped_withdraw_a_cluster_only_when_its_witnesses_say_so() 
     });
 }
 
-/// West's agent is cut off from the servers, and east from west, while edge still reaches west. The witnesses tie, so
-/// nothing is withdrawn: east avoids west by itself and edge does not. Then edge is cut off too, and a third witness that
-/// falsely reports west as up cannot prevent the withdrawal.
+/// West's agent is cut off from the servers, and east from west, while edge still reaches west. The witnesses (the clusters
+/// that probe west) disagree one to one, so west is not withdrawn: east avoids west by itself and edge keeps using it. Then
+/// edge is cut off too, and a third witness that falsely reports west as up cannot prevent the withdrawal.
 #[test]
 #[ignore = "only inside the namespace that the test above makes"]
 fn inside_the_namespace() {
@@ -151,7 +151,8 @@ async fn witnesses(trio: &LivenessFixture, expected: [(&str, WitnessSays); 3]) -
     Ok(())
 }
 
-/// Freezes all of west and changes its exports meanwhile. After SIGCONT it must publish the current ones.
+/// Freezes all of west, and changes its exports while it is frozen. After SIGCONT, its agent must publish the current
+/// exports.
 async fn stopped_and_continued(trio: &mut LivenessFixture) -> Result<()> {
     trio.west.signal(Signal::STOP)?;
     let stopped = Instant::now();
@@ -180,8 +181,8 @@ async fn stopped_and_continued(trio: &mut LivenessFixture) -> Result<()> {
     Ok(())
 }
 
-/// The leader freezes, and its successor grants every lease a full TTL. Then all agents freeze, and the servers suspect
-/// themselves. Neither withdraws anything. Finally west really dies.
+/// The leader freezes, and its successor grants every lease a full TTL. Then all agents freeze, and the servers assume that
+/// they themselves are cut off. Neither event withdraws a cluster. Finally west really dies.
 #[test]
 fn a_stopped_leader_and_the_silence_of_all_withdraw_nothing() {
     in_lab_with("route", "a_stopped_leader", async |lab, library| {

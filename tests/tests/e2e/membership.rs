@@ -80,7 +80,7 @@ async fn stays_out(pair: &mut ClusterPair, caller: &DirectCaller) -> Result<()> 
         Ok(answer.status == 503 && status["removed"].as_str().is_some_and(|s| s.contains("west was removed")))
     })
     .await?;
-    // It restarts from its last view, and is still rejected.
+    // The removed cluster's agent restarts from its last saved view, and the servers still reject it.
     pair.west.kill_agent();
     let again = tokio::time::timeout(LEASE_TTL, pair.west.start_agent()).await;
     ensure!(!matches!(again, Ok(Ok(()))), "the agent of a removed cluster says that it is ready");
@@ -95,7 +95,7 @@ async fn stays_out(pair: &mut ClusterPair, caller: &DirectCaller) -> Result<()> 
     Ok(())
 }
 
-/// A running server is removed. It ends as the command announces, also after a restart.
+/// A running server is removed. Its process exits as the removal command announces, and exits again if it is restarted.
 #[test]
 fn a_server_that_runs_is_taken_out_and_ends() {
     in_lab(async |lab| {
@@ -116,7 +116,7 @@ fn a_server_that_runs_is_taken_out_and_ends() {
             Ok(ended)
         })
         .await?;
-        // Whether it reports ready first is a race.
+        // Ignore the result: the removed server may or may not report ready before it exits.
         let _ready_or_not = federation.start(at).await;
         wait::until_true("it ends again", WAIT_TIMEOUT, async || {
             let process = federation.servers[at].process.as_mut().context("it was not started")?;
@@ -183,7 +183,7 @@ fn agents_and_contexts_learn_of_added_servers() {
     });
 }
 
-/// Makes a server write to the log. Every command advances the federation's time, even a refused one.
+/// Makes a server write to the raft log. Every command advances the federation's time, even a refused one.
 async fn moves_the_time(federation: &LocalFederation, at: usize) -> Result<()> {
     let mut context = Context::load(&federation.context)?;
     context.keep_only(&federation.servers[at].grpc.to_string())?;
@@ -201,7 +201,7 @@ async fn joins(lab: &LocalLab, token: &str) -> Result<()> {
     lab.launcher().run(&[&join[..], &addresses].concat()).await.map(drop)
 }
 
-/// All servers were down, and the first one to restart has a clock that is a day ahead.
+/// Join tokens do not expire early if all servers were down and the first one to restart has a clock that is a day ahead.
 #[test]
 fn a_clock_that_is_ahead_from_the_start_ends_no_join_token() {
     in_lab_with("clock", "a_clock_that_is_ahead_from_the_start", async |lab, library| {
@@ -263,7 +263,7 @@ fn a_token_is_used_once() {
     });
 }
 
-/// A new token is not consumed with the old directory: the agent exits and says what to do.
+/// An agent with the removed cluster's old state directory does not consume a new join token: it exits and says what to do.
 async fn new_token_does_not_help(pair: &mut ClusterPair) -> Result<()> {
     pair.west.kill_agent();
     let token = pair.west.state().with_file_name("new.token");

@@ -29,8 +29,8 @@ const CONDITIONAL_SERIES: [(&str, &str); 11] = [
     ("[8d:1h]", "after an hour"),
 ];
 
-/// Splits an expression at its outermost comparisons and set operators. A comparison is empty while all is healthy, so its
-/// operands are queried.
+/// Splits a PromQL expression at its outermost comparisons and set operators. A comparison returns no series while
+/// everything is healthy, so the test queries its operands instead.
 fn comparison_operands(expression: &str) -> Vec<String> {
     let operators = [" == ", " < ", " > ", " or ", " and ", " unless "];
     let (mut sides, mut depth, mut quoted, mut rest) = (vec![String::new()], 0, false, expression);
@@ -114,7 +114,7 @@ fn alerts_and_dashboards_find_their_metrics() {
         let sites = [&world.east, &world.west, &world.edge];
         let prometheus = PrometheusServer::of(&world.lab, &world.federation, &sites).await?;
         found(&prometheus, queried_expressions()?).await?;
-        // The disk of this machine may be nearly full.
+        // Tolerate the `server-disk-low` alert, because this machine's disk may really be nearly full.
         let disk = BTreeSet::from(["server-disk-low".to_owned()]);
         wait::until_true("a healthy federation alerts nobody", WAIT_TIMEOUT, async || {
             let alerting = prometheus.alerting().await?;
@@ -132,7 +132,7 @@ fn alerts_and_dashboards_find_their_metrics() {
     });
 }
 
-/// Uses the series in `tests/prometheus`, without any Sealane process.
+/// Tests the alert rules against the sample series in `tests/prometheus`, without any Sealane process.
 #[test]
 fn alerts_fire_for_what_they_are_about() -> Result<()> {
     let promtool = match promtool() {

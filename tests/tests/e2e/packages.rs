@@ -65,7 +65,7 @@ fn an_upgrade_isolates_the_roles_and_a_downgrade_restores_their_state() -> Resul
     Ok(())
 }
 
-/// The files in /proc/PID of a non-dumpable process belong to root:root.
+/// Detects a non-dumpable process by its files in /proc/PID, which belong to root:root.
 #[test]
 fn a_process_that_holds_keys_is_not_dumpable() {
     sealane_tests::in_lab(async |lab| {

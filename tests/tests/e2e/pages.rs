@@ -32,7 +32,7 @@ const LIVE_UPDATE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A manifest name with markup, quotes and a terminal escape sequence.
 const MARKUP_FILE_NAME: &str = "\"'><img src=x onerror=alert(1)>&amp;\u{1b}[2J";
-/// How that name must be displayed.
+/// How the pages must display `MARKUP_FILE_NAME`.
 const ESCAPED_FILE_NAME: &str = r#""'><img src=x onerror=alert(1)>&amp;\u001b[2J.yaml"#;
 /// Markup that a user might type into a field or receive in a link.
 const MARKUP_INPUT: &str = "\"'><svg/onload=alert(1)>";

@@ -8,12 +8,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-/// How long an application does not read: longer than the dead peer timeout.
+/// How long the application stops reading. It is longer than the dead peer timeout.
 const READ_STALL_PERIOD: Duration = Duration::from_secs(25);
 /// The time within which a dead peer must be detected.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs the next test as root in its own network namespace, where it can drop packets.
+/// Runs the ignored test `inside_the_namespace` as root in its own network namespace, where it can drop packets.
 #[test]
 fn a_peer_that_died_is_given_up_soon_and_one_that_reads_nothing_is_kept() {
     beside_others(async || {
@@ -44,7 +44,7 @@ async fn connected(entry: SocketAddr, application: &TcpListener) -> Result<(TcpS
     Ok((client, server))
 }
 
-/// The application rejects an upload without reading it. Its response arrives and ends cleanly.
+/// The application rejects an upload without reading it. Its response still reaches the client, and ends cleanly.
 async fn answers_early(entry: SocketAddr, application: &TcpListener) -> Result<()> {
     const ANSWER: &[u8] = b"HTTP/1.0 501 Not Implemented\r\n\r\n";
     let piece = vec![7u8; 64 * 1024];
@@ -68,7 +68,7 @@ async fn answers_early(entry: SocketAddr, application: &TcpListener) -> Result<(
     Ok(())
 }
 
-/// All buffers between client and application fill up, and no data is lost.
+/// The application stops reading until all buffers between it and the client are full. No data may be lost.
 async fn reads_nothing(entry: SocketAddr, application: &TcpListener) -> Result<()> {
     let (mut client, mut server) = connected(entry, application).await?;
     let writing = async {

@@ -75,7 +75,8 @@ fn an_agent_that_waits_to_join_answers_and_says_what_it_waits_for() {
         let token = text(&agent.token);
         let mut process = agent.start(lab.launcher(), &["--join-token-file", &token])?;
         agent.waits_for("waiting for the join token").await?;
-        // Garbage, a token of another kind of member, and an expired token can each be replaced.
+        // The agent keeps waiting after each bad token file, so it can be replaced: garbage, a token for another kind of
+        // member, and an expired token.
         file::write(&agent.token, b"nonsense", FileAccess::Private)?;
         agent.waits_for("cannot use --join-token-file").await?;
         std::fs::remove_file(&agent.token)?;
@@ -218,7 +219,7 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_its_issuers_token() {
                 "aud": [federation], "iat": at, "nbf": at, "exp": at + 3600});
             anyhow::Ok(file::write(&projected, signer.sign(&claims)?.as_bytes(), FileAccess::Private)?)
         };
-        // The stale token from when the cluster was switched off.
+        // Start with the expired ServiceAccount token that the cluster had when it was switched off.
         issue(later.now_s - 40 * DAY_S - 7200)?;
         let path = text(&projected);
         let join_args = ["--join-token-projected", &path, "--join-cluster", "west", "--join-root", &root];

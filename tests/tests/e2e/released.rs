@@ -80,7 +80,7 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     west.resume_pod(released::echo(lab)).await?;
     east.resume_pod(released::client(lab)).await?;
     answered(&east).await?;
-    // So do agents, which restore their imports without the servers.
+    // Agents also start from their saved state alone, and restore their imports without the servers.
     let (then, corrected) = (released.answers()?, released.corrected()?);
     for site in [&mut east, &mut west] {
         lab.directory(&format!("{}/out", site.name()))?;
@@ -147,7 +147,7 @@ async fn answered(east: &LabCluster) -> Result<()> {
     Ok(())
 }
 
-/// Checks that an unused join token of that version still works.
+/// Checks that an unused join token that the released version created still works.
 async fn a_token_still_admits(lab: &LocalLab) -> Result<()> {
     for folder in ["manifests", "out"] {
         lab.directory(&format!("late/{folder}"))?;
@@ -190,7 +190,7 @@ fn compare(at: &str, then: &Value, now: &Value, lost: &mut Vec<(String, String)>
                 compare(&format!("{at}[{index}]"), then, now, lost);
             }
         }
-        // Messages may be reworded.
+        // Do not compare messages (strings with spaces), because they may be reworded between versions.
         (Value::String(then), Value::String(now)) if then.contains(' ') && now.contains(' ') => {}
         _ if then == now => {}
         _ => lost.push((at.to_owned(), format!("was {then} and is {now}"))),

@@ -118,7 +118,7 @@ fn gateway_terminates_tls_only_for_pods_without_a_sidecar() {
         wait::until_true("each pod is answered for by whom it should be", WAIT_TIMEOUT, async || {
             let answers = responses_by_pod(&pair.east, "echo").await?;
             let of = |pod: &str| answers.get(pod).copied().unwrap_or(0);
-            // With 60 calls balanced over two pods, fewer than 12 to one has a chance of one in a million.
+            // With 60 calls balanced over two pods, the chance that one pod gets fewer than 12 is one in a million.
             ensure!(of("west/echo-1") >= 12 && of("west/echo-2") >= 12, "{answers:?}");
             let mut records = inspect::connections(admin).await?;
             records.retain(|r| r.direction == "outbound" && r.service.as_deref() == Some("shop/echo"));
@@ -133,7 +133,8 @@ fn gateway_terminates_tls_only_for_pods_without_a_sidecar() {
     });
 }
 
-/// Two databases outside the cluster, never called: one that the operator allows, and one not.
+/// A Service with two database endpoints outside the cluster. The operator allows only one of the addresses. The test never
+/// calls them.
 const OUTSIDE: &str = "\
 apiVersion: v1
 kind: Service
@@ -197,7 +198,7 @@ fn gateway_forwards_only_to_pods_and_allowed_addresses() {
     });
 }
 
-/// Replaces text in a Service and its pod's slice.
+/// Replaces text in the manifests of a Service and of its EndpointSlice.
 fn rewrite(site: &LabCluster, service: &str, from: &str, to: &str) -> Result<()> {
     let pod = &site.pod(&format!("{service}-1"))?.spec;
     let slice = manifests::slice(site.name(), "shop", service, &pod.name, pod.address, 8080);
@@ -207,7 +208,8 @@ fn rewrite(site: &LabCluster, service: &str, from: &str, to: &str) -> Result<()>
     site.apply(&format!("shop.{service}.{}.slice", pod.name), &slice.replace(from, to))
 }
 
-/// If no client can connect, neither `explain` nor the import claims otherwise.
+/// If no client can connect to an import, neither `sealane explain` nor the import's Ready condition reports it as
+/// reachable.
 #[test]
 fn unreachable_import_is_not_ready() {
     in_lab(async |lab| {
@@ -306,12 +308,12 @@ fn callers_follow_the_traffic_annotation() {
             Ok(responses_by_pod(&east, "cart").await?.into_keys().eq(["east/cart-1".to_owned()]))
         })
         .await?;
-        // West exported it first.
+        // Annotate west's export, because west exported the service first.
         let spread = "  annotations:\n    sealane.dev/traffic: spread\n";
         west.apply("shop.cart.export", &(manifests::export("shop", "cart") + spread))?;
         wait::until_true("both answer alike", WAIT_TIMEOUT, async || {
             let answers = responses_by_pod(&east, "cart").await?;
-            // With 60 calls balanced over two pods, fewer than 12 to one has a chance of one in a million.
+            // With 60 calls balanced over two pods, the chance that one pod gets fewer than 12 is one in a million.
             Ok(answers.len() == 2 && answers.values().all(|count| *count >= 12))
         })
         .await?;

@@ -1,4 +1,5 @@
-//! Tests sessions between proxies, with the real binaries of this version and of the first release, which has no sessions.
+//! Tests multiplexed sessions between proxies, with the real binaries of this version and of the first release, which has no
+//! sessions.
 //!
 //! All phases share one federation, because its start takes longer than most of them. The proxy's own tests cover single
 //! streams, and `applications` covers third-party programs.

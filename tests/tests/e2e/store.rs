@@ -11,8 +11,8 @@ use sealane_federation::lease::HEARTBEAT_INTERVAL;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::time::{Duration, Instant};
 
-/// The leader is killed six times: under two export streams, and with both agents frozen just before, so that no resync
-/// hides a loss.
+/// The leader is killed six times while two clusters export services. Both agents are frozen just before each kill, so that
+/// no catalog resync hides a lost write.
 #[test]
 fn a_dead_leader_loses_nothing_that_was_acknowledged() {
     in_lab(async |lab| {
@@ -65,8 +65,8 @@ fn three_dead_servers_come_back_with_everything_acknowledged() {
     });
 }
 
-/// A cluster loses power while its server is frozen. The server reads its old heartbeats on resuming, and they must not
-/// revive the cluster.
+/// A cluster loses power while the server that it is connected to is frozen. On resuming, the server reads the cluster's old
+/// heartbeats, which must not make its lease live again.
 #[test]
 fn resumed_server_ignores_stale_heartbeats() {
     in_lab(async |lab| {
@@ -84,7 +84,8 @@ fn resumed_server_ignores_stale_heartbeats() {
         let (process, other) = (&federation.servers[at].process, (at + 1) % 3);
         let process = process.as_ref().context("no process")?;
         process.signal(Signal::STOP)?;
-        // Meanwhile a heartbeat queues in the server's socket. Any longer and the agent would fail over.
+        // Wait long enough for one heartbeat to queue in the frozen server's socket. With a longer wait, the agent would
+        // fail over to another server.
         assert_lease_stays(&federation, other, LeaseState::Live, HEARTBEAT_INTERVAL * 5 / 4).await?;
         // Freeze the agent, so that its connection stays open.
         east.agent.as_ref().context("no agent")?.signal(Signal::STOP)?;
@@ -141,7 +142,7 @@ fn a_server_is_rebuilt_from_an_empty_disk_by_snapshot() {
         let new_id = federation.id_of(new).await?;
         ensure!(new_id > id.max(3), "the new server has the id {new_id}");
         wait_for_progress(&streams, 5).await?;
-        // From here on no agent resyncs its catalog.
+        // Freeze the agents, so that from here on no catalog resync can hide a lost write.
         let exported = stop_and_freeze_both(streams).await?;
         nothing_is_lost(&federation, &exported).await?;
         let metrics = federation.servers[new].metrics;

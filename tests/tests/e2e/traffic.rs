@@ -208,7 +208,8 @@ fn long_lived_connections_reach_all_pods_and_skip_a_frozen_sidecar() {
         .await?;
         let frozen = pair.west.pod("echo-1")?.sidecar.as_ref().context("no sidecar")?;
         frozen.signal(Signal::STOP)?;
-        // Wait until its session is idle: a call that has sent early data cannot be retried.
+        // Wait until the session to the frozen sidecar is idle: a call that has already sent early data on it cannot be
+        // retried.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let by_pod = lasting_connections_by_pod(&pair, 30).await?;
         ensure!(!by_pod.contains_key("west/echo-1"), "{by_pod:?}");

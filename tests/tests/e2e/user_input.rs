@@ -1,5 +1,5 @@
-//! Tests that user files are read in any encoding, that user text is never interpreted, and that released flags keep
-//! working.
+//! Tests that user files are read in any text encoding, that user-supplied text is displayed and never run as a command, and
+//! that released flags keep working.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, manifests, wait};

@@ -1,5 +1,5 @@
-//! AccessPolicies through a real API server: an invalid one is rejected there, or the agent reports it and it denies all
-//! callers.
+//! Tests AccessPolicies through a real API server. An invalid policy is either rejected by the API server, or reported by
+//! the agent and then denies all callers.
 
 use crate::agent_fixture::AgentFixture;
 use anyhow::{Context, Result, ensure};

@@ -1,4 +1,5 @@
-//! Admission objects against a real API server with the chart's RBAC: the servers follow the objects.
+//! Tests Admission objects against a real API server with the chart's RBAC: the federation servers admit clusters as the
+//! objects specify.
 
 use crate::enter::hub;
 use anyhow::{Result, ensure};

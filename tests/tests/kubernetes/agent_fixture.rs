@@ -15,11 +15,11 @@ const NETWORK: u8 = 14;
 
 /// The test cluster with its agent replicas. Dropping it stops them.
 pub(crate) struct AgentFixture {
-    // Dropped in this order, so that clients stop before their servers.
+    // These fields are dropped in declaration order, so that the agents stop before the API server and the federation.
     pub(crate) replicas: BTreeMap<&'static str, ChildProcess>,
     pub(crate) plane: ControlPlane,
     pub(crate) federation: LocalFederation,
-    /// The agent's arguments for joining.
+    /// The agent's command-line arguments for joining the federation.
     join_args: Vec<String>,
     /// The arguments of `sealane cluster add` with which the cluster was added.
     added: Vec<String>,
@@ -100,7 +100,7 @@ impl AgentFixture {
         Ok(())
     }
 
-    /// The audience of tokens for the federation.
+    /// The audience that a ServiceAccount token needs in order to join the federation.
     pub(crate) fn audience(&self) -> String {
         let stated = self.join_args.iter().find_map(|arg| arg.strip_prefix("--join-federation="));
         stated.unwrap_or_default().to_owned()
@@ -111,7 +111,7 @@ impl AgentFixture {
         self.project_of(&self.plane, account, audience).await
     }
 
-    /// Projects a token issued by another cluster.
+    /// Writes a ServiceAccount token that another cluster's API server issued to the agent's token file.
     pub(crate) async fn project_of(&self, plane: &ControlPlane, account: &str, audience: &str) -> Result<()> {
         let audience = format!("--audience={audience}");
         let args = ["create", "token", account, "--namespace=sealane-system", "--duration=10m", &audience];

@@ -86,7 +86,8 @@ fn any_pod_calls_services_of_another_network() {
     });
 }
 
-/// Two agents per cluster, so that one stays up during a rollout, with sidecar injection on.
+/// The Sealane installation for this test: two agents per cluster, so that one stays up during a rollout, and sidecar
+/// injection on.
 async fn product(folder: &Path) -> Result<Product> {
     let file = folder.join("cluster.json");
     // The single node sees terminating pods at once.
@@ -99,8 +100,8 @@ async fn product(folder: &Path) -> Result<Product> {
     Ok(Product { values: vec![("sealane-cluster".to_owned(), file)], ..Product::of_this_build().await? })
 }
 
-/// Deploys the workloads. `west` gets two pods without a proxy, which respond with their names, and one with a sidecar.
-/// `east` gets an unexported pod of the same Service, and the clients. Returns the first two names.
+/// Deploys the workloads. `west` gets two pods without a proxy, which respond with their names, and one pod with a sidecar.
+/// `east` gets an unexported pod of the same Service, and the clients. Returns the names of west's two pods without a proxy.
 async fn deploy_workloads(environment: &Environment) -> Result<BTreeSet<String>> {
     load_application_image(environment).await?;
     environment.apply("east", &shop("another").to_string()).await?;

@@ -49,7 +49,7 @@ async fn prepare_namespace(plane: &ControlPlane) -> Result<()> {
     plane.apply(&render("sealane-crds", None, &[])?).await?;
     plane.apply(&render("sealane-federation", None, &[])?).await?;
     plane.apply(&render("sealane-cluster", Some("values-gateway"), &[])?).await?;
-    // Otherwise the dry run would update them instead of creating them.
+    // Delete the StatefulSets, or the later dry run would update them instead of creating them.
     plane.kubectl(&["delete", "statefulsets", "--all", "--namespace", NAMESPACE]).await?;
     Ok(())
 }
@@ -96,7 +96,7 @@ fn api_server_accepts_every_manifest_and_pod_in_a_restricted_namespace() {
             for (pod, manifest) in pods(&render)? {
                 server_dry_run(&plane, &directory, &format!("{name}: {pod}"), &manifest.to_string()).await?;
                 tried += 1;
-                // Control: the namespace does enforce the standard.
+                // Control: the namespace does enforce the `restricted` Pod Security Standard.
                 let mut bare = manifest;
                 bare["spec"]["containers"][0]["securityContext"] = json!({});
                 let refused = server_dry_run(&plane, &directory, &pod, &bare.to_string()).await;
@@ -174,7 +174,7 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
     });
 }
 
-/// An uninstall cleans up, but applying a render does not run the cleanup.
+/// `helm uninstall` runs the cleanup Job, but applying the output of `helm template` does not.
 #[test]
 fn a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook() {
     if !ready("a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook") {
@@ -220,7 +220,8 @@ async fn run_admissions_enforcer(plane: &ControlPlane) -> Result<bool> {
     Ok(true)
 }
 
-/// Helm 4 applies server-side, and fails on a field that another manager has changed.
+/// Checks that upgrades succeed after the AKS admissions enforcer has changed the webhooks. Helm 4 applies server-side, and
+/// fails on a field that another manager has changed.
 async fn upgrades_survive_the_aks_admissions_enforcer(plane: &ControlPlane, chart: &str) -> Result<()> {
     let kubeconfig = format!("--kubeconfig={}", plane.kubeconfig().display());
     let values = "--set=injection.enabled=true";
@@ -228,7 +229,7 @@ async fn upgrades_survive_the_aks_admissions_enforcer(plane: &ControlPlane, char
         || helm(&["upgrade", "sealane-cluster", chart, "--namespace", NAMESPACE, &kubeconfig, values]);
     upgrade()?;
     ensure!(!run_admissions_enforcer(plane).await?, "the enforcer changes a new installation");
-    // Simulate an installation from a chart without the annotation.
+    // Simulate an installation from a chart without the annotation that disables the AKS admissions enforcer.
     plane.kubectl(&["annotate", WEBHOOK, "admissions.enforcer/disabled-"]).await?;
     ensure!(run_admissions_enforcer(plane).await?);
     upgrade().context("after the enforcer's change")?;
@@ -325,7 +326,8 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
             ])
             .await?;
 
-        // Our CRD was upgraded by hand since. It is not downgraded, and not deleted when it is left out.
+        // Sealane's CRD was upgraded by hand after the install. The chart must not downgrade it, nor delete it when the
+        // values leave it out.
         let imports = "crd/serviceimports.multicluster.x-k8s.io";
         let newer = "multicluster.x-k8s.io/crd-schema-revision=7";
         plane.kubectl(&["label", "--overwrite", imports, newer]).await?;

@@ -49,7 +49,7 @@ fn run(name: &str) -> Option<Results> {
     results
 }
 
-/// Kills `west`. This also proves that the scenarios would have seen a withdrawal.
+/// Kills `west` and waits for its withdrawal. This also proves that the earlier scenarios would have detected a withdrawal.
 async fn final_loss(losing: &ClusterLossFixture) -> Result<()> {
     let lost = losing.measure_withdrawal(Signal::KILL).await?;
     benchmark::check_duration("withdrawal of a cluster that lost its power", lost, power::WITHDRAWAL_TIMEOUT)

@@ -41,7 +41,7 @@ fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
         };
         clusters::down(&env_dir).await?;
         result?;
-        // A check that finds nothing would prove nothing.
+        // Control: the leak check must find the running clusters' resources, or finding none afterwards would prove nothing.
         ensure!(
             host_state.groups.len() > before.groups.len() && host_state.mounts.len() > before.mounts.len(),
             "{host_state:?}"
@@ -52,7 +52,8 @@ fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
     });
 }
 
-/// Runs the `clusters` command as users do, with separate networks. The next start removes what a SIGKILL left.
+/// Runs the `clusters` command as users do, with separate networks. After the command is killed with SIGKILL, its next start
+/// removes the leftovers.
 #[test]
 fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
     let name = "the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind";
@@ -257,7 +258,7 @@ impl HostState {
     }
 }
 
-/// The processes in our cgroups.
+/// The processes in the test environments' cgroups.
 fn processes() -> BTreeSet<String> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let ours = entries.filter(|e| {

@@ -78,7 +78,8 @@ fn crd_job_installs_crds_and_never_downgrades_one() {
             );
         }
 
-        // Our CRD that was upgraded since keeps its schema, and is marked against pruning.
+        // A CRD that Sealane installed and someone has since upgraded keeps its schema, and is marked so that GitOps tools
+        // do not prune it.
         let raise = "multicluster.x-k8s.io/crd-schema-revision=7";
         plane.kubectl(&["label", "--overwrite", IMPORTS, raise]).await?;
         let mark = "kustomize.toolkit.fluxcd.io/prune";

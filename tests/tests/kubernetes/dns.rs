@@ -117,7 +117,8 @@ async fn in_the_corefile(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
     Ok(())
 }
 
-/// Where the provider owns the Corefile, the block goes in a separate ConfigMap, which may not exist before and after.
+/// Where the cloud provider owns the Corefile, Sealane's server block goes in a separate ConfigMap, which may be absent
+/// before the apply and after the undo.
 async fn beside_the_corefile(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
     let before = get(plane, "coredns").await?;
     dns(lab, plane, &["apply"], &["grant", "config_map"]).await?;

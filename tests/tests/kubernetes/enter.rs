@@ -76,7 +76,8 @@ impl ServerPods<'_> {
     }
 }
 
-/// A cluster with the chart's objects, and a kubeconfig with the server pods' RBAC.
+/// Starts an API server with the federation chart's objects. Returns it with a kubeconfig that has the server pods' RBAC
+/// permissions.
 pub(crate) async fn hub(lab: &LocalLab) -> Result<(ControlPlane, String)> {
     let plane = ControlPlane::start(lab, Shape::new("home", 5)).await?;
     plane.kubectl(&["create", "namespace", NAMESPACE]).await?;
@@ -86,7 +87,7 @@ pub(crate) async fn hub(lab: &LocalLab) -> Result<(ControlPlane, String)> {
     Ok((plane, kubeconfig))
 }
 
-/// That cluster with its simulated server pods.
+/// Starts the API server that hosts the federation, and returns it with its simulated server pods.
 async fn home(lab: &LocalLab) -> Result<(ControlPlane, ServerPods<'_>)> {
     let (plane, kubeconfig) = hub(lab).await?;
     Ok((plane, ServerPods { lab, kubeconfig }))
@@ -141,15 +142,16 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         pods.wait_for_voters(1, &[2, 3, 4]).await?;
         ensure!(recorded().await? == federation, "another federation is recorded");
 
-        // Another server loses its volume. The rejoined one can admit it, because it has the root key.
+        // Another server loses its volume. The server that rejoined earlier can admit it, because that server has the root
+        // key.
         drop(_second);
         std::fs::remove_dir_all(pods.dir(1))?;
         pods.enter(1).await?;
         let _second = pods.run(1)?;
         pods.wait_for_voters(0, &[3, 4, 5]).await?;
 
-        // With an emptied Secret and the first server's disk lost, no federation is founded. A server with its disk writes
-        // the record again.
+        // If the Secret is emptied and the first server's disk is lost, no new federation is founded. A server that still
+        // has its disk writes the federation's record to the Secret again.
         let emptied = ["patch", "secret/sealane-federation", "--type=merge", r#"--patch={"data":null}"#];
         plane.kubectl(&[&["--namespace", NAMESPACE][..], &emptied].concat()).await?;
         drop(_first);
@@ -177,7 +179,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
     });
 }
 
-/// Only the Secret and a backup remain of the servers.
+/// The first server restores the backup when all servers are lost and only the Secret and a backup remain.
 #[test]
 fn a_first_server_restores_the_backup_where_no_server_is_left() {
     let needed = [&tools::ETCD, &tools::API_SERVER, &tools::KUBECTL, &tools::HELM];
@@ -217,7 +219,7 @@ fn a_first_server_restores_the_backup_where_no_server_is_left() {
     });
 }
 
-/// A federation may be founded only on the Secret that an install creates, whatever happens to the release.
+/// A federation may be founded only with the Secret that `helm install` creates, whatever happens to the Helm release later.
 #[test]
 fn chart_marks_only_an_installs_secret_as_new() {
     let name = "chart_marks_only_an_installs_secret_as_new";

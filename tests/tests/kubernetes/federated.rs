@@ -126,7 +126,7 @@ async fn an_agent_that_comes_back_finds_everything_as_it_was(
     if let Some(agent) = west.agents.remove("a") {
         agent.kill();
     }
-    // The store is down too. The agent serves its last view and deletes nothing.
+    // The federation servers are down too. The restarted agent serves its last view and deletes nothing.
     federation.kill_all();
     west.plane.kill_server();
     west.plane.restart_server().await?;
@@ -216,7 +216,8 @@ async fn an_export_whose_name_no_service_can_have_is_not_valid(east: &MemberClus
     Ok(())
 }
 
-/// Anyone who can write one object can also set its `managedFields` timestamps.
+/// An object with an impossible `managedFields` timestamp must not stop the agent, because anyone who can write the object
+/// can set those timestamps.
 async fn an_object_that_was_written_at_an_impossible_time_stops_nothing(
     lab: &LocalLab,
     east: &MemberCluster,
@@ -234,7 +235,7 @@ async fn an_object_that_was_written_at_an_impossible_time_stops_nothing(
     std::fs::write(&file, odd.to_string())?;
     west.plane.kubectl(&["replace", "--filename", &file.to_string_lossy()]).await?;
     ensure!(west.plane.kubectl(&get).await?.contains("9999-12-31"), "the API server takes no such time");
-    // The same for an agent that relists everything.
+    // The bad timestamp must not stop a restarted agent either, which relists all objects.
     east.serve("web", 80, "10.1.0.1").await?;
     east.export("web").await?;
     west.wait_for_import("web", &["10.1.0.1"]).await?;

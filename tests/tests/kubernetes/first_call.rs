@@ -21,7 +21,8 @@ const ADMISSIONS: &str = "customresourcedefinition/admissions.sealane.dev";
 pub(crate) async fn four_commands(environment: &Environment, product: &Product) -> Result<()> {
     let user = CliUser::new(environment, product);
 
-    // A hub that never was a member lacks this CRD. The other CRDs stay, because CoreDNS watches their kinds.
+    // Delete the Admission CRD, which a cluster that never had Sealane lacks. The other CRDs stay, because CoreDNS watches
+    // their kinds.
     environment.kubectl("east", &["delete", ADMISSIONS]).await?;
     let founded = user.json(&["federation", "install", "--kube-context", "east"]).await?;
     environment
@@ -84,8 +85,8 @@ impl<'a> CliUser<'a> {
     }
 }
 
-/// Problems in `west` are reported before the servers are contacted, and a missing image soon after. Returns the values that
-/// restore the right image.
+/// Checks that problems in `west` are reported before the federation servers are contacted, and a missing image soon after.
+/// Returns the Helm values that restore the right image.
 async fn preflight_errors_are_reported(user: &CliUser<'_>, folder: &Path) -> Result<String> {
     let environment = user.environment;
     let says = async |more: &[&str], expected: &[&str]| -> Result<()> {
@@ -121,7 +122,7 @@ async fn preflight_errors_are_reported(user: &CliUser<'_>, folder: &Path) -> Res
     let clusters = user.json(&["clusters", "--federation-context", "east"]).await?;
     ensure!(clusters["added"].as_array().is_some_and(|added| added.len() == 1), "{clusters}");
 
-    // This image is never pulled.
+    // Use an image tag that the nodes lack, with a pull policy that never fetches it.
     let image = values("missing.json", json!({"image": {"tag": "missing", "pullPolicy": "Never"}}))?;
     let more = ["--expose", "load-balancer", "--values", &image];
     says(&more, &["cannot start the agent", "the nodes have no image sealane:missing"]).await?;

@@ -46,7 +46,8 @@ impl WatchChange {
 
 /// Every change to the agent's objects since a resource version, even across API server restarts.
 pub(crate) async fn changes(archive: &UncachedApiServer<'_>, since: &str) -> Result<Vec<WatchChange>> {
-    // A watch does not signal that it has caught up, so allow enough time for a busy machine.
+    // A Kubernetes watch does not signal that it has replayed all past events, so keep it open long enough for a busy
+    // machine.
     let watches = KINDS.map(async |kind| {
         let watch = format!("/{kind}?watch=1&resourceVersion={since}&timeoutSeconds=6");
         archive.kubectl(&["get", "--raw", &watch]).await

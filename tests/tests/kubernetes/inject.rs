@@ -130,7 +130,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         until_true("the agent may make no pod", WAIT_TIMEOUT, async || {
             match east.plane.kubectl(&make).await {
                 Ok(_) => {
-                    // The API server has not read the policy yet.
+                    // The pod was admitted because the API server has not loaded the admission policy yet, so delete it.
                     let args = ["delete", "pod/stray", "--namespace=shop", "--force", "--grace-period=0"];
                     east.plane.kubectl(&args).await.map(|_| false)
                 }
@@ -142,7 +142,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
     });
 }
 
-/// Runs the next test as root in its own namespaces.
+/// Runs the ignored test `inside_the_namespace` as root in its own namespaces.
 #[test]
 fn kernel_redirects_outbound_connections_and_waits_for_the_sidecar() {
     beside_others(async || {
@@ -204,7 +204,7 @@ fn inside_the_namespace() {
     });
 }
 
-/// Runs the next test as root in its own namespaces.
+/// Runs the ignored test `called_inside_the_namespace` as root in its own namespaces.
 #[test]
 fn kernel_redirects_inbound_connections_to_the_sidecar() {
     beside_others(async || {

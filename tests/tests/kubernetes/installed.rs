@@ -17,7 +17,7 @@ use sealane_tests::clusters::{Environment, Product, export, in_clusters, two_fla
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// CoreDNS discovers new resource kinds only periodically.
+/// The timeout for clusterset names to resolve. CoreDNS discovers new resource kinds only periodically.
 const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The objects that remain after `helm uninstall`, as docs/kubernetes/uninstall.md says: user-created objects and the
@@ -68,7 +68,8 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
                 east.wait_until_restored(&environment, "east"),
                 west.wait_until_restored(&environment, "west")
             )?;
-            // The clusters are now like new ones, except for an export whose pods would answer first.
+            // The clusters are now like new ones, except for east's export. Delete it, because east's own pods would answer
+            // before west's.
             environment.kubectl("east", &["delete", "serviceexport/echo", "--namespace=shop"]).await?;
             four_commands(&environment, &product).await?;
             tokio::try_join!(site("east").helm_uninstall(&both), site("west").helm_uninstall(&one))?;

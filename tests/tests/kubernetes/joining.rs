@@ -53,7 +53,7 @@ fn a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identi
             ensure!(member["uid"] == east.plane.kubectl(&of).await?.as_str(), "{member}");
             ensure!(added["member"] == true && added["last_joined"].is_string(), "{added}");
 
-            // A used token is refused for another key, and the next token works.
+            // A ServiceAccount token that was already used is refused for a new agent key, and the next token works.
             lose_identity(&mut east, "a").await?;
             east.start("b", None)?;
             wait_for_log(&east, "b", "the token was already used with another key").await?;

@@ -1,5 +1,5 @@
-//! Tests `kind-configs/lab`, the lab that users run on kind. Docker is unavailable here, so kind only validates the configs,
-//! and the script runs on the test clusters through one replaced file.
+//! Tests `kind-configs/lab`, the lab that users run on kind. Docker is unavailable in these tests, so kind only validates
+//! the configs. The script runs on the test clusters instead, with one of its files replaced.
 
 use anyhow::{Context, Result, ensure};
 use sealane_tests::charts::root;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 /// The cluster names in every layout.
 const CLUSTERS: [&str; 3] = ["east", "west", "north"];
-/// kind's error after the config has passed validation: the stub for docker has no networks.
+/// The error that shows that kind accepted a config: it next fails at the Docker stub, which has no networks.
 const ACCEPTED: &str = "failed to ensure docker network";
 /// The timeout for a lab command on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1200);
@@ -42,7 +42,7 @@ fn kind_accepts_the_configs_of_the_lab() -> Result<()> {
     refused()
 }
 
-/// Control: kind does validate, and names the error.
+/// Control: kind does reject an invalid config, and names the error.
 fn refused() -> Result<()> {
     let good = std::fs::read_to_string(root().join("kind-configs/disjoint/east.yaml"))?;
     let file = tempfile::NamedTempFile::new()?;
@@ -108,7 +108,7 @@ fn the_lab_makes_no_cluster_where_the_program_of_the_image_can_not_run() -> Resu
         ("glibc 2.35", "sealane:static", fails, false),
     ] {
         let folder = tempfile::tempdir()?;
-        // Shell functions stub the programs. This docker copies nothing out of an image.
+        // Shell functions stub the programs. The `docker` stub copies nothing out of an image.
         let output = std::process::Command::new(script())
             .arg("up")
             .env("SEALANE_LAB", folder.path().join("lab"))

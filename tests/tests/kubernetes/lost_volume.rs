@@ -1,6 +1,6 @@
-//! The founding server loses its volume and rejoins the same federation as a new server. Then two of three lose theirs while
-//! running, and the federation is recovered from the third, as docs/kubernetes/servers.md describes. Nothing is withdrawn
-//! then or for three leases after, but a cluster that hangs later is.
+//! The founding server loses its volume and rejoins the same federation as a new server. Then two of the three servers lose
+//! their volumes while running, and the federation is recovered from the third, as docs/kubernetes/servers.md describes. No
+//! cluster is withdrawn during this or for three lease TTLs after, but a cluster that hangs later is withdrawn.
 
 use crate::clusters::exec;
 use crate::history::WatchChange;
@@ -33,7 +33,7 @@ pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
             recording.changes()?.into_iter().filter(WatchChange::is_removal).collect();
         ensure!(removals.is_empty(), "{removals:#?}");
     }
-    // Control: the same recordings do show a real removal.
+    // Control: the same change recorders do detect a real removal.
     environment.apply("east", &export("both").to_string()).await?;
     for recording in &mut recordings {
         recording.wait_for_change("the import", |change| change.object["metadata"]["name"] == "both").await?;

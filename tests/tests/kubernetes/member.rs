@@ -23,7 +23,8 @@ pub(crate) struct MemberCluster {
 }
 
 impl MemberCluster {
-    /// Creates a cluster with a join token, but no agent yet. The `place` values of members must be two apart.
+    /// Creates a cluster with a join token, but no agent yet. `place` selects its lab addresses, and must differ by at least
+    /// two between members.
     pub(crate) async fn enrol(
         federation: &LocalFederation,
         lab: &LocalLab,

@@ -1,4 +1,4 @@
-//! API server outages and etcd compaction: nothing is deleted meanwhile, and changes are detected afterwards.
+//! Tests API server outages and etcd compaction: nothing is deleted during an outage, and changes are detected after it.
 
 use super::history;
 use super::member::{MemberCluster, pair, pair_of};
@@ -9,7 +9,7 @@ use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::control_plane::with_plane;
 use std::time::Duration;
 
-/// The length of the API server outage: twelve store leases.
+/// The length of the API server outage: twelve times the TTL of a cluster's lease at the federation servers.
 const OUTAGE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Kills the exporter's API server, and later also the importer's, for a minute. Checks the whole etcd history of that time
@@ -88,7 +88,7 @@ fn changes_are_detected_after_watch_compaction() {
         east.plane.kubectl(&["delete", "serviceexport/cart", "--namespace=shop"]).await?;
         let derived = derived_service_name(&west, "web").await?;
         west.plane.kubectl(&["delete", "--namespace=shop", &format!("service/{derived}")]).await?;
-        // The API server's own watch cache starts empty.
+        // Read the history from an uncached API server, because the restarted one's watch cache starts empty.
         let archive = west.plane.archive(lab).await?;
         until_true("the history was compacted", WAIT_TIMEOUT, async || {
             Ok(history::changes(&archive, &before).await.is_err())

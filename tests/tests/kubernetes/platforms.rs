@@ -93,7 +93,8 @@ impl EksCluster {
         let namespace = self.get(&format!("namespace/{NAMESPACE}")).await?;
         assert_eq!(namespace["metadata"]["labels"]["elbv2.k8s.aws/pod-readiness-gate-inject"], "enabled");
 
-        // The history has the address of a deleted load balancer. Its replacement already exists, and is internal.
+        // The Helm release's kept history has the address of a deleted load balancer. The replacement load balancer already
+        // exists, and is internal.
         let kubeconfig = format!("--kubeconfig={}", self.plane.kubeconfig().display());
         helm(&[
             "uninstall",
@@ -115,7 +116,7 @@ impl EksCluster {
         Ok(())
     }
 
-    /// Runs `federation install`, and gives the server's Service a host name as the controller does.
+    /// Runs `federation install`, and gives the server's Service a host name as the AWS Load Balancer Controller does.
     async fn install_servers(&self, host: &str) -> Result<()> {
         let mut install = self.launcher.start(host, &INSTALL)?;
         wait_for_step(&mut install, "determine the servers' external addresses").await?;

@@ -38,7 +38,7 @@ fn forwarded(environment: &Environment, forward: &mut Child, path: &str) -> Resu
     let address = line.split(' ').find_map(|word| word.parse::<SocketAddr>().ok());
     let address = address.with_context(|| format!("kubectl says {line:?}"))?;
     std::thread::scope(|scope| {
-        // Use a separate thread, because it stays in the clusters' network namespace.
+        // Use a separate thread, because a thread that enters the clusters' network namespace stays there.
         let ask = scope.spawn(|| {
             environment.enter()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

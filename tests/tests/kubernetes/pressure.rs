@@ -1,5 +1,5 @@
-//! Load tests: an API server that throttles the agent to one seat (API Priority and Fairness), and a lease holder that is
-//! frozen during endpoint churn.
+//! Load tests: an API server that throttles the agent to one concurrent request (one seat of API Priority and Fairness), and
+//! a leader election lease holder that is frozen during endpoint churn.
 
 use super::agent_fixture::lease_holder;
 use super::history::AuditLog;
@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 const SERVICES: usize = 40;
 /// The maximum number of writes in flight to an API server.
 const MAX_CONCURRENT_WRITES: usize = 8;
-/// The time allowed for all exports to propagate with one seat.
+/// The timeout for all exports to propagate while the API server throttles the agent to one concurrent request.
 const THROTTLED_TIMEOUT: Duration = Duration::from_secs(90);
 /// Services that change exactly once, at a moment when a change is easily lost, and their new addresses. No later change can
 /// hide a lost one.
@@ -58,7 +58,8 @@ async fn rejected_requests(plane: &ControlPlane) -> Result<f64> {
 fn all_exports_propagate_when_api_server_throttles_agent() {
     with_plane_alone("all_exports_propagate_when_api_server_throttles_agent", async |lab| {
         let federation = LocalFederation::of(lab, 1).await?;
-        // Limit the total seats so that one share equals one seat.
+        // Limit the API server's total concurrency so that one Priority and Fairness share equals one seat (one request in
+        // flight).
         let few = ["--max-requests-inflight=60", "--max-mutating-requests-inflight=40"];
         let shape = few.iter().fold(Shape::new("west", 3), |shape, arg| shape.with(arg));
         let (mut east, mut west) = tokio::try_join!(
@@ -130,9 +131,9 @@ async fn churn(kubeconfig: &Path, mut stop: tokio::sync::oneshot::Receiver<()>) 
     Ok((last, rate))
 }
 
-/// Each cluster has two replicas. Both lease holders are frozen while an endpoint changes fifty times a second, and resume
-/// after a takeover. No change is lost, and the replaced holders write nothing more. Two other Services change exactly once:
-/// one before the takeover, and one before the previous holder resumes.
+/// Each cluster has two agent replicas. Both lease holders are frozen while an endpoint changes fifty times a second, and
+/// resume after the other replica has taken over. No change is lost, and the replaced holders write nothing more. Two other
+/// Services change exactly once: one before the takeover, and one before the previous holder resumes.
 #[test]
 fn frozen_lease_holders_lose_no_changes_and_stop_writing_after_takeover() {
     let name = "frozen_lease_holders_lose_no_changes_and_stop_writing_after_takeover";

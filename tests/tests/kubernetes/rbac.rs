@@ -73,7 +73,7 @@ struct PermissionUse {
     verb: String,
     name: Option<String>,
     forbidden: bool,
-    /// A second verb that the request needs.
+    /// A second RBAC verb that the request also needs, such as `create` for a server-side apply that creates an object.
     implied_verb: Option<&'static str>,
 }
 
@@ -136,7 +136,7 @@ fn every_rbac_permission_is_used_and_none_is_missing() {
         )?;
         grant(&west.plane).await?;
         simulate_gateway_upgrade(&west.plane).await?;
-        // A stale report from before this replica restarted.
+        // Simulate a stale report that this agent replica wrote before it restarted.
         let reports = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "{}"},
             "metadata": {"name": "sealane-agent-reports", "namespace": "sealane-system"}});
         west.plane.apply(&reports.to_string()).await?;
@@ -144,7 +144,7 @@ fn every_rbac_permission_is_used_and_none_is_missing() {
         east.start("a", None).await?;
         west.start("a", Some(&kubeconfig)).await?;
         exercise(&east, &west).await?;
-        // The other steps may finish before the Lease is due for renewal.
+        // Wait for the last permissions to be used: the other steps may finish before the agent's Lease is due for renewal.
         let last = [
             ("update", "leases.coordination.k8s.io"),
             ("get", "services"),
@@ -248,7 +248,7 @@ fn revoking_and_restoring_rbac_permissions_deletes_nothing() {
         let since = history::resource_version(&west.plane).await?;
         for member in [&mut east, &mut west] {
             member.plane.kubectl(&["delete", "clusterrolebinding/sealane-agent"]).await?;
-            // Open watches outlive the permission, so end them.
+            // Kill the API server to end the agent's open watches, which would keep working after the permission is revoked.
             member.plane.kill_server();
             member.plane.restart_server().await?;
             let lost = |s: &Value| {

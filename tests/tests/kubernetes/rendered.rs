@@ -19,7 +19,7 @@ use std::time::Duration;
 const DNS_TIMEOUT: Duration = Duration::from_secs(90);
 /// The ClusterRole of CoreDNS.
 const COREDNS_ROLE: &str = "clusterrole/system:coredns";
-/// Objects that the command keeps, because users created them.
+/// Objects that `sealane uninstall` keeps, because users created them.
 const KEPT: [&str; 1] = ["Secret sealane-system sealane-join-token"];
 
 #[test]

@@ -10,7 +10,7 @@ use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::clusters::{ClusterLossFixture, Environment, READY_JSONPATH};
 use std::time::Duration;
 
-/// Longer than the node controller's grace period (50 s) plus one of its sync rounds.
+/// The length of the API server outage: longer than the node controller's grace period (50 s) plus one of its sync rounds.
 const OUTAGE_PERIOD: Duration = Duration::from_secs(60);
 
 #[test]
@@ -25,11 +25,12 @@ pub(crate) async fn scenario(losing: &ClusterLossFixture) -> Result<()> {
     let mut recording = ChangeRecorder::begin(environment, "east").await?;
     environment.signal_program("west", "kube-apiserver", Signal::KILL)?;
     tokio::time::sleep(OUTAGE_PERIOD).await;
-    // Otherwise the kubelet may report back before the node controller checks.
+    // Freeze the kubelet, or it may report its node as healthy before the node controller checks it.
     environment.signal_program("west", "kubelet", Signal::STOP)?;
     environment.restart("west", "kube-apiserver").await?;
     wait_for_field(environment, &["pod", "echo"], READY_JSONPATH, "False").await?;
-    // A running controller takes up to a minute to retry the API server. A restarted one connects at once.
+    // Restart the controller manager: a running one takes up to a minute to retry the API server, and a restarted one
+    // connects at once.
     environment.signal_program("west", CONTROLLERS, Signal::KILL)?;
     environment.restart("west", CONTROLLERS).await?;
     let slices = ["endpointslices", "--selector=kubernetes.io/service-name=echo"];

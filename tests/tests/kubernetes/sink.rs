@@ -1,4 +1,4 @@
-//! The Kubernetes sink and its server-side applies, against a real API server.
+//! Tests the Kubernetes sink, the agent's reconciler that writes imports with server-side apply, against a real API server.
 
 #[path = "sink/drift.rs"]
 mod drift;
@@ -107,7 +107,7 @@ impl SinkFixture {
         Ok(sealane_agent_k8s::client(&args).await?)
     }
 
-    /// Starts the sink, which must be stopped.
+    /// Starts the sink. It must not be running already.
     async fn start(&mut self) -> Result<()> {
         let client = self.client().await?;
         self.start_with(client)
@@ -331,7 +331,8 @@ fn derived_service_keeps_its_address_unless_another_service_takes_it() {
         let address = found["spec"]["ips"][0].as_str().context("an address")?.to_owned();
         let derived = found["metadata"]["annotations"]["multicluster.kubernetes.io/derived-service"].clone();
         let derived = derived.as_str().context("a derived Service")?.to_owned();
-        // The API server reports the deletion before it frees the address.
+        // Delete the Service several times, to hit the race in which the API server reports the deletion before it frees the
+        // address.
         for _ in 0..REMOVALS {
             let uid = fixture.get(&format!("service/{derived}")).await?["metadata"]["uid"].clone();
             fixture.plane.kubectl(&["delete", "service", &derived, "--namespace=shop"]).await?;
@@ -478,14 +479,14 @@ fn repeated_conflicting_writes_are_reported_and_repaired_with_backoff() {
         let (began, mut theirs) = (Instant::now(), 0);
         while began.elapsed() < CONFLICT_PERIOD {
             theirs += 1;
-            // Always differs from the current value.
+            // Pick a value that always differs from the current one, so that each conflicting write is a real change.
             let seconds = 100 + theirs;
             let patch = json!({"spec": {"sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}}})
                 .to_string();
             let args = ["patch", "serviceimport/web", "--namespace=shop", "--type=merge", "--patch", &patch];
             fixture.plane.kubectl(&args).await?;
         }
-        // Every spec change increments the generation, regardless of the writer.
+        // Count the sink's writes from `metadata.generation`, which every spec change increments, whoever the writer is.
         let ours = generation(&fixture.get("serviceimport/web").await?).saturating_sub(before + theirs);
         ensure!(
             (1..=7).contains(&ours),
@@ -547,7 +548,7 @@ fn api_server_outage_loses_no_changes() {
         })
         .await?;
 
-        // An outage without any change, so no watch event signals the recovery.
+        // A second outage during which nothing changes, so no watch event tells the sink that the API server is back.
         fixture.plane.kill_server();
         let unread = || fixture.output_error().is_some_and(|error| error.contains("cannot read"));
         until_true("the outage is told", WAIT_TIMEOUT, async || Ok(unread())).await?;

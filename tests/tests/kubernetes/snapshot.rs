@@ -1,7 +1,7 @@
 //! Snapshots of a whole cluster for before/after comparison: every object of every API resource, and the node's packet
 //! filter.
 //!
-//! These are not compared, because Kubernetes changes them by itself:
+//! Snapshots do not compare the following, because Kubernetes changes them by itself:
 //! - Events: the API server deletes them after an hour;
 //! - node Leases: a kubelet creates its Lease some time after its node, and again whenever it is missing;
 //! - every object's `metadata.resourceVersion`, and the timestamps in `metadata.managedFields`;
@@ -164,7 +164,7 @@ fn remove(value: &mut Value, key: &str) {
     }
 }
 
-/// Adds an entry of the packet filter. The rules of a chain are ordered; the elements of a set are not.
+/// Adds an nftables entry to the snapshot. The order of a chain's rules is compared; the order of a set's elements is not.
 fn add_nft_entry(parts: &mut BTreeMap<String, Value>, rule: &Value) {
     let Some((kind, body)) = rule.as_object().and_then(|o| o.iter().next()) else { return };
     if kind == "chain" && body["hook"].is_null() {

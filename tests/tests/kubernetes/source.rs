@@ -7,7 +7,8 @@ use sealane_tests::control_plane::with_plane;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// The length of the API server outage: longer than a store lease and than the agent's permission to write.
+/// The length of the API server outage: longer than the cluster's lease at the federation servers, and than the agent's
+/// leader election lease permits it to write.
 const OUTAGE_PERIOD: Duration = Duration::from_secs(15);
 
 /// The agent's RBAC role, without these resources.
@@ -137,8 +138,8 @@ fn agent_relists_after_etcd_restore() {
     });
 }
 
-/// Two replicas share keys and fail over. A frozen lease holder is replaced, and notices this when it resumes. A killed
-/// holder is succeeded at once by the next process with its state directory.
+/// Two agent replicas share their keys and fail over by leader election. A frozen lease holder is replaced, and notices this
+/// when it resumes. A killed holder is succeeded at once by the next process that uses its state directory.
 #[test]
 fn replicas_share_their_keys_and_one_at_a_time_exports() {
     with_plane("replicas_share_their_keys_and_one_at_a_time_exports", async |lab| {

@@ -88,7 +88,8 @@ fn dns_record(address: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": [service, slice]})
 }
 
-/// The cluster whose provider owns a resource. An Admission is an object of the hub.
+/// The cluster whose Terraform provider owns the resource at this address. An Admission belongs to `east`, which hosts the
+/// federation servers.
 fn cluster(address: &str) -> &'static str {
     let is_of_west = address.starts_with("module.join_west") && !address.ends_with(".admission");
     if is_of_west { "west" } else { "east" }
@@ -202,7 +203,8 @@ impl<'a> TerraformDeployment<'a> {
         Ok(())
     }
 
-    /// Rebuilds the hub after it loses all server data. Only the bucket and the separately stored root key remain.
+    /// Rebuilds the hub (the cluster that hosts the federation servers) after it loses all server data. Only the backup
+    /// bucket and the separately stored root key remain.
     async fn rebuild_hub(&mut self) -> Result<()> {
         let environment = self.environment;
         let federation = status(environment).await?["status"]["federation"].clone();

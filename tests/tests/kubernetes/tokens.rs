@@ -130,7 +130,7 @@ fn a_pod_has_an_identity_by_its_service_account_for_as_long_as_it_exists() {
         for namespace in ["shop", "bank"] {
             east.plane.kubectl(&["create", "serviceaccount", "cart", "--namespace", namespace]).await?;
         }
-        // Connections to any loopback address come from this address.
+        // Give the pod the address 127.0.0.1, because connections to any loopback address come from there.
         pod(&east.plane, "shop", "cart-0", "127.0.0.1").await?;
         pod(&east.plane, "shop", "cart-1", "10.0.0.9").await?;
         pod(&east.plane, "bank", "cart-0", "10.0.0.8").await?;

@@ -196,7 +196,8 @@ fn uninstall_removes_only_managed_objects() {
             plane.kubectl(&["get", "secrets,leases,statefulsets", "--namespace", NAMESPACE, name]).await?;
         let left = "secret/sealane-agent-ca\nsecret/sealane-agent-identity\nsecret/sealane-join-token\nlease.coordination.k8s.io/sealane-agent\nstatefulset.apps/sealane-agent\n";
         ensure!(own == left, "{own}");
-        // Those four, and the foreign import with Sealane's label.
+        // Expect five skipped objects: the four foreign objects with Sealane's names, and the foreign import with Sealane's
+        // label.
         ensure!(statuses.matches("left an object as it is").count() == 5, "{statuses}");
         Ok(())
     });

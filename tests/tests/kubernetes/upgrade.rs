@@ -1,4 +1,4 @@
-//! Upgrades Sealane from the previous version's packaged charts and image to this build, and rolls it back. Meanwhile pods
+//! Upgrades Sealane from the previous version's packaged charts and image to this build, and rolls it back. Throughout, pods
 //! of one cluster call a Service of the other and resolve it through Sealane's DNS, and no request may fail. The gateway of
 //! `west` is a StatefulSet in the first release, and a Deployment in later ones.
 //!
@@ -29,7 +29,8 @@ const CLIENTS: [&str; 2] = ["caller", "resolver"];
 const MIN_REQUESTS: u64 = 2000;
 /// How long a change may take to propagate while pods are replaced with new images.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the other version's gateway may take to terminate. It waits for its replacements.
+/// The timeout for the old gateway workload to terminate after an upgrade or rollback. It keeps running until its
+/// replacements are ready.
 const GATEWAY_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The gateway workload of `west`, and its number of pods.
 const LEGACY_GATEWAY: (&str, usize) = ("statefulset.apps/sealane-gateway", 1);
@@ -141,7 +142,7 @@ async fn wait_for_released_gateways(environment: &Environment, release: ReleaseC
     let used = ["delete", "secret/sealane-gateway-token", "--namespace", NAMESPACE, "--ignore-not-found"];
     environment.kubectl("west", &used).await?;
     environment.secret("west", "sealane-gateway-token", &token).await?;
-    // Otherwise its pod would see the Secret only after a minute.
+    // Delete the gateway's pod, or it would see the new token Secret only after a minute.
     let pod = ["delete", "pod/sealane-gateway-0", "--namespace", NAMESPACE, "--grace-period=1"];
     environment.kubectl("west", &pod).await?;
     environment.rolled_out("west", LEGACY_GATEWAY.0).await
@@ -296,7 +297,7 @@ impl<'a> ClientTraffic<'a> {
         Ok([count(CLIENTS[0]).await?, count(CLIENTS[1]).await?])
     }
 
-    /// A client's log. A restarted client would have lost its counts.
+    /// Reads a client pod's log. A restarted client would have lost its request counts.
     async fn log(&self, client: &str, how: &[&str]) -> Result<String> {
         let restarts = "--output=jsonpath={.status.containerStatuses[0].restartCount}";
         let restarts =
@@ -312,7 +313,7 @@ pub(crate) fn client(name: &str, args: &[&str]) -> Value {
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop"},
         "spec": {
             "terminationGracePeriodSeconds": 0,
-            // The resolver makes one attempt, with a timeout longer than the client's own.
+            // The pod's DNS resolver makes one attempt, with a timeout longer than the client's request timeout.
             "dnsConfig": {"options": [{"name": "attempts", "value": "1"}, {"name": "timeout", "value": "10"}]},
             "containers": [{"name": name, "image": IMAGE, "imagePullPolicy": "IfNotPresent", "args": args}],
         },

@@ -27,16 +27,17 @@ const fn of(chart: &'static str, variant: Option<&'static str>) -> ValuesVariant
     ValuesVariant { chart, variant }
 }
 
-/// Installed in `east`, in this order. Each after the first of a chart is an upgrade.
+/// The values files that are installed in `east`, in this order. The first one of each chart is an install, and later ones
+/// are upgrades.
 const SERVERS_EAST: ValuesVariant = of(FEDERATION, None);
 const BACKED_UP: ValuesVariant = of(FEDERATION, Some("values-backup"));
 const PLAIN: ValuesVariant = of(CLUSTER, None);
 const GATEWAY: ValuesVariant = of(CLUSTER, Some("values-gateway"));
 const TWO_AGENTS: ValuesVariant = of(CLUSTER, Some("values-ha"));
-/// Installed in `west`, in this order.
+/// The values files that are installed in `west`, in this order.
 const SINGLE: ValuesVariant = of(FEDERATION, Some("values-single"));
 const EPHEMERAL: ValuesVariant = of(CLUSTER, Some("values-ephemeral"));
-/// Also installed in `west`, with the values that the federation prints.
+/// Further values files that are installed in `west`, together with the values that the federation prints.
 const SERVICE_ACCOUNT: ValuesVariant = of(CLUSTER, Some("values-serviceaccount"));
 const FIVE_SERVERS: ValuesVariant = of(FEDERATION, Some("values-ha"));
 

@@ -27,7 +27,7 @@ fn previous_server_version_refuses_to_start_after_version_raise() {
             "the restart image needs version 5 of the command set, and this build has 3",
         )
         .await?;
-        // The state image is derived and may be lost. The Raft log alone gives the same result.
+        // Delete the restart image, which is derived data and may be lost. The Raft log alone must give the same refusal.
         let image = federation.servers[0].directory.join("store/state");
         std::fs::rename(&image, image.with_extension("away"))?;
         check_refuses_to_start(

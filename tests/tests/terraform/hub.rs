@@ -1,11 +1,12 @@
-//! Rebuilding and destroying a hub, and the effect on its data, in the example with two clusters.
+//! Tests rebuilding and destroying a hub (the cluster that hosts the federation servers), and the effect on its data, in the
+//! Terraform example with two clusters.
 
 use super::{FEDERATION_FILE_VAR, ready};
 use anyhow::{Context, Result, ensure};
 use sealane_tests::terraform::runner::{TerraformRunner, TerraformWorkspace};
 
 const HUB: &str = "examples/two-clusters";
-/// The release that stays in the cluster, whether or not the cloud data is deleted.
+/// The Helm release with the CRDs. It stays in the cluster after a destroy, whether or not the cloud data is deleted.
 const CRDS: &str = "module.federation.helm_release.kept";
 /// The resources that hold and protect the backups and the root key.
 const CLOUD_DATA_RESOURCES: [&str; 7] = [
@@ -33,7 +34,8 @@ fn destroy(workspace: &TerraformWorkspace, options: &[&str]) -> Result<String> {
         .success()
 }
 
-/// Follows the module's README. The lost member must be removed while the servers run, and before it gets a new Admission.
+/// Rebuilds the hub as the module's README describes. The hub's lost cluster membership must be removed while the servers
+/// run, and before the cluster gets a new Admission.
 fn rebuild(workspace: &TerraformWorkspace, root_key: &str) -> Result<()> {
     let readme = std::fs::read_to_string(workspace.path("federation/README.md"))?;
     let (_, steps) = readme.split_once("## Rebuild a lost hub").context("the README has no steps")?;

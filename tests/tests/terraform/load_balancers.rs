@@ -76,7 +76,8 @@ impl LoadBalancer {
                 Some(other) => bail!("{}: this test has no {other} health check", self.address),
             };
         } else if spec["publishNotReadyAddresses"] != true {
-            // GKE and AKS ask kube-proxy, which reports the result of the readiness probe.
+            // The load balancers of GKE and AKS send their health checks to kube-proxy, which reports the result of the
+            // pods' readiness probes.
             ensure!(spec["externalTrafficPolicy"] == "Local", "{}: pods are not checked", self.address);
             let probe = &self.container()?["readinessProbe"]["httpGet"];
             group.health_check_port = self.container_port(&probe["port"])?;
@@ -132,7 +133,8 @@ fn render_workload(state: &Value, address: &str, service: &Value) -> Result<Valu
     let release = release.with_context(|| format!("no {address}"))?;
     let values = tempfile::NamedTempFile::new()?;
     std::fs::write(values.path(), &release.values)?;
-    // The path is relative to the example, and all examples are equally deep.
+    // The chart path is relative to the release's example. Any example's directory works as the base, because all are
+    // equally deep.
     let chart = modules().join("examples/two-clusters").join(&release.chart).display().to_string();
     let values = format!("--values={}", values.path().display());
     let rendered = helm(&["template", &release.name, &chart, "--namespace", NAMESPACE, &values])?;
@@ -175,7 +177,8 @@ fn pods_behind_an_nlb_get_a_readiness_gate_and_gateways_outlast_their_deregistra
 fn health_checks_pass_and_calls_arrive_behind_each_clouds_load_balancer() -> Result<()> {
     let test = "health_checks_pass_and_calls_arrive_behind_each_clouds_load_balancer";
     let Some(all) = load_balancers(test)? else { return Ok(()) };
-    // Clouds with equal settings run once. A gateway's settings include whether it expects a PROXY protocol header.
+    // Test each distinct set of load balancer settings once, even if several clouds use it. A gateway's settings include
+    // whether it expects a PROXY protocol header.
     let (mut servers, mut gateways) = (BTreeSet::new(), BTreeSet::new());
     for balancer in all {
         if balancer.address.ends_with(GATEWAY) {
@@ -240,7 +243,7 @@ async fn call_gateway(
         format!("--admin={admin}"),
         format!("--advertise={frontend}"),
     ];
-    // HAProxy's address takes the place of the VPC's range.
+    // Accept PROXY protocol headers from HAProxy's address, which stands in for the VPC's range.
     arguments.extend(expects_header.then(|| format!("{PROXY_PROTOCOL_FROM}{}/32", frontend.ip())));
     west.gateway.insert(lab.launcher().start("west-gateway", &arguments)?).ready().await?;
     let is_free = async || Ok(tokio::net::TcpListener::bind(frontend).await.is_ok());

@@ -149,7 +149,7 @@ fn the_checks_find_mistakes() -> Result<()> {
         let Some(failure) = check.run(&workspace).context(mistake.clone())? else {
             bail!("nothing fails with {mistake}");
         };
-        // Terraform wraps its output.
+        // Join the lines before matching, because Terraform wraps its output.
         let line = failure.split_whitespace().collect::<Vec<_>>().join(" ");
         ensure!(line.contains(expected_error), "with {mistake}, nothing says {expected_error:?}:\n{failure}");
         Ok(())

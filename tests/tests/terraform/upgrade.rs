@@ -6,7 +6,7 @@ use sealane_tests::previous_release;
 use sealane_tests::terraform::runner::{TerraformRunner, TerraformWorkspace};
 use serde_json::Value;
 
-/// The first release with Terraform modules.
+/// The commit of the first release that has Terraform modules.
 const RELEASED: &str = "82db2d9e";
 
 /// The resources that a plan would delete or replace.
@@ -23,7 +23,8 @@ fn planned_deletions(workspace: &TerraformWorkspace, example: &str) -> Result<Ve
     Ok(changes.iter().filter(deletes).filter_map(|it| it["address"].as_str().map(str::to_owned)).collect())
 }
 
-/// In `two-clusters`, the webhook has set a class on the Services of `east`, and none on those of `west`.
+/// In the example `two-clusters`, the AWS Load Balancer Controller's webhook has set a `loadBalancerClass` on the Services
+/// of `east`, and none on those of `west`.
 #[test]
 fn an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_balancers() -> Result<()> {
     let test = "an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_balancers";
@@ -48,7 +49,7 @@ fn an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_
         Ok(())
     })?;
 
-    // As after a move to EKS Auto Mode.
+    // Simulate a change of the load balancer class, as after a move to EKS Auto Mode.
     current.terraform(two_clusters, &["apply", "-auto-approve", FEDERATION_FILE_VAR])?.success()?;
     current.change("aws-eks/main.tf", "enabled, false) == true", "enabled, false) == false")?;
     let tfvars = current.path(two_clusters).join("terraform.tfvars");

@@ -5,17 +5,17 @@ use sealane_core::state::{IssuerKey, MAX_KEYS, MAX_KID, SignatureAlgorithm};
 use sealane_core::text::encoding::decode;
 use serde::Deserialize;
 
-/// The maximum size of a document.
+/// The maximum size of a JWKS or an OIDC discovery document, in bytes.
 pub const MAX_DOCUMENT: usize = 64 * 1024;
-/// The maximum length of a URL.
+/// The maximum length of the `jwks_uri` in a discovery document, in bytes.
 const MAX_URL: usize = 1_024;
-/// RSA keys have 2048 to 8192 bits.
+/// The accepted sizes of an RSA modulus, in bytes: 2048 to 8192 bits.
 const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 
 /// Why a JWKS is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwksError {
-    /// The document is too large.
+    /// The JWKS is larger than [`MAX_DOCUMENT`].
     #[error("the JWKS is larger than {MAX_DOCUMENT} bytes")]
     TooLarge,
     /// The document is not a JWKS.
@@ -26,9 +26,9 @@ pub enum JwksError {
     /// A key's fields are invalid for its type.
     #[error("key {place} of the JWKS cannot be used: {why}")]
     BadKey {
-        /// The key's index, from 0.
+        /// The key's index in the JWKS, starting at 0.
         place: usize,
-        /// The reason.
+        /// Why the key cannot be used.
         why: &'static str,
     },
     /// No key is of a supported type.
@@ -107,7 +107,7 @@ fn key(jwk: Jwk) -> Result<Option<IssuerKey>, &'static str> {
         ("EC", Some("P-384")) => Es384,
         _ => return Ok(None),
     };
-    // Skip RSA keys for other algorithms (PS256, RS512).
+    // Skip a key whose `alg` names an unsupported algorithm, such as an RSA key for PS256 or RS512.
     if jwk.alg.as_deref().is_some_and(|alg| alg != name(algorithm)) {
         return Ok(None);
     }
@@ -144,7 +144,7 @@ fn point(x: Option<&str>, y: Option<&str>, length: usize) -> Result<Vec<u8>, &'s
     Ok([&[4], x.as_slice(), y.as_slice()].concat())
 }
 
-/// `RSAPublicKey ::= SEQUENCE { modulus INTEGER, publicExponent INTEGER }`
+/// Encodes a JWK's modulus and exponent as DER: `RSAPublicKey ::= SEQUENCE { modulus INTEGER, publicExponent INTEGER }`.
 fn rsa(n: Option<&str>, e: Option<&str>) -> Result<Vec<u8>, &'static str> {
     let (n, e) = (number(n)?, number(e)?);
     let strip =
@@ -167,8 +167,8 @@ fn der_integer(magnitude: &[u8]) -> Vec<u8> {
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len().to_be_bytes();
     let length = &length[length.iter().position(|b| *b != 0).unwrap_or(length.len() - 1)..];
-    // A length below 128 takes one byte. Otherwise a byte gives the count of length bytes, at most 2 for the keys accepted
-    // here.
+    // In DER, a length below 128 takes one byte. Otherwise a first byte gives the number of length bytes that follow, at
+    // most 2 for the keys accepted here.
     let prefix = if content.len() < 0x80 {
         vec![tag]
     } else {

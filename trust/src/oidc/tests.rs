@@ -172,7 +172,7 @@ fn issuer_subject_and_audience_must_match_exactly() {
     };
     assert_eq!(error_for(&json!({"aud": "other"}), ISSUED_AT), audience(&["other"]));
     assert_eq!(error_for(&json!({"aud": []}), ISSUED_AT), audience(&[]));
-    // The other audience could replay the token here.
+    // Reject a token with a second audience, because that audience's service could replay the token to the federation.
     assert_eq!(error_for(&json!({"aud": [AUDIENCE, "other"]}), ISSUED_AT), audience(&[AUDIENCE, "other"]));
     assert!(verify(&signer.sign(&claims_with(&json!({"aud": AUDIENCE}))), &keys, ISSUED_AT).is_ok());
     let whoever = ExpectedClaims { issuer: None, ..expected(ISSUED_AT) };

@@ -16,12 +16,13 @@ use sealane_core::time::Millis;
 use serde::Deserialize;
 use std::fmt;
 
-/// The maximum size of a token. Kubernetes tokens have about 1,200 bytes.
+/// The maximum size of a ServiceAccount token, in bytes. Kubernetes tokens have about 1,200 bytes.
 pub const MAX_TOKEN: usize = 8 * 1024;
-/// The maximum lifetime of a token. The kubelet's tokens last from 10 minutes to a day.
+/// The maximum accepted lifetime of a token, in milliseconds. The kubelet's tokens last from 10 minutes to a day.
 pub const MAX_TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 
-/// Why a token is rejected. Of an unverified token, the error quotes only header fields.
+/// Why a ServiceAccount token is rejected. Until the signature is verified, the error quotes only fields of the token's
+/// header, never its claims.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     /// The token is too large.
@@ -33,7 +34,7 @@ pub enum JwtError {
     /// The token uses an unsupported algorithm.
     #[error("the token is signed with the algorithm {0:?}; only RS256, ES256 and ES384 are accepted")]
     Algorithm(String),
-    /// The issuer has no matching key.
+    /// The issuer has no key that matches the token's key ID and algorithm.
     #[error("the token is signed with the key {0}, which the cluster's issuer does not have")]
     UnknownKey(String),
     /// The signature does not verify.
@@ -58,13 +59,13 @@ pub enum JwtError {
         /// The expected audience.
         wanted: String,
     },
-    /// The token has expired.
+    /// The token expired this many seconds ago.
     #[error("the token expired {} ago", humanize_seconds(*.0))]
     Expired(u64),
-    /// The token is not valid yet.
+    /// The token becomes valid only in this many seconds.
     #[error("the token becomes valid in {}: the clock of this server or of the issuer is wrong", humanize_seconds(*.0))]
     NotYetValid(u64),
-    /// The token's lifetime is too long.
+    /// The token's lifetime, given in seconds, exceeds [`MAX_TOKEN_TTL_MS`].
     #[error(
         "the token is valid for {0} s; at most {max} s are allowed. Use a projected ServiceAccount token, which the \
          kubelet renews",
@@ -76,11 +77,11 @@ pub enum JwtError {
 /// The claims that a token must have.
 #[derive(Debug, Clone, Copy)]
 pub struct ExpectedClaims<'a> {
-    /// The issuer. `None` accepts any issuer name that is signed with the keys.
+    /// The required `iss` claim. `None` accepts any issuer name, provided that one of the given keys signed the token.
     pub issuer: Option<&'a str>,
-    /// The subject.
+    /// The required `sub` claim.
     pub subject: &'a str,
-    /// The only audience allowed.
+    /// The required `aud` claim. The token must have no other audience.
     pub audience: &'a str,
     /// The current time.
     pub now: Millis,
@@ -89,7 +90,7 @@ pub struct ExpectedClaims<'a> {
 /// The claims of a verified token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedClaims {
-    /// The expiry.
+    /// The token's expiry time, from its `exp` claim.
     pub expires: Millis,
     /// The `jti` claim, for logs.
     pub id: Option<String>,
@@ -183,13 +184,15 @@ impl<'a> UnverifiedJwt<'a> {
         self.candidates(keys).next().is_some()
     }
 
-    /// The SHA-256 of header and payload. It stays the same if the signature is re-encoded or replaced.
+    /// The SHA-256 of the token's header and payload. It identifies the token even if the signature is re-encoded or
+    /// replaced.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         crate::sha256(self.signed.as_bytes())
     }
 
-    /// The keys with the token's algorithm whose `kid` matches or is absent.
+    /// The keys that may have signed the token: those with its algorithm and its `kid`. If the token or a key has no `kid`,
+    /// the algorithm alone decides.
     fn candidates<'k>(&self, keys: &'k [IssuerKey]) -> impl Iterator<Item = &'k IssuerKey> {
         let named = move |key: &&IssuerKey| match (&self.kid, &key.kid) {
             (Some(wanted), Some(kid)) => wanted == kid,

@@ -113,7 +113,7 @@ impl PeerPolicy for TrustDomainPolicy {
 
 /// Accepts any SVID without verifying its chain.
 ///
-/// It verifies nothing. Use it only for diagnostics, and send no secret over the connection.
+/// The peer is not authenticated. Use this policy only for diagnostics, and send no secret over the connection.
 #[derive(Debug)]
 pub struct AcceptAnySvid;
 

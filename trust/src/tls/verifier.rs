@@ -33,7 +33,8 @@ fn borrow<'a>(certificate: &'a CertificateDer<'_>) -> CertificateDer<'a> {
     CertificateDer::from(certificate.as_ref())
 }
 
-/// Converts the error so that rustls sends the right alert and keeps the reason.
+/// Converts a verification error to a rustls error, so that rustls sends the matching TLS alert and keeps the reason for the
+/// local error message.
 fn to_rustls(refusal: VerifyError) -> Error {
     let time = |ms: Millis| UnixTime::since_unix_epoch(std::time::Duration::from_millis(ms.0));
     Error::InvalidCertificate(match refusal {

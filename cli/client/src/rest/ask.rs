@@ -53,7 +53,7 @@ impl StatusClient {
                     "this server's version does not forward queries to clusters: upgrade the servers first";
                 Err(ServerAttemptError::TryNext(anyhow!(message)))
             }
-            // The server has already tried the other servers.
+            // Do not fail over: the responding server has already tried the other servers.
             StatusCode::SERVICE_UNAVAILABLE => Err(match classify_error(status, &body) {
                 ServerAttemptError::TryNext(error) => ServerAttemptError::Final(error),
                 other => other,

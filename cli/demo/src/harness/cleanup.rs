@@ -11,7 +11,8 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 #[derive(Debug)]
 pub struct CleanupGuard {
     child: Child,
-    // The kernel closes this pipe when this process dies, for whatever reason.
+    // The child's standard input. The kernel closes this pipe when this process dies for any reason, which starts the
+    // cleanup.
     lifeline: Option<ChildStdin>,
 }
 

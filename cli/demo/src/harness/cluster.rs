@@ -15,13 +15,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The host numbers in a cluster's own network.
+/// The last address bytes (host numbers) of a cluster's processes in its /24 subnet.
 const AGENT_HOST: u8 = 1;
 const GATEWAY_HOST: u8 = 2;
 const GATEWAY_TAP_HOST: u8 = 3;
 const TOKEN_REUSE_HOST: u8 = 4;
 
-/// How long an agent with a used token may take to be refused.
+/// How long to wait for the servers to refuse an agent that presents an already used join token.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The configuration of a local cluster.
@@ -31,9 +31,10 @@ pub struct LabClusterSpec {
     pub name: String,
     /// The network of the cluster's endpoints; `None` gives the cluster its own network.
     pub network: Option<String>,
-    /// The network in the address block for its agent and gateway. Its imports get the next one.
+    /// The index of the /24 subnet, within the run's loopback block, for the cluster's agent and gateway. Its imports get
+    /// the next subnet.
     pub block: u8,
-    /// The address range of its imports, if that network is too small. No sidecar can listen there.
+    /// The address range of the cluster's imports, if a /24 subnet is too small. No sidecar can listen in this range.
     pub addresses: Option<String>,
     /// Whether other clusters dial a recording relay in front of the gateway.
     pub tap_gateway: bool,
@@ -74,7 +75,7 @@ impl LabClusterSpec {
         self
     }
 
-    /// Sets an address range for very many imports, which rules out sidecars.
+    /// Sets a larger address range, for a cluster with very many imports. No sidecar can listen in that range.
     #[must_use]
     pub fn with_addresses(mut self, range: &str) -> Self {
         self.addresses = Some(range.into());
@@ -150,7 +151,7 @@ impl LabCluster {
         }
     }
 
-    /// The launcher for its processes.
+    /// The launcher for the cluster's processes.
     #[must_use]
     pub fn launcher(&self) -> ProcessLauncher {
         self.lab.launcher().with(&self.spec.environment)
@@ -168,7 +169,7 @@ impl LabCluster {
         &self.spec
     }
 
-    /// The address of its agent's admin listener.
+    /// The address of the admin listener of the cluster's agent.
     #[must_use]
     pub fn agent_admin(&self) -> SocketAddr {
         self.lab.socket(self.spec.block, AGENT_HOST, 15_100)
@@ -186,7 +187,7 @@ impl LabCluster {
         self.lab.socket(self.spec.block, GATEWAY_HOST, 15_443)
     }
 
-    /// The address of its gateway's admin listener.
+    /// The address of the admin listener of the cluster's gateway.
     #[must_use]
     pub fn gateway_admin(&self) -> SocketAddr {
         self.lab.socket(self.spec.block, GATEWAY_HOST, 15_100)
@@ -202,13 +203,13 @@ impl LabCluster {
         }
     }
 
-    /// The directory in which its agent writes the imports.
+    /// The directory in which the cluster's agent writes the imports.
     #[must_use]
     pub fn out(&self) -> PathBuf {
         self.root.join("out")
     }
 
-    /// The state directory of its agent.
+    /// The state directory of the cluster's agent.
     #[must_use]
     pub fn state(&self) -> PathBuf {
         self.root.join("agent")
@@ -217,7 +218,7 @@ impl LabCluster {
     /// Starts the agent, which joins with its token on the first start.
     ///
     /// # Errors
-    /// Fails if it does not become ready.
+    /// Fails if the agent does not become ready.
     pub async fn start_agent(&mut self) -> Result<()> {
         let mut arguments = os_args(&["agent", "run", "--dir"]);
         arguments.push(self.state().into());
@@ -243,7 +244,7 @@ impl LabCluster {
     /// Starts another agent with this cluster's used join token, and returns the log line of its refusal.
     ///
     /// # Errors
-    /// Fails if that agent is admitted, or is not refused in time.
+    /// Fails if the second agent is admitted, or is not refused in time.
     pub async fn use_token_again(&self) -> Result<String> {
         let thief = self.root.join("thief");
         for directory in ["manifests", "out"] {
@@ -273,7 +274,7 @@ impl LabCluster {
     /// Starts the gateway and its relay, if the cluster has them.
     ///
     /// # Errors
-    /// Fails if it does not become ready.
+    /// Fails if the gateway does not become ready.
     pub async fn start_gateway(&mut self) -> Result<()> {
         if self.spec.no_gateway {
             return Ok(());
@@ -289,7 +290,7 @@ impl LabCluster {
     /// Starts the gateway with its saved identity.
     ///
     /// # Errors
-    /// Fails if it does not become ready.
+    /// Fails if the gateway does not become ready.
     pub async fn resume_gateway(&mut self) -> Result<()> {
         self.run_gateway(&[]).await
     }
@@ -362,7 +363,7 @@ impl LabCluster {
         self.apply(&format!("{namespace}.{service}.export"), &manifests::export(namespace, service))
     }
 
-    /// Exports a service with sessions disabled, so that gateways see each connection separately.
+    /// Exports a service with multiplexed proxy sessions disabled, so that gateways see each connection separately.
     ///
     /// # Errors
     /// Fails on a write error.
@@ -409,7 +410,7 @@ impl LabCluster {
         self.pods.get(name).with_context(|| format!("{} has no pod {name}", self.spec.name))
     }
 
-    /// One of its pods, mutably.
+    /// Returns the cluster's pod with this name, mutably.
     ///
     /// # Errors
     /// Fails if there is no such pod.
@@ -424,7 +425,7 @@ impl LabCluster {
         }
     }
 
-    /// Kills all its processes with SIGKILL, as in a power failure.
+    /// Kills all of the cluster's processes with SIGKILL, as in a power failure.
     pub fn kill_all(&mut self) {
         self.kill_agent();
         self.gateway_tap = None;
@@ -436,7 +437,7 @@ impl LabCluster {
         }
     }
 
-    /// Sends a signal to all its processes.
+    /// Sends a signal to all of the cluster's processes.
     ///
     /// # Errors
     /// Fails if a process is gone.

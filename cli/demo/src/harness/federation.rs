@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The servers' network in the address block.
+/// The index of the servers' /24 subnet within the run's loopback block.
 const NETWORK: u8 = 0;
 
 /// One server: its addresses, its directory, and its process while it runs.
@@ -154,7 +154,7 @@ impl LocalFederation {
             Ok(servers.servers.iter().filter(|s| s.voter).count() == count)
         })
         .await?;
-        // Saves the new servers' addresses in the context.
+        // `sealane status` saves the new servers' addresses in the administrator's context.
         self.sealane(&["status"]).await?;
         Ok(())
     }
@@ -171,7 +171,7 @@ impl LocalFederation {
     }
 
     fn next_server(&self) -> LocalServer {
-        // Continue after the highest number, also if a server has left.
+        // Number the new server after the highest existing number, even if a server has left.
         let number = self.servers.iter().map(|s| s.number).max().unwrap_or(0).saturating_add(1);
         let name = format!("server-{number}");
         LocalServer {
@@ -188,7 +188,7 @@ impl LocalFederation {
     /// Starts a stopped server, and waits until it is ready.
     ///
     /// # Errors
-    /// Fails if it does not become ready.
+    /// Fails if the server does not become ready.
     pub async fn start(&mut self, at: usize) -> Result<()> {
         let launcher = self.launcher();
         let server = &mut self.servers[at];
@@ -217,7 +217,7 @@ impl LocalFederation {
     /// Starts every stopped server.
     ///
     /// # Errors
-    /// Fails if one does not become ready.
+    /// Fails if a server does not become ready.
     pub async fn start_all(&mut self) -> Result<()> {
         for at in 0..self.servers.len() {
             if self.servers[at].process.is_none() {
@@ -260,7 +260,7 @@ impl LocalFederation {
     /// A client of only one server.
     ///
     /// # Errors
-    /// Fails if the context does not have the server.
+    /// Fails if the administrator's context does not list the server.
     pub fn client_of(&self, at: usize) -> Result<StatusClient> {
         self.client()?.only(&self.servers[at].grpc.to_string())
     }

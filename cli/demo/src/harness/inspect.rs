@@ -10,7 +10,7 @@ use std::path::Path;
 /// A proxy's configuration dump.
 #[derive(Debug, Clone, Deserialize)]
 pub struct InspectedConfig {
-    /// The revision of the view that it was built from.
+    /// The revision of the view that the proxy's configuration was built from.
     pub revision: String,
     /// Whether the proxy's stream to its agent is connected.
     pub agent_connected: bool,
@@ -23,7 +23,7 @@ pub struct InspectedConfig {
 pub struct InspectedImport {
     /// The imported service, as `NAMESPACE/NAME`.
     pub service: String,
-    /// The import's own addresses.
+    /// The virtual addresses of the imported service.
     pub addresses: Vec<String>,
     /// The import's ports.
     pub ports: Vec<InspectedPort>,
@@ -34,7 +34,7 @@ pub struct InspectedImport {
 pub struct InspectedPort {
     /// The Service port.
     pub port: u16,
-    /// The candidates, best first.
+    /// The candidate endpoints and gateways for this port, best first.
     pub candidates: Vec<InspectedCandidate>,
 }
 
@@ -55,7 +55,7 @@ pub struct InspectedCandidate {
     pub address: Option<String>,
     /// The accepted server identities.
     pub identities: Vec<String>,
-    /// The ejection state: healthy, half-open or ejected.
+    /// The outlier detection state: healthy, half-open or ejected.
     pub state: String,
 }
 
@@ -196,7 +196,7 @@ pub fn written_clusters(out: &Path, namespace: &str, service: &str) -> Result<BT
     let entries = std::fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))?;
     let mut clusters = BTreeSet::new();
     for entry in entries {
-        // Skip a file that is replaced or removed meanwhile. The caller polls again.
+        // Skip a file that was replaced or removed since the directory was listed. The caller polls again.
         let Ok(text) = std::fs::read_to_string(entry?.path()) else { continue };
         let slice: serde_json::Value =
             serde_saphyr::from_str(&text).context("an EndpointSlice is not YAML")?;

@@ -4,9 +4,9 @@ use anyhow::{Context, Result, bail};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
-/// The maximum number of blocks to try.
+/// The maximum number of random loopback address blocks to try when looking for a free one.
 const MAX_ATTEMPTS: usize = 64;
-/// The number of networks in a block.
+/// The number of /24 networks in a loopback address block.
 const NETWORKS_PER_BLOCK: u8 = 16;
 
 /// Sixteen /24 networks of 127/8. A listener on its last address reserves it until dropped.

@@ -1,4 +1,4 @@
-//! YAML manifests of Kubernetes objects, for manifest clusters.
+//! YAML manifests of Kubernetes objects, for clusters whose agent reads a manifest directory.
 
 use std::net::Ipv4Addr;
 

@@ -32,9 +32,9 @@ pub struct LocalPodSpec {
     pub serves: Vec<String>,
     /// The imports that the pod calls (`NAMESPACE/NAME:PORT`), each with its sidecar's listen address.
     pub calls: Vec<(String, SocketAddr)>,
-    /// Extra options of `sealane proxy` for its sidecar.
+    /// Extra options of `sealane proxy` for the pod's sidecar.
     pub options: Vec<String>,
-    /// The binary of its sidecar, if it differs from the lab's.
+    /// The binary of the pod's sidecar, if it differs from the one that all other processes run.
     pub binary: Option<PathBuf>,
 }
 
@@ -70,7 +70,7 @@ impl LocalPodSpec {
         self
     }
 
-    /// Adds a recording relay in front of its sidecar.
+    /// Adds a recording relay in front of the pod's sidecar.
     #[must_use]
     pub fn tapped(mut self, port: u16) -> Self {
         self.tap = Some(port);
@@ -97,15 +97,15 @@ pub struct LocalPod {
     cluster: String,
     /// The pod's configuration.
     pub spec: LocalPodSpec,
-    /// The address of its sidecar's admin listener.
+    /// The address of the sidecar's admin listener.
     pub admin: SocketAddr,
-    /// The state directory of its sidecar.
+    /// The state directory of the pod's sidecar.
     pub state: PathBuf,
     /// The application's process, while it runs.
     pub app: Option<ChildProcess>,
     /// The sidecar's process, while it runs.
     pub sidecar: Option<ChildProcess>,
-    /// The relay in front of its sidecar.
+    /// The recording relay in front of the pod's sidecar.
     pub tap: Option<RecordingRelay>,
 }
 
@@ -129,7 +129,7 @@ impl LocalPod {
 
     fn stopped(site: &LabCluster, lab: &LocalLab, spec: LocalPodSpec) -> Self {
         let state = site.root().join(format!("sidecar-{}", spec.name));
-        // The admin listener gets its own address, since two pods may share theirs.
+        // The admin listener gets its own address, since two pods may have the same pod address.
         let host = u8::try_from(site.pods.len()).unwrap_or(u8::MAX).saturating_add(20);
         let admin = lab.socket(site.spec().block, host, 15_100);
         let cluster = site.name().to_owned();
@@ -139,7 +139,7 @@ impl LocalPod {
     /// Starts the pod's application, if it has one.
     ///
     /// # Errors
-    /// Fails if it does not become ready.
+    /// Fails if the application does not become ready.
     pub async fn start_app(&mut self) -> Result<()> {
         let Some(port) = self.spec.app else { return Ok(()) };
         let (listen, identity) =
@@ -149,10 +149,10 @@ impl LocalPod {
         self.app.insert(self.lab.launcher().start(&name, &arguments)?).ready().await
     }
 
-    /// Starts its sidecar with a new workload token.
+    /// Starts the pod's sidecar with a new workload token.
     ///
     /// # Errors
-    /// Fails if it does not become ready.
+    /// Fails if the sidecar does not become ready.
     pub async fn start_sidecar(&mut self, site: &LabCluster) -> Result<()> {
         let spec = &self.spec;
         let token_options = ["--namespace", &spec.namespace, "--service-account", &spec.account];
@@ -180,7 +180,7 @@ impl LocalPod {
         self.sidecar.insert(launcher.start(&name, &arguments)?).ready().await
     }
 
-    /// Starts the relay in front of its sidecar, if it has one.
+    /// Starts the recording relay in front of the pod's sidecar, if the pod has one.
     ///
     /// # Errors
     /// Fails if the relay's address cannot be bound.
@@ -193,7 +193,7 @@ impl LocalPod {
         Ok(())
     }
 
-    /// Kills only its application, with SIGKILL.
+    /// Kills only the pod's application, with SIGKILL.
     ///
     /// # Errors
     /// Fails if the application is not running.
@@ -205,7 +205,7 @@ impl LocalPod {
         Ok(())
     }
 
-    /// Kills all its processes with SIGKILL.
+    /// Kills all of the pod's processes with SIGKILL.
     pub fn kill_all(&mut self) {
         self.tap = None;
         for process in [self.app.take(), self.sidecar.take()].into_iter().flatten() {

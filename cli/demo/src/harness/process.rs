@@ -107,7 +107,7 @@ impl ProcessLauncher {
     /// Starts a process that runs until it is stopped.
     ///
     /// # Errors
-    /// Fails if it cannot be started, or its log cannot be opened.
+    /// Fails if the process cannot be started, or its log cannot be opened.
     pub fn start<S: AsRef<OsStr>>(&self, name: &str, arguments: &[S]) -> Result<ChildProcess> {
         let log = self.logs.join(format!("{name}.log"));
         let file = OpenOptions::new()
@@ -143,7 +143,7 @@ impl ProcessLauncher {
     /// Runs a command to completion, and returns its status and output.
     ///
     /// # Errors
-    /// Fails if it cannot be started, or on a timeout.
+    /// Fails if the command cannot be started, or on a timeout.
     pub async fn output<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<std::process::Output> {
         let mut command = self.command(arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -180,7 +180,7 @@ impl ChildProcess {
         self.child.id()
     }
 
-    /// The name that it was started with.
+    /// The name that the child process was started with.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -201,7 +201,7 @@ impl ChildProcess {
     /// Waits until the process logs that it is ready.
     ///
     /// # Errors
-    /// Fails with the tail of the log if it exits or times out first.
+    /// Fails with the tail of the log if the process exits or the wait times out first.
     pub async fn ready(&mut self) -> Result<()> {
         self.ready_within(READY_TIMEOUT).await
     }

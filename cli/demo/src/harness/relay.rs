@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// The recording limit of one relay. Beyond it the recording is truncated, and proves nothing.
+/// The maximum number of bytes that one relay records. A truncated recording cannot prove that a text was never sent.
 const MAX_RECORDED_BYTES: usize = 64 * 1024 * 1024;
 
 /// A running TCP relay. Dropping it stops the relay and closes its connections.
@@ -62,7 +62,7 @@ impl RecordingRelay {
         self.address
     }
 
-    /// The address that it forwards to.
+    /// The address that the relay forwards to.
     #[must_use]
     pub fn target(&self) -> SocketAddr {
         self.target
@@ -137,7 +137,7 @@ async fn relay_connection(
     );
 }
 
-/// Waits while the relay is blocked. If the relay was dropped, so are its connections.
+/// Waits while the relay is blocked. Ignores a closed channel: a dropped relay also drops its connections.
 async fn wait_unblocked(blocked: &mut watch::Receiver<bool>) {
     let _ = blocked.wait_for(|blocked| !blocked).await;
 }

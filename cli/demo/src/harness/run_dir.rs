@@ -1,10 +1,10 @@
 //! The temporary directory of a local run: private, locked during the run, and removed afterwards.
 //!
-//! A killed run leaves its directory behind, but not its lock. Its guard then removes the directory. If the guard was killed
-//! too, the next run in the same parent does.
+//! A killed run leaves its directory behind, but releases its lock. The run's cleanup process then removes the directory. If
+//! that process was killed too, the next run in the same parent directory does.
 //!
-//! Invariant: a process that removes a directory holds its lock until it is gone. So a run that locks a directory that still
-//! exists keeps it.
+//! Invariant: a process that removes a directory holds the directory's lock until the directory is gone. So once a run has
+//! locked a directory that still exists, no other process removes it.
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::{FlockOperation, flock};
@@ -18,8 +18,8 @@ const DIRECTORY_PREFIX: &str = "sealane-local-";
 const LOCK_FILE: &str = ".lock";
 /// How long the remaining processes of a dead run may still write to its directory.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of attempts to create a directory. Another run that starts between the creation of the lock file and
-/// the lock removes it as dead.
+/// The maximum number of attempts to create a run directory. An attempt fails if another run sees the new lock file before
+/// it is locked, and removes the directory as abandoned.
 const MAX_ATTEMPTS: usize = 100;
 
 /// The locked temporary directory of a local run.
@@ -30,7 +30,8 @@ pub struct RunDirectory {
 }
 
 impl RunDirectory {
-    /// Creates one in `parent`, creating that too if needed, and removes the directories of dead runs there.
+    /// Creates a run directory in `parent`, creating `parent` if needed, and removes the directories of dead runs from
+    /// `parent`.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or locked.
@@ -70,7 +71,7 @@ impl Drop for RunDirectory {
     }
 }
 
-/// Locks a new directory; `None` if another run took it for dead and is removing it.
+/// Locks a new directory; `None` if another run considered it abandoned and is removing it.
 fn claim(directory: &Path) -> Result<Option<File>> {
     let lock = File::create(directory.join(LOCK_FILE))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {

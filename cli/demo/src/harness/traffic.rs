@@ -61,8 +61,8 @@ impl TrafficGenerator {
         TrafficGenerator { tally, request_lock, task }
     }
 
-    /// Waits until no request is in flight, and pauses until the guard is dropped. Kill an application only then: a request
-    /// that it has started cannot fail over.
+    /// Waits until no request is in flight, and pauses until the guard is dropped. Kill an application only while paused: a
+    /// request that it has started to serve cannot fail over.
     pub async fn pause(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.request_lock).lock_owned().await
     }

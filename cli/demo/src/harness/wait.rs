@@ -13,7 +13,7 @@ pub struct WaitTimeout(pub String);
 
 /// Polls until the condition returns a value. Returns it with the elapsed time.
 ///
-/// An error does not end the wait. The last one is reported on a timeout.
+/// An error from the condition does not end the wait. The last error is reported on a timeout.
 ///
 /// # Errors
 /// Fails with [`WaitTimeout`], whose message has the condition and the last error.

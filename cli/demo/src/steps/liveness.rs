@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use sealane_client::rest::{is_live, is_synced};
 use std::time::{Duration, Instant};
 
-/// How long the demo checks that nothing is withdrawn after the lease has expired.
+/// How long the demo keeps checking that no endpoint is withdrawn after the killed agent's lease has expired.
 pub const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 /// Kills only `west`'s agent, and leaves its lease expired for `margin`.
@@ -67,7 +67,7 @@ async fn assert_not_withdrawn(world: &DemoEnvironment) -> Result<()> {
 /// Kills all processes of `west`.
 ///
 /// # Errors
-/// Fails if its endpoints remain anywhere.
+/// Fails if any cluster still has endpoints of `west`.
 pub async fn cluster_killed(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Result<()> {
     console.step("Everything in west is killed: west is withdrawn everywhere");
     world.west.kill_all();

@@ -23,11 +23,12 @@ struct TestCallReport {
     from: String,
     /// The identity of the proxy that made the test call.
     proxy: String,
-    /// The steps. A failed step is the last.
+    /// The steps of the test call. The list ends at the first failed step.
     hops: Vec<Hop>,
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
-    /// The known causes of failing calls to an exporter. This call may have gone to another exporter, or to a wrong pod.
+    /// The known causes of failing calls to an exporting cluster. The test call can succeed despite them, if it went to
+    /// another exporter or reached the wrong pod.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     causes: Vec<Cause>,
 }
@@ -117,8 +118,8 @@ fn text(report: &TestCallReport) -> String {
     text
 }
 
-/// The advice for the failed step. It does not guess if the call went to an exporter with a known cause, or if the servers
-/// explain why there is no route.
+/// The advice for the failed step of a test call. If the servers explain why there is no route, returns their explanation.
+/// Returns `None` if the call went to an exporter whose failure cause is already known.
 fn advice(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option<String> {
     let broken = hops.iter().find(|hop| hop.failed.is_some())?;
     if !no_route_reasons.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
@@ -133,7 +134,7 @@ fn advice(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option
 /// The advice for a call that failed at this step.
 fn hint(hop: &Hop) -> Option<String> {
     let at = &hop.at;
-    // Match the calling proxy's message for this address. It may have tried others too.
+    // Match the calling proxy's timeout message for this step's address only: the proxy may have tried other addresses too.
     let timeout_text = format!("the TLS handshake with {at} failed: it did not answer in time");
     if hop.name == "encryption" && hop.failed.as_ref().is_some_and(|why| why.contains(&timeout_text)) {
         return Some(format!(

@@ -1,5 +1,5 @@
-//! `sealane check`: the health of servers, clusters, services and certificates. The data comes from the servers, and its
-//! evaluation is pure.
+//! `sealane check`: the health of servers, clusters, services and certificates. The data comes from the servers, and
+//! evaluating it does no I/O.
 
 use super::report::{CheckGroup, CheckOutcome, CheckResult};
 use futures::future::join_all;
@@ -14,9 +14,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The timeout for one server.
+/// How long the health check waits for one server's response.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The tolerated clock skew. Synchronized clocks differ by less, including the network delay.
+/// The tolerated skew between the local clock and a server's. Synchronized clocks differ by less, even including the network
+/// delay.
 const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 
 /// The servers' responses.
@@ -26,7 +27,7 @@ struct FederationObservations {
     /// One server's time, and the local time at that moment.
     time: Option<(Millis, Millis)>,
     clusters: Result<Vec<Cluster>, String>,
-    /// `None` from servers too old to report problems.
+    /// The federation's problems; `None` from servers too old to report problems.
     problems: Result<Option<ProblemReport>, String>,
 }
 
@@ -184,7 +185,7 @@ fn servers(observed: &FederationObservations) -> Vec<CheckResult> {
         checks.push(CheckResult::warning(format!("the servers run different versions: {versions}"), hint));
     }
     match &observed.problems {
-        // Servers that report problems include these warnings in them.
+        // Do not add the status warnings: servers that report problems already list them as problems.
         Ok(Some(_)) => {}
         Ok(None) => {
             checks.extend(first.warnings.iter().map(|warning| CheckResult::warning(warning.clone(), "")))

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 /// The timeout of one check step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a reached program may take to report its time. Most programs other than Sealane's never do.
+/// How long the program at a `--reach` address may take to report its time. Most programs other than Sealane's never do.
 const CLOCK_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default ports of Sealane's programs, as listed in docs/ports.md.
 const DEFAULT_PORTS: [(u16, &str); 5] = [
@@ -73,7 +73,7 @@ async fn try_capture_rules() -> io::Result<Output> {
     timeout(STEP_TIMEOUT, command.output()).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// Turns the result of that attempt into a check.
+/// Turns the outcome of `try_capture_rules` into a check result.
 fn check_capture(result: io::Result<Output>) -> CheckResult {
     const CAPTURE_HINT: &str = "only sidecars that capture connections need this; other sidecars listen on a separate address for \
          each import";
@@ -221,7 +221,7 @@ mod tests {
             groups.iter().flat_map(|group| &group.checks).map(|check| check.result).collect::<Vec<_>>()
         };
         let listener = taken.try_clone().unwrap();
-        // The peer reports no time.
+        // The peer closes the connection without reporting its time.
         let hangs_up = std::thread::spawn(move || drop(listener.accept()));
         let found = groups(&[address], std::slice::from_ref(&target), false).await;
         assert_eq!(results(found), [CheckOutcome::Failed, CheckOutcome::Passed]);

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 pub(super) enum CheckOutcome {
     /// The check passed.
     Passed,
-    /// It works but needs attention, or it cannot be checked from here.
+    /// The checked item works but needs attention, or cannot be checked from this machine.
     Warning,
     /// The check failed.
     Failed,
@@ -34,7 +34,7 @@ pub(super) struct CheckResult {
     pub(super) result: CheckOutcome,
     /// The check's finding, as a sentence.
     pub(super) found: String,
-    /// The advice.
+    /// The advice on how to fix the finding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) hint: Option<String>,
 }

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 /// The path of the login link.
 const LOGIN_PATH: &str = "/open";
 
-/// Authorizes requests with the secrets of one run.
+/// Authorizes browser requests with the login link and session cookie that one run of `sealane ui` generates.
 #[derive(Debug)]
 pub(super) struct UiAuth {
     port: u16,
@@ -34,7 +34,7 @@ impl UiSecret {
         Ok(UiSecret(HEXLOWER.encode(&sealane_trust::random::<16>()?)))
     }
 
-    /// Compares hashes, so that timing reveals nothing.
+    /// Whether `text` equals the secret. Compares hashes, so that timing reveals nothing.
     fn matches(&self, text: &str) -> bool {
         sha256(self.0.as_bytes()) == sha256(text.as_bytes())
     }
@@ -63,7 +63,7 @@ impl UiAuth {
         format!("http://127.0.0.1:{}{LOGIN_PATH}?{secret}", self.port)
     }
 
-    /// Cookies are shared between the ports of a host, so the name includes the port.
+    /// The name of the session cookie. It includes the port, because cookies are shared between the ports of a host.
     fn cookie_name(&self) -> String {
         format!("sealane-{}", self.port)
     }
@@ -90,7 +90,8 @@ impl UiAuth {
         if !authenticated {
             return Err((StatusCode::FORBIDDEN, "open the link that `sealane ui` printed"));
         }
-        // Other ports of this machine count as the same site, so requests from their pages would carry the cookie.
+        // Check `Sec-Fetch-Site`: pages served from other ports of this machine count as the same site, so their requests
+        // would carry the session cookie.
         let from = head.headers.get("sec-fetch-site").map(|value| value.as_bytes());
         if from.is_some_and(|from| from != b"same-origin" && from != b"none") {
             return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed"));
@@ -127,7 +128,7 @@ impl UiAuth {
     }
 }
 
-/// Whether a path is forwarded: the pages and the status API, but not the possibly large backup.
+/// Whether a path is forwarded to the servers: the UI pages and the status API are, but not the possibly large backup.
 fn is_forwarded_path(path: &str) -> bool {
     let is_below = ["/ui/", "/api/v1/"].iter().any(|root| path.starts_with(root));
     matches!(path, "/" | "/ui") || (is_below && path != "/api/v1/backup")

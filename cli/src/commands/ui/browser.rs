@@ -1,5 +1,5 @@
-//! Opens the link in the default browser. Every local user can read a program's arguments, so the browser gets a file that
-//! redirects to the link.
+//! Opens the UI's login link in the default browser. Every local user can read a program's arguments, so the browser gets a
+//! private file that redirects to the link.
 
 use sealane_runtime::file::{self, FileAccess};
 use std::process::{Command, Stdio};
@@ -8,7 +8,8 @@ use tempfile::TempDir;
 /// The program that opens a file in its default application.
 const OPEN_COMMAND: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
 
-/// Tries to open the browser. The file exists until the result is dropped. Without a browser, the user has the printed link.
+/// Tries to open the URL in a browser. The redirect file exists until the returned directory is dropped. Without a browser,
+/// the user opens the printed link.
 pub(super) fn open(url: &str) -> Option<TempDir> {
     let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
     if !has_screen && !cfg!(target_os = "macos") {

@@ -18,9 +18,9 @@ use std::time::Duration;
 /// The body of a response to the browser.
 pub(super) type UiBody = UnsyncBoxBody<Bytes, HttpsError>;
 
-/// The timeout for a page's headers, and for each chunk.
+/// The timeout for a server's response headers, and for each chunk of the body, when a UI request is forwarded.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long an event stream may be idle. Servers send more often.
+/// How long a forwarded event stream may be idle. Servers send data more often than this.
 const EVENT_STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The request headers that are forwarded.
 const FORWARDED_REQUEST_HEADERS: [&str; 3] = ["accept", "if-none-match", "last-event-id"];
@@ -59,7 +59,7 @@ impl UiUpstream {
         let first = self.last.load(Ordering::Relaxed);
         for (index, server) in servers.iter().enumerate().cycle().skip(first).take(servers.len()) {
             match self.client.forward(server, path, &headers, time_limit).await {
-                // Another server may have capacity, or a leader.
+                // On a 503, try the next server: it may have capacity, or a leader.
                 Ok((head, download)) if head.status == StatusCode::SERVICE_UNAVAILABLE => {
                     busy = Some((head, download));
                 }
@@ -105,8 +105,8 @@ pub(super) fn text(status: StatusCode, message: &str) -> Response<UiBody> {
     full_response(status, "text/plain; charset=utf-8", format!("{}\n", one_line(message.to_owned())))
 }
 
-/// Sets the session cookie, and refreshes to the pages. An HTTP redirect would not do: browsers send no strict cookie if the
-/// link was on another site's page.
+/// Sets the session cookie, and opens the UI through a meta refresh. An HTTP redirect would not work: browsers send no
+/// `SameSite=Strict` cookie if the link was opened from another site's page.
 pub(super) fn login_page(cookie: &str) -> Response<UiBody> {
     let page = "<!DOCTYPE html><html lang=\"en\"><meta charset=\"utf-8\"><title>Sealane</title>\
                 <meta http-equiv=\"refresh\" content=\"0;url=/ui/\"><a href=\"/ui/\">Show the federation</a></html>";

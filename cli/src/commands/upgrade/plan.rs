@@ -1,4 +1,4 @@
-//! Computes the upgrade steps from the running versions. Pure.
+//! Computes the upgrade steps from the running versions, without I/O.
 //!
 //! Invariant: the order is that of docs/kubernetes/upgrade.md. Servers come before agents, because an older server does not
 //! understand everything from a newer agent. The step that prevents a rollback comes last.
@@ -10,9 +10,9 @@ use serde::Serialize;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct ComponentVersion {
     pub(super) name: String,
-    /// Absent if it does not respond, or is too old to report it.
+    /// The component's version; absent if it does not respond, or is too old to report a version.
     pub(super) version: Option<String>,
-    /// Whether it is reachable.
+    /// Whether the server or agent is reachable.
     pub(super) answers: bool,
 }
 
@@ -21,9 +21,10 @@ pub(super) struct ComponentVersion {
 pub(super) struct FederationVersions {
     pub(super) servers: Vec<ComponentVersion>,
     pub(super) clusters: Vec<ComponentVersion>,
-    /// The names of the Kubernetes clusters among them.
+    /// The names of the Kubernetes clusters among `clusters`.
     pub(super) kubernetes: Vec<String>,
-    /// The kubeconfig context of the servers' cluster, if it is not a member. The servers read objects there.
+    /// The kubeconfig context of the servers' cluster, if it is not a member. That cluster needs the new CRDs too, because
+    /// the servers read custom resources in it.
     pub(super) server_cluster: Option<String>,
     /// The active command version; 0 if the servers do not report it.
     pub(super) command_version: u32,
@@ -65,13 +66,14 @@ impl ComponentVersion {
         self.version.as_ref()?.parse().ok()
     }
 
-    /// Whether it is older than `version`. A component that responds without a version predates version reporting.
+    /// Whether the component is older than `version`. One that responds without a version predates version reporting, and
+    /// counts as older.
     fn is_older_than(&self, version: &ReleaseVersion) -> bool {
         self.answers && self.parsed().is_none_or(|own| own < *version)
     }
 }
 
-/// Plans the upgrade to a version whose servers support commands up to `understood`.
+/// Plans the upgrade to release `to`, whose servers support command versions up to `understood`.
 pub(super) fn plan(federation: FederationVersions, to: &ReleaseVersion, understood: u32) -> UpgradePlan {
     let FederationVersions { servers, clusters, kubernetes, server_cluster, command_version } = federation;
     let old = |all: &[ComponentVersion]| -> Vec<String> {

@@ -1,12 +1,13 @@
-//! The timeouts for preparing a disk.
+//! The timeouts for bootstrapping a server's disk.
 
 use anyhow::{Context, Result};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The timeout for everything but the download. After it, the pod's next start continues.
+/// The timeout for the whole bootstrap, except the backup download. After a timeout, the bootstrap continues at the pod's
+/// next start.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(300);
-/// The timeout for downloading a backup, which depends on its size and the bucket.
+/// The timeout for downloading a backup. The download time depends on the backup's size and the bucket.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The deadline of the bootstrap.

@@ -10,9 +10,9 @@ pub(super) const CHART_LABELS: [(&str, &str); 2] =
 /// The facts about a CRD that the decision needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CrdState {
-    /// `None` if its version labels are invalid.
+    /// The CRD's schema version; `None` if its version labels are invalid.
     version: Option<SchemaVersion>,
-    /// Whether this chart installed the CRD.
+    /// Whether the chart `sealane-crds` installed the CRD.
     is_managed: bool,
 }
 
@@ -24,7 +24,7 @@ impl CrdState {
         CrdState { version: SchemaVersion::of(labels), is_managed: CHART_LABELS.iter().all(has_label) }
     }
 
-    /// Whether its schema is newer than another. An unknown version counts as newer.
+    /// Whether this CRD's schema is newer than `other`'s. An unknown version counts as newer.
     fn is_newer_than(&self, other: &CrdState) -> bool {
         self.version.is_none() || self.version > other.version
     }
@@ -44,11 +44,11 @@ pub(super) enum CrdInstallMode {
 pub(super) enum CrdAction {
     /// Create the missing CRD.
     Create,
-    /// Replace it with the given one.
+    /// Replace the existing CRD with the given one.
     Replace,
-    /// Write only the annotations that keep tools from pruning it.
+    /// Write only the annotations that keep deployment tools from pruning the CRD.
     Annotate,
-    /// Leave it unchanged.
+    /// Leave the existing CRD unchanged.
     Leave(ForeignCrd),
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 const RELEASE_LABEL: &str = "multicluster.x-k8s.io/release-version";
 const REVISION_LABEL: &str = "multicluster.x-k8s.io/crd-schema-revision";
 
-/// The version of a schema; greater is newer. Without labels it is the oldest.
+/// The version of a CRD's schema; greater is newer. A CRD without version labels counts as the oldest.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SchemaVersion {
     release: McsRelease,

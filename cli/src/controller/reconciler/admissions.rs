@@ -1,8 +1,8 @@
 //! Reconciles Admissions: objects in the servers' namespace that let clusters join with tokens of their own issuers.
 //!
-//! Invariant: deleting an object ends only the permission to join; only `removed: true` removes a cluster. Clusters that
-//! `sealane cluster add` admitted without an object are left alone. The decision is a pure function of the object and the
-//! servers' state.
+//! Invariant: deleting an Admission ends only the permission to join; only `removed: true` removes a cluster. Clusters that
+//! `sealane cluster add` admitted without an Admission object are left alone. The decision is a pure function of the object
+//! and the servers' state.
 
 mod decide;
 
@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The delay before a refused object is retried although it has not changed. Something else may have.
+/// The delay before an unchanged Admission that the servers refused is retried. The cause of the refusal may have gone away.
 const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The Admission API, and the recent refusals.
@@ -40,7 +40,7 @@ pub(super) struct AdmissionReconciler {
     refused: BTreeMap<String, CachedRefusal>,
 }
 
-/// A refusal by the servers, for one generation of an object.
+/// The servers' refusal of one generation of an Admission.
 struct CachedRefusal {
     generation: Option<i64>,
     why: String,
@@ -55,7 +55,8 @@ impl AdmissionReconciler {
         AdmissionReconciler { objects, refused: BTreeMap::new() }
     }
 
-    /// Applies all objects to the servers, which have this command version, and updates each object's status.
+    /// Applies all Admissions to the servers, and updates each Admission's status. `version` is the federation's active
+    /// command version.
     pub(super) async fn reconcile(&mut self, context: &AdminContext, version: u32) -> Result<()> {
         let Some(all) = self.list().await? else { return Ok(()) };
         let all: Vec<AdmissionObject> =
@@ -81,7 +82,7 @@ impl AdmissionReconciler {
         Ok(())
     }
 
-    /// Lists the objects; `None` if the CRD is missing, which must not count as their deletion.
+    /// Lists the Admissions; `None` if their CRD is missing, which must not count as their deletion.
     async fn list(&self) -> Result<Option<Vec<AdmissionObject>>> {
         let listed = match with_api_timeout(self.objects.list(&ListParams::default())).await? {
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
@@ -90,7 +91,7 @@ impl AdmissionReconciler {
         Ok(Some(listed.items.into_iter().filter_map(parse_admission).collect()))
     }
 
-    /// Applies one object, and returns whether anything changed.
+    /// Applies one Admission to the servers, and returns whether anything changed.
     async fn apply(
         &mut self,
         (context, version): (&AdminContext, u32),
@@ -173,10 +174,11 @@ impl AdmissionReconciler {
     }
 }
 
-/// Parses an object. One with an invalid spec still counts as present, but is not applied.
+/// Parses an Admission. One with an invalid spec still counts as present, but is not applied.
 fn parse_admission(object: LenientObject) -> Option<AdmissionObject> {
     let mut stored = object.data["spec"].clone();
-    // The API server fills in the default subject, also where kubectl dropped a null.
+    // Drop a subject that equals the default: the API server fills it in even where kubectl dropped a `null`, which would
+    // hide that `null`.
     if let Some(fields) = stored.as_object_mut() {
         fields.retain(|name, value| name != "subject" || *value != DEFAULT_SUBJECT);
     }

@@ -1,4 +1,5 @@
-//! The identity for backups, in its own Secret. It is a reader's, so it can change nothing.
+//! The client certificate for making backups, stored in its own Secret. It is a read-only identity, so it can change
+//! nothing.
 
 use crate::controller::ServerPodArgs;
 use crate::controller::federation_secret::FederationRecord;

@@ -93,7 +93,7 @@ fn apply_twice_and_undo(found: &ObservedDns) -> DnsPlan {
     plan
 }
 
-/// The targets of the changes.
+/// What each change of the plan targets: a ConfigMap's name, `grant` or `revoke`.
 fn about(plan: &DnsPlan) -> Vec<&str> {
     let about = |change: &DnsChange| match change {
         DnsChange::ConfigMap(write) => write.name,

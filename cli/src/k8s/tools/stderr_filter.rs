@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Read, Write};
 /// The prefixes of kubectl's own lines.
 const KUBECTL_LINE_PREFIXES: [&[u8]; 3] =
     [b"command terminated with exit code", b"Error from server (NotFound)", b"error: context "];
-/// The maximum length of such a line that is buffered.
+/// The maximum number of bytes buffered for a line that may be one of kubectl's own.
 const MAX_LINE_LEN: usize = 4096;
 
 /// Forwards text until EOF. Each of kubectl's own lines is replaced by the result of `rewrite`, or dropped for `None`.

@@ -7,7 +7,8 @@ use sealane_trust::verify::{ExpiryPolicy, RENEWAL_GRACE_PERIOD};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Any handshake that began under the previous roots has ended after this time.
+/// How long new connections keep being revoked after the roots change, so that any TLS handshake that began under the
+/// previous roots has ended.
 const HANDSHAKE_DRAIN_PERIOD: Duration = Duration::from_secs(6);
 
 /// Accepts peers with a certificate of this cluster. An expired certificate is good only for renewal. Clones share state.
@@ -40,11 +41,12 @@ impl ProxyAuthenticator {
 
     /// Verifies new connections against the CA's current roots.
     pub(crate) fn update_roots(&self, ca: &ClusterCa) {
-        // The trust domain is unchanged, so this cannot fail.
+        // Ignore the result: replacing the bundle fails only for another trust domain.
         self.policy.replace(ca.bundle());
     }
 
-    /// Closes all authenticated connections: a holder of a stolen root could otherwise keep renewing over one.
+    /// Closes all authenticated proxy connections: a holder of a stolen root key could otherwise keep renewing certificates
+    /// over an open connection.
     pub(crate) async fn disconnect_all(&self) {
         self.revocations.set(|_| true);
         tokio::time::sleep(HANDSHAKE_DRAIN_PERIOD).await;

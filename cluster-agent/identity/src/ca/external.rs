@@ -1,6 +1,6 @@
 //! An external CA that the cluster's owner provides, in the format that cert-manager writes into a Secret.
 //!
-//! Only the first certificate of the file is trusted. Its issuers may also have signed another cluster's CA.
+//! Only the first certificate in `tls.crt` is trusted, because its issuers may also have signed another cluster's CA.
 
 use super::{CaError, leaf};
 use sealane_core::identity::SpiffeId;
@@ -42,7 +42,7 @@ pub enum ExternalCaError {
     /// The CA belongs to another cluster.
     #[error("{} is for the trust domain {_1}, but that of this cluster is {_2}", .0.display())]
     WrongTrustDomain(PathBuf, TrustDomain, TrustDomain),
-    /// The certificate is not allowed to sign.
+    /// The external CA's certificate is not allowed to sign certificates.
     #[error("{}: {_1}", .0.display())]
     Bundle(PathBuf, BundleError),
     /// Certificates that the CA signs fail verification.
@@ -93,8 +93,8 @@ impl ExternalCaDir {
     }
 }
 
-/// Checks that a proxy of another cluster would accept what this CA signs. Name constraints may forbid it, or the CA's
-/// subject may not be reproducible.
+/// Checks that a proxy of another cluster would accept the certificates that this CA signs. The CA's name constraints may
+/// forbid them, or its subject may not be reproduced exactly as their issuer name.
 fn validate_authority(
     authority: &CertificateAuthority,
     path: PathBuf,

@@ -1,5 +1,5 @@
-//! The stored roots of a cluster: the signing root and the remains of the previous one. Each change yields a new value,
-//! which is persisted before it takes effect.
+//! The stored root CAs of a cluster: the signing root, and what is kept of the previous root after a rotation. Each change
+//! yields a new value, which is persisted before it takes effect.
 
 use super::CaError;
 use super::rotation_plan::PreviousRootState;
@@ -16,9 +16,9 @@ use zeroize::{Zeroize, Zeroizing};
 
 /// Lifetime of a root that the agent generates.
 const ROOT_TTL: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// The bundle sequence number of a root that carries none, as version 0647be0 created them.
+/// The bundle sequence number of a root certificate that carries none, such as one that version 0647be0 created.
 const DEFAULT_SEQUENCE: u64 = 1;
-/// The certificate lifetime to assume when none was recorded.
+/// The longest lifetime of issued certificates (SVIDs) to assume for a root that has none recorded.
 const ASSUMED_MAX_SVID_TTL: Duration = Duration::from_secs(86_400);
 
 /// The signing root and the rotation state.
@@ -40,14 +40,14 @@ pub struct CaRoots {
 #[derive(Debug, Clone)]
 pub(super) struct PreviousRoot {
     certificate: CertificateDer<'static>,
-    /// The current root, cross-signed by this one; `None` if this one had expired.
+    /// The current root, cross-signed by the previous root; `None` if the previous root had expired.
     pub(super) cross_cert: Option<CertificateDer<'static>>,
-    /// The seal on tokens created under this root.
+    /// The key that verifies the seals of workload tokens created under the previous root.
     seal: TokenSealKey,
     state: PreviousRootState,
 }
 
-/// A rotation request that the command stores for the agent.
+/// A request to rotate the cluster's root CA, which the rotation command stores for the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotationRequest {
     /// The request ID.
@@ -64,7 +64,7 @@ pub struct CompletedRotation {
     /// Whether all earlier roots were distrusted. Absent in files of older versions.
     #[serde(default)]
     pub now: bool,
-    /// Messages for the requester.
+    /// The result messages for the user who requested the rotation.
     pub said: Vec<String>,
 }
 
@@ -85,14 +85,14 @@ struct PreviousRootFile {
     certificate: String,
     word: Option<String>,
     seal: String,
-    /// The root stays published at least until this time.
+    /// The previous root stays in the published bundle at least until this time.
     until_ms: u64,
     withdrawn_ms: Option<u64>,
 }
 
 impl CaRoots {
-    /// Generates a root. The servers reject a bundle whose sequence number does not increase, and the last number may be
-    /// lost locally, so the current time is used.
+    /// Generates a root, with the current time as its bundle sequence number: the servers reject a bundle whose number does
+    /// not increase, and the last number may be lost locally.
     pub(super) fn generate(domain: &TrustDomain) -> Result<Self, IssueError> {
         let sequence = clock::now().0;
         Ok(CaRoots {
@@ -148,7 +148,7 @@ impl CaRoots {
         self.authority.not_after()
     }
 
-    /// Whether the only root's certificate holds all the state that must be stored.
+    /// Whether the root certificate itself carries the bundle sequence number, so that no other state needs to be stored.
     pub(crate) fn certificate_is_sufficient(&self) -> bool {
         self.authority.sequence() == Some(self.sequence)
     }
@@ -195,7 +195,8 @@ impl CaRoots {
         std::iter::once(current).chain(previous.map(|previous| previous.certificate.clone())).collect()
     }
 
-    /// The seal for new tokens. Uses the previous seal while a replica may not know the new one.
+    /// The key that seals new workload tokens. The previous root's key is used while that root is still trusted, since
+    /// another agent replica may not know the new key yet.
     pub(super) fn seal(&self) -> TokenSealKey {
         match &self.previous {
             Some(PreviousRoot { seal, state: PreviousRootState::Trusted(_), .. }) => seal.clone(),
@@ -203,7 +204,7 @@ impl CaRoots {
         }
     }
 
-    /// The seals of acceptable tokens.
+    /// The keys that verify the seals of workload tokens: those of the current and the previous root.
     pub(super) fn seals(&self) -> impl Iterator<Item = TokenSealKey> {
         let previous = self.previous.as_ref().map(|previous| previous.seal.clone());
         std::iter::once(TokenSealKey::of_key(&self.authority.key().to_pem())).chain(previous)
@@ -234,7 +235,7 @@ impl CaRoots {
         let sequence = self.next_sequence(now);
         let authority = self.next_authority(external_ca, sequence)?;
         let cross_cert = match self.authority.cross_sign(&authority) {
-            // Everything that the previous root signed has expired.
+            // No cross-signed certificate is needed: the previous root and everything that it signed have expired.
             Err(IssueError::IssuerExpired) => None,
             cross_cert => Some(cross_cert?),
         };

@@ -1,10 +1,10 @@
-//! The state machine of root rotation. Pure.
+//! The state machine for rotating the cluster's root CA. It does no I/O.
 //!
-//! Invariant: a peer that trusts any root the cluster published can verify every valid certificate of its proxies. The new
-//! root signs immediately, and its chains include a cross-signature by the previous root. So no peer needs the new root
-//! first, and a disconnected cluster keeps working. The previous root leaves the bundle once all it signed has expired and
-//! every cluster with a live lease has the new one. The cross-signature stays in chains for as long as an expired
-//! certificate can be renewed.
+//! Invariant: a peer that trusts any root that the cluster published can verify every valid certificate of the cluster's
+//! proxies. The new root signs immediately, and its chains include a cross-signature by the previous root. So no peer needs
+//! the new root first, and a disconnected cluster keeps working. The previous root leaves the bundle once all certificates
+//! that it signed have expired and every cluster with a live lease has the new root. The cross-signature stays in chains for
+//! as long as an expired certificate can be renewed.
 
 use sealane_agent_model::timestamp::rfc3339;
 use sealane_core::time::Millis;
@@ -18,7 +18,7 @@ use std::time::Duration;
 pub struct BundleHolders {
     /// The sequence number of the bundle.
     pub sequence: u64,
-    /// The clusters with a live lease that do not have it.
+    /// The clusters with a live lease that do not have this bundle yet.
     pub missing: Vec<String>,
 }
 
@@ -27,9 +27,9 @@ const MAX_LISTED_NAMES: usize = 50;
 /// The state of the previous root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PreviousRootState {
-    /// Published beside the current root. Its last certificate expires at this time.
+    /// The previous root is published beside the current root. The last certificate that it signed expires at this time.
     Trusted(Millis),
-    /// Removed from the bundle at this time.
+    /// The previous root was removed from the published bundle at this time.
     Withdrawn(Millis),
 }
 
@@ -55,7 +55,7 @@ pub struct RotationInputs<'a> {
     pub not_after: Millis,
     /// The lifetime of issued certificates.
     pub svid_ttl: Duration,
-    /// The pending request.
+    /// The pending rotation request, if any.
     pub requested: Option<RotationMode>,
     /// Whether the external CA differs from the current root.
     pub has_new_external_ca: bool,
@@ -85,7 +85,7 @@ pub enum RotationStep {
 /// The condition that blocks the next root rotation step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RotationBlocker {
-    /// The previous root's last certificate, which expires at this time.
+    /// The rotation waits until this time, when the last certificate signed by the previous root expires.
     Expiry(Millis),
     /// The listed clusters do not have the current root yet.
     Clusters(Vec<String>),
@@ -130,7 +130,8 @@ pub fn next_rotation_step(facts: &RotationInputs<'_>) -> RotationStep {
     let is_wanted = facts.requested.is_some() || facts.has_new_external_ca;
     match (facts.requested, facts.previous_state) {
         (Some(RotationMode::Immediate), _) => RotationStep::Drop,
-        // An expiring root is worse than a cluster that knows only the previous one.
+        // If the current root expires within one certificate lifetime, rotate without waiting: an expired root is worse than
+        // a cluster that knows only the previous root.
         _ if is_wanted && facts.not_after <= facts.now.plus(clock::millis(facts.svid_ttl)) => {
             RotationStep::Replace
         }
@@ -152,7 +153,7 @@ pub fn next_rotation_step(facts: &RotationInputs<'_>) -> RotationStep {
 }
 
 impl RotationInputs<'_> {
-    /// The condition to wait for until all live clusters have the published roots.
+    /// What the rotation must wait for; `None` once all live clusters have the published roots.
     fn blocker(&self) -> Option<RotationBlocker> {
         match self.holders.filter(|holders| holders.sequence == self.sequence) {
             None => Some(RotationBlocker::Servers),

@@ -1,7 +1,7 @@
 //! The seal of workload tokens: an HMAC that proves, without a lookup, that an agent of this cluster created a token.
 //!
-//! It is only a filter: a correctly sealed token may still be used, expired or unknown. Any client can send tokens, and each
-//! lookup in a Secret costs an API request. With the seal, a forged token costs none.
+//! The seal is only a filter: a correctly sealed token may still be used, expired or unknown. Any client can send tokens,
+//! and each lookup in a Secret costs a Kubernetes API request. With the seal, a forged token causes no request.
 
 use data_encoding::HEXLOWER;
 use std::fmt;
@@ -11,7 +11,7 @@ const KEY_DERIVATION_LABEL: &[u8] = b"sealane workload token";
 const NONCE_LEN: usize = 32;
 const TAG_LEN: usize = 32;
 
-/// The HMAC key. It is derived from the root's key, so every replica has it.
+/// The HMAC key for workload tokens. It is derived from the root CA's key, so every agent replica has it.
 #[derive(Clone)]
 pub(crate) struct TokenSealKey(Zeroizing<[u8; 32]>);
 

@@ -35,9 +35,9 @@ pub enum CertificateStanding {
     /// Valid as far as the agent knows.
     #[default]
     Valid,
-    /// Expired, and the agent will replace it automatically. The text says when.
+    /// The certificate has expired, and the agent will replace it automatically. The text says when.
     Expired(String),
-    /// Expired, and an operator must act. The text says how.
+    /// The certificate has expired, and an operator must act. The text says how.
     NeedsOperator(String),
 }
 
@@ -46,7 +46,7 @@ pub enum CertificateStanding {
 pub enum RejoinMethod {
     /// With a token from the cluster's own issuer, at any time.
     Issuer {
-        /// Why the last token failed, if the next one may fail too.
+        /// Why rejoining with the last token failed, if the next token may fail too.
         problem: Option<String>,
     },
     /// With a join token that an operator creates.

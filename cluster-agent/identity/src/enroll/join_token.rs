@@ -70,7 +70,7 @@ impl JoinTokenSource {
     }
 }
 
-/// The advice when the agent does not watch for a new token.
+/// The advice on where to put a new join token, when the agent does not watch a file for one.
 pub const RESTART_WITH_TOKEN_ADVICE: &str =
     "start the agent with it (--join-token-file FILE) and with the same --dir";
 

@@ -70,7 +70,7 @@ impl ReadmissionState {
             Ok(credentials) => Ok(Some(credentials)),
             Err(error) if error.is_transient() => Err(error),
             Err(error) => {
-                // Not a warning: the used token from the first join often stays in place.
+                // Log at info level, not as a warning: the used token from the first join often stays in its file.
                 tracing::info!(reason = %error, "the join token cannot readmit this cluster");
                 self.problem = Some(error.to_string());
                 Ok(None)

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The minimum time between two renewals, however short the certificate's lifetime.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a follower checks for the leader's renewed certificate once renewal is due.
+/// How often a follower replica checks for the certificate that the leader renewed, once renewal is due.
 const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait after the server list could not be saved.
@@ -39,13 +39,13 @@ pub struct CredentialRenewer {
     pub stored: AgentCredentials,
     /// The federation client that uses the certificate.
     pub store: Arc<FederationClient>,
-    /// Only the leader renews.
+    /// This replica's leadership state. Only the leader renews the certificate.
     pub leadership: Leadership,
     /// Whether the servers have removed the cluster.
     pub removal: RemovalSignal,
     /// The state directory, which records the removal.
     pub state: StateDir,
-    /// The view, which is cleared on a proven removal.
+    /// The agent's cached view, which is cleared when a signed notice proves that the cluster was removed.
     pub cached_view: watch::Sender<Arc<CachedView>>,
     /// The projected token with which the cluster can rejoin if renewal is impossible.
     pub projected: Option<ProjectedTokenConfig>,
@@ -69,7 +69,8 @@ enum RenewalOutcome {
 /// leader renews; followers load what it stored. If the servers no longer accept the certificate, the agent rejoins with a
 /// join token created for it or with a projected token. A projected token also works after the cluster was removed.
 ///
-/// Returns when stopped. Stops the process if the cluster became a new member.
+/// Returns when stopped. Stops the process if the cluster rejoined under a new cluster id, so that it restarts with the new
+/// identity.
 pub async fn run_renewer(mut renewal: CredentialRenewer, stop: CancellationToken) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
     // All rejoin attempts share one key, because a token is bound to the first key that uses it.
@@ -160,7 +161,8 @@ impl CredentialRenewer {
         }
         self.publish_standing(readmission, Some(error));
         match &*self.standing.borrow() {
-            // Already logged. Keep retrying in case the clock is wrong, but do not repeat the error.
+            // `publish_standing` already logged this state as an error. Keep retrying in case the clock is wrong, but log
+            // only at debug level.
             CertificateStanding::NeedsOperator(_) => {
                 tracing::debug!(%error, "cannot renew the agent's certificate")
             }
@@ -206,7 +208,7 @@ impl CredentialRenewer {
         readmission: Option<&mut ReadmissionState>,
     ) -> Result<RenewalOutcome, EnrollError> {
         let found = match &self.key_store {
-            // No other process writes to the directory.
+            // No need to reload the credentials: no other process writes to the state directory.
             AgentKeyStore::Directory(_) => None,
             AgentKeyStore::Secrets(_) => {
                 self.key_store.credentials().await?.filter(|found| found.identity != self.stored.identity)
@@ -227,8 +229,8 @@ impl CredentialRenewer {
         self.activate(saved)
     }
 
-    /// Tries readmission before renewing an expired certificate: an operator who created a token for this member wants its
-    /// old keys revoked.
+    /// Renews the certificate. If it has expired, tries readmission with a join token first: an operator who created a token
+    /// for this member wants its old keys revoked.
     async fn renew(
         &self,
         join_key: &mut Option<PrivateKey>,
@@ -280,7 +282,7 @@ impl CredentialRenewer {
         let (renewed, roots) = load(&next)?;
         let (was, is) = (&self.stored.membership, &next.membership);
         if (was.cluster_id, &was.trust_domain) != (is.cluster_id, &is.trust_domain) {
-            // The previous member's removal does not apply to the new one.
+            // Clear the removal marker: it applied to the cluster's previous membership, not to the new one.
             if let Err(error) = self.state.set_removed(None) {
                 tracing::warn!(error = %error, "cannot delete the on-disk marker that this cluster was removed");
             }

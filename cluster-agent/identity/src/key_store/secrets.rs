@@ -30,13 +30,13 @@ const FEDERATION_ROOTS_ENTRY: &str = "federation.pem";
 const MEMBERSHIP_ENTRY: &str = "member.json";
 const CA_KEY: &str = "tls.key";
 const CA_CERTIFICATE: &str = "tls.crt";
-/// The full root state. A Secret from an older version lacks it: then there is only the one root, and its certificates may
-/// last a day.
+/// The Secret key that holds the full root state. A Secret from an older version lacks it: then there is only one root, and
+/// the certificates that it issued are assumed to last a day.
 const CLUSTER_ROOTS_ENTRY: &str = "roots.json";
-/// The last rotation request.
+/// The Secret key that holds the last root rotation request.
 const ROTATION_REQUEST_ENTRY: &str = "request.json";
 
-/// How often a write is tried when it conflicts with other writers.
+/// The maximum number of attempts for a Secret write that conflicts with other writers.
 const MAX_WRITE_ATTEMPTS: usize = 5;
 
 /// A Secret cannot be used. The error never includes its content.
@@ -64,7 +64,7 @@ pub enum SecretError {
         /// The name of the Secret.
         name: &'static str,
     },
-    /// Another replica joined meanwhile.
+    /// Another replica joined the federation while this one was preparing to.
     #[error("Secret {name} shows that another replica has already joined")]
     Joined {
         /// The name of the Secret.
@@ -140,8 +140,8 @@ impl SecretKeyStore {
         let expected = before.map(|c| c.identity.clone());
         let contents = self
             .update::<SecretError>(IDENTITY_SECRET, "Opaque", |contents| {
-                // Keep another replica's credentials. They are as good, and overwriting them would make the replicas
-                // alternate forever.
+                // If another replica stored new credentials first, keep them. They are equally valid, and overwriting them
+                // would make the replicas replace each other's credentials forever.
                 let is_expected =
                     |there: &ByteString| expected.as_ref().is_some_and(|e| e.as_slice() == there.0);
                 if !contents.get(AGENT_PEM_ENTRY).is_none_or(is_expected) {
@@ -319,7 +319,8 @@ fn ca(contents: &KeyStoreSecretData, domain: &TrustDomain) -> Result<ClusterCa, 
     Ok(ClusterCa::load(certificate, key, domain)?)
 }
 
-/// Records the certificate lifetime before any is issued, unless the recorded one is at least as long.
+/// Records the lifetime of issued certificates (SVIDs) in the root state before any is issued, unless the recorded lifetime
+/// is at least as long.
 fn record_svid_ttl(
     contents: &mut KeyStoreSecretData,
     domain: &TrustDomain,
@@ -357,7 +358,8 @@ fn add_ca(
         (true, true) => Ok(false),
         (false, false) => {
             let ca = make()?;
-            // The certificate alone does not record the lifetime of issued certificates.
+            // Also store the full root state: the root certificate alone does not record the lifetime of issued
+            // certificates.
             contents.insert(CLUSTER_ROOTS_ENTRY.to_owned(), ByteString(ca.roots().to_json().to_vec()));
             contents.insert(CA_KEY.to_owned(), ByteString(ca.key_pem().as_bytes().to_vec()));
             contents.insert(CA_CERTIFICATE.to_owned(), ByteString(ca.root_pem().into_bytes()));
@@ -476,7 +478,7 @@ mod tests {
         add_ca(&mut made, || ClusterCa::generate(&east, None)).unwrap();
         assert_eq!(trusted_for(&made), hour);
 
-        // Older versions stored only the key pair, and the released one did not number its root.
+        // Simulate a Secret from an older version, which has only the key pair and a root without a sequence number.
         made.remove(CLUSTER_ROOTS_ENTRY);
         assert_eq!(trusted_for(&made), hour * 24);
         let validity = Validity::starting(now, hour * 48);

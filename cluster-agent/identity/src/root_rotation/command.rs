@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// How long `rotate-root` waits for the agent to start the rotation.
 const ROTATION_START_TIMEOUT: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The status of a request that the agent has not picked up.
+/// The status message for a rotation request that the agent has not picked up yet.
 const NOT_STARTED_MESSAGE: &str = "the agent has not started to rotate the root certificate yet: it may be stopped, or waiting for a \
      federation server (see `root` in its /status)";
 

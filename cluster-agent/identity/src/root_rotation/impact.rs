@@ -1,4 +1,4 @@
-//! Describes which proxies and clusters are cut off by an emergency root rotation. Pure.
+//! Describes which proxies and clusters lose connectivity in an emergency root rotation. It does no I/O.
 
 use crate::ca::rotation_plan::truncated_list;
 use crate::workload::ProxiedPod;
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The message for dropping the previous root while the current one stays.
+/// The message for when the previous root is distrusted immediately and the current root stays.
 const PREVIOUS_ROOT_DROPPED_MESSAGE: &str = "the previous root certificate is no longer trusted. A proxy that has no certificate from the current \
      root is cut off until it gets one: automatically within minutes if it uses its pod's ServiceAccount, \
      otherwise with a new token. The agent does not know which proxies are affected";
@@ -109,7 +109,8 @@ fn proxy_names(connected: &BTreeMap<u64, ProxyStatus>, pods: &[ProxiedPod]) -> V
     of_pods.chain(others).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Whether a proxy that reports no pod is the gateway in `found`. A proxy on a wildcard address matches any gateway pod.
+/// Whether a proxy that reports no pod is the gateway running in the pod `found`. A proxy on a wildcard address matches any
+/// gateway pod.
 fn is_gateway_in_pod(proxy: &ProxyStatus, found: &ProxiedPod) -> bool {
     let at = proxy.inbound_address.parse::<SocketAddr>().map(|at| at.ip());
     found.is_gateway

@@ -30,9 +30,9 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// Poll interval when the key store is a local directory.
+/// How often the key store is polled for root changes and rotation requests when it is a local directory.
 const DIRECTORY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Poll interval when each poll calls the API server.
+/// How often the key store is polled when it is in Kubernetes Secrets, where each poll calls the API server.
 const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reply to a rotation request when the root comes from an external CA.
@@ -45,7 +45,7 @@ const EXTERNAL_CA_MESSAGE: &str = "this cluster's root certificate comes from --
 pub struct PublishedRoots {
     /// The cluster's trust bundle.
     pub bundle: Bundle,
-    /// Whether the agent needs to know which clusters have these roots.
+    /// Whether the servers should report which clusters have received these roots.
     pub track_holders: bool,
 }
 
@@ -75,7 +75,7 @@ pub struct RootRotator {
     pub key_store: AgentKeyStore,
     /// The state directory, from which commands read the current root.
     pub state: StateDir,
-    /// Only the leader advances the rotation.
+    /// This replica's leadership state. Only the leader advances the rotation.
     pub leadership: Leadership,
     /// Authenticates proxies.
     pub authenticator: ProxyAuthenticator,
@@ -112,7 +112,7 @@ pub async fn run_root_rotator(rotator: RootRotator, stop: CancellationToken) {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
-        // Do not cancel a step: whatever it persists must also take effect here.
+        // Do not cancel `reconcile` on shutdown: any root change that it persists must also be activated in this process.
         let error = rotator.reconcile().await.err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| error != failed) {
             tracing::warn!(error, "cannot reconcile the root certificates of this cluster");
@@ -137,7 +137,8 @@ impl RootRotator {
         }
         let next = self.apply_step(&roots, stored.request, &step, offered.ok().flatten())?;
         let Some(next) = next else { return Ok(()) };
-        // Another replica may have written first; the next poll picks that up.
+        // Activate the new roots only if the write succeeded. If another replica wrote first, the next poll picks up its
+        // roots.
         if self.key_store.save_roots(&next).await? {
             self.activate(next).await?;
         }
@@ -179,7 +180,7 @@ impl RootRotator {
         offered: Option<CertificateAuthority>,
     ) -> Result<Option<CaRoots>, CaError> {
         let (now, lag) = (clock::now(), self.key_store.propagation_delay());
-        // The owner of an external CA also renews it.
+        // With an unchanged external CA, the agent must not generate a root itself: the CA's owner renews it.
         let is_external = self.external_ca.is_some() && offered.is_none();
         let (next, messages) = match step {
             RotationStep::Idle | RotationStep::Wait(_) => return Ok(roots.with_svid_ttl(self.svid_ttl)),
@@ -221,7 +222,7 @@ impl RootRotator {
         }))
     }
 
-    /// Describes what is cut off when all earlier roots are dropped.
+    /// Describes which proxies and clusters lose connectivity when all earlier roots are distrusted.
     fn cut_off(&self) -> Vec<String> {
         let pods = self.pods.proxied_pods().map_err(|denial| denial.reason().to_owned());
         let cached_view = self.cached_view.borrow().clone();
@@ -244,7 +245,8 @@ impl RootRotator {
     /// Activates these roots in all components of the agent.
     async fn activate(&self, roots: CaRoots) -> Result<(), AgentKeyStoreError> {
         let before = self.ca.root_pem();
-        // Forgetting an already withdrawn root changes nothing for other clusters.
+        // Roots count as dropped only if the published bundle changed: deleting an already withdrawn root changes nothing
+        // for other clusters.
         let is_dropped = roots.previous_state().is_none() && roots.sequence() != self.ca.roots().sequence();
         self.ca.replace(roots)?;
         self.authenticator.update_roots(&self.ca);

@@ -188,7 +188,7 @@ pub(crate) mod tests {
         assert_eq!(status(&[]), Ok(cart()));
         let refused = [
             (status(&[("/authenticated", json!(false))]), "does not accept the ServiceAccount token"),
-            // An authenticator that ignores audiences.
+            // An API server authenticator that ignores audiences returns none in the TokenReview.
             (status(&[("/audiences", json!([]))]), "does not confirm that the ServiceAccount token is for"),
             (status(&[("/user/username", json!("admin"))]), "does not report which pod"),
             (status(&[("/user/extra", json!({}))]), "does not report which pod"),

@@ -11,19 +11,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often the same reason is reported. An API server keeps Events for an hour.
+/// The minimum interval between Events for the same refusal reason. An API server keeps Events for an hour.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long a retryable refusal must persist before it is reported. The agent sees most new pods within a second.
 const TRANSIENT_REFUSAL_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// When an unreported refusal is forgotten. Proxies retry within 10 s.
+/// How long a retryable refusal that was not reported yet is remembered. Proxies retry within 10 s.
 const UNREPORTED_REFUSAL_TTL: Duration = Duration::from_secs(60);
-/// Also the maximum number of Events per hour.
+/// The maximum number of distinct refusal reasons that are tracked, which is also the maximum number of Events per hour.
 const MAX_TRACKED_REASONS: usize = 64;
 
-/// Reports refusals as Events.
+/// Reports refused certificate requests as Kubernetes Events.
 #[derive(Clone, Default)]
 pub(super) struct RefusalReporter {
-    /// `None` outside Kubernetes.
+    /// The Event recorder; `None` outside Kubernetes.
     recorder: Option<AgentEventRecorder>,
     recent: Arc<Mutex<RecentRefusals>>,
 }
@@ -52,7 +52,7 @@ impl RefusalReporter {
             self.recent.lock().unwrap_or_else(PoisonError::into_inner).should_report(denial, Instant::now());
         if should_report {
             let message = format!("no certificate issued to a pod: {}", denial.reason());
-            // Do not delay the refused request.
+            // Record the Event in the background, so that the response to the refused request is not delayed.
             tokio::spawn(async move { recorder.warn("CertificateRefused", &message).await });
         }
     }

@@ -34,7 +34,7 @@ impl WorkloadTokenStore {
         WorkloadTokenStore { backend: TokenStoreBackend::Directory(state), redeem_lock: Arc::default() }
     }
 
-    /// Stores tokens beside the key store. With Secrets, each token must carry the cluster's seal.
+    /// Stores tokens in the same place as the key store. With Secrets, each token must carry the cluster's seal (an HMAC).
     #[must_use]
     pub fn of(key_store: &AgentKeyStore, ca: &Arc<ClusterCa>) -> Self {
         let backend = match key_store {
@@ -50,7 +50,8 @@ impl WorkloadTokenStore {
         match &self.backend {
             TokenStoreBackend::Directory(state) => {
                 let path = grant_path(state, secret);
-                // Move the guard into the task: the request may be cancelled, and the next one must still wait.
+                // Move the lock guard into the blocking task: if this request is cancelled, the next redemption must still
+                // wait for the task to finish.
                 let taken = tokio::task::spawn_blocking(move || {
                     let _one = guard;
                     redeem_file(&path, key)
@@ -58,7 +59,7 @@ impl WorkloadTokenStore {
                 .await;
                 taken.map_err(|e| e.to_string()).flatten().unwrap_or_else(RedeemOutcome::Failed)
             }
-            // Reject unsealed tokens locally, so that forged ones cost no API request.
+            // Reject tokens without a valid seal (HMAC) locally, so that forged ones cost no API request.
             TokenStoreBackend::Secrets(_, ca) if !ca.verify_seal(secret) => RedeemOutcome::UNKNOWN_TOKEN,
             TokenStoreBackend::Secrets(secrets, _) => {
                 let redeemed = secrets.redeem(secret, key, clock::now()).await;

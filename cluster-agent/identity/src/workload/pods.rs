@@ -1,8 +1,8 @@
 //! Decides which pods get certificates, and for how long they are renewed.
 //!
 //! Invariant: a ServiceAccount token is accepted only if it comes from its own pod's address, according to an up-to-date pod
-//! list, and the API server accepts it. The list is checked first, so unauthenticated peers cause no API requests. A pod's
-//! certificate is renewed until the pod is known to be gone, even while the API server is down.
+//! list, and the API server accepts it. The pod list is checked first, so unauthenticated peers cause no API requests. A
+//! pod's certificate is renewed until the pod is known to be gone, even while the API server is down.
 
 use super::bound_token::PodBinding;
 use super::denial_events::RefusalReporter;
@@ -25,12 +25,12 @@ pub fn audience(trust_domain: &TrustDomain) -> String {
     format!("sealane.dev/{trust_domain}")
 }
 
-/// Attests pods against the index and the API server.
+/// Attests pods against the agent's index of the cluster's pods, and the API server's TokenReview.
 #[derive(Debug, Clone)]
 pub struct PodAttestor {
     index: Arc<RwLock<ClusterIndex>>,
     sync_state: watch::Receiver<SourceSyncState>,
-    /// `None` outside Kubernetes.
+    /// The TokenReview client; `None` outside Kubernetes.
     reviews: Option<TokenReviewClient>,
     trust_domain: TrustDomain,
     audience: String,
@@ -78,7 +78,7 @@ impl From<AttestationError> for Status {
 }
 
 impl PodAttestor {
-    /// Creates an attestor. `reading` reports the sync state of `index`.
+    /// Creates an attestor. `sync_state` reports whether `index` is synced.
     #[must_use]
     pub fn new(
         index: Arc<RwLock<ClusterIndex>>,
@@ -134,13 +134,14 @@ impl PodAttestor {
         SpiffeId::workload(&self.trust_domain, &binding.pod.namespace, &binding.account)
     }
 
-    /// The delegated identity with which a gateway calls for a workload. The workload must have a pod here.
+    /// The delegated identity with which a gateway calls on behalf of a workload. The workload must have a pod in this
+    /// cluster.
     pub(crate) fn delegated_identity(
         &self,
         workload: &WorkloadIdentity,
     ) -> Result<SpiffeId, AttestationError> {
         if !self.synced_index()?.has_workload(workload) {
-            // Retryable: another replica may have seen the pod first.
+            // Return a retryable error: the pod may be so new that only another agent replica has seen it.
             return Err(AttestationError::Unavailable(format!(
                 "the agent knows no pod of {workload} (namespace and ServiceAccount) for which a gateway \
                  could act: the pod was deleted, has terminated, or was just created"
@@ -167,7 +168,8 @@ impl PodAttestor {
             ))
         })?;
         let binding = PodBinding::from_token_review(&status, audience).map_err(AttestationError::Refused)?;
-        // The claims were unverified so far, including the ServiceAccount that selected the audience.
+        // Compare the reviewed pod with the token's claims. The claims were unverified until now, including the
+        // ServiceAccount that selected the audience.
         if binding != claimed {
             return Err(AttestationError::Refused(
                 "the API server reports a different pod for the ServiceAccount token than the token's claims"
@@ -218,9 +220,10 @@ impl PodAttestor {
         check_source_address(&*self.synced_index()?, binding, from)
     }
 
-    /// The index, after the initial sync. Pods stay in it during an outage.
+    /// The cluster index; fails before its initial sync. Pods stay in the index during an API server outage.
     fn synced_index(&self) -> Result<RwLockReadGuard<'_, ClusterIndex>, AttestationError> {
-        // Release the borrow before locking: the index's writer updates this channel under its lock.
+        // Release the `sync_state` borrow before locking the index, to avoid a deadlock: the index's writer updates that
+        // channel while it holds the index lock.
         let unfinished = self.sync_state.borrow().not_synced_reason();
         match unfinished {
             Some(unfinished) => Err(AttestationError::Unavailable(unfinished)),

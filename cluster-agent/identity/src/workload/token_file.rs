@@ -1,8 +1,8 @@
 //! Workload tokens: single-use files by which a proxy gets its first certificate.
 //!
 //! A token has two parts: the proxy's file with the secret, and the agent's record, named by the secret's hash. The record
-//! changes once, to note which key consumed it. It is stored with the agent's keys: in its directory, or in a Secret shared
-//! by all replicas, so that a proxy may dial any of them.
+//! changes once, to note which key consumed the token. It is stored with the agent's keys: in the state directory, or in a
+//! Secret shared by all replicas, so that a proxy may dial any replica.
 
 use super::grant_store::grant_path;
 use crate::key_store::{AgentKeyStore, AgentKeyStoreError, SecretKeyStore};
@@ -65,7 +65,8 @@ pub enum TokenFileError {
     Name(#[from] NameError),
 }
 
-/// Waits briefly for an agent that was just started on this directory. The next step reports if it did not come up.
+/// Waits briefly for an agent that was just started on this state directory. A timeout is not an error here: creating the
+/// token then reports the missing agent.
 ///
 /// # Errors
 /// Fails if the directory cannot be read.

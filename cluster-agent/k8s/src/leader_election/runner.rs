@@ -32,7 +32,7 @@ pub struct LeaderElector {
     pub role: watch::Sender<ReplicaRole>,
     /// Publishes the Lease's state for `/status`.
     pub status: watch::Sender<Option<LeaseStatus>>,
-    /// The tasks that write under the Lease. It is released only after they have ended.
+    /// The tasks that write as the leader. The Lease is released only after they have ended.
     pub writers: TaskTracker,
     /// Signals that the API server may have been restored from a backup.
     pub relist: RelistSignal,
@@ -99,7 +99,7 @@ pub async fn run_leader_election(
         elector.publish(&election, before, result.err());
     }
     elector.role.send_replace(ReplicaRole::Follower);
-    // The same token stops the writers, and any write ends within this timeout.
+    // The `stop` token also stops the writer tasks, and any write in flight ends within `LEADER_WRITE_TIMEOUT`.
     if timeout(LEADER_WRITE_TIMEOUT, elector.writers.wait()).await.is_ok() {
         release(&leases, &election, &elector.name.own).await;
     }

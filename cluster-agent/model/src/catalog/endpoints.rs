@@ -24,7 +24,7 @@ pub struct ExportBackend {
     pub access: Vec<Arc<PolicyRules>>,
 }
 
-/// Derives an endpoint ID from its seed.
+/// Derives an endpoint ID by hashing `seed`, a string that identifies the endpoint's pod or address.
 #[must_use]
 pub fn endpoint_id(seed: &str) -> EndpointId {
     let hash = sealane_trust::sha256(seed.as_bytes());
@@ -129,7 +129,8 @@ fn add(backends: &mut BTreeMap<EndpointId, ExportBackend>, seed: &str, mut backe
     backends.insert(backend.endpoint.id.clone(), backend);
 }
 
-/// The seed of an endpoint ID. It is stable for the life of the pod, or without a pod, of the address in its slice.
+/// The string that is hashed into an endpoint's ID. It is stable for the life of the pod. For an endpoint without a pod, it
+/// is stable while the address stays in its slice.
 fn endpoint_id_seed(
     key: &SliceKey,
     slice: &SliceInfo,
@@ -182,7 +183,7 @@ fn is_of_pod(address: IpAddr, service: &ServiceKey, pod: Option<(&PodKey, &PodIn
     })
 }
 
-/// The pod's network, else the node's; `None` means the cluster's.
+/// An endpoint's network: its pod's, else its node's; `None` means the cluster's default network.
 fn network(
     index: &ClusterIndex,
     slice_endpoint: &SliceEndpoint,

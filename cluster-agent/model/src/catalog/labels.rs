@@ -49,7 +49,7 @@ pub(super) fn filter_exported(
                     MAX_METADATA_BYTES >> 10
                 )),
             },
-            // Helm charts put these labels everywhere, so this is a note and not an error.
+            // Helm charts put ownership labels on every object, so dropping one is a note and not an error.
             Some(OWNERSHIP_KEY_MESSAGE) => diagnostics.notes.push(format!("spec.{name}: {key} {OWNERSHIP_KEY_MESSAGE}, so it is left out")),
             Some(flaw) => diagnostics.errors.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
         }
@@ -120,10 +120,11 @@ fn is_framed(text: &str, ends: impl Fn(u8) -> bool, others: impl Fn(u8) -> bool)
     framed(bytes.first()) && framed(bytes.last()) && bytes.iter().all(|byte| ends(*byte) || others(*byte))
 }
 
-/// The message for a key with which a tool tracks its objects.
+/// The message for a label or annotation key that a deployment tool uses to track its own objects.
 const OWNERSHIP_KEY_MESSAGE: &str = "is an ownership marker of a tool in this cluster";
 
-/// The domains of keys with which tools track their objects. Kustomize's are under `kubernetes.io`.
+/// The domains of label and annotation keys that deployment tools use to track their own objects. Kustomize's are under
+/// `kubernetes.io`.
 const TOOL_DOMAINS: [&str; 20] = [
     // Key domains of Argo CD, Flux, Helm and kapp.
     "argoproj.io",
@@ -141,13 +142,13 @@ const TOOL_DOMAINS: [&str; 20] = [
     // Key domains of Operator Lifecycle Manager.
     "operators.coreos.com",
     "operatorframework.io",
-    // Multi-cluster deployment tools
+    // Key domains of multi-cluster deployment tools.
     "kubefed.io",
     "karmada.io",
     "open-cluster-management.io",
     "gardener.cloud",
     "projectsveltos.io",
-    // Other tools that prune by label
+    // Key domains of other tools that prune objects by label.
     "kluctl.io",
     "skaffold.dev",
     "crossplane.io",
@@ -171,7 +172,8 @@ fn is_ownership_key(key: &str) -> bool {
     is_olm || OWNERSHIP_LABELS.contains(&key) || TOOL_DOMAINS.iter().any(|domain| is_within(key, domain))
 }
 
-/// Keys that controllers act on: an exporter must not steer an importer's controllers.
+/// Whether a label or annotation key is reserved for Kubernetes or Sealane controllers. An exporting cluster must not steer
+/// an importing cluster's controllers.
 fn is_reserved(key: &str) -> bool {
     let describes = key.starts_with("app.kubernetes.io/");
     !describes && ["sealane.dev", "kubernetes.io", "k8s.io"].iter().any(|domain| is_within(key, domain))

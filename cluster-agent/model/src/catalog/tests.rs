@@ -71,7 +71,7 @@ fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
     assert_eq!(shard.endpoints().cloned().collect::<Vec<_>>(), expected);
 }
 
-/// Otherwise importers could not create the Service at all.
+/// With an invalid `appProtocol`, importing clusters could not create the Service at all.
 #[test]
 fn invalid_app_protocol_is_dropped_and_reported() {
     let IndexedObject::Service(key, mut web) = facts(ServiceKind::ClusterIp) else { unreachable!() };

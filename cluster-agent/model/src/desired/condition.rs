@@ -56,7 +56,7 @@ impl ConditionDraft {
             observed_generation,
             last_transition_time: since.unwrap_or_else(|| rfc3339(Millis(now.0 / 1000 * 1000))),
             reason: self.reason,
-            // Sanitize: other clusters influence this text, and users read it in a terminal.
+            // Sanitize the condition message: other clusters influence it, and users read it in a terminal.
             message: one_line(self.message),
         }
     }

@@ -82,7 +82,7 @@ fn ready(
     shard: &ExportShard,
     status: Option<&ExportStatus>,
 ) -> ConditionDraft {
-    // Append the notes: a configuration error may be the cause.
+    // Append the export's notes to the message: a configuration error may be why the export is not ready.
     let noted = |message: String| with_notes(message, &shard.notes);
     if validity(shard).is_err() {
         return ConditionDraft::new("Ready", "False", "Pending", noted("the export is not valid".to_owned()));
@@ -107,7 +107,8 @@ fn ready(
     }
 }
 
-/// A note that lists the addresses to which gateways do not connect, and the fix.
+/// A note that lists the export's endpoint addresses that gateways refuse to connect to, because they belong to no pod and
+/// `--allow-endpoints` does not cover them.
 fn stray_endpoints_note(sources: &DesiredInputs, shard: &ExportShard) -> Option<String> {
     let stray: BTreeSet<IpAddr> = shard.endpoints().filter(|e| e.stray).map(|e| e.address).collect();
     let mut peers = sources.common.peers.values();

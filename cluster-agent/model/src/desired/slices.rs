@@ -10,7 +10,7 @@ use sealane_core::name::{ClusterName, PortName, ServiceKey};
 use sealane_core::view::{CandidateRoute, Import};
 use std::collections::BTreeMap;
 
-/// The API's limit.
+/// The Kubernetes API's limit on endpoints per EndpointSlice.
 const MAX_ENDPOINTS_PER_SLICE: usize = 1_000;
 
 /// The grouping key shared by all endpoints of one EndpointSlice.
@@ -72,7 +72,7 @@ fn group_and_endpoint(
     }
 }
 
-/// Follows Kubernetes' own conventions, so that kube-proxy uses terminating endpoints while none is ready.
+/// Builds an endpoint's conditions as Kubernetes does, so that kube-proxy uses terminating endpoints while none is ready.
 #[must_use]
 pub fn endpoint_conditions(draining: bool) -> EndpointConditions {
     if draining {

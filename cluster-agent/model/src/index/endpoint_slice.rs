@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 /// The label that names the Service of an EndpointSlice.
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-/// Marks the slices that agents write for imports.
+/// The label that marks the EndpointSlices that agents write for imports.
 const SOURCE_LABEL: &str = "multicluster.kubernetes.io/source-cluster";
 
 /// A slice's namespace and name.
@@ -60,9 +60,9 @@ pub struct SlicePort {
 pub struct SliceEndpoint {
     /// The endpoint's first valid address. The API says that further ones are not to be used.
     pub address: IpAddr,
-    /// Whether it is ready. Unset counts as ready, as the API specifies.
+    /// Whether the endpoint is ready. Unset counts as ready, as the Kubernetes API specifies.
     pub ready: bool,
-    /// Whether it is not ready, but terminating and still serving.
+    /// Whether the endpoint is not ready, but terminating and still serving.
     pub draining: bool,
     /// Whether the endpoint's pod is terminating, even if it fails its readiness probe.
     pub terminating: bool,
@@ -86,8 +86,8 @@ pub struct PodRef {
 }
 
 impl SliceInfo {
-    /// Reduces a slice and drops invalid endpoints and ports. `None` for a slice without a Service, or one that an agent
-    /// wrote.
+    /// Reduces an EndpointSlice to the fields that the agent uses, and drops invalid endpoints and ports. `None` for a slice
+    /// without a Service, or one that an agent wrote.
     ///
     /// # Errors
     /// Fails if a field violates the API's rules or the federation's naming rules.
@@ -133,7 +133,7 @@ impl SliceInfo {
     }
 }
 
-/// Whether a label was meant to be [`SERVICE_LABEL`].
+/// Whether a label is a misspelling of [`SERVICE_LABEL`]: it differs only in case or punctuation.
 fn is_misspelt(label: &str) -> bool {
     let letters = |text: &str| text.replace(['-', '_', '.'], "").to_lowercase();
     letters(label) == letters(SERVICE_LABEL)
@@ -164,7 +164,8 @@ fn endpoint(
     });
     let address = addresses?.into_iter().next();
     let address = address.ok_or_else(|| FieldError::new(field("addresses"), "is empty"))?;
-    // These errors do not make the endpoint unreachable, so keep it.
+    // An invalid `targetRef`, hostname or zone does not make the endpoint unreachable, so record the error and keep the
+    // endpoint.
     let mut record_error =
         |name: &str, flaw: NameError| field_errors.push(FieldError::new(field(name), flaw));
     let pod = raw

@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::{ServiceKey, ServiceName};
 use std::collections::BTreeMap;
 
-/// The label that disables mirroring.
+/// The label that disables mirroring an Endpoints object to EndpointSlices.
 const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// The annotation of Endpoints objects that are leader election locks.
 const LEADER_ELECTION_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
@@ -22,7 +22,7 @@ pub struct EndpointsPart {
 }
 
 impl EndpointsPart {
-    /// Reduces an Endpoints object and drops invalid entries; `None` if it must not be mirrored.
+    /// Converts an Endpoints object to EndpointSlices and drops invalid entries; `None` if it must not be mirrored.
     ///
     /// # Errors
     /// Fails if a field violates the API's rules or the federation's naming rules.

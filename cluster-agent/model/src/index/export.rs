@@ -53,11 +53,11 @@ pub struct ServiceExport {
     pub labels: BTreeMap<String, String>,
     /// The annotations to export to importing clusters.
     pub annotations: BTreeMap<String, String>,
-    /// The clusters that may import it.
+    /// The clusters that may import the service.
     pub importers: AllowedImporters,
     /// The traffic policy, if the owner set one.
     pub traffic: Option<TrafficPolicy>,
-    /// Whether proxy sessions are disabled.
+    /// Whether multiplexed proxy sessions are disabled for the service.
     pub without_sessions: bool,
     /// Messages for the author about invalid annotations.
     pub notes: Vec<String>,

@@ -24,7 +24,7 @@ pub enum PodInjectionState {
         /// The reason why some connections bypass the sidecar.
         bypass: Option<String>,
     },
-    /// The pod is terminating, is a mirror pod, or has a sidecar that its owner added.
+    /// Injection does not apply: the pod is terminating, is a mirror pod, or has a sidecar that its owner added.
     Exempt,
 }
 
@@ -63,7 +63,8 @@ impl PodInjectionState {
     }
 }
 
-/// Names a container that runs with the UID that the capture rules exempt. Only the kubelet knows a UID that comes from an image.
+/// Returns a warning if an application container runs with the sidecar's UID, which the iptables rules exempt from capture.
+/// Only the kubelet knows a UID that comes from an image.
 fn uid_collision(exempt: u64, spec: &PodSpec, status: &PodStatus) -> Option<String> {
     let init = status.init_container_statuses.as_deref().unwrap_or_default();
     if !init.iter().any(|container| container.name == CAPTURE_CONTAINER) {

@@ -37,7 +37,7 @@ impl fmt::Display for WorkloadIdentity {
 }
 
 impl ClusterIndex {
-    /// Whether the workload has a pod here that is not on the host network.
+    /// Whether the workload has a pod in this cluster that is not on the host network.
     #[must_use]
     pub fn has_workload(&self, workload: &WorkloadIdentity) -> bool {
         let first = PodKey { namespace: workload.namespace.clone(), name: String::new() };
@@ -45,7 +45,7 @@ impl ClusterIndex {
         pods.any(|(_, pod)| !pod.host_network && pod.account.as_ref() == Some(&workload.account))
     }
 
-    /// Recomputes the owners of these addresses.
+    /// Recomputes which workload owns each of the given pod addresses.
     pub(super) fn update_owners(&mut self, addresses: &[IpAddr]) {
         for address in addresses {
             match self.owner(address) {

@@ -8,8 +8,8 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// An object's spec with the `null` values that its author wrote.
 ///
-/// `kubectl apply` drops them before the API server can reject them, so only its annotation has them. The annotation applies
-/// to each spec field that is unchanged since.
+/// `kubectl apply` drops `null` values before the API server can reject them, so only the last-applied-configuration
+/// annotation has them. They are restored in each spec field that is unchanged since that apply.
 #[must_use]
 pub fn spec_with_nulls(metadata: &ObjectMeta, mut stored: Value) -> Value {
     let applied = metadata.annotations.as_ref().and_then(|annotations| annotations.get(LAST_APPLIED));

@@ -36,7 +36,8 @@ pub struct DroppedFields {
 }
 
 impl DroppedFields {
-    /// Combines the drop errors with `found`, whose indices are mapped back to the original object.
+    /// Returns the errors for the dropped fields plus the errors in `found`, whose list indices are mapped back to the
+    /// original object.
     pub fn merge_errors(self, found: FieldErrors) -> FieldErrors {
         let remapped: FieldErrors = found
             .into_iter()
@@ -68,7 +69,8 @@ pub trait LenientDeserialize: DeserializeOwned {
     /// Drops and records the wrongly typed items.
     fn drop_invalid(object: &mut Value, sifted: &mut DroppedFields);
 
-    /// Parses the rest of an object, and returns what was dropped. `None` if the rest does not parse.
+    /// Parses an object without its wrongly typed items, and also returns what was dropped. `None` if it still does not
+    /// parse.
     fn deserialize_lenient(mut object: Value) -> Option<(Self, DroppedFields)> {
         let mut dropped = DroppedFields::default();
         Self::drop_invalid(&mut object, &mut dropped);
@@ -166,7 +168,7 @@ impl LenientDeserialize for ServiceExportObject {
 }
 
 impl LenientDeserialize for AccessPolicyObject {
-    /// Leaves the spec alone: an error there denies callers.
+    /// Drops invalid metadata only. An error in an AccessPolicy's spec must be kept, so that the policy denies callers.
     fn drop_invalid(object: &mut Value, dropped: &mut DroppedFields) {
         metadata(object, dropped);
     }
@@ -204,8 +206,8 @@ fn drop_invalid_items<T: DeserializeOwned>(object: &mut Value, list: &str, dropp
     }
 }
 
-/// The deepest path of a wrongly typed value, such as `.spec.ports[1].port`. These types have no required fields, so each
-/// field is tried alone. `around` wraps a value back into the whole object.
+/// The deepest path of a wrongly typed value, such as `.spec.ports[1].port`. The Kubernetes types have no required fields,
+/// so each field is parsed alone. `around` wraps a value back into the whole object.
 pub fn invalid_field_path<T: DeserializeOwned>(value: &Value, around: &dyn Fn(Value) -> Value) -> String {
     let fits = |value: Value| T::deserialize(&around(value)).is_ok();
     match value {
@@ -242,7 +244,7 @@ fn drop_invalid_fields<T: DeserializeOwned>(
         if needed.contains(&key.as_str()) {
             return true;
         }
-        // These types have no required fields, so each field can be parsed alone.
+        // The Kubernetes types have no required fields, so each field can be parsed alone.
         let alone = |value: &Value| T::deserialize(&entry(key, value));
         let Err(error) = alone(value) else { return true };
         if let Some(text) = unquoted(value).filter(|text| alone(text).is_ok()) {
@@ -254,7 +256,8 @@ fn drop_invalid_fields<T: DeserializeOwned>(
     });
 }
 
-/// Coerces the values of a string map, and drops those that cannot be. Manifests often omit the quotes around a number.
+/// Converts the numbers and booleans in a label-style map to strings, and drops other non-string values. Manifests often
+/// omit the quotes around a number.
 fn coerce_string_map(object: &mut Value, map: &str, dropped: &mut DroppedFields) {
     let Some(Value::Object(entries)) = object.pointer_mut(map) else { return };
     entries.retain(|key, value| {

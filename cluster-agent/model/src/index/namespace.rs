@@ -1,4 +1,4 @@
-//! Namespaces. The set of existing ones is the cluster's interest.
+//! The indexed form of Namespaces. A cluster imports services only into namespaces that exist in it.
 
 use super::{FieldError, NamespaceObject, name_of};
 use sealane_core::name::Namespace;
@@ -11,9 +11,9 @@ const IMPORT_LABEL: &str = "sealane.dev/import";
 /// The fields of a Namespace that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NamespacePart {
-    /// The namespace's labels, for the interest selector.
+    /// The namespace's labels, which the `NamespaceSelector` for imports matches.
     pub labels: BTreeMap<String, String>,
-    /// Whether it is being deleted, so that no object can be created in it.
+    /// Whether the namespace is being deleted, so that no object can be created in it.
     pub terminating: bool,
 }
 

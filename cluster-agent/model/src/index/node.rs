@@ -17,7 +17,7 @@ pub struct NodeInfo {
     pub zone: Option<TopologyName>,
     /// The network of the node's pods, if the node is annotated with one.
     pub network: Option<NetworkName>,
-    /// Since when the node controller has had no heartbeat from it; `None` while it is reachable.
+    /// Since when the node controller has had no heartbeat from the node; `None` while the node is reachable.
     pub unreachable_since: Option<Millis>,
     /// The addresses that other clusters dial: its external IPs if any, else its internal IPs.
     pub addresses: Vec<IpAddr>,

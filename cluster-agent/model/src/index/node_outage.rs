@@ -1,4 +1,4 @@
-//! Keeps endpoints ready while the node controller is distrusted.
+//! Keeps endpoints ready during an outage in which Kubernetes' node controller marks healthy pods as not ready.
 //!
 //! The node controller marks all pods of an unreachable node as not ready. After an API server outage this hits every node
 //! at once, although the pods are healthy. Kubelets revert it, but an agent that trusted it would have withdrawn all healthy
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// Nodes that became unreachable within this window belong to the same outage.
 const SAME_OUTAGE_WINDOW_MS: u64 = 60_000;
 
-/// During an outage, the pods that were already not ready before it.
+/// The pods that were already not ready before the current node outage; `None` if there is no outage.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct OutageSnapshot(Option<BTreeSet<PodKey>>);
 
@@ -46,7 +46,8 @@ impl ClusterIndex {
         AffectedKeys { services, ..AffectedKeys::default() }
     }
 
-    /// Whether an endpoint with this pod is ready.
+    /// Whether an endpoint counts as ready: its slice says so, or during a node outage, its pod was ready before and its
+    /// kubelet has not reported otherwise.
     #[must_use]
     pub fn is_ready(&self, endpoint: &SliceEndpoint, pod: Option<(&PodKey, &PodInfo)>) -> bool {
         let is_retained =

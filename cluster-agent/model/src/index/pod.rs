@@ -29,7 +29,7 @@ const MAX_ACCOUNT_SEGMENT_LEN: usize = 63;
 /// Which application ports callers can reach without passing the sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SidecarBypass {
-    /// None according to the annotations. The sidecar may report otherwise.
+    /// No port bypasses the sidecar according to the pod's annotations. The sidecar may report otherwise.
     #[default]
     Nothing,
     /// Only the ports that the pod's owner excluded bypass the sidecar.
@@ -60,9 +60,9 @@ pub struct PodInfo {
     pub account: Option<ServiceAccount>,
     /// The pod's IP addresses.
     pub ips: Vec<IpAddr>,
-    /// Whether it uses the host network, so that it shares its addresses with the node and other pods.
+    /// Whether the pod uses the host network, so that it shares its addresses with the node and other pods.
     pub host_network: bool,
-    /// Whether its kubelet last reported it as ready. Ignores what the node controller wrote.
+    /// Whether the kubelet last reported the pod as ready. Ignores what the node controller wrote.
     pub ready: bool,
     /// The name of the pod's node.
     pub node: Option<String>,
@@ -78,7 +78,7 @@ pub struct PodInfo {
     pub labels: PodLabels,
     /// The pod's start time, if known. A reused address belongs to the newest pod.
     pub started: Millis,
-    /// Messages about invalid fields, for the owners of its services.
+    /// Messages about the pod's invalid fields, for the owners of the services that it backs.
     pub notes: Vec<String>,
 }
 
@@ -110,7 +110,8 @@ impl PodInfo {
             Ok(account) => Some(account),
             Err(flaw) => {
                 let flaw = FieldError::new("spec.serviceAccountName", flaw);
-                // The API server allows longer segments than identities do. The pod still serves, without an identity.
+                // The API server allows longer ServiceAccount name segments than Sealane's SPIFFE IDs do. Such a pod still
+                // serves traffic, without an identity.
                 if name.split('.').all(|part| part.len() <= MAX_ACCOUNT_SEGMENT_LEN) {
                     return Err(flaw);
                 }

@@ -61,7 +61,7 @@ pub enum PodMtlsMode {
     Strict,
 }
 
-/// A set of allowed callers. One entry of each list must match; an empty list matches all.
+/// One rule of an AccessPolicy. A call matches if it matches one entry of each list; an empty list matches all.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct AllowRule {
     /// The allowed callers' SPIFFE IDs, in which `*` matches any sequence of characters.
@@ -81,7 +81,7 @@ pub struct PolicyRules {
     pub name: String,
     /// How callers that match no rule are treated.
     pub mode: AccessPolicyMode,
-    /// The allowed callers. Without rules, all are allowed.
+    /// The rules that allow callers. Without rules, all callers are allowed.
     pub rules: Vec<AllowRule>,
 }
 
@@ -107,8 +107,8 @@ impl IndexedPolicy {
         self.access.rules.is_empty() && self.mtls.is_none()
     }
 
-    /// The field that this update emptied. An empty value is valid in a new policy. In an update it is more likely an unset
-    /// template variable, and can widen access.
+    /// The error for a policy field that had a value in `previous` and is now empty. An empty value is valid in a new
+    /// policy. In an update it is more likely an unset template variable, and can widen access.
     #[must_use]
     pub fn emptied_field(&self, previous: &IndexedPolicy) -> Option<FieldError> {
         if self.is_noop() && !previous.is_noop() {
@@ -135,7 +135,7 @@ impl ClusterIndex {
         self.system.0.as_str() == namespace
     }
 
-    /// The policies that apply to a pod in `namespace`, or to an endpoint without a pod whose service is there.
+    /// The policies that apply to a pod in `namespace`, or to an endpoint without a pod whose service is in `namespace`.
     #[must_use]
     pub fn policies_of(
         &self,

@@ -84,7 +84,7 @@ pub struct PodSpec {
     pub service_account_name: Option<String>,
     /// The deprecated alias of `serviceAccountName`.
     pub service_account: Option<String>,
-    /// Whether it uses the host network.
+    /// Whether the pod uses the host network.
     pub host_network: Option<bool>,
     /// The pod's security context, not validated. Only `runAsUser` is read.
     pub security_context: serde_json::Value,
@@ -96,7 +96,7 @@ pub struct PodSpec {
 pub struct PodStatus {
     /// The pod's phase. `Succeeded` and `Failed` are terminal.
     pub phase: Option<String>,
-    /// When the kubelet accepted it.
+    /// When the kubelet accepted the pod.
     pub start_time: Option<Time>,
     /// The pod's conditions, including `Ready`.
     pub conditions: Option<Vec<core_v1::PodCondition>>,

@@ -15,7 +15,7 @@ pub(super) struct ServiceReverseIndex {
     by_pod: BTreeMap<PodKey, EndpointCounts>,
     /// The services of endpoints without a pod reference, by IP address.
     by_address: BTreeMap<IpAddr, EndpointCounts>,
-    /// Endpoints by node; `None` for those without one.
+    /// The services of endpoints, by node name; the key is `None` for endpoints without a node.
     by_node: BTreeMap<Option<String>, EndpointCounts>,
 }
 

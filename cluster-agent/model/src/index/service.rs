@@ -49,7 +49,7 @@ pub fn reduce(
     });
     let kind = ServiceKind::of(non_empty(spec.type_.as_deref()), spec.cluster_ip.as_deref());
     let ports = ports(spec.ports.unwrap_or_default(), field_errors)?;
-    // An API server rejects this too.
+    // Reject a ClusterIP Service without ports, as an API server does.
     if kind == ServiceKind::ClusterIp && ports.is_empty() {
         return Err(FieldError::new("spec.ports", "is missing"));
     }

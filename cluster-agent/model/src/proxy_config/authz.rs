@@ -12,9 +12,10 @@ use sealane_proto::convert::field;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// The protocol's limit on callers in one report.
+/// The protocol's limit on denied callers in one proxy report.
 const MAX_REPORTED_CALLERS: usize = 64;
-/// Fits an identity with the longest trust domain, namespace and ServiceAccount.
+/// The maximum length of a caller or a reason in a denied-calls report. It fits an identity with the longest trust domain,
+/// namespace and ServiceAccount.
 const MAX_REPORTED_NAME_LEN: usize = 640;
 
 /// The distinct policies of a service.
@@ -81,7 +82,8 @@ pub fn mtls(mode: Option<PodMtlsMode>) -> wire::Mtls {
     }
 }
 
-/// One caller's calls since the proxy started that a policy denied or would deny, or that a gateway did not forward.
+/// Counts one caller's denied calls since the proxy started: those that a policy denied or would deny, or that a gateway did
+/// not forward.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DeniedCalls {
     /// The target service, if the caller named one.
@@ -101,8 +103,8 @@ pub struct DeniedCalls {
     pub reason: Option<String>,
 }
 
-/// Parses and bounds a proxy's report. `policy` resolves the policy name, and returns `None` if the proxy may not report on
-/// it.
+/// Parses a proxy's report of denied calls and limits its size. `policy` resolves a policy name, and returns `None` if the
+/// proxy may not report on that policy.
 pub fn parse_denied_calls(
     calls: Vec<wire::JudgedCalls>,
     policy: impl Fn(&str) -> Option<String>,

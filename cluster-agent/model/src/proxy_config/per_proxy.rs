@@ -193,7 +193,8 @@ pub(super) fn inbound(
     let served = || shard.backends.values().filter(|backend| serves(backend));
     let ports = tcp.map(|port| {
         let has = |backend: &&ExportBackend| backend.endpoint.ports.contains_key(&port.name);
-        // Use draining backends if none is ready: the caller found nothing ready elsewhere, or addressed this pod.
+        // Use draining backends if none is ready: the caller found no ready endpoint in another cluster, or addressed this
+        // pod directly.
         let none_is_ready = !served().filter(has).any(|backend| backend.endpoint.ready);
         let target = |backend: &ExportBackend| {
             let mut target = target(backend, *backend.endpoint.ports.get(&port.name)?);
@@ -203,7 +204,8 @@ pub(super) fn inbound(
         let targets = served().filter_map(target).collect();
         InboundPort { port: port.port, name: port.name.clone(), targets }
     });
-    // A terminating pod is used only while no other is ready, so callers must choose again for each connection.
+    // Disable multiplexed sessions while no backend is ready: a terminating pod is used only until another is ready, so
+    // callers must pick a backend for each connection.
     let without_sessions = shard.without_sessions || !served().any(|backend| backend.endpoint.ready);
     Some(InboundService { service: service.clone(), ports: ports.collect(), importers, without_sessions })
 }

@@ -6,10 +6,10 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use std::net::IpAddr;
 
-/// Byte limit for the names and addresses of one delta. A proxy accepts messages up to 4 MiB, and the first one also holds
-/// its imports. Clusters above about 20,000 pods need several deltas.
+/// Byte limit for the names and addresses of one delta. A proxy accepts messages up to 4 MiB, and the first message also
+/// holds the proxy's imports. Clusters above about 20,000 pods need several deltas.
 const MAX_DELTA_BYTES: usize = 1 << 20;
-/// The encoded size of an entry without its names.
+/// The encoded size of one address-to-workload entry, without its namespace and ServiceAccount names.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Maps source addresses to workloads. Cheap to clone.
@@ -23,7 +23,7 @@ pub struct WorkloadOrigins {
     pub agent: Option<WorkloadIdentity>,
 }
 
-/// The origins that one gateway has received.
+/// The address-to-workload entries that one gateway has received so far.
 #[derive(Debug, Clone, Default)]
 pub struct OriginsSyncState {
     /// `None` until the first delta is sent.
@@ -67,8 +67,8 @@ impl OriginsSyncState {
                 }
             }
         }
-        // On this flag a gateway drops the entries from an earlier agent that were not resent, so set it only after all were
-        // sent.
+        // When `watched` is set, a gateway drops the entries from an earlier agent that were not resent. So set it only
+        // after all entries were sent.
         delta.watched = now.watched && !self.is_behind;
         let changed = is_first || sent.watched != delta.watched;
         let owners = if self.is_behind { reached } else { now.owners.clone() };

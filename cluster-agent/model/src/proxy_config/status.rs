@@ -25,7 +25,8 @@ pub struct ProxyStatus {
     pub applied_revision: String,
     /// The error from applying the configuration; empty on success.
     pub error: String,
-    /// Set if the pod's annotation names a different port than the proxy listens on, so that no connection reaches it.
+    /// A warning that no connection reaches the proxy, because the pod's annotation names a different port than the proxy
+    /// listens on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreached: Option<String>,
     /// Why plaintext callers bypass the sidecar although a policy restricts them.

@@ -50,7 +50,7 @@ fn gateway_import(value: &GatewayImport) -> wire::Outbound {
     };
     wire::Outbound {
         import: Some(value.import.to_wire()),
-        // A gateway is called only on its gateway ports.
+        // No virtual addresses: pods reach an import through a gateway only on its gateway ports.
         addresses: Vec::new(),
         traffic: value.traffic.to_number(),
         gateway_ports: value.gateway_ports.iter().map(port).collect(),

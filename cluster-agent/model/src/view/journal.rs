@@ -1,4 +1,4 @@
-//! The change log beside the view's snapshot, so that saving a change costs only its own size.
+//! The append-only change log next to the view's snapshot file, so that saving a change does not rewrite the whole view.
 //!
 //! The file starts with the checksum of the snapshot that it continues, and applies to no other. Each record is preceded by
 //! its length and its SHA-256. A truncated or corrupt record ends the log; the records before it yield a view that a server
@@ -110,7 +110,7 @@ impl ViewLogRecord {
     }
 }
 
-/// The change log that this process appended to its last snapshot.
+/// The change log that this process has written since the view's last snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ViewChangeLog {
     /// The valid length of the file; 0 if there is none.
@@ -167,7 +167,7 @@ fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Replays the log onto the snapshot with this checksum.
 pub(super) fn replay(view: &Path, checksum: &[u8], cached_view: &mut CachedView) {
-    // Without the log the view is merely older, and the servers resume from it.
+    // Ignore an unreadable change log: the loaded view is merely older, and the servers resume from it.
     let Ok(bytes) = file::read(&log_path(view), MAX_LOG_BYTES) else { return };
     let Some(mut rest) = bytes.strip_prefix(checksum) else { return };
     while let Some(change) = ViewLogRecord::next(&mut rest) {

@@ -1,5 +1,6 @@
 //! The view's snapshot on disk: a format line, a line with the SHA-256 of the rest, and the body. An unchanged view stays
-//! valid at later revisions. A side file records the latest one, together with the checksum of the snapshot it applies to.
+//! valid at later revisions. A side file records the latest such revision, together with the checksum of the snapshot it
+//! applies to.
 
 use super::{CachedView, ViewOrigin, journal, key_of};
 use prost::Message;
@@ -18,7 +19,8 @@ use std::sync::Arc;
 
 const FORMAT_HEADER: &[u8] = b"sealane-view 1\n";
 const MAX_SNAPSHOT_BYTES: u64 = 1024 * 1024 * 1024;
-/// The side file has one line with a checksum and a revision.
+/// The size limit of the file that records a snapshot's latest valid revision. It has one line with a checksum and a
+/// revision.
 const MAX_REVISION_FILE_BYTES: u64 = 256;
 const CHECKSUM_HEX_LEN: usize = 64;
 

@@ -21,7 +21,7 @@ const TEMP_FILE_PREFIX: &str = ".sealane-";
 pub struct OutputWriteError {
     what: &'static str,
     path: PathBuf,
-    /// Not a `source`, because the message already includes it.
+    /// The I/O error. It is not exposed as the error's `source`, because the message already includes it.
     reason: io::Error,
 }
 
@@ -38,7 +38,8 @@ pub struct OutputWriter {
     _lock: File,
     written: BTreeMap<String, String>,
     foreign: BTreeSet<String>,
-    /// Paths to reconcile: at first all managed files found, later those that failed or conflict.
+    /// Paths to reconcile: at first all managed files found, later those whose write failed or that an unmanaged file
+    /// occupies.
     pending: BTreeSet<String>,
     transitions: ConditionHistory,
 }
@@ -138,7 +139,8 @@ impl OutputWriter {
         self.pending.extend(gone.map(|(path, _)| path));
     }
 
-    /// Checks the disk again, since an unmanaged file may have appeared after the scan.
+    /// Whether an unmanaged file occupies `path`. Checks the disk again, since such a file may have appeared after the
+    /// initial scan.
     fn is_foreign(&mut self, path: &str) -> bool {
         if self.written.contains_key(path) {
             return false;

@@ -12,7 +12,7 @@ use std::future::Future;
 
 /// The API group of ServiceImports and ServiceExports.
 pub(super) const MCS_API_GROUP: &str = "multicluster.x-k8s.io";
-/// The supported versions, in order of preference. Their schemas are the same.
+/// The supported API versions of ServiceImports and ServiceExports, in order of preference. Their schemas are the same.
 pub(super) const MCS_VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
 
 /// The served versions of imports and exports. Their CRDs may be of different releases.
@@ -38,7 +38,7 @@ impl McsApiVersions {
 /// object has this version, because its namespace or CRD was written earlier.
 pub(super) const CREATE_ONLY_VERSION: &str = "1";
 
-/// The status reasons of the API server itself.
+/// The `Status.reason` values that the API server itself returns. Only these are used as metric labels.
 const STANDARD_STATUS_REASONS: [&str; 18] = [
     "AlreadyExists",
     "BadRequest",
@@ -88,7 +88,8 @@ impl SinkRequestError {
         }
     }
 
-    /// Whether the object or its whole kind does not exist. It checks the code, because a missing kind has no reason.
+    /// Whether the object or its whole kind does not exist. Checks the HTTP status code, because the response for a missing
+    /// kind has no `reason`.
     pub(super) fn is_not_found(&self) -> bool {
         self.status().is_some_and(|status| status.code == 404)
     }

@@ -1,4 +1,4 @@
-//! The sink's cache of the objects in the API server, and the reflectors that fill it.
+//! The sink's informer cache: the objects observed in the API server, and the reflectors that fill it.
 
 pub mod by_service;
 pub(crate) mod condition_counts;

@@ -19,10 +19,11 @@ use tokio_util::sync::CancellationToken;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the same Event is repeated for a pod. An API server keeps Events for an hour.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
-/// One policy may affect thousands of pods, and the first Events already say what to do.
+/// The maximum number of Events recorded per check. One policy may affect thousands of pods, and the first Events already
+/// say what to do.
 const MAX_EVENTS_PER_ROUND: usize = 20;
 
-/// The inputs of the Events.
+/// The inputs for recording Events on pods whose connections bypass their sidecar.
 #[derive(Debug)]
 pub struct UncapturedEventRecorder {
     /// The index of the cluster's objects.

@@ -1,4 +1,4 @@
-//! The effects that the sink plans and executes.
+//! The effects (API server actions such as apply, delete and record an Event) that the sink plans and executes.
 
 use super::cache::object::{ObjectKey, ObjectPart, OwnedFieldsDigest, SinkKind};
 use serde_json::Value;
@@ -26,15 +26,16 @@ pub enum SinkEffect {
         key: ObjectKey,
         /// The object's UID.
         uid: String,
-        /// The resource version to delete. A new leader may have changed the object meanwhile.
+        /// The resource version that the object must still have. A new leader may have changed it since the delete was
+        /// planned.
         version: String,
-        /// Whether its endpoints move to slices that are written before this effect. If one of those, or their Service,
-        /// fails, the object stays.
+        /// Whether the slice's endpoints move to other slices that are written before this delete. If writing one of those,
+        /// or their Service, fails, the delete is skipped.
         endpoints_move: bool,
     },
     /// Check whether a conflicting unmanaged object still exists. No watch covers it.
     CheckForeign(ObjectKey),
-    /// Compare a contested object with this pending apply, without writing.
+    /// Compare an object that another writer keeps changing with this pending apply, without writing.
     Compare(ApplyRequest),
     /// Record an Event.
     RecordEvent(PlannedEvent),
@@ -94,7 +95,7 @@ impl SinkEffect {
     }
 
     /// Whether the effect depends on one of the `unwritten` parts: an Event depends on its object's status, and deleting a
-    /// slice on the slices that take its endpoints.
+    /// slice depends on the slices that take over its endpoints.
     #[must_use]
     pub fn waits_for(&self, unwritten: &BTreeSet<WriteTarget>) -> bool {
         match self {

@@ -24,9 +24,9 @@ use tokio::time::Instant;
 const REPEAT_INTERVAL: Duration = Duration::from_secs(300);
 /// After this time a repeat creates a new Event instead of extending the series.
 const EVENT_SERIES_TTL: Duration = Duration::from_secs(900);
-/// The token bucket's capacity.
+/// The burst size of the Event rate limit: the token bucket's capacity.
 const EVENT_BURST: f64 = 30.0;
-/// The token bucket's refill rate.
+/// The sustained rate of the Event rate limit: the token bucket's refill rate.
 const EVENTS_PER_SECOND: f64 = 1.0;
 /// Limit on the Events tracked for deduplication.
 const MAX_TRACKED_EVENTS: usize = 4_096;
@@ -56,7 +56,7 @@ impl EventRateLimiter {
         }
     }
 
-    /// Whether the Event was not recorded recently.
+    /// Whether the same Event was not recorded within `REPEAT_INTERVAL`.
     pub(super) fn is_new(&self, note: &PlannedEvent, now: Instant) -> bool {
         self.last_recorded.get(&dedup_key(note)).is_none_or(|at| now - *at >= REPEAT_INTERVAL)
     }
@@ -98,7 +98,7 @@ fn remember<V>(
 #[derive(Debug, Clone, PartialEq)]
 struct RecordedEvent {
     name: String,
-    /// The series count.
+    /// How often the Event has occurred: its `series.count`.
     count: i32,
     at: Instant,
 }
@@ -143,7 +143,7 @@ impl SinkEventRecorder {
                     self.remember(key, RecordedEvent { count, at, ..first });
                     return Ok(());
                 }
-                // The first Event was deleted or has expired.
+                // The Event that started the series was deleted or has expired, so create a new one.
                 Err(SinkRequestError::Refused(_, status)) if status.is_not_found() => {}
                 Err(error) => return Err(error),
             }

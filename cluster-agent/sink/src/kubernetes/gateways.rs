@@ -1,7 +1,7 @@
 //! Which of this cluster's gateways listen on which gateway ports, as far as this replica knows. Pure.
 //!
-//! Only the leader probes gateways. A new leader has no results yet, so it trusts the slices for a while. That way an agent
-//! restart loses no calls.
+//! Only the leader probes gateways. A new leader has no probe results yet, so for a while it trusts the gateways that the
+//! EndpointSlices already list. That way an agent restart loses no calls.
 
 use super::cache::by_service::ServiceObjects;
 use super::cache::object::SinkKind;
@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a new leader trusts the slices about ready gateways: long enough to probe each gateway on many thousand ports.
+/// How long a new leader trusts the ready gateways listed in EndpointSlices: long enough to probe each gateway on many
+/// thousand ports.
 const SLICE_TRUST_PERIOD: Duration = Duration::from_secs(10);
 
 /// The known state of the gateways.
@@ -41,7 +42,8 @@ impl KnownGateways {
         for (gateway, open) in self.listening.iter() {
             found.insert(*gateway, gateway_ports.intersection(open).copied().collect());
         }
-        // An empty list may mean that readiness is not known yet either.
+        // An empty list of ready gateways may mean that their readiness is not known yet, so then treat every gateway as
+        // ready.
         let is_ready = |gateway: &IpAddr| self.listening.is_empty() || self.listening.contains_key(gateway);
         for (_, seen) in observed.of(SinkKind::Slice).filter(|_| self.trusting) {
             let written: BTreeSet<u16> =
@@ -65,7 +67,7 @@ pub fn changed_ports(before: &OpenGatewayPorts, after: &OpenGatewayPorts) -> BTr
     gateways.into_iter().flat_map(|gateway| &open(before, gateway) ^ &open(after, gateway)).collect()
 }
 
-/// The period in which a new leader trusts the slices.
+/// The period in which a new leader trusts the gateways listed in EndpointSlices, because it has not probed them yet.
 #[derive(Debug, Default)]
 pub(super) struct SliceTrustWindow {
     /// This replica's leadership term.

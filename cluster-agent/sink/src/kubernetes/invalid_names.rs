@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// The delay before retrying a status write that failed or was not observed.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Exports beyond this limit get no status.
+/// The maximum number of ServiceExports with an invalid name that are tracked. Further ones get no status.
 const MAX_TRACKED_EXPORTS: usize = 4_096;
 
 /// A misnamed export and its observed state.

@@ -1,4 +1,4 @@
-//! Plans the effects for one service by comparing the desired state with the observed one. Pure.
+//! Plans the effects (API server actions) for one service by comparing the desired state with the observed one. No I/O.
 //!
 //! Effects come in execution order, and only those that can run now: a derived Service needs its ServiceImport's UID, and
 //! its slices need the Service's. Dependent effects are planned after the response is observed. Unmanaged objects, and
@@ -150,7 +150,7 @@ impl ServicePlanner<'_> {
         let body = self.import_body(outbound, &readiness, &derived.name);
         self.main(&key, current, body);
         let Some(current) = current else {
-            // Keep the dependents of a deleted import, so that its address stays.
+            // The ServiceImport does not exist now. Keep its derived Service and slices, so that its address stays.
             self.desired_objects.extend(observed.objects.keys().cloned());
             return self.feedback.import_refusal(self.service);
         };
@@ -247,7 +247,8 @@ impl ServicePlanner<'_> {
         }
         let mut pinned = readiness.addresses.clone();
         if current.is_none() && self.feedback.taken_addresses.as_ref() == Some(&pinned) {
-            // Report the lost address in the status before taking a new one, if the CRD has conditions.
+            // Another Service took the import's address. Report that in the import's status before taking a new address, if
+            // the CRD has conditions.
             let reported = import.conditions.iter().any(|c| c.message == taken_message(&pinned));
             if !reported && !self.context.missing.lacks_conditions() {
                 return None;
@@ -264,7 +265,8 @@ impl ServicePlanner<'_> {
         json!({ "apiVersion": self.context.versions.of(kind), "kind": kind.as_str(), "name": name, "uid": uid })
     }
 
-    /// Plans the slices, once their owner exists.
+    /// Plans the import's EndpointSlices once their owner exists: the derived Service, or the ServiceImport if it is
+    /// headless.
     fn slices(
         &mut self,
         outbound: &OutboundService,
@@ -310,7 +312,8 @@ impl ServicePlanner<'_> {
             return;
         }
         let current = observed.objects.get(&key);
-        // A replica with a newer view also decides which slices exist.
+        // Create no slice if a replica with a newer view wrote one of this service's slices: that replica also decides which
+        // slices exist.
         if current.is_none()
             && observed.of(SinkKind::Slice).any(|(_, current)| self.is_from_newer_view(current))
         {
@@ -425,13 +428,14 @@ impl ServicePlanner<'_> {
         current.is_ahead_of(self.context.federation, self.context.revision)
     }
 
-    /// Plans an apply of an object's main part if it differs.
+    /// Plans a server-side apply of an object, without its status, if it differs from the desired state.
     fn main(&mut self, key: &ObjectKey, current: Option<&ObservedObject>, mut body: Value) {
         self.desired_objects.insert(key.clone());
         if key.kind == SinkKind::Import {
             self.context.missing.prune(&mut body);
         }
-        // Unlike the revision, this annotation is part of the digest, so objects from older agents are rewritten once.
+        // Unlike the revision annotation, the federation annotation is part of the digest, so objects from older agents are
+        // rewritten once.
         body["metadata"]["annotations"][FEDERATION_ANNOTATION] = json!(self.context.federation.to_string());
         let digest = OwnedFieldsDigest::of(key.kind, ObjectPart::Main, &body);
         if key.kind == SinkKind::Import {
@@ -464,8 +468,8 @@ impl ServicePlanner<'_> {
         true
     }
 
-    /// The digest of a status without transition times. Any writer can raise an import's generation, so the desired import's
-    /// digest replaces it.
+    /// The digest of a status without its transition times. Any writer can raise a ServiceImport's generation, so the digest
+    /// covers the desired import instead of `observedGeneration`.
     fn status_content_digest(&self, key: &ObjectKey, mut body: Value) -> OwnedFieldsDigest {
         for condition in body["status"]["conditions"].as_array_mut().into_iter().flatten() {
             condition["lastTransitionTime"] = Value::Null;

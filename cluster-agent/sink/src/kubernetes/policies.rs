@@ -28,9 +28,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-/// Throttles the rounds: proxies report constantly, and each round scans all pods.
+/// The minimum interval between reconciles of policy conditions: proxies report constantly, and each reconcile scans all
+/// pods.
 const MIN_RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
-/// A round also runs after this time without a change, to retry failed writes.
+/// Policy conditions are also reconciled after this time without a change, to retry failed writes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The inputs of the policy conditions.
@@ -81,7 +82,7 @@ pub async fn run_policy_status_reconciler(
             term = inputs.leadership.wait_for_term() => term,
         };
         if last.replace(term) != Some(term) {
-            // Another replica may have written between the terms.
+            // This is a new leader term, and another replica may have written conditions since the previous one.
             written.clear();
         }
         let wanted = inputs.wanted();
@@ -107,7 +108,7 @@ pub async fn run_policy_status_reconciler(
                 break;
             }
         }
-        // Start the throttle now, so that a change after an idle period is handled immediately.
+        // Start the minimum interval now, so that a change after an idle period is handled immediately.
         let not_before = Instant::now() + MIN_RECONCILE_INTERVAL;
         tokio::select! {
             () = stop.cancelled() => return,

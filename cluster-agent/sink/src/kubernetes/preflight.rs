@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 /// The API group of ClusterProperties.
 const ABOUT_API_GROUP: &str = "about.k8s.io";
-/// The supported versions, in order of preference.
+/// The supported API versions of ClusterProperties, in order of preference.
 const ABOUT_VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
 const LIST_PAGE_SIZE: u32 = 500;
 /// The ClusterProperty that holds this cluster's name.
@@ -64,7 +64,7 @@ pub enum SinkPreflightError {
         found: String,
         /// The value that Sealane needs.
         wanted: String,
-        /// Advice with the two possible fixes.
+        /// Advice that names the two ways to resolve the conflict.
         ways: &'static str,
     },
 }
@@ -151,7 +151,8 @@ pub(super) async fn families(
     match with_write_timeout(services.create(&params, &probe)).await {
         Ok(made) => Ok(families_of(&made).collect()),
         Err(error) if error.status().is_some_and(is_refusal) => {
-            // Fall back instead of failing: imports must be written so that their status can explain the rejection.
+            // The dry run was rejected. Use the IP families of existing Services instead of failing: imports must be written
+            // so that their status can explain the rejection.
             let known = known_families(client).await?;
             if known.is_empty() { Err(error) } else { Ok(known) }
         }
@@ -248,7 +249,7 @@ async fn missing_properties<'a>(
 /// Fails if the ClusterProperties name another ClusterSet, or a different cluster name than `cluster`, if that is known.
 ///
 /// # Errors
-/// Fails if the cluster is claimed, or its ClusterProperties cannot be read.
+/// Fails if the cluster belongs to another ClusterSet or has another name, or if its ClusterProperties cannot be read.
 pub async fn check_unclaimed(
     client: &Client,
     cluster: Option<&str>,
@@ -272,7 +273,7 @@ pub(super) async fn ensure_properties(
         );
         return Ok(());
     };
-    // Check both before creating either.
+    // Check both ClusterProperties for conflicts before creating either.
     for (name, value) in
         missing_properties(&api, &[(CLUSTER_PROPERTY, cluster), (CLUSTERSET_PROPERTY, federation)]).await?
     {

@@ -30,9 +30,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use work_queue::ServiceWorkQueue;
 
-/// About as many requests as one API server accepts from one client without queueing.
+/// The maximum number of services reconciled at once: about as many requests as one API server accepts from one client
+/// without queueing.
 const MAX_CONCURRENT_RECONCILES: usize = 16;
-/// The initial and maximum backoff after a failure.
+/// The initial and maximum backoff after a service fails to reconcile.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
 /// How often to recheck a conflicting unmanaged object that no watch covers.
 const FOREIGN_OBJECT_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -56,8 +57,8 @@ pub(super) struct SinkReconciler {
     pub(super) misnamed: MisnamedExports,
     sources: Option<DesiredInputs>,
     listed: BTreeSet<SinkKind>,
-    /// The kinds being listed, each with the objects for which a write response arrived meanwhile. The list may be older
-    /// than those.
+    /// The kinds being listed, each with the objects for which a write response arrived during the list. The list may be
+    /// older than those responses.
     listing: BTreeMap<SinkKind, BTreeSet<ObjectKey>>,
     unavailable: BTreeMap<SinkKind, String>,
     dirty: ServiceWorkQueue,
@@ -348,8 +349,8 @@ impl SinkReconciler {
         }
     }
 
-    /// Handles a denied address of a derived Service. Returns the reason to retry during the grace period; after it, the
-    /// address counts as taken.
+    /// Handles the API server's refusal to give a derived Service its previous address. Returns the reason to retry during
+    /// `ADDRESS_RELEASE_GRACE_PERIOD`; after that, the address counts as taken.
     fn on_address_denied(
         &mut self,
         service: &ServiceKey,

@@ -36,7 +36,7 @@ impl UnsupportedFields {
         })?;
         let lacks = |part: &str, fields: &[&'static str]| {
             let part = &import["properties"][part];
-            // A part without its own schema accepts every field.
+            // A `spec` or `status` without its own schema accepts every field.
             let Some(declared) = part["properties"].as_object() else { return BTreeSet::new() };
             let open = part["x-kubernetes-preserve-unknown-fields"] == true;
             fields.iter().copied().filter(|f| !open && !declared.contains_key(*f)).collect()

@@ -9,17 +9,17 @@ use sealane_agent_model::desired::ConditionDraft;
 /// The owner of a status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StatusOwner {
-    /// The agent: the status has the agent's messages, and changes to it are reverted.
+    /// The agent owns the status: it has the agent's messages, and changes to it are reverted.
     Agent,
-    /// No owner yet.
+    /// Nobody owns the status yet.
     Unowned,
     /// Another controller. Holds the message to report.
     OtherController(String),
 }
 
 impl StatusOwner {
-    /// Decides by the field managers, or by the content if no manager is named. `drafts` are the conditions that the agent
-    /// would write.
+    /// Determines the owner of a status by its field managers, or by its content if no manager is named. `drafts` are the
+    /// conditions that the agent would write.
     pub(super) fn of(key: &ObjectKey, seen: &ObservedObject, drafts: &[ConditionDraft]) -> Self {
         let same = |draft: &ConditionDraft| {
             let condition = seen.conditions.iter().find(|condition| condition.kind == draft.kind);

@@ -9,10 +9,10 @@ use sealane_runtime::backoff::Backoff;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often the check is repeated, since properties change and CRDs may be installed later.
+/// How often the preflight check is repeated, since ClusterProperties change and CRDs may be installed later.
 const PREFLIGHT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The scope for which a preflight result is valid.
+/// The leader term and federation membership state for which a preflight result is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PreflightScope {
     /// This replica's leadership term.
@@ -26,7 +26,7 @@ pub(super) struct PreflightScope {
 pub(super) enum PreflightVerdict {
     /// Writing is allowed from now on.
     Cleared,
-    /// No change.
+    /// The check does not change whether writing is allowed.
     Unchanged,
     /// Writing is blocked.
     Refused(SinkPreflightError),
@@ -52,7 +52,7 @@ impl SinkWriteGuard {
         SinkWriteGuard { scope: None, in_flight: None, cleared: false, next_check: None, backoff }
     }
 
-    /// Sets the scope. A changed scope invalidates the last result.
+    /// Sets the current leader term and membership state. A change invalidates the last preflight result.
     pub(super) fn scope(&mut self, scope: Option<PreflightScope>) {
         if self.scope != scope {
             (self.scope, self.cleared, self.next_check) = (scope, false, None);

@@ -28,9 +28,9 @@ pub(super) enum EffectOutcome {
     Deleted(ObjectKey),
     /// An unmanaged object has the key of a desired one.
     Foreign(ObjectKey, Vec<String>),
-    /// The API server does not reassign these addresses, at least for now.
+    /// The API server refuses to give a derived Service its previous addresses, at least for now.
     AddressDenied(Vec<IpAddr>),
-    /// The object changed meanwhile. The preceding outcome has its current state.
+    /// The object changed after it was last observed. The preceding outcome has its current state.
     Conflict,
     /// This replica may no longer write.
     LostLeadership,
@@ -38,7 +38,7 @@ pub(super) enum EffectOutcome {
     Written(WriteTarget, Option<OwnedFieldsDigest>),
     /// The apply succeeded, but the API server stored something else.
     Altered(WriteTarget, OwnedFieldsDigest, DriftReport),
-    /// How a contested object differs; `None` if it no longer does.
+    /// How an object that another writer keeps changing differs from the desired state; `None` if it no longer does.
     Compared(WriteTarget, Option<DriftReport>),
     /// The API server rejects this effect until something changes. The other effects ran.
     Refused {
@@ -159,7 +159,8 @@ impl SinkEffectExecutor {
         }
     }
 
-    /// Claims the exclusive fields that other managers share. Returns the new resource version.
+    /// Makes the agent the sole field manager of the fields that it must own exclusively. Returns the object's new resource
+    /// version.
     async fn claim(
         &self,
         apply: &ApplyRequest,
@@ -205,10 +206,10 @@ impl SinkEffectExecutor {
         let target = (apply.key.clone(), apply.part);
         let Some(status) = error.status() else { return fail(&target, error, outcomes) };
         if apply.resource_version.is_none() && status.code == 409 {
-            // The object exists. A managed one is updated next time; an unmanaged one stays.
+            // The object to create already exists. A managed one is updated in the next reconcile; an unmanaged one stays.
             let flow = self.check_owner(&target, outcomes).await;
             if let Some(EffectOutcome::Deleted(_)) = outcomes.last() {
-                // It does not exist, so the conflict has another cause, such as a concurrent quota update.
+                // The object does not exist, so the conflict has another cause, such as a concurrent quota update.
                 outcomes.push(EffectOutcome::Conflict);
             }
             return flow;
@@ -377,7 +378,8 @@ pub(super) fn is_refusal(status: &Status) -> bool {
     match status.code {
         408 | 409 | 429 => false,
         400..500 => !is_allocator_not_ready(status),
-        // A failing webhook, or an API server that is older than the one whose schema was read.
+        // Status 500 counts as a rejection if it comes from a failing webhook, or from an API server that is older than the
+        // one whose schema was read.
         500 => status.message.contains("webhook") || status.message.contains("not declared in schema"),
         _ => false,
     }

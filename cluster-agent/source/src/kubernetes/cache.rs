@@ -7,7 +7,7 @@ use sealane_agent_model::index::{FieldError, FieldErrors, IndexChange, IndexedOb
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 
-/// There may be as many problems as objects.
+/// The maximum number of problems with objects that are reported. Without a limit there could be one per object.
 const MAX_REPORTED_PROBLEMS: usize = 1_000;
 
 /// The state of all watched kinds.
@@ -23,7 +23,7 @@ pub(super) struct KubernetesSourceState {
 #[derive(Debug, Default)]
 struct WatchedKindState {
     objects: BTreeMap<ObjectName, TrackedObject>,
-    /// The number of the current or last list.
+    /// The sequence number of the current or last list of this kind.
     list: u32,
     listed: bool,
     failure: Option<String>,
@@ -34,9 +34,9 @@ struct WatchedKindState {
 #[derive(Debug)]
 struct TrackedObject {
     version: Box<str>,
-    /// The number of the last list that contained it.
+    /// The sequence number of the last list that contained the object.
     list: u32,
-    /// Whether it was sent to the index.
+    /// Whether the object was sent to the cluster index.
     sent: bool,
 }
 
@@ -62,7 +62,7 @@ impl Default for KubernetesSourceState {
 impl KubernetesSourceState {
     /// Applies a watch event.
     pub(super) fn on(&mut self, kind: WatchedKind, event: ListWatchEvent) {
-        // The entry always exists.
+        // Every watched kind has an entry from the start, so no default is ever inserted.
         let state = self.kinds.entry(kind).or_default();
         state.on(kind, event, &mut self.pending);
     }
@@ -71,7 +71,8 @@ impl KubernetesSourceState {
     pub(super) fn drain_events(&mut self) -> Vec<SourceEvent> {
         let out = std::mem::take(&mut self.pending);
         let mut events = Vec::new();
-        // Send this before the changes. Only the slice watch counts: endpoints are still tracked if pods cannot be read.
+        // Send `EndpointWatchDown` before the changes. Only the EndpointSlice watch counts: endpoints are still tracked if
+        // pods cannot be read.
         let endpoint_watch_down = self.kinds.get(&WatchedKind::Slice).is_some_and(|k| k.failure.is_some());
         if std::mem::replace(&mut self.endpoint_watch_down, endpoint_watch_down) != endpoint_watch_down {
             events.push(SourceEvent::EndpointWatchDown(endpoint_watch_down));

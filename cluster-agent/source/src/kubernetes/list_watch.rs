@@ -1,4 +1,4 @@
-//! Lists and watches one kind, forever.
+//! Lists and watches one Kubernetes kind, forever: the counterpart of the reflector in a client-go informer.
 //!
 //! A list uses a streaming watch with initial events where the server supports it, and pagination elsewhere. Both read the
 //! latest state, never a server cache, so an object missing from a list is deleted. [`plan_recovery`] decides what follows a
@@ -25,11 +25,12 @@ use tokio::time::{Instant, timeout};
 /// The backoff range after an error response.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// The maximum backoff while the server is unreachable. It is short, because retries cost nothing and changes are waiting.
+/// The maximum backoff while the API server is unreachable. It is short, because such retries put no load on the server and
+/// changes are waiting.
 const MAX_UNREACHABLE_BACKOFF: Duration = Duration::from_secs(1);
 const LIST_PAGE_SIZE: u32 = 500;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A watch that ends sooner is restarted with backoff.
+/// A watch that ends sooner than this is restarted with backoff.
 const MIN_HEALTHY_WATCH_PERIOD: Duration = Duration::from_secs(5);
 /// The bookmark annotation that ends a watch's initial events.
 const INITIAL_EVENTS_END_ANNOTATION: &str = "k8s.io/initial-events-end";
@@ -58,7 +59,7 @@ pub(super) enum ListWatchEvent {
 pub(super) struct ParsedObject {
     pub(super) name: ObjectName,
     pub(super) version: Box<str>,
-    /// `None` if the object is rejected.
+    /// The converted object. The outer `None` means that it is rejected; the inner `None` means that the agent ignores it.
     pub(super) part: Option<Option<IndexedObject>>,
     /// The object's validation problems.
     pub(super) problems: Vec<SourceProblem>,
@@ -120,7 +121,7 @@ fn plan_recovery(at: ListWatchPhase, failure: &ListWatchError) -> RecoveryPlan {
     };
     match failure {
         ListWatchError::Expired => answer(RecoveryAction::List, at == ListWatchPhase::Paging),
-        // List at the next path. An incomplete list deletes nothing.
+        // List again at the kind's next API path (another version). An incomplete list deletes nothing.
         ListWatchError::NotFound => RecoveryPlan { next_path: true, ..answer(RecoveryAction::List, true) },
         ListWatchError::Unsupported if at == ListWatchPhase::Streaming => {
             RecoveryPlan { use_paging: true, ..answer(RecoveryAction::List, false) }
@@ -183,7 +184,8 @@ impl ListWatchError {
     }
 }
 
-/// The endless event stream of a kind. It relists whenever `restored` changes, since no watch can resume then.
+/// The endless event stream of a kind. It relists whenever `restored` signals a restore of the API server, since no watch
+/// can resume then.
 pub(super) fn follow<T: SlimObject>(
     client: Client,
     restored: watch::Receiver<u64>,
@@ -255,7 +257,7 @@ enum ListWatchState<T> {
     Streaming(RawWatchStream<T>),
     /// A paginated list is in progress: the rest of the current page, and the continue token or the list's version.
     ObjectListPage { items: std::vec::IntoIter<T>, then: NextPage },
-    /// A watch starts after this version.
+    /// The next watch starts after this resource version.
     Resume(String),
     /// A watch is running, and has delivered everything up to this version.
     Watching { version: String, events: RawWatchStream<T>, began: Instant },
@@ -293,7 +295,8 @@ impl<T: SlimObject> ListWatcher<T> {
     }
 
     async fn advance(&mut self, state: ListWatchState<T>) -> (Option<ListWatchEvent>, ListWatchState<T>) {
-        // Use discovery first: without list permission, a list does not reveal whether the kind exists.
+        // Check an optional kind with API discovery first: without list permission, a list does not reveal whether the kind
+        // exists.
         let begins = matches!(state, ListWatchState::Begin);
         if let Some(group) = T::KIND.optional()
             && begins

@@ -25,12 +25,12 @@ pub(super) trait SlimObject: DeserializeOwned + Clone + Send + 'static {
     /// The object's metadata.
     fn metadata(&self) -> &SlimMetadata;
 
-    /// The service that it belongs to, if any.
+    /// The service that the object belongs to, if any.
     fn service(&self) -> Option<ServiceKey> {
         None
     }
 
-    /// Converts it for the index and records dropped fields; `None` for an irrelevant object.
+    /// Converts the object for the index and records dropped fields; `None` for an object that the agent ignores.
     fn into_indexed(self, flaws: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError>;
 }
 
@@ -60,7 +60,7 @@ impl SlimMetadata {
     }
 
     fn is_managed(&self, label: &str) -> bool {
-        // Objects that the sink labelled are imports, and must not be exported again.
+        // Objects with the agent's managed-by label were written for imports, and must not be exported again.
         self.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|by| by == MANAGER_NAME)
     }
 
@@ -99,7 +99,7 @@ pub(super) struct SlimNode {
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct SlimServiceExport {
     metadata: SlimMetadata,
-    /// Untyped, so that a schema violation affects only this object and does not break the watch.
+    /// The spec, untyped so that a schema violation affects only this object and does not break the watch.
     #[serde(default)]
     spec: Option<serde_json::Value>,
 }
@@ -141,7 +141,7 @@ pub(super) struct SlimAccessPolicy {
     metadata: SlimMetadata,
     #[serde(default)]
     spec: Option<serde_json::Value>,
-    /// The CRD preserves unknown fields: one may be a misplaced part of the spec.
+    /// All other top-level fields. The CRD preserves unknown fields, and one may be a misplaced part of the spec.
     #[serde(flatten)]
     rest: serde_json::Map<String, serde_json::Value>,
 }

@@ -30,13 +30,13 @@ pub(super) enum ParsedDocument {
     },
     /// An unusable document.
     Invalid {
-        /// The object that it describes, as far as known.
+        /// The object that the document describes, as far as known.
         about: DocumentSubject,
         /// The service that the document belongs to, if known.
         service: Option<ServiceKey>,
         /// The invalid field.
         field: String,
-        /// Why it is invalid.
+        /// Why the document is invalid.
         reason: String,
     },
 }
@@ -48,9 +48,9 @@ pub(super) enum DocumentSubject {
     Object(IndexedObjectKey),
     /// An object that the agent ignores.
     Other(String),
-    /// An object of an unknown kind. It may mean any object with this name, namespaced or not.
+    /// The document has a name but an unknown kind. It may describe any object with that name, namespaced or not.
     Named([String; 2]),
-    /// Unknown: it may mean any object.
+    /// The document has no readable name, so it may describe any object.
     Unknown,
 }
 
@@ -60,7 +60,8 @@ pub(super) struct RetainedObjects {
     objects: BTreeSet<IndexedObjectKey>,
     names: BTreeSet<String>,
     all: bool,
-    /// Any error may hide an AccessPolicy, and a policy that disappears leaves its pods unprotected.
+    /// Whether all of the file's AccessPolicies are retained. Any error may hide a policy, and a policy that disappears
+    /// leaves its pods unprotected.
     policies: bool,
 }
 
@@ -102,7 +103,7 @@ struct DocumentHeader {
 struct DocumentHeaderMeta {
     name: String,
     namespace: Option<String>,
-    /// Untyped: invalid labels are reported by the code that needs them.
+    /// The labels, untyped: invalid labels are reported by the code that needs them.
     labels: serde_json::Value,
 }
 
@@ -207,7 +208,7 @@ fn parse_document(text: &str, is_json: bool) -> ParsedDocument {
 /// Fast path for the kinds that change most, EndpointSlices and Pods: parses once if a line states the kind, unless that
 /// line is inside a string. Everything else, and any error, takes the slow path.
 fn parse_fast_path(text: &str, field_errors: &mut FieldErrors) -> Option<IndexedObject> {
-    // It may be an unrendered template.
+    // Text with `{{` may be an unrendered template, so leave it to the slow path.
     if text.contains("{{") {
         return None;
     }
@@ -289,8 +290,8 @@ fn damaged_json(text: &str) -> Option<FieldError> {
     Some(FieldError::new("", format!("is not valid JSON: {message} (line {line}, column {column})")))
 }
 
-/// Recovers the header of a damaged document, if the damage is elsewhere. Two merged objects have it twice, and then it is
-/// ambiguous.
+/// Recovers the header (`apiVersion`, `kind` and `metadata`) of a damaged document, if the damage is elsewhere. Returns
+/// `None` if two merged objects make the header ambiguous.
 fn recover_header(text: &str) -> Option<DocumentHeader> {
     let entries = entries(text);
     let metadata = unique_entry(&entries, "metadata")?;
@@ -451,7 +452,7 @@ impl DocumentHeader {
         }))
     }
 
-    /// Whether it is an AccessPolicy, perhaps misspelled. The only other kind in Sealane's API group is Admission.
+    /// Whether the document is an AccessPolicy, perhaps misspelled. The only other kind in Sealane's API group is Admission.
     fn resembles_policy(&self) -> bool {
         let is_sealane_group = self.api_version.to_lowercase().starts_with("sealane.");
         (is_sealane_group && !["Admission", "AdmissionList"].contains(&self.kind.as_str()))

@@ -30,9 +30,10 @@ type FileStamp = (u64, u64, i64, i64);
 
 #[derive(Debug, Default)]
 struct ManifestFileState {
-    /// The stamp at the last read; for a symlink, that of its target. `None` if it does not exist.
+    /// The inode, size and modification time at the last read; for a symlink, those of its target. `None` if the file does
+    /// not exist.
     stamp: Option<FileStamp>,
-    /// Whether it is a symlink. No notification reports changes to its target.
+    /// Whether the file is a symlink. No notification reports changes to its target.
     is_link: bool,
     /// Since when the file has been missing or empty. Its content applies until the grace period ends.
     missing_since: Option<Instant>,
@@ -61,7 +62,8 @@ pub struct ManifestDirectory {
     deleted_with_policies: BTreeSet<String>,
     /// Symlinks whose target changed since the last read, with the stamp at the last check.
     changed_links: BTreeMap<String, Option<FileStamp>>,
-    /// How long a file must be missing to count as deleted. Zero unless a loop checks again later.
+    /// How long a file must be missing to count as deleted. It is zero unless the watch loop runs, which checks missing
+    /// files again later.
     pub(super) deletion_grace_period: Duration,
     /// The files that describe each object. The first one wins.
     owners: BTreeMap<IndexedObjectKey, BTreeSet<String>>,
@@ -71,7 +73,7 @@ pub struct ManifestDirectory {
     problems_changed: bool,
     /// The limit on the number of files.
     pub(super) max_files: usize,
-    /// The first file that was skipped because of the limit.
+    /// The first file that was skipped because of `max_files`.
     first_skipped: Option<String>,
     changed: BTreeSet<IndexedObjectKey>,
     backups: Option<ManifestBackups>,
@@ -152,7 +154,8 @@ impl ManifestDirectory {
         self.problems_changed |= self.unlisted != unlisted;
         (self.folders, self.unlisted) = (folders, unlisted);
         let gone: Vec<String> = self.files.keys().filter(|n| !names.contains(*n)).cloned().collect();
-        // Known files, including those of a previous process, count first towards the limit.
+        // Known files, including those that a previous process backed up, take precedence over new files at the `max_files`
+        // limit.
         let is_known = |name: &String| self.files.contains_key(name) || self.unread_backups.contains(name);
         let (existing, new): (Vec<String>, Vec<String>) = names.into_iter().partition(is_known);
         let mut wanted = existing.into_iter().chain(new);
@@ -175,8 +178,8 @@ impl ManifestDirectory {
         Ok(())
     }
 
-    /// The symlinks whose target has changed. A target must have the same stamp in two checks, since it may be mid-write. An
-    /// empty one waits longer, since its writer may have just begun.
+    /// The symlinks whose target has changed. A target must have the same inode, size and modification time in two checks,
+    /// since it may be mid-write. An empty target waits longer, since its writer may have just begun.
     pub(super) fn changed_links(&mut self) -> BTreeSet<PathBuf> {
         let before = std::mem::take(&mut self.changed_links);
         let mut settled = BTreeSet::new();
@@ -218,7 +221,8 @@ impl ManifestDirectory {
         due.filter(|path| !is_being_written(path)).collect()
     }
 
-    /// Restarts the grace period of missing files: a directory that just came back may still be filled.
+    /// Restarts the deletion grace period of missing files: a directory that just reappeared may still be receiving its
+    /// files.
     pub(super) fn directory_is_back(&mut self) {
         for file in self.files.values_mut() {
             file.missing_since = file.missing_since.map(|_| Instant::now());
@@ -242,7 +246,7 @@ impl ManifestDirectory {
         self.files.get(name).is_some_and(|file| file.missing_since.is_some())
     }
 
-    /// The file that wins for an object: the first that exists, or else the first.
+    /// The file whose definition of an object applies: the first of `owners` that exists, or else the first.
     fn effective_owner<'a>(&self, owners: &'a BTreeSet<String>) -> Option<&'a String> {
         owners.iter().find(|&owner| !self.is_missing(owner)).or_else(|| owners.first())
     }
@@ -351,7 +355,7 @@ impl ManifestDirectory {
         self.files.len() < self.max_files
     }
 
-    /// Whether a file that was skipped because of the limit can be read now.
+    /// Whether a file that was skipped because of `max_files` can be read now.
     pub(super) fn has_capacity_again(&self) -> bool {
         self.first_skipped.is_some() && self.has_capacity()
     }

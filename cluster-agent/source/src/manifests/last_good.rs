@@ -15,7 +15,7 @@ use std::path::PathBuf;
 /// The backups to write: a file's effective content, or `None` if it was deleted.
 pub(super) type PendingBackups = BTreeMap<String, Option<String>>;
 
-/// A backup holds a file plus the previous versions of its invalid documents.
+/// The maximum size of a backup, which holds a file plus the previous versions of its invalid documents.
 const MAX_BACKUP_BYTES: u64 = 2 * MAX_MANIFEST_BYTES;
 
 /// The backup directory. Backups have the names of their files.
@@ -29,7 +29,7 @@ impl ManifestBackups {
     /// Fails if the directory cannot be created or listed.
     pub(super) fn open(directory: PathBuf) -> io::Result<(Self, BTreeSet<String>)> {
         DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        // No folder limit: above it, both old and new folders have backups.
+        // List the backups without the `MAX_FOLDERS` limit: both old and new folders have backups, so there may be more.
         let names = list(&directory, Some(usize::MAX))?.names;
         Ok((ManifestBackups(directory), names))
     }
@@ -53,7 +53,7 @@ impl ManifestBackups {
                     error = describe_io_error(&error),
                     "cannot back up a manifest: a restarted agent needs the backup if the manifest becomes invalid"
                 );
-                // No backup is better than a stale one, which would revive deleted objects.
+                // Delete the stale backup, because it would revive deleted objects.
                 let _ = self.forget(name);
             }
         }
@@ -66,7 +66,7 @@ impl ManifestBackups {
         if let Some(folder) = path.parent() {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         }
-        // Hidden, so that it is never taken for a backup.
+        // Use a hidden temporary file, so that it is never taken for a backup.
         let mut hidden = OsString::from(".");
         hidden.push(path.file_name().unwrap_or_default());
         let temporary = path.with_file_name(hidden);

@@ -78,7 +78,8 @@ pub(super) fn refuse_unsafe_updates(
                 Some(FieldError::new("", "the next document is invalid, and may be the rest of this one"))
             }
             Some(IndexedObject::Policy(_, previous)) => unsafe_update(policy, previous, field_errors),
-            // It may be the lost policy, with an error in its name or namespace.
+            // A policy disappeared from this file. This new one may be the same policy, with an error in its name or
+            // namespace.
             _ if loses_policy => first_policy_error(field_errors, |_| true)
                 .or_else(|| policy.is_noop().then(|| FieldError::new("spec", "has neither rules nor mtls"))),
             _ => None,

@@ -123,7 +123,7 @@ fn expand_list<'a>(piece: ObjectText<'a>, depth: usize, limit: usize, pieces: &m
     let items = items.filter(|items| !items.is_empty() || !piece.text.contains("spec"));
     let Some(items) = items else { return pieces.push(piece) };
     for (at, ListItemText { text, lines }) in items.into_iter().enumerate() {
-        // Above the limit, further items need not be collected.
+        // Above `limit` objects the file is rejected, so further items need not be collected.
         if is_blank(&text) || pieces.len() > limit {
             continue;
         }
@@ -221,7 +221,7 @@ impl<'a> ImpliedItemType<'a> {
         let indent = &first[..first.len() - first.trim_start().len()];
         let ImpliedItemType { api_version, kind } = self;
         let text = format!("{indent}apiVersion: {api_version}\n{indent}kind: {kind}\n{}", item.text);
-        // At least two lines precede any item, so this never saturates.
+        // Subtract the two added lines. At least two lines precede any item, so this never saturates.
         ListItemText { text, lines: item.lines.saturating_sub(2) }
     }
 }
@@ -280,7 +280,7 @@ pub(super) fn json_comment_line(text: &str) -> Option<usize> {
             (Some(b'"'), b'\\') => at += 1,
             (Some(open), close) if open == *close => quote = None,
             (None, b'"' | b'\'') => quote = Some(*byte),
-            // A URL also has two slashes, but no separator before them.
+            // The `//` in a URL is not a comment: it has no whitespace or separator before it.
             (None, b'/') if matches!(bytes.get(at + 1), Some(b'/' | b'*')) => {
                 let is_apart = |before: &u8| before.is_ascii_whitespace() || b"{}[],".contains(before);
                 if at == 0 || bytes.get(at - 1).is_some_and(is_apart) {

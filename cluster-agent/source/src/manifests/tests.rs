@@ -131,7 +131,7 @@ fn invalid_field_is_named_and_object_keeps_last_version() {
     }
 }
 
-/// A template produces this when no namespace is set.
+/// A template produces an empty namespace when none is set.
 #[test]
 fn empty_namespace_means_default_even_with_other_errors() {
     let unset = SERVICE.replace("namespace: shop", "namespace: \"\"");
@@ -272,7 +272,7 @@ async fn file_deleted_or_renamed_and_rewritten_removes_nothing() {
         }
     };
     assert_eq!(next().await, ["+Service shop/web"]);
-    // Long enough for the notification to arrive.
+    // The pause is long enough for the file system notification to arrive.
     let pause = Duration::from_millis(100);
     fs::remove_file(&path).unwrap();
     tokio::time::sleep(pause).await;
@@ -858,7 +858,7 @@ fn damaged_document_retains_only_its_own_object_if_identifiable() {
         (other.to_owned(), vec!["-Pod shop/web-0", "-Service shop/web"]),
         // No Service can have this name.
         (SERVICE.replace("name: web", "name: web.v2"), vec!["-Pod shop/web-0", "-Service shop/web"]),
-        // It may be any object with this name.
+        // With a misspelled kind, the document may describe any object with this name.
         (SERVICE.replace("kind: Service", "kind: Servcie"), vec!["-Pod shop/web-0"]),
         // The object cannot be identified.
         (SERVICE.replace("{name: web, namespace: shop}", "\n  name: web\n  namespace shop"), vec![]),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 
-/// On overflow, everything is rescanned instead.
+/// The capacity of the file notification queue. On overflow, the whole directory is rescanned instead.
 const EVENT_QUEUE_CAPACITY: usize = 1_024;
 
 pub(super) const DIRECTORY_LOST_REASON: &str = "the directory was removed, renamed or replaced";
@@ -22,9 +22,9 @@ pub(super) const DIRECTORY_LOST_REASON: &str = "the directory was removed, renam
 pub(super) enum DirectoryChange {
     /// These files changed.
     Paths {
-        /// Closed after writing, or renamed into place.
+        /// The files that were closed after writing, or renamed into place.
         written: BTreeSet<PathBuf>,
-        /// Deleted or renamed away, perhaps to be rewritten.
+        /// The files that were deleted or renamed away, perhaps to be rewritten.
         removed: BTreeSet<PathBuf>,
     },
     /// Any file may have changed, so the whole directory must be read.
@@ -35,9 +35,9 @@ pub(super) enum DirectoryChange {
 
 /// A file system watch on one directory. Dropping it ends the watch.
 pub(super) struct DirectoryWatcher {
-    /// Absolute, like the paths in notifications.
+    /// The watched directory. The path is absolute, like the paths in notifications.
     directory: PathBuf,
-    /// The directory's identity when the watch began.
+    /// The directory's device and inode numbers when the watch began.
     id: DirectoryId,
     /// The watched subfolders and their identities; `None` if recursion is off.
     folders: Option<BTreeMap<PathBuf, DirectoryId>>,
@@ -91,7 +91,7 @@ impl DirectoryWatcher {
             };
             if !delivered {
                 lost.store(true, Ordering::SeqCst);
-                // A full channel wakes the reader anyway.
+                // Send an event to wake the reader. If the channel is full, the reader wakes anyway.
                 let _ = sender.try_send(Event::new(EventKind::Other));
             }
         })?;
@@ -118,7 +118,7 @@ impl DirectoryWatcher {
             wanted.iter().filter_map(|folder| Some((folder.clone(), directory_id(folder).ok()?))).collect();
         // Unwatch first, because a renamed folder keeps the same watch.
         for folder in folders.iter().filter(|(folder, id)| wanted.get(*folder) != Some(id)) {
-            // The watch may have ended with its folder.
+            // Ignore errors: the watch may have ended when its folder was deleted.
             let _ = self.watcher.unwatch(folder.0);
         }
         let (mut added, mut unwatched) = (false, None);
@@ -153,7 +153,7 @@ impl DirectoryWatcher {
             }
             // A Kubernetes volume swaps the link `..data`, which changes all files at once.
             everything |= event.paths.iter().any(|p| name(p).starts_with(".."));
-            // Only a listing reports a name that is not UTF-8.
+            // Rescan for a file name that is not UTF-8: only a directory listing reports that problem.
             everything |=
                 event.paths.iter().any(|p| p.file_name().is_some_and(|name| name.to_str().is_none()));
             everything |= self.folders.as_ref().is_some_and(|folders| touches_folder(&event, folders));
@@ -192,7 +192,7 @@ fn name(path: &Path) -> std::borrow::Cow<'_, str> {
     path.file_name().map(|n| n.to_string_lossy()).unwrap_or_default()
 }
 
-/// Whether a folder was created or removed. For a rename, only the name gives a hint.
+/// Whether an event may be about a created, removed or renamed folder. A rename counts if a name is not that of a manifest.
 fn is_of_folder(event: &Event) -> bool {
     let may_be = |path: &PathBuf| manifest_name(Path::new(&*name(path))).is_none();
     match event.kind {

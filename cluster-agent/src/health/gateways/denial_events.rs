@@ -15,11 +15,13 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// How often a refusal is reported again, and its maximum age. An API server keeps Events for an hour.
+/// How often the same refused call is reported again, and the age after which it is no longer reported. An API server keeps
+/// Events for an hour.
 const REPEAT_INTERVAL_MS: u64 = 3_600_000;
-/// Keeps a caller with many addresses from flooding the cluster with Events.
+/// The maximum number of refused calls reported per `REPEAT_INTERVAL_MS`. It keeps a caller with many addresses from
+/// flooding the cluster with Events.
 const MAX_REPORTS_PER_INTERVAL: usize = 64;
-/// Throttles the checks, because proxies report constantly.
+/// The minimum interval between checks for refused calls, because proxies report constantly.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When each refusal was last reported.

@@ -1,6 +1,6 @@
 //! Discovers the gateways' external addresses from their Service, unless they are configured.
 //!
-//! [`addresses`] decides: first the annotation, then the load balancer, then the gateways' nodes.
+//! [`addresses`] takes them from the Service's annotation, else from its load balancer, else from the gateways' nodes.
 
 use crate::args::parse_gateway;
 use futures::StreamExt;
@@ -147,7 +147,7 @@ fn addresses(
     found
 }
 
-/// Parses `HOST:GATEWAY_PORT_NAME`, or `HOST` with `port` as the default.
+/// Parses `HOST:PORT`, or `HOST` with `port` as the default.
 fn parse_address(text: &str, port: i32) -> Result<GatewayAddress, String> {
     let is_host = !text.contains(':') || without_brackets(text).parse::<IpAddr>().is_ok();
     if is_host { parse_gateway(&format!("{text}:{port}")) } else { parse_gateway(text) }

@@ -1,4 +1,4 @@
-//! Probes with TCP connections which gateway ports this cluster's gateways listen on.
+//! Active health check of this cluster's gateways: TCP probes find out which gateway ports they listen on.
 //!
 //! Invariant: each probe is reset immediately, without sending a byte. That is how a gateway distinguishes it from a call,
 //! even before it knows a new agent's address.
@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Short, because the gateway is in the same cluster.
+/// The connect timeout of a port probe. It is short, because the gateway is in the same cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Enough to probe a thousand ports quickly without burdening a busy gateway.
+/// The limit on concurrent port probes: enough to probe a thousand ports quickly without burdening a busy gateway.
 const MAX_CONCURRENT_PROBES: usize = 32;
 
 /// The inputs and output of the gateway port prober.
@@ -28,7 +28,7 @@ pub struct GatewayPortProber {
     pub ready: watch::Receiver<ReadyGateways>,
     /// The gateway ports to probe.
     pub gateway_ports: watch::Receiver<Arc<GatewayPortMap>>,
-    /// Only the leader probes.
+    /// This replica's role in the leader election. Only the leader probes.
     pub leadership: Leadership,
     /// Publishes the open ports of each gateway.
     pub listening: watch::Sender<Arc<OpenGatewayPorts>>,
@@ -70,7 +70,7 @@ pub async fn run_port_prober(mut prober: GatewayPortProber, stop: CancellationTo
 async fn probe_port(probe: PortProbe) -> (PortProbe, bool) {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect((probe.gateway, probe.port))).await;
     let Ok(Ok(stream)) = connected else { return (probe, false) };
-    // If this fails, the gateway at worst reports a denied caller.
+    // Close the probe with a TCP reset. If that fails, the gateway at worst reports a denied caller.
     let _ = stream.set_zero_linger();
     (probe, true)
 }

@@ -32,7 +32,7 @@ pub(super) struct PortProbe {
 /// The state of one probe.
 #[derive(Debug, Clone, Copy)]
 struct PortProbeState {
-    /// The last result.
+    /// Whether the port was open at the last probe; `None` before the first result.
     listens: Option<bool>,
     /// The delay after the next failure.
     backoff: Duration,
@@ -55,7 +55,7 @@ pub(super) struct PortProbeSchedule {
     ports: BTreeSet<u16>,
     states: BTreeMap<PortProbe, PortProbeState>,
     due: BTreeSet<(Instant, PortProbe)>,
-    /// The counter for pod incarnations.
+    /// Counts gateway pods, to give each a unique `incarnation`.
     pods: u64,
     changed: bool,
 }

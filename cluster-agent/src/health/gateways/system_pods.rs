@@ -32,7 +32,7 @@ pub type ReadyGateways = BTreeMap<IpAddr, Option<String>>;
 /// Publishes information about the cluster's pods to other components.
 #[derive(Debug, Clone, Default)]
 pub struct PodInfoPublisher {
-    /// `None` outside Kubernetes.
+    /// Sealane's own Service and ServiceAccounts; `None` outside Kubernetes.
     pub system_workloads: Option<SystemWorkloads>,
     /// Publishes the map from source addresses to workloads.
     pub origins: watch::Sender<WorkloadOrigins>,

@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 
 /// How long an endpoint may take to accept and close a connection: slightly less than the probe interval.
 const ROUTINE_PROBE_TIMEOUT: Duration = Duration::from_millis(900);
-/// The timeout of a decisive probe, which is sent only once. It allows for a TCP retransmission after a second.
+/// The timeout of a decisive probe, which is sent only once instead of every round. It allows for a TCP retransmission after
+/// a second.
 const DECISIVE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many decisive probes start immediately, and the delay after which the others start if no process has responded.
 const INITIAL_DECISIVE_PROBES: usize = 3;

@@ -1,10 +1,12 @@
-//! The probe state of one cluster: which endpoints to probe next, in which mode, and what the responses prove.
+//! Active health check state for one peer cluster: which endpoints to probe next, in which mode, and what the responses
+//! prove.
 //!
-//! Pure; a round is about a second. While the cluster's lease is live, any response proves that it is up, including a
-//! refused connection to port 0, where nothing can listen. After the lease expires a refusal proves nothing, because the
-//! kernel also refuses while processes hang. Then a process must send data or close the half-closed connection. Robust
-//! endpoints are probed as usual. Delicate ones get a decisive check only while some kernel responds and no process does, at
-//! most [`MAX_DECISIVE_CHECKS`] times until the lease is live again. Between checks the last result applies.
+//! This module does no I/O. A probe round takes about a second. While the peer's lease is live, any response proves that the
+//! peer is up, including a refused connection to port 0, where nothing can listen. After the lease expires a refusal proves
+//! nothing, because the kernel also refuses while processes hang. Then a process must send data or close the half-closed
+//! connection. Robust endpoints (which empty connections do not harm) are probed as usual. Delicate ones (which they may
+//! harm) get a decisive check, a probe of their real port, only while some kernel responds and no process does, and at most
+//! [`MAX_DECISIVE_CHECKS`] times until the lease is live again. Between decisive checks the last result applies.
 //!
 //! A timeout counts only for endpoints that responded before: one that a NetworkPolicy has always hidden is no evidence.
 
@@ -15,11 +17,14 @@ use std::net::SocketAddr;
 
 /// How many endpoints of a cluster are probed per round, and remembered.
 const TARGETS_PER_ROUND: usize = 3;
-/// How many more are probed if none responds, so that three deleted pods do not look like a dead cluster.
+/// How many extra endpoints are probed per round if no known endpoint responds, so that three deleted pods do not look like
+/// a dead cluster.
 const EXTRA_TARGETS_PER_ROUND: usize = 12;
-/// How often delicate endpoints are probed on their real port until the lease is live again.
+/// The maximum number of decisive checks (probes of delicate endpoints on their real port) until the peer's lease is live
+/// again.
 const MAX_DECISIVE_CHECKS: u32 = 5;
-/// The rounds between the first two decisive checks, by the first one's result. Each later pause is ten times longer.
+/// Probe rounds between the first and second decisive check, depending on whether the first succeeded. Each later pause is
+/// ten times longer.
 const RECHECK_ROUNDS_AFTER_SUCCESS: u32 = 60;
 const RECHECK_ROUNDS_AFTER_FAILURE: u32 = 3;
 /// A failed decisive check counts as this many failed rounds, because it lasts two rounds and covers many endpoints.
@@ -29,14 +34,14 @@ const MAX_LISTED_ADDRESSES: usize = 5;
 /// The state of a peer cluster's lease, according to the view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PeerLeaseState {
-    /// The servers receive its agent's heartbeats.
+    /// The federation servers receive heartbeats from the peer cluster's agent.
     Live,
     /// The lease has expired.
     Lapsed,
 }
 
 impl PeerLeaseState {
-    /// The lease state that a standing implies.
+    /// Maps a cluster's `Standing` to its lease state: suspect and withdrawn clusters have an expired lease.
     #[must_use]
     pub(super) fn of(standing: Standing) -> Self {
         match standing {
@@ -49,9 +54,9 @@ impl PeerLeaseState {
 /// How an endpoint is probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProbeMode {
-    /// Harmlessly: a delicate endpoint is probed on port 0, so its process sees nothing.
+    /// The harmless mode: a delicate endpoint is probed on port 0, so its process sees no connection.
     Routine,
-    /// On the process's real port, even if it is delicate.
+    /// Probes the real port, even if an empty connection may harm the endpoint's process.
     Decisive,
 }
 
@@ -108,7 +113,7 @@ impl ProbeResponse {
 pub(super) struct RoundVerdict {
     /// The shortest round-trip time in microseconds, or why the cluster is considered down.
     pub(super) result: Result<u32, String>,
-    /// How many rounds this verdict counts as.
+    /// How many probe rounds this verdict counts as. A failed decisive check counts as several.
     pub(super) rounds: usize,
 }
 
@@ -120,8 +125,8 @@ enum DecisiveResult {
     Silence,
 }
 
-/// The probe state that is persisted across restarts. Without it, an agent that starts while a cluster is down would have
-/// nothing to probe, and would restart the count of checks.
+/// The probe state that is persisted across restarts. Without it, an agent that starts while a peer cluster is down would
+/// have no endpoint to probe, and would reset the count of decisive checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ProbeHistory {
     /// Up to [`TARGETS_PER_ROUND`] endpoints that responded to routine probes, robust ones first.
@@ -134,7 +139,7 @@ pub struct ProbeHistory {
 }
 
 impl ProbeHistory {
-    /// Converts the legacy format, which has only addresses. They all count as delicate.
+    /// Converts the legacy history format, which has only addresses. Every address gets `ProbeTolerance::Delicate`.
     #[must_use]
     pub fn of_addresses(answered: &[SocketAddr]) -> Self {
         let target = |at: &SocketAddr| ProbeEndpoint { at: *at, program: ProbeTolerance::Delicate };
@@ -145,7 +150,7 @@ impl ProbeHistory {
     }
 }
 
-/// The strongest response of the last round.
+/// The strongest sign of life in the last probe round: none, a kernel's refusal, or a process's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 enum BestResponse {
     #[default]
@@ -180,13 +185,13 @@ impl ClusterWitness {
         &self.history
     }
 
-    /// Resets the decisive checks, because the lease is live again.
+    /// Resets the count and result of decisive checks, because the peer's lease is live again.
     pub(super) fn reset_checks(&mut self) {
         (self.history.looks, self.history.found) = (0, None);
     }
 
     /// The probes of the next round. If no endpoint is eligible, as for a withdrawn cluster, uses those that responded
-    /// before. A decisive check counts as soon as it is returned.
+    /// before. A decisive check counts toward its limit as soon as its probes are returned.
     pub(super) fn next_probes(
         &mut self,
         eligible: &[ProbeEndpoint],
@@ -213,7 +218,8 @@ impl ClusterWitness {
         routine.chain(decisive.iter().copied().map(probe(ProbeMode::Decisive))).collect()
     }
 
-    /// The endpoints that responded before. If none responds, adds a rotating selection of others.
+    /// The targets of routine probes: the endpoints that responded before, plus a rotating selection of others after a round
+    /// without any response.
     fn routine_targets(&self, known: &[ProbeEndpoint], others: &[ProbeEndpoint]) -> Vec<ProbeEndpoint> {
         let is_robust = |target: &ProbeEndpoint| target.program == ProbeTolerance::Robust;
         let more = if self.failed_rounds > 0 {
@@ -225,7 +231,8 @@ impl ClusterWitness {
         } else if known.len() < TARGETS_PER_ROUND {
             rotating_window(others, 0, TARGETS_PER_ROUND - known.len())
         } else if !known.iter().any(is_robust) {
-            // Look for a robust endpoint: it spares the delicate ones a decisive check when the lease expires.
+            // Look for a robust endpoint: with one, the delicate endpoints need no probe of their real port when the peer's
+            // lease expires.
             let robust: Vec<ProbeEndpoint> = others.iter().copied().filter(is_robust).collect();
             rotating_window(&robust, self.round, 1)
         } else {
@@ -258,8 +265,8 @@ impl ClusterWitness {
         known.iter().copied().chain(rotating_window(others, from, EXTRA_TARGETS_PER_ROUND)).collect()
     }
 
-    /// The verdict of a round; `None` if it is no evidence. `answers` omits probes that were cancelled after a process
-    /// responded.
+    /// The verdict of a probe round; `None` if the round proves nothing. `answers` omits probes that were cancelled after a
+    /// process responded.
     pub(super) fn evaluate(
         &mut self,
         lease: PeerLeaseState,

@@ -17,19 +17,20 @@ const MAX_TARGETS_PER_CLUSTER: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum ProbeTolerance {
-    /// Unharmed: an inbound proxy, or a port declared as HTTP/1.1. Browsers open such idle connections routinely, whereas a
-    /// request would be logged, counted and perhaps rejected.
+    /// Unharmed by empty connections: an inbound proxy, or a port declared as HTTP/1.1. Browsers open such idle connections
+    /// routinely, whereas a request would be logged, counted and perhaps rejected.
     Robust,
-    /// Possibly harmed. MySQL blocks a host after a few such connections, and a TLS server logs an error for each.
+    /// Possibly harmed by empty connections. MySQL blocks a host after a few of them, and a TLS server logs an error for
+    /// each.
     Delicate,
 }
 
 /// An endpoint that can be probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProbeEndpoint {
-    /// The address on which its process listens.
+    /// The address on which the endpoint's process listens.
     pub(super) at: SocketAddr,
-    /// How its process tolerates probes.
+    /// Whether an empty probe connection could harm the endpoint's process.
     pub(super) program: ProbeTolerance,
 }
 

@@ -60,7 +60,7 @@ fn session_answers_want_and_then_sends_changes() {
         ["lanes 0", "bundle", "interest", "export shop/b", "retain shop/b 1", "put shop/b 1", "synced 2"];
     assert_eq!(summarize_write(first), all);
 
-    // Several changes happen meanwhile. They are coalesced into one write after the first is acknowledged.
+    // Several changes happen while a write is in flight. They are coalesced into one write after it is acknowledged.
     let mut later = upload(&[("shop/a", shard(&["a-0", "a-1"])), ("shop/c", shard(&[]))]);
     later.lanes = Arc::new([(name("west"), (LaneVerdict::Down, None))].into());
     assert_eq!(session.next_write(&later), None);
@@ -268,7 +268,7 @@ fn endpoint_removal_is_never_the_last_change_of_a_write() {
     let services: Vec<String> = (0..600).map(|n| format!("shop/s-{n}")).collect();
     let all = |pod: &str| services.iter().map(|s| (s.as_str(), shard(&[pod]))).collect::<Vec<_>>();
     let before = upload(&all("old"));
-    // One extra change makes each service's pair of changes straddle the limit.
+    // One extra change makes each service's pair of changes straddle the limit of changes per write.
     let after = upload(&[vec![("shop/a", shard(&[]))], all("new")].concat());
     let mut session = CatalogUploadSession::begin(before.clone(), wire::Want::default()).unwrap();
     session.next_write(&before);

@@ -1,6 +1,7 @@
 //! The size-limited format in which replicas share their proxies' caller reports. Pure.
 //!
-//! Call counts are omitted and times are rounded, so a constant caller causes one write per [`TIME_ROUNDING_PERIOD_MS`].
+//! Call counts are omitted and times are rounded, so a caller that calls constantly causes only one ConfigMap write per
+//! [`TIME_ROUNDING_PERIOD_MS`].
 
 use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus};
 use sealane_core::time::Millis;
@@ -9,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Times are rounded down to a multiple of this.
 const TIME_ROUNDING_PERIOD_MS: u64 = 300_000;
-/// A live replica rewrites a non-empty report in every rounding period.
+/// The age after which a replica's report is stale. A live replica rewrites a non-empty report in every rounding period.
 const MAX_REPORT_AGE_MS: u64 = 3 * TIME_ROUNDING_PERIOD_MS;
 /// Byte limit for one replica's callers. The ConfigMap holds 1 MiB for all replicas.
 const MAX_CALLS_BYTES: usize = 24_000;
-/// Limit on the listed pods whose sidecar is bypassed. A condition names fewer.
+/// Limit on the listed pods whose sidecar is bypassed. An AccessPolicy condition names fewer pods than this.
 const MAX_UNCAPTURED_PODS: usize = 20;
 
 /// One replica's report.
@@ -57,7 +58,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     }
     let mut bytes_left = MAX_CALLS_BYTES;
     let fits = |call: &ReportedCall| {
-        // Count the following comma.
+        // Add one byte for the comma between JSON array elements.
         let length = serde_json::to_string(call).map_or(MAX_CALLS_BYTES, |text| text.len() + 1);
         let left = bytes_left.checked_sub(length);
         bytes_left = left.unwrap_or_default();

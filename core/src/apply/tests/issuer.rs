@@ -82,7 +82,7 @@ fn a_token_is_used_by_one_key_which_may_retry() {
     assert_eq!(enter(&mut world, TOKEN, 1), joined(1));
     assert_eq!(enter(&mut world, TOKEN, 1), joined(1));
     assert_eq!(code(&enter(&mut world, TOKEN, 2)), RefusalCode::Consumed);
-    // The token stays bound after the admission is updated with other keys, and is refused after it expires.
+    // The token stays bound to its first key after the admission is updated, and is refused after it expires.
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     assert_eq!(code(&enter(&mut world, TOKEN, 2)), RefusalCode::Consumed);
     let old = world.proof("east", TOKEN);

@@ -72,16 +72,16 @@ fn readmission_token_works_only_for_its_member() {
     let (east, west) = (world.id("east"), world.id("west"));
     let token = world.token(TokenScope::Member { id: east });
     let clusters = world.state.clusters.clone();
-    // A caller with the token but no key of the member.
+    // A caller with the token but without a key of the member is refused.
     let other_join = Action::Join { token, key: [9; 32], not_after: LATER };
     let reply = world.run(None, other_join).reply;
     assert!(
         matches!(&reply, Reply::Refused(r) if r.message.contains("admits cluster east again")),
         "{reply:?}"
     );
-    // Another cluster that received the token by mistake.
+    // Another cluster that received the token by mistake is refused.
     assert_eq!(code(&world.run(None, readmit(token, (west, 0), 9)).reply), RefusalCode::Forbidden);
-    // A client with a certificate: only servers may attest a proof.
+    // A readmission from a client with a certificate is refused: only servers may attest the previous key.
     assert_eq!(code(&world.run(agent("east"), readmit(token, (east, 0), 9)).reply), RefusalCode::Forbidden);
     assert_eq!(world.state.clusters, clusters);
     // The token is still usable.
@@ -169,7 +169,7 @@ fn id_reused_after_restore_rejects_previous_owners_keys() {
     let entered = Action::JoinByIssuer { proof, key: [3; 32], not_after: LATER };
     assert_eq!(world.run(None, entered).reply, readmitted(id, 1_797_000_000));
 
-    // Servers at the previous version would compute a different result.
+    // Servers at the previous command version would compute a different result.
     let mut world = restored(4);
     world.join("east");
     assert_eq!(east(&world).generation, 0);

@@ -98,11 +98,11 @@ fn importer_view_truth_table() {
         (true, Some(Up), [None, None], &remote),
         (true, Some(Down), [None, None], &gone),
         (true, Some(Down), [Some(Up), None], &avoided), // The witnesses are tied.
-        (true, Some(Down), [Some(Up), Some(Up)], &avoided), // a false report, or only east is partitioned
+        (true, Some(Down), [Some(Up), Some(Up)], &avoided), // Either east's report is false, or only east is partitioned from west.
         (true, Some(Down), [Some(Down), Some(Up)], &gone),
         (true, Some(Down), [Some(Down), Some(Down)], &gone),
         (true, Some(Up), [Some(Down), None], &remote), // The witnesses are tied.
-        (true, Some(Up), [Some(Down), Some(Down)], &remote), // east reaches west, whatever the others report
+        (true, Some(Up), [Some(Down), Some(Down)], &remote), // East keeps using west if it reaches it, whatever the other clusters report.
         (true, None, [Some(Down), None], &gone),
         (true, None, [Some(Down), Some(Down)], &gone),
         (true, None, [Some(Down), Some(Up)], &remote), // The witnesses are tied.

@@ -65,7 +65,7 @@ pub(super) fn describe_shard(
     id: ClusterId,
     event: ShardEvent,
 ) {
-    // A removed cluster's exports get no entries of their own.
+    // A removed cluster's exports get no history entries: the cluster's removal covers them.
     let Some(cluster) = after.clusters.get(&id).map(|cluster| &cluster.name) else { return };
     let subject = || AffectedObject::Service(service.clone(), Some(cluster.clone()));
     match (before.shard(service, id), after.shard(service, id)) {
@@ -161,7 +161,7 @@ fn specs(then: &ExportSpec, now: &ExportSpec) -> Vec<String> {
     }
     let affinity = |spec: &ExportSpec| (spec.session_affinity, spec.session_affinity_timeout_s);
     // A Service without explicit IP families takes those of its endpoints. Families that appear or vanish with the endpoints
-    // are covered by the endpoint entry.
+    // are covered by the `EndpointsChanged` history entry.
     let has_families = !then.ip_families.is_empty() && !now.ip_families.is_empty();
     let others = [
         (affinity(then) != affinity(now), "its session affinity"),

@@ -45,7 +45,7 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
             (Lease::Lapsed { .. }, Lease::Live { .. }) => {
                 Some((Kind::LeaseRenewed, format!("the agent of {name} sends heartbeats again")))
             }
-            // The session entry covers the first connection.
+            // The first lease needs no history entry: `AgentConnected` covers it.
             _ => None,
         },
         ClusterFact::Gateways if then.gateways != now.gateways => {
@@ -67,8 +67,8 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
             let what = namespaces(&then.interest, &now.interest)?;
             Some((Kind::NamespacesChanged, format!("{name} {what}")))
         }
-        // Probe endpoints are of no interest to readers, and a member's cluster UID arrives with its connection, which has
-        // its own entry.
+        // No history entry for probe endpoints, which do not interest readers, or for a member's cluster UID, which arrives
+        // with the agent's connection and its `AgentConnected` entry.
         _ => None,
     }
 }

@@ -48,7 +48,8 @@ pub(super) fn describe_action(
         Action::OpenSession { cluster, .. } | Action::Close { cluster, .. } => {
             session(described, before, *cluster, after);
         }
-        // The events cover the other actions. Certificate renewals and capacity reports get no entry.
+        // The other actions are described from their state events. Certificate renewals and capacity reports get no history
+        // entry.
         _ => {}
     }
 }
@@ -73,7 +74,7 @@ fn server(described: &mut CommandChanges, before: &State, id: ServerId, after: &
 
 fn administrator(described: &mut CommandChanges, before: &State, action: &AdminAction, after: &State) {
     match action {
-        // The hash shows whether the token is new. It is never recorded.
+        // The token's hash only shows whether the token is new. The hash is never written to the history.
         AdminAction::CreateToken { hash, .. } if !before.tokens.contains_key(hash) => {
             if let Some(token) = after.tokens.get(hash) {
                 token_created(described, &token.scope, after);

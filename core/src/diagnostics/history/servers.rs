@@ -25,7 +25,7 @@ impl ServerHealthTracker {
         servers: &BTreeMap<ServerId, ServerObservation>,
         unanswered: &[ServerId],
     ) -> Vec<HistoryChange> {
-        // A removed server is never reported as returned.
+        // Forget removed servers, so that they are never reported as responding again.
         self.lost.retain(|id| servers.contains_key(id));
         let mut changes = Vec::new();
         for (id, server) in servers {

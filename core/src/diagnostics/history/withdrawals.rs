@@ -1,4 +1,5 @@
-//! Tracks withdrawn clusters for the history. Withdrawal follows from many witness reports, so no single command records it.
+//! Tracks withdrawn clusters for the history. Withdrawal follows from several clusters' lane reports, so no single command
+//! records it.
 
 use super::{HistoryChange, Kind};
 use crate::apply::events::{ClusterFact, StateEvents};
@@ -20,7 +21,7 @@ impl WithdrawnClusters {
         let mut withdrawn = WithdrawnClusters::default();
         let lapsed = state.clusters.keys().copied().filter(|id| has_lapsed(state, *id));
         let lapsed: BTreeSet<ClusterId> = lapsed.collect();
-        // Discard the entries: earlier withdrawals are not changes.
+        // Discard the returned history entries: clusters that are already withdrawn are not new changes.
         withdrawn.update(state, &lapsed);
         withdrawn
     }
@@ -55,7 +56,8 @@ impl WithdrawnClusters {
     }
 }
 
-/// The clusters whose standing may have changed with these events. Witnesses matter only for an expired lease.
+/// The clusters whose standing may have changed with these events. Lane reports on a cluster matter only if its lease
+/// expired.
 pub(super) fn standings_to_recheck(
     before: &State,
     after: &State,
@@ -67,7 +69,7 @@ pub(super) fn standings_to_recheck(
     };
     let mut touched = Vec::new();
     for (id, _) in events.clusters.iter().filter(|(_, facts)| facts.iter().any(is_witness)) {
-        // A cluster is a witness only for the clusters to which it has a lane.
+        // A cluster can affect the standing only of the clusters to which it has a lane.
         let records = [before, after].into_iter().filter_map(|state| state.clusters.get(id));
         touched.push(*id);
         touched.extend(records.flat_map(|cluster| cluster.lanes.keys().copied()));

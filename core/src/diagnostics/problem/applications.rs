@@ -21,8 +21,8 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
                 | CallFailureReason::ApplicationHangs
                 | CallFailureReason::NotAllowed
         ) {
-            // Only a cluster's own proxies know how its applications behave. Claims by other clusters are attributed to
-            // those clusters.
+            // Only a cluster's own proxies know how its applications behave, so group by the reporting cluster: it cannot
+            // blame another cluster's applications.
             groups.entry((&call.failure.service, call.reporter, reason)).or_default().push(call);
         }
     }
@@ -32,8 +32,8 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
     for ((service, cluster, reason), mut group) in groups {
         let names_cause =
             |call: &ReportedFailure<'_>| call.failure.reason == reason && call.reporter == cluster;
-        // No call reaches an application any more, so the missing endpoints are now the problem. That problem counts these
-        // calls only if none has failed since.
+        // The service has no serving endpoint any more, so report `no-endpoints` instead. That problem counts these
+        // application failures only if no call has since failed for lack of an endpoint.
         if !context.facts.state.shards_of(service).any(|(_, shard)| is_served(shard)) {
             if lost.contains(service) {
                 calls.take_of(service, |call| {

@@ -1,7 +1,7 @@
 //! Indexes the failed calls that the proxies of all clusters report.
 //!
-//! Invariant: one problem explains each failed call. The first problem to take a failure keeps it, so later problems do not
-//! report it again.
+//! Invariant: one problem explains each failed call. The first problem to take a failure (mark it as explained) keeps it, so
+//! later problems do not report it again.
 
 use super::context::DiagnosisContext;
 use super::formatting::{list, pluralize};
@@ -16,7 +16,8 @@ use std::net::{IpAddr, SocketAddr};
 const FAILURE_WINDOW_MS: u64 = 60_000;
 /// A failure is ongoing if it recurred within this window. Proxies report every five seconds, and agents every ten.
 pub const ONGOING_FAILURE_WINDOW_MS: u64 = 20_000;
-/// Fewer broken calls per minute are normal: pods are replaced and clients disconnect.
+/// The minimum number of failed calls per minute that counts as a problem. Fewer are normal: pods are replaced and clients
+/// disconnect.
 pub(super) const MIN_BROKEN_CALLS: u64 = 3;
 
 /// One failure per this many connections is normal: a busy federation constantly replaces pods and loses packets.
@@ -69,8 +70,8 @@ impl<'a> ReportedFailure<'a> {
         Some((&self.failure.service, self.called()?, address.ip()))
     }
 
-    /// Whether the reporter is in front of the cluster's pods: a caller, or the cluster's gateway after a sidecar rejected
-    /// it.
+    /// Whether the reporting proxy is on the path before the cluster's pods: a caller, or the cluster's gateway after a
+    /// sidecar rejected it.
     pub(super) fn is_upstream_of(&self, cluster: &ClusterName) -> bool {
         match self.failure.side {
             ConnectionSide::Calling => self.failure.cluster.as_ref().is_none_or(|other| other == cluster),
@@ -92,7 +93,8 @@ type FailedPodKey<'a> = (&'a ServiceKey, &'a ClusterName, IpAddr);
 struct TrackedFailure<'a> {
     report: ReportedFailure<'a>,
     explained: bool,
-    /// Whether a problem took this failure although it names no cause. Several problems may then share it.
+    /// Whether a problem claimed this failure although the failure has only a generic reason. Several problems may then
+    /// share it.
     is_shared: bool,
 }
 
@@ -134,7 +136,8 @@ impl<'a> FailureIndex<'a> {
                 }
             }
         }
-        // A sidecar that reports on its application is running, so its report supersedes older ones.
+        // A sidecar that reports failures of its application is running, so its report supersedes older failures at the same
+        // pod.
         let is_of_application = |report: &ReportedFailure<'_>| {
             report.failure.side == ConnectionSide::Called
                 && report.failure.reason != CallFailureReason::PlaceUnreachable
@@ -207,10 +210,12 @@ impl<'a> FailureIndex<'a> {
         take(&mut self.all, self.of_service.get(service).map(Vec::as_slice), explains)
     }
 
-    /// Takes the failures that name a cause in a cluster, and those whose callers saw only a generic failure.
+    /// Marks as explained the failures that name a cause in a cluster, and those whose callers saw only a generic failure.
+    /// Returns their impact.
     ///
-    /// Callers cannot distinguish causes inside that cluster. So their reports only say who is affected, and the reports
-    /// that name the cause give the count and the start. A cause that has ended does not explain ongoing failures.
+    /// Callers cannot distinguish causes inside the called cluster. So their reports only say who is affected, and the
+    /// reports that name the cause give the failure count and the start time. A cause that has ended does not explain
+    /// ongoing failures.
     pub(super) fn take_caused(
         &mut self,
         service: &ServiceKey,
@@ -237,7 +242,7 @@ impl<'a> FailureIndex<'a> {
         impact
     }
 
-    /// Takes failed calls that a cluster reports.
+    /// Marks matching failed calls that a cluster reports as explained, and returns their impact.
     pub(super) fn take_by(
         &mut self,
         cluster: &ClusterName,
@@ -257,9 +262,9 @@ impl<'a> FailureIndex<'a> {
     }
 }
 
-/// Whether far more connections between the same two ends succeeded in the same minute.
+/// Whether a failure is rare enough to ignore: far more connections between the same two ends succeeded in the same minute.
 fn is_rare(summary: &ClusterHealthSummary, failure: &CallFailure) -> bool {
-    // A gateway does not know the caller's identity.
+    // A gateway does not know the caller's cluster, so compare with the connections from all clusters.
     let is_of_anybody = failure.side == ConnectionSide::Called && failure.cluster.is_none();
     let between = summary.traffic.iter().filter(|traffic| {
         traffic.service.as_ref() == Some(&failure.service)

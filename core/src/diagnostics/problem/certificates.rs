@@ -17,7 +17,8 @@ const PROXY_DISCONNECT_GRACE_PERIOD_MS: u64 = 30_000;
 const MAX_PER_PROXY_PROBLEMS: usize = 3;
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Warn when a context has this long left. Contexts are valid for 90 days and should have been renewed at half of that.
+/// Warn when an administrator's context (CLI credentials) has this long left. Contexts are valid for 90 days and should have
+/// been renewed at half of that.
 const ADMIN_EXPIRY_WARNING_PERIOD_MS: u64 = 90 * DAY_MS / 4;
 const ISSUER_EXPIRY_WARNING_PERIOD_MS: u64 = 90 * DAY_MS;
 const ROOT_EXPIRY_WARNING_PERIOD_MS: u64 = 365 * DAY_MS;
@@ -282,7 +283,7 @@ fn servers(context: &DiagnosisContext<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Join tokens that expired unused, unless the member has joined otherwise or a newer token exists.
+/// Finds join tokens that expired unused, unless their cluster or server has joined another way or has a newer token.
 fn tokens(context: &DiagnosisContext<'_>) -> Vec<Problem> {
     let (state, now) = (context.facts.state, context.facts.now);
     let mut latest: BTreeMap<AffectedObject, &JoinTokenRecord> = BTreeMap::new();

@@ -39,15 +39,15 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
     problems
 }
 
-/// Takes the calls that fail because a cluster is unreachable. Returns their impact and the services that only this cluster
-/// exports.
+/// Marks the calls that fail because a cluster is unreachable as explained. Returns their impact and the services that only
+/// this cluster exports.
 fn take_unreachable_failures<'a>(
     context: &DiagnosisContext<'a>,
     calls: &mut FailureIndex<'a>,
     cluster: &Cluster,
 ) -> (FailureImpact<'a>, Vec<&'a ServiceKey>) {
     let only = context.exclusive_services(cluster.id);
-    // The cluster's own outgoing calls broke too, which adds no information.
+    // Calls from the unreachable cluster broke too. Mark them as explained without counting them: they add no information.
     calls.take_towards(&cluster.name, |report| report.failure.side == ConnectionSide::Called);
     let mut impact = calls.take_towards(&cluster.name, |_| true);
     for service in &only {
@@ -128,7 +128,7 @@ fn never_connected(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<
     })
 }
 
-/// The witnesses that report this lane verdict.
+/// The clusters that probe a cluster and report this lane verdict for it.
 fn witnesses(verdict: &Liveness, reported: LaneVerdict) -> Vec<&ClusterName> {
     let all = verdict.witnesses.iter().filter(|w| matches!(w.report, Ok((said, _)) if said == reported));
     all.map(|witness| &witness.cluster).collect()
@@ -202,7 +202,7 @@ fn lease_expired_at(cluster: &Cluster) -> Option<Millis> {
     }
 }
 
-/// Extra advice if the agent's certificate has expired in the meantime.
+/// Extra advice for a disconnected agent whose certificate has expired.
 fn expired_certificate_advice(context: &DiagnosisContext<'_>, cluster: &Cluster) -> String {
     let name = &cluster.name;
     let ended = context.facts.now.since(cluster.certificate.not_after);

@@ -12,9 +12,10 @@ use crate::time::Millis;
 use crate::view::Standing;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// While the servers suspect themselves, an agent without a heartbeat for this long counts as silent.
+/// While the servers suspect their own connectivity (most clusters went silent at once), an agent without a heartbeat for
+/// this long counts as silent.
 const AGENT_SILENCE_TIMEOUT_MS: u64 = 3_000;
-/// Older summaries are ignored as stale. Agents send one about every ten seconds.
+/// Agents' health summaries older than this are ignored as stale. Agents send one about every ten seconds.
 const MAX_SUMMARY_AGE_MS: u64 = 60_000;
 
 /// The diagnosis input, with derived facts that several checks need.
@@ -25,7 +26,7 @@ pub(super) struct DiagnosisContext<'a> {
     lapsed: BTreeMap<ClusterId, Liveness>,
     /// The clusters that went silent at once, and whose leases are therefore kept from expiring.
     pub(super) silent: BTreeSet<ClusterId>,
-    /// The silent clusters that other clusters probe and none reaches.
+    /// The clusters with silent agents that other clusters probe and none can reach.
     pub(super) cut_off: BTreeSet<ClusterId>,
 }
 

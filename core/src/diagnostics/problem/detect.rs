@@ -1,7 +1,7 @@
 //! Runs all problem checks. Pure.
 //!
-//! Invariant: root causes are checked first and take the failed calls that they explain. Expensive checks run only where an
-//! agent, a lane or an expired lease points to a problem.
+//! Invariant: root causes are checked first and mark the failed calls that they explain, so that later checks skip them.
+//! Expensive checks run only where an agent, a lane or an expired lease points to a problem.
 
 use super::calls::FailureIndex;
 use super::context::DiagnosisContext;

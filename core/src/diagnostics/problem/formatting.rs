@@ -7,8 +7,8 @@ use std::fmt::Display;
 const MAX_LISTED_NAMES: usize = 5;
 /// Maximum number of characters quoted from an agent or proxy.
 const MAX_QUOTED_CHARS: usize = 300;
-/// A placeholder for a backtick in quoted text, until the problem is complete. [`one_line`] escapes it, so no input can
-/// contain it.
+/// A placeholder for a backtick in quoted untrusted text, replaced once the `Problem` is built. [`one_line`] escapes this
+/// character, so no input can contain it.
 pub(super) const QUOTED_BACKTICK: &str = "\u{1}";
 
 /// Formats names as `a`, `a and b` or `a, b and c`. Names after the fifth are counted.

@@ -1,6 +1,6 @@
 //! Problems with gateways and with the network paths between clusters.
 //!
-//! A cluster that cannot reach another shows it through its lanes and failed calls. The reports of other clusters then show
+//! Lane verdicts and failed calls show that one cluster cannot reach another. The reports of other clusters then show
 //! whether the target's gateways, the caller's network or the path between them is at fault.
 
 use super::calls::{FailureImpact, FailureIndex, ReportedFailure};
@@ -31,7 +31,7 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
         context.summaries().map(|(cluster, summary, _)| (cluster.id, summary)).collect();
     for cluster in context.clusters() {
         let from = cuts.remove(&cluster.id).unwrap_or_default();
-        // Skip the grace period if other clusters cannot reach these gateways either.
+        // Skip the gateway replacement grace period if other clusters cannot reach this cluster's gateways.
         let grace_period_ms = if from.is_empty() { GATEWAY_REPLACEMENT_GRACE_PERIOD_MS } else { 0 };
         let gateways = GatewayHealth::of(cluster, summaries.get(&cluster.id).copied(), grace_period_ms);
         if gateways.are_down() {
@@ -128,8 +128,8 @@ fn mutual_partition_problem<'a>(
     }
 }
 
-/// When the first cluster was cut off. Calls without a candidate are ignored, because they may have failed earlier for
-/// another reason.
+/// When the first calling cluster lost its path to the target. Calls that failed for lack of a candidate are ignored,
+/// because they may have failed earlier for another reason.
 fn partitioned_since(from: &CutOffImporters<'_>) -> Option<Millis> {
     from.values().map(|(_, since)| *since).min()
 }
@@ -170,7 +170,7 @@ fn egress_blocked_problems<'a>(
             impact = impact.merge(theirs);
         }
         cuts.retain(|_, cut| !cut.is_empty());
-        // If the others cannot reach this cluster either, that has the same cause.
+        // If the other clusters cannot reach this cluster either, report that as part of the same problem.
         let verb = if cuts.remove(&from.id).is_some() {
             "and the other clusters cannot reach each other"
         } else {
@@ -219,7 +219,8 @@ struct GatewayHealth {
 }
 
 impl GatewayHealth {
-    /// A proxy counts as down once it has been disconnected from its agent for `grace_period_ms`.
+    /// Computes a cluster's gateway health. A gateway counts as down once it has been disconnected from its agent for
+    /// `grace_period_ms`.
     fn of(cluster: &Cluster, summary: Option<&ClusterHealthSummary>, grace_period_ms: u64) -> Self {
         let address = |gateway: &Gateway| gateway.address.to_string();
         let unready = cluster.gateways.iter().filter(|gateway| !gateway.ready && !gateway.is_draining());
@@ -302,7 +303,8 @@ fn unreachable<'a>(
     }
 }
 
-/// No gateway is ready, because all running ones are draining. They accept connections until the end of their `--linger`.
+/// The problem for a cluster whose running gateways are all draining. They accept connections until the end of their
+/// `--linger`.
 fn all_draining<'a>(
     context: &DiagnosisContext<'a>,
     calls: &mut FailureIndex<'a>,
@@ -352,7 +354,8 @@ fn describe_blocked_path(
         context.clusters().filter(|other| !from.contains_key(&other.name) && is_up(other, &cluster.id));
     let others = list(others.map(|other| &other.name));
     if others.is_empty() && from.len() == 1 {
-        // The caller's own egress may be blocked, and no other cluster can confirm either way.
+        // Only one cluster has tried these gateways. Its own egress may be blocked, and no other cluster can confirm either
+        // way.
         let check = format!(
             "check that a gateway of {name} runs at this address. If it does, look for a firewall or a missing route between \
              {callers} and {name}: no other cluster has tried"

@@ -53,7 +53,7 @@ pub(super) fn find<'a>(
     problems
 }
 
-/// An agent that cannot read its manifest directory sees no changes.
+/// The problem for an agent that cannot read its manifest directory, and so sees no changes.
 fn no_directory(cluster: &Cluster, observation: &ClusterObservation) -> Option<Problem> {
     let (name, (summary, _)) = (&cluster.name, observation.summary.as_ref()?);
     let unread =
@@ -86,7 +86,7 @@ fn config_errors(context: &DiagnosisContext<'_>, observation: &ClusterObservatio
     unread.chain(lines).collect()
 }
 
-/// Parses a line of an agent's error text. `None` if its summary has the same error.
+/// Parses a line of an agent's error text. `None` if the agent's summary already reports the same error.
 fn parse_error_line(line: &str, summary: Option<&[InvalidObjectReport]>) -> Option<AgentConfigError> {
     let invalid = |service: Option<ServiceKey>, message: String| {
         summary.is_none().then_some(AgentConfigError { code: Code::ManifestInvalid, service, message })
@@ -145,7 +145,7 @@ fn problem<'a>(
             without = format!("{service}: no cluster serves it");
         }
     }
-    // An error that affects no service may be minor.
+    // An error that affects no service may be minor, so it is only a warning.
     let is_lost = code != Code::ManifestInvalid && service.is_some();
     let affects_callers = is_lost || !impact_text.is_empty() || !without.is_empty();
     let (rest, next_step) = match code {

@@ -129,7 +129,7 @@ fn problem<'a>(
     }
 }
 
-/// Takes the failed calls from one cluster to another.
+/// Marks the failed calls from one cluster to another as explained, and returns their impact.
 fn take_failures_between<'a>(
     calls: &mut FailureIndex<'a>,
     from: &Cluster,

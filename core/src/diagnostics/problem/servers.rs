@@ -11,9 +11,9 @@ use crate::state::Lease;
 use crate::time::{Millis, humanize_seconds};
 use std::collections::BTreeSet;
 
-/// A server, which sends a message every second, counts as silent after this long.
+/// A federation server counts as silent after this long without a message. It normally sends one every second.
 const SERVER_SILENCE_TIMEOUT_MS: u64 = 3_000;
-/// A synchronized clock is within this of the others, including network delay.
+/// The tolerated clock skew. A synchronized clock is within this of the others, including network delay.
 const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 /// Certificates are backdated by a minute. A server with more clock skew may reject the other servers' certificates and lose
 /// contact with all of them.
@@ -35,7 +35,8 @@ pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
         () if facts.has_leader || (up.len() >= majority && up.len() - full < majority) => {
             silent.iter().map(|id| unreachable(context, *id, up.len() > majority)).collect()
         }
-        // The clock skew is the cause. Only the other servers can show whether they run.
+        // Report only the clock skew: it explains the lost majority. Only the other servers can show whether they are
+        // running.
         () if badly_skewed && up.len() < majority => Vec::new(),
         () => vec![no_majority(facts, &silent, all.len())],
     };
@@ -115,8 +116,8 @@ fn disconnected_since<'a>(context: &DiagnosisContext<'a>, since: Option<Millis>)
         Lease::Never => false,
         Lease::Lapsed { since: lapsed } => since.is_none_or(|since| lapsed >= since),
         Lease::Live { .. } => {
-            // A follower's `last_seen_ms` is stale once the agent has moved to another server. A newer summary shows that it
-            // has.
+            // A raft follower's `last_seen_ms` for an agent is stale once the agent has moved to another server. A newer
+            // summary shows that the agent has moved.
             let is_unheard = facts.clusters.get(&cluster.id).is_some_and(|observation| {
                 let summary_at = observation.summary.as_ref().map(|(_, age)| context.ago(*age));
                 observation.last_seen_ms.is_some_and(|ms| ms > SERVER_SILENCE_TIMEOUT_MS)

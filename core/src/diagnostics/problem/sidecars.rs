@@ -32,7 +32,8 @@ pub(super) fn find<'a>(
         failed.fold(0, u64::saturating_add) >= MIN_BROKEN_CALLS
             || group.iter().any(|call| is_disconnected(context, call))
     };
-    // Failures from before a sidecar died must not count again when it is back.
+    // Supersede the application failures from before a sidecar died, so that they do not count again when the sidecar is
+    // back.
     groups.retain(|_, group| is_dead(group, |_| true));
     groups.values().flatten().for_each(|call| calls.supersede_with(call));
     groups.retain(|_, group| is_dead(group, |call| call.ongoing));
@@ -63,7 +64,7 @@ pub(super) fn find<'a>(
 pub(super) fn find_faults(context: &DiagnosisContext<'_>, unreachable: &PodSet<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (cluster, summary, _) in context.summaries() {
-        // A listed proxy is connected, or is reported as `proxy-outdated`.
+        // A proxy listed in the summary is connected, or is already reported as `proxy-outdated`.
         let listed: BTreeSet<&str> = summary.proxies.iter().map(|proxy| proxy.pod.as_str()).collect();
         let is_duplicate = |fault: &SidecarFault| {
             let pod = fault.pod.as_str();
@@ -114,7 +115,7 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
     }
 }
 
-/// Whether the agent that reports the called pod has also lost its sidecar's connection.
+/// Whether the reporting cluster's agent lists the destination pod's sidecar as disconnected.
 fn is_disconnected(context: &DiagnosisContext<'_>, call: &ReportedFailure<'_>) -> bool {
     let Some(pod) = call.pod() else { return false };
     let own = context.summaries().filter(|(cluster, ..)| cluster.name == *call.reporter);

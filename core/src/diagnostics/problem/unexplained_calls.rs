@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How long to wait for the called side to report why it refused. Agents report about every ten seconds.
 const CALLEE_REPORT_GRACE_PERIOD_MS: u64 = 15_000;
-/// Maximum number of explanations to compute.
+/// Maximum number of `explain` reports computed per diagnosis.
 const MAX_EXPLANATIONS: usize = 50;
 
 /// Groups failed calls by service, failure reason and target cluster.
@@ -38,7 +38,7 @@ pub(super) fn find(context: &DiagnosisContext<'_>, calls: &FailureIndex<'_>) -> 
     for (kind, calls) in kinds {
         let mut impact = FailureImpact::default();
         calls.iter().for_each(|call| impact.add(call));
-        // The called side reports its reason a little later.
+        // Hold back a new generic refusal: the called side reports its specific reason a little later.
         let is_new = kind.1 == CallFailureReason::FarEnd
             && impact.since.is_some_and(|since| since > context.ago(CALLEE_REPORT_GRACE_PERIOD_MS));
         if impact.ongoing
@@ -66,14 +66,14 @@ fn problem(
             context.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
         });
     let why = computed.unwrap_or_else(|| {
-        // A rejected caller knows only the name of the TLS alert.
+        // Quote only the reports with the specific reason: a rejected caller knows only the name of the TLS alert.
         let knowing = calls.iter().filter(|call| call.failure.reason == reason);
         let details: BTreeSet<&str> = knowing.map(|call| call.failure.message.as_str()).collect();
         let details = list(details.into_iter().filter(|details| !details.is_empty()).map(quote_untrusted));
         if details.is_empty() { default_reason_text(reason).to_owned() } else { details }
     });
     let there = to.map_or_else(String::new, |to| format!(" in {to}"));
-    // The called side uses the same reason for bad caller certificates.
+    // Count only callers' reports: the called side uses the same `Certificate` reason for bad caller certificates.
     let is_refused = |call: &ReportedFailure<'_>| {
         (call.failure.side, call.failure.reason) == (ConnectionSide::Calling, CallFailureReason::Certificate)
     };
@@ -114,7 +114,7 @@ fn expected_identities(
     }
 }
 
-/// The text for a reason if the proxy sent none.
+/// The default text for a failure reason, used if the proxy sent no message.
 fn default_reason_text(reason: CallFailureReason) -> &'static str {
     match reason {
         CallFailureReason::ApplicationRefused => "the application refuses connections",

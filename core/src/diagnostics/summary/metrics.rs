@@ -1,4 +1,5 @@
-//! Cumulative connection metrics since process start. Proxies and the agent share this code, so their metrics mean the same.
+//! Cumulative Prometheus connection metrics since process start. Proxies and the agent share this code, so their metrics
+//! mean the same.
 //!
 //! Invariant: label values come from the configuration or from a fixed list of reasons. At most 200 services get their own
 //! label, and the others share one sum. Counters never decrease.
@@ -50,7 +51,7 @@ impl ConnectionMetrics {
         *sum = sum.saturating_add(*count);
     }
 
-    /// Whether a service gets its own label. The first ones seen do.
+    /// Whether a service gets its own metric label. Only the first `MAX_SERVICES` services seen do.
     fn admit_service(&mut self, service: &ServiceKey) -> bool {
         self.services.contains(service)
             || self.services.len() < MAX_SERVICES && self.services.insert(service.clone())

@@ -71,8 +71,8 @@ fn imports(state: &State, what_if: &WhatIfState) -> BTreeMap<ServiceKey, BTreeSe
             imports.entry(service).or_default().insert(id);
         }
     }
-    // Some clients leave their cluster through its own gateways. The view does not show that, so `affected` misses these
-    // imports.
+    // Clients without a sidecar leave their cluster through its own gateways. The view does not show that, so `affected`
+    // misses these imports.
     let gateway_changes = events.clusters.iter().filter(|(_, facts)| facts.contains(&ClusterFact::Gateways));
     for cluster in gateway_changes.filter_map(|(id, _)| after.clusters.get(id)) {
         for service in cluster.interest.iter().flat_map(|namespace| after.services_in(namespace)) {

@@ -133,7 +133,7 @@ fn not_ready(
     Ok(chunks.collect())
 }
 
-/// The endpoint assumed for a new export. It has a documentation address, which is never shown.
+/// The endpoint assumed for a new export. Its IP address is from the documentation range (RFC 5737) and is never shown.
 fn assumed_endpoint(cluster: &Cluster, service: &ServiceKey, export: &Export) -> Endpoint {
     let ports = export.spec.iter().flat_map(|spec| &spec.ports);
     let account = ServiceAccount::parse("default").ok();

@@ -1,10 +1,10 @@
-//! Traffic policies: which endpoints the callers of a service prefer.
+//! Traffic policies: which endpoints the callers of a service prefer (locality-aware load balancing and failover).
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// The ServiceExport annotation that sets the traffic policy. It travels in the exported annotations, from which agents
-/// strip all other keys with this prefix. So every release carries it, and only the service's owner can set it.
+/// strip all other `sealane.dev/` keys. So every Sealane release propagates it, and only the service's owner can set it.
 pub const TRAFFIC_POLICY_ANNOTATION: &str = "sealane.dev/traffic";
 
 /// Which endpoints the callers of a service prefer.
@@ -72,12 +72,12 @@ pub enum FailoverPriority {
     Next,
     /// Terminating pods that still serve, used while nothing is ready.
     Draining,
-    /// Candidates behind a lane that is down, used as a last resort.
+    /// Candidates in a cluster that fails the importer's probes, used as a last resort.
     Last,
 }
 
 impl FailoverPriority {
-    /// The priority of the same candidate while it drains.
+    /// The failover priority of a candidate with this priority once it is draining.
     #[must_use]
     pub fn of_draining(self) -> Self {
         self.max(FailoverPriority::Draining)

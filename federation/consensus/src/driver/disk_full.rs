@@ -11,7 +11,8 @@ use crate::state_machine::{FatalReplicaError, StateMachine};
 use crate::store::log::RaftLog;
 use std::time::{Duration, Instant};
 
-/// The delay before the first retry. Discarding the restart image may already have freed enough.
+/// The delay before the first retry of a write on a full disk. Discarding the restart image may already have freed enough
+/// space.
 const DISK_FULL_INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum delay between retries, each of which may briefly fill the disk.
 const DISK_FULL_MAX_BACKOFF: Duration = Duration::from_secs(3);
@@ -21,12 +22,12 @@ const DISK_FULL_MAX_BACKOFF: Duration = Duration::from_secs(3);
 pub(crate) struct DiskFullState {
     /// The time of the next retry, and the current backoff.
     next: Option<(Instant, Duration)>,
-    /// Reports to give raft when it resumes, at most one per kind and peer.
+    /// Peer and snapshot status reports to give raft when it resumes, at most one per kind and peer.
     reports: Vec<NodeInput>,
 }
 
 impl DiskFullState {
-    /// Takes the reports queued while the disk was full.
+    /// Takes the peer and snapshot status reports queued while the disk was full.
     pub(super) fn take_reports(&mut self) -> Vec<NodeInput> {
         std::mem::take(&mut self.reports)
     }
@@ -78,7 +79,8 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         Ok(())
     }
 
-    /// Rejects requests, so that callers try another server. Drops messages, as a network might, and keeps reports.
+    /// Rejects client requests, so that callers try another server. Drops raft messages, as a network might, and keeps peer
+    /// and snapshot status reports for later.
     fn reject_work(&mut self, work: InboxBatch<M::Reply>) {
         // Ignore send errors, here and below, if a caller has stopped waiting.
         for waiting in work.proposals {

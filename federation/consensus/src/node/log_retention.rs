@@ -1,11 +1,12 @@
 //! Tracks followers that were sent a snapshot, and how much of the log to retain until they catch up.
 //!
-//! Without this, a busy leader would compact the entries after a snapshot that is still in flight, and would send snapshots
-//! forever. Pure: ticks and follower progress in, an index out.
+//! Without this retention, a busy leader would compact the entries after a snapshot that is still in flight, and would send
+//! snapshots forever. This module does no I/O: it takes ticks and follower progress, and returns a log index.
 
 use std::collections::BTreeMap;
 
-/// Ticks without progress after which a follower counts as lost: five minutes, for it may have to install a large state.
+/// Ticks without progress after which a catching-up follower counts as lost: five minutes, because it may have to install a
+/// large state.
 const CATCH_UP_TIMEOUT_TICKS: u64 = 12_000;
 
 /// A follower's replication progress.
@@ -13,7 +14,7 @@ const CATCH_UP_TIMEOUT_TICKS: u64 = 12_000;
 pub(super) struct FollowerProgress {
     /// The last log index that the follower is known to have.
     pub(super) matched: u64,
-    /// Whether its snapshot is still in flight.
+    /// Whether the snapshot sent to the follower is still in flight.
     pub(super) snapshot_in_flight: bool,
 }
 

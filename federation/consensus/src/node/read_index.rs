@@ -6,7 +6,7 @@
 use super::RequestToken;
 use std::collections::BTreeMap;
 
-/// Ticks after which a round is retried.
+/// Ticks after which an unconfirmed read index request is retried.
 const RETRY_TICKS: u64 = 8;
 /// Ticks after which a read expires.
 const EXPIRE_TICKS: u64 = 200;
@@ -29,13 +29,13 @@ pub(super) struct PendingReads {
 }
 
 impl PendingReads {
-    /// `first` must differ in every run of a server, because a leader that still holds a round number answers it with the
-    /// old index.
+    /// Creates an empty set of pending reads. `first`, the first round number, must differ in every run of a server, because
+    /// a leader that still holds a round number answers it with the old read index.
     pub(super) fn new(server: u64, first: u64) -> Self {
         PendingReads { server, next: first, now: 0, rounds: BTreeMap::new(), confirmed: BTreeMap::new() }
     }
 
-    /// Opens a round and returns its read-index context.
+    /// Starts one read index request for a batch of reads, and returns the context that identifies it.
     pub(super) fn open(&mut self, tokens: Vec<RequestToken>) -> Vec<u8> {
         let tokens = tokens.into_iter().map(|t| (t, self.now)).collect();
         self.round(tokens)

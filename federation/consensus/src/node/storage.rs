@@ -60,8 +60,8 @@ impl<L: RaftLog> Storage for LogStore<L> {
         Ok(self.log.last().index)
     }
 
-    /// Returns only the metadata; the file is sent separately. The receiver would ignore a snapshot whose membership lacks
-    /// it.
+    /// Returns only a snapshot's metadata; the file is sent separately. The snapshot's membership must include the receiver,
+    /// which would otherwise ignore it.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let least = request_index.max(self.log.truncated().index);
         let fit = |m: &&SnapshotMetadata| m.index >= least && m.index > 0 && includes(m.get_conf_state(), to);

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{broadcast, watch};
 
-/// How many rounds a subscriber may fall behind before it gets a lag error. Each round holds a state that shares unchanged
-/// structure with the next.
+/// How many applied rounds (raft loop iterations) a subscriber may fall behind before it gets a lag error. Each round holds
+/// a state that shares unchanged structure with the next.
 const APPLIED_ROUNDS_CAPACITY: usize = 256;
 
 /// The components of a replica.

@@ -12,7 +12,7 @@ use raft::eraftpb::SnapshotMetadata;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long to wait for another handle in this process to close the image.
+/// How long to wait for another handle in this process to close the restart image.
 const IMAGE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The warning when the restart image does not fit on the disk.
@@ -27,7 +27,7 @@ pub struct LoadedStorage<M> {
     pub machine: M,
     /// The last entry that the state machine has applied.
     pub applied: SnapshotMetadata,
-    /// `None` if the disk has no space for it.
+    /// The restart image; `None` if the disk has no space for it.
     pub(super) image: Option<SledRestartImage>,
     pub(super) snapshot: Option<SnapshotMetadata>,
 }
@@ -59,7 +59,8 @@ pub fn load<M: StateMachine>(
         let image = rebuild_image(image, &state, &machine, &applied)?;
         (machine, applied, image)
     };
-    // Prune last: if the log lost its tail, the start failed above, and these snapshots may be the best data left.
+    // Delete snapshots beyond the log's end last: if the log lost its tail, startup failed above, and those snapshots may be
+    // the best data left.
     remove_beyond(&snapshot_files, log.last().index)?;
     Ok(LoadedStorage { log, machine, applied, image, snapshot })
 }
@@ -205,7 +206,8 @@ fn open_image<M: StateMachine>(
                     return Err(OpenReplicaError::LogReplaced { applied: at.index, term: at.term });
                 }
                 ImageLogFit::Good => match M::restore(records.into_iter().map(Ok)) {
-                    // Check the restored machine too, because older images do not record their required version.
+                    // Check the restored state machine's command version too, because older restart images do not record the
+                    // version they require.
                     Ok(machine) if machine.min_version() > version => {
                         return Err(
                             RestartImageError::TooNew { needs: machine.min_version(), version }.into()

@@ -1,11 +1,10 @@
 //! The restart image: the applied state in sled, so that a restart need not read a snapshot and replay.
 //!
-//! Invariant: an image is used only if complete. Its applied index is written in the same batch as its records. It is
-//! not synced for its own sake: after a power cut it may be behind the log's end, and raft replays the rest. If it is
-//! older than the log's start or unreadable, it is moved aside and rebuilt. If it is ahead of the log's end, the log
-//! lost acknowledged entries and the server does not start. At runtime a background thread writes the image behind the
-//! state machine. A server continues without an image that it cannot write, and discards the image first when the disk
-//! is full.
+//! Invariant: an image is used only if complete. Its applied index is written in the same batch as its records. Durability
+//! does not depend on syncing it: after a power cut it may be behind the log's end, and raft replays the rest. If it is
+//! older than the log's start or unreadable, it is moved aside and rebuilt. If it is ahead of the log's end, the log lost
+//! acknowledged entries and the server does not start. At runtime a background thread writes the image asynchronously. A
+//! server continues without an image that it cannot write, and discards the image first when the disk is full.
 
 use crate::state_machine::KeyValueRecord;
 use crate::store::durable;
@@ -27,9 +26,10 @@ pub(crate) mod write_behind;
 
 const HEADER_KEY: &[u8] = b"a";
 const RECORD_KEY_PREFIX: &[u8] = b"r";
-/// The format that every build reads.
+/// The restart image format that every build reads.
 const BASE_FORMAT: u32 = 1;
-/// The format that records its required command version. Builds that support only command version 1 cannot read it.
+/// The restart image format that records its required command version. Builds that support only command version 1 cannot
+/// read it.
 const VERSIONED_FORMAT: u32 = 2;
 /// Records per batch while an image is rebuilt.
 const REBUILD_BATCH_RECORDS: usize = 1024;
@@ -154,7 +154,7 @@ fn wait_for_unlock(db: &Path) -> Result<(), RestartImageError> {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Err(Errno::WOULDBLOCK) => std::thread::sleep(UNLOCK_POLL_INTERVAL),
             Err(e) => return Err(sled::Error::Io(e.into()).into()),
-            // Unlock explicitly, because a child forked right now would keep the lock after the file is closed.
+            // Unlock explicitly, because a child process forked right now would keep the lock after the file is closed.
             Ok(()) => {
                 return flock(&file, FlockOperation::Unlock).map_err(|e| sled::Error::Io(e.into()).into());
             }
@@ -268,7 +268,7 @@ impl RestartImageStore for SledRestartImage {
     }
 
     fn discard(self) {
-        // Never close it: after a failed write, sled blocks forever trying to write the rest.
+        // Never close the sled database: after a failed write, sled blocks forever trying to write the rest.
         let image = ManuallyDrop::new(self);
         delete(&image.path);
     }

@@ -16,12 +16,12 @@ use sealane_runtime::error_text::describe_io_error;
 use std::io;
 use std::path::PathBuf;
 
-/// An index and its term.
+/// A raft log index and its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LogPosition {
     /// The entry's index.
     pub index: u64,
-    /// The entry's term.
+    /// The entry's raft term.
     pub term: u64,
 }
 
@@ -32,7 +32,7 @@ pub struct LogBatch {
     pub reset: Option<LogPosition>,
     /// Entries in order; the first may overwrite a suffix.
     pub entries: Vec<Entry>,
-    /// The new hard state.
+    /// The new raft hard state: term, vote and commit index.
     pub hard_state: Option<HardState>,
 }
 

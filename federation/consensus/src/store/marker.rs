@@ -1,7 +1,7 @@
 //! The marker file, which names the server and federation that own a storage directory.
 //!
-//! Invariant: a storage directory without an intact marker is not opened. The marker distinguishes the disk that voted from
-//! one that was lost, cloned or mounted in the wrong place.
+//! Invariant: a storage directory without an intact marker is not opened. The marker distinguishes the disk that holds this
+//! server's raft votes from one that was lost, cloned or mounted in the wrong place.
 
 use crate::store::durable;
 use sealane_core::identity::{FederationId, ServerId};

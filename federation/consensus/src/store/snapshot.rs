@@ -140,8 +140,8 @@ pub fn list(dir: &Path) -> Result<Vec<SnapshotFileName>, SnapshotError> {
     Ok(found)
 }
 
-/// Removes unfinished files left by crashes, and syncs the directory. A killed process may not have synced the names, and
-/// the log is compacted below these snapshots.
+/// Removes unfinished snapshot files left by crashes, and syncs the directory. A killed process may not have synced the
+/// directory entries, and log compaction relies on these snapshots.
 pub(crate) fn remove_unfinished(dir: &Path) -> Result<(), SnapshotError> {
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let path = entry.map_err(io_error("list", dir))?.path();

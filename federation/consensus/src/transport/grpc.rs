@@ -38,9 +38,9 @@ const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 const SNAPSHOT_CHUNK_BYTES: usize = 128 << 10;
 /// The rate limit of snapshot transfers, in bytes per second.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 << 20;
-/// Maximum concurrent snapshot transfers. More would only share the same rate.
+/// Maximum concurrent snapshot transfers. More would only share the same bandwidth.
 const MAX_CONCURRENT_SNAPSHOTS: usize = 2;
-/// Timeouts for one chunk, and for the receiver's final verification.
+/// Timeouts for transferring one snapshot chunk, and for the receiver's final verification of the snapshot.
 const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const SNAPSHOT_VERIFY_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -215,7 +215,7 @@ async fn feed(chunks: mpsc::Sender<SnapshotChunk>, begin: SnapshotBegin, file: F
         let sent = timeout(SNAPSHOT_CHUNK_TIMEOUT, chunks.send(SnapshotChunk { kind: Some(kind) })).await;
         match sent {
             Ok(Ok(())) => Ok(()),
-            // The RPC's own result carries the error.
+            // The stream closed. Keep waiting, because the RPC's own result carries the error.
             Ok(Err(_)) => std::future::pending().await,
             Err(_) => Err(Status::deadline_exceeded("the receiver stopped reading the snapshot")),
         }
@@ -295,7 +295,7 @@ pub async fn serve_snapshot(
             break;
         }
     }
-    // An empty chunk marks the end. A closed channel without it means that the sender disconnected.
+    // An empty chunk marks the end of the snapshot. If the channel closes without one, the sender disconnected.
     let _ = pieces.send(Bytes::new()).await;
     match writing.await {
         Ok(Ok(())) => Ok(SnapshotAck {}),

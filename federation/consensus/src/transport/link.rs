@@ -1,4 +1,5 @@
-//! The replica's side of the transport: it receives peers' messages and the transport's loss reports.
+//! The replica's side of the raft transport: it receives peers' messages and the transport's reports of undelivered
+//! messages.
 
 use crate::inbox::RaftInbox;
 use crate::node::NodeInput;
@@ -46,7 +47,7 @@ pub struct ReplicaLink {
 /// Why a peer's message or snapshot is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The message's sender differs from the connection's certificate.
+    /// The sender named in the message is not the server that the connection's certificate identifies.
     #[error("server {peer} sent a message from server {from}")]
     Forged {
         /// The authenticated peer.

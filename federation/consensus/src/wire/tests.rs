@@ -121,7 +121,7 @@ fn a_change_of_membership_is_laid_out_as_raft_reads_it() {
     let mut change = ConfChangeV2::default();
     change.mut_changes().push(single);
     let ours = conf_change_bytes(ConfChangeType::AddLearnerNode, 9);
-    // By eraftpb.proto: changes = 2 { change_type = 1, node_id = 2 }.
+    // Field numbers from eraftpb.proto: changes = 2 { change_type = 1, node_id = 2 }.
     assert_eq!(ours, [0x12, 4, 0x08, 2, 0x10, 9]);
     assert_eq!(conf_change_from_bytes(&ours).unwrap(), change);
     change.set_transition(ConfChangeTransition::Explicit);

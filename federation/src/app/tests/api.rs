@@ -119,7 +119,7 @@ async fn every_response_matches_openapi_schema() {
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     let _east = east.publish(&bench, 1, 1, &["shop/cart"]).await;
     let _west = west.publish(&bench, 1, 2, &["shop/cart", "shop/pay"]).await;
-    // A second agent with west's identity is rejected, and west's session reports that agent.
+    // A second agent with cluster west's identity is rejected, and west's session status lists the rejected agent.
     let mut other = TestSession::open(&bench, 1, &west, 3, 9).await.unwrap();
     other.next_reply().await.unwrap_err();
     let mut watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
@@ -165,7 +165,7 @@ async fn every_response_matches_openapi_schema() {
             ("/api/v1/metrics", "/api/v1/metrics", 200),
             ("/api/v1/log", "/api/v1/log?lines=5", 200),
             ("/api/v1/log", "/api/v1/log?lines=many", 400),
-            // The event stream never ends, so only its error is checked.
+            // The event stream never ends, so only its error response is checked.
             ("/api/v1/events", "/api/v1/events?after=yesterday", 400),
             ("/api/v1/history", "/api/v1/history", 200),
             ("/api/v1/history", "/api/v1/history?since=2h&cluster=east&service=shop/cart&limit=5", 200),
@@ -173,7 +173,7 @@ async fn every_response_matches_openapi_schema() {
             ("/api/v1/what-if", "/api/v1/what-if?cluster_down=west", 200),
             ("/api/v1/what-if", "/api/v1/what-if?cluster_down=north", 404),
             ("/api/v1/what-if", "/api/v1/what-if", 400),
-            // A backup is not JSON, so only its error is checked.
+            // A backup is not JSON, so only the route's error response is checked.
             ("/api/v1/backup", "/api/v1/backup?consistent=perhaps", 400),
         ],
     )

@@ -70,7 +70,7 @@ async fn event_stream_reports_changes_and_resumes() {
     let mut late = EventStreamReader::new(&bench, 1, &[("last-event-id", &begun.to_string())]).await;
     assert!(late.revision().await >= changed);
 
-    // A server that stops ends the streams, and does not wait for them.
+    // A stopping server closes the event streams instead of waiting for clients to close them.
     timeout(TEST_TIMEOUT, bench.stop()).await.unwrap();
     while again.next().await.is_some() {}
 }

@@ -1,4 +1,4 @@
-//! Test fixture: servers, and clients of every kind.
+//! Test fixture: in-process federation servers, and agent, administrator and status API clients for them.
 
 use crate::app::{RunningServer, ServerDirectory, ServerListeners, init, join, start};
 use crate::args::{AdvertisedAddresses, InitArgs, JoinArgs};
@@ -116,7 +116,7 @@ impl TestServers {
         bench
     }
 
-    /// Adds a server and waits until it votes.
+    /// Adds a server and waits until it is a raft voter.
     pub(super) async fn add_server(&mut self) -> u64 {
         self.add_server_after(Duration::ZERO).await
     }
@@ -130,7 +130,7 @@ impl TestServers {
         id
     }
 
-    /// Starts a new server, which is about to join.
+    /// Starts a new server without waiting until it is a raft voter.
     pub(super) async fn admit(&mut self, pause: Duration) -> u64 {
         let (args, listeners) = self.invite(pause).await;
         let home = args.dir.clone();
@@ -352,7 +352,8 @@ impl TestMember {
         }
     }
 
-    /// Opens a session, publishes the cluster's interest and `services`, and syncs.
+    /// Opens an export session, publishes the namespaces that the cluster imports from and its exported `services`, and
+    /// syncs.
     pub(super) async fn publish(
         &self,
         bench: &TestServers,
@@ -472,7 +473,7 @@ impl TestSession {
     }
 
     pub(super) async fn send(&self, kind: pb::export_request::Kind) {
-        // A closed stream shows up when the reply is read.
+        // Ignore a send error: reading the reply reports the closed stream.
         let _ = self.requests.send(pb::ExportRequest { kind: Some(kind) }).await;
     }
 
@@ -481,7 +482,7 @@ impl TestSession {
         Ok(reply.ok_or_else(|| Status::cancelled("the stream ended"))?.kind.unwrap())
     }
 
-    /// Sends a write without waiting.
+    /// Sends a catalog write without waiting for its acknowledgement.
     pub(super) async fn post(&self, sequence: u64, changes: &[CatalogChange]) {
         let changes = changes.iter().map(Wire::to_wire).collect();
         self.send(pb::export_request::Kind::Write(pb::Write { sequence, changes })).await;
@@ -549,7 +550,7 @@ impl TestWatch {
         Ok(reply.ok_or_else(|| Status::cancelled("the stream ended"))?.kind.unwrap())
     }
 
-    /// Applies the next reply to the items, and returns it.
+    /// Applies the next watch reply to the received view items, and returns the reply.
     pub(super) async fn step(&mut self) -> Result<pb::watch_reply::Kind, Status> {
         let reply = self.reply().await?;
         match &reply {

@@ -1,4 +1,4 @@
-//! Tests of the history, what-if, and the views that clusters actually hold.
+//! Tests of the change history, what-if queries, and the views that agents have actually applied.
 
 use super::harness::{TestMember, TestServers, TestSession, endpoints, eventually, subscribe};
 use sealane_api::{Explanation, History, HistoryEntry, WhatIf};
@@ -65,14 +65,15 @@ async fn history_names_authors_and_most_complete_server_answers() {
     let all: History = get(&bench, 1, "/api/v1/history").await;
     let codes: Vec<&str> = all.entries.iter().map(|entry| entry.code.as_str()).collect();
     assert!(["token-created", "cluster-joined"].iter().all(|code| codes.contains(code)), "{all:#?}");
-    // A later server gets a snapshot or replays the whole log. Either way the response is complete.
+    // A server that joins later gets a snapshot or replays the whole log. Either way its history response is complete.
     let later = bench.add_server().await;
     let passed_on = eventually("the new server passes on what is known", || async {
         exported(&get::<History>(&bench, later, path).await)
     })
     .await;
     assert_eq!(passed_on, told);
-    // Only the first server saw its own start and election, and only the second its own start.
+    // The response merges both servers' observations: only the first server saw its own start and election, and only the
+    // second saw its own start.
     for server in [1, later] {
         eventually("every server tells what all of them saw", || async {
             let all: History = get(&bench, server, "/api/v1/history?since=1h").await;
@@ -84,7 +85,7 @@ async fn history_names_authors_and_most_complete_server_answers() {
     bench.stop().await;
 }
 
-/// Puts a cluster into one network with the others, where its service has a pod with a sidecar.
+/// Puts a cluster into the network that the other clusters share, and gives its service a pod with a sidecar.
 async fn join_flat_network(session: &mut TestSession, member: &TestMember, service: &str, n: u8) {
     let CatalogChange::PutEndpoints { service, mut endpoints } = endpoints(&key(service), n) else {
         panic!("not endpoints")

@@ -328,7 +328,7 @@ async fn the_version_is_raised_when_every_server_understands_it() {
     bench.add_server().await;
     let raised = bench.admin(1).raise_version(pb::RaiseVersionRequest {}).await.unwrap().into_inner();
     assert_eq!(raised.version, sealane_core::command::COMMAND_VERSION);
-    // The version of a server that does not respond is unknown.
+    // A server that does not respond has an unknown command version.
     let stopped = bench.servers.remove(&2).unwrap();
     stopped.stop().await;
     let refused = bench.admin(1).raise_version(pb::RaiseVersionRequest {}).await.unwrap_err();

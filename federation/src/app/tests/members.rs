@@ -82,7 +82,7 @@ async fn removed_cluster_is_notified_and_its_certificate_rejected() {
     };
     let expected = (bench.servers[&1].serving.federation.0.to_vec(), east.id.0, "east".to_owned());
     assert_eq!(goodbye(&error), expected);
-    // A cluster that was offline gets the error when it reconnects, however late.
+    // A cluster that was offline during its removal gets the removal error when it reconnects, however late.
     tokio::time::sleep(2 * REVOCATION_GRACE_PERIOD).await;
     let error = match east.watch(&bench, 1, subscribe(&bench)).await {
         Err(status) => status,
@@ -161,7 +161,8 @@ async fn expired_certificate_allows_only_renewal() {
     let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let now = sealane_trust::clock::now();
-    // Stay within the federation's backdating: an expired chain is verified as of its leaf's expiry.
+    // Keep the validity within the period by which the CA certificates are backdated, because an expired chain is verified
+    // as of its leaf's expiry.
     let validity = Validity { not_before: Millis(now.0 - 50_000), not_after: Millis(now.0 - 30_000) };
     let key = PrivateKey::generate().unwrap();
     let name = east.name.parse().unwrap();

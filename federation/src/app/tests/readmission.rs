@@ -36,7 +36,8 @@ pub(super) async fn readmit(
 /// A member's stored identity, with an expired certificate.
 fn expired(bench: &TestServers, member: &TestMember) -> TlsIdentity {
     let now = clock::now();
-    // Stay within the federation's backdating: an expired chain is verified as of its leaf's expiry.
+    // Keep the validity within the period by which the CA certificates are backdated, because an expired chain is verified
+    // as of its leaf's expiry.
     let validity = Validity { not_before: Millis(now.0 - 50_000), not_after: Millis(now.0 - 30_000) };
     let (key, name) = (PrivateKey::generate().unwrap(), member.name.parse().unwrap());
     let pki = &bench.servers[&1].serving.pki;
@@ -74,7 +75,7 @@ async fn readmission_revokes_previous_keys() {
     drop(session);
     again.session(&bench, 1, 8).await.expect("it goes on with the new one");
 
-    // A renewed certificate is of the same generation.
+    // A renewed certificate keeps the key generation of the certificate that it replaces.
     let request = pb::RenewRequest { csr };
     let renewed = EnrollClient::new(bench.channel(1, Some(&again.identity))).renew(request).await.unwrap();
     let leaf = renewed.into_inner().chain.remove(0).into();

@@ -19,7 +19,8 @@ async fn one_surviving_disk_becomes_a_federation_with_everything_that_was_acknow
     for running in std::mem::take(&mut bench.servers).into_values() {
         running.stop().await;
     }
-    // Without the restart image only the log records who joined, and their keys must stay valid.
+    // Without the restart image (the stored state file), only the raft log records who joined. Those members' keys must stay
+    // valid.
     let image = ServerDirectory::load(&survivor).unwrap().storage().join("state");
     eventually("the restart image is gone", || async { std::fs::remove_dir_all(&image).ok() }).await;
     recover(RecoverArgs { dir: survivor.clone(), force_new_cluster: true }).await.unwrap();
@@ -36,8 +37,8 @@ async fn one_surviving_disk_becomes_a_federation_with_everything_that_was_acknow
         .await;
     let meta = bench.replica(1).state().1.state.meta.clone();
     assert_eq!(meta.next_server, meta.revision.generation, "no lost server's id is given again");
-    // An agent with a newer view from a lost server keeps it until all clusters have republished. It then gets a full resync
-    // instead of waiting for that revision to recur.
+    // An agent with a newer view from a lost server keeps that view until all clusters have republished. The agent then gets
+    // a full resync instead of waiting for the server to reach that revision again.
     let last_revision = bench.replica(1).state().1.revision();
     let lost = Revision { generation: last_revision.generation - 1, index: last_revision.index + 1_000 };
     let token = pb::ResumeToken { revision: Some(lost.to_wire()), ..watching.token.clone() };

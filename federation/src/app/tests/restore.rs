@@ -109,14 +109,15 @@ async fn cluster_joining_after_restore_revokes_keys_of_reused_id() {
     bench.stop().await;
 }
 
-/// Subscribes as an agent that stores checkpoints.
+/// Builds the subscribe request of an agent that stores membership checkpoints.
 fn with_checkpoints(bench: &TestServers, resume: Option<pb::ResumeToken>) -> pb::Subscribe {
     let mut subscribe = pb::Subscribe { resume, ..subscribe(bench) };
     subscribe.hello.as_mut().unwrap().features.push(hello::FEATURE_CHECKPOINTS.to_owned());
     subscribe
 }
 
-/// Answers a restored server's request for a checkpoint, and waits until the server has replayed it.
+/// Answers a restored server's request for a membership checkpoint, and waits until the server has applied the checkpoint's
+/// revocations.
 async fn report(
     bench: &TestServers,
     server: u64,

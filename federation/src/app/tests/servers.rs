@@ -123,7 +123,8 @@ async fn write_to_silent_leader_is_retried_at_new_leader() {
     let (_passed_on, _) = listener.accept().await.unwrap();
     let elected = bench.replica(silent).transfer_leader(ServerId(next), Instant::now() + TEST_TIMEOUT);
     elected.await.unwrap();
-    // Half of the timeout for the silent leader.
+    // Wait only half as long as the request timeout, so the write must have been retried before the request to the silent
+    // leader timed out.
     let written = tokio::time::timeout(Duration::from_secs(2), &mut write).await;
     assert_eq!(written.expect("it waits for the silent one").unwrap().unwrap().reply, Reply::Done);
     bench.stop().await;
@@ -203,7 +204,7 @@ async fn reelected_leader_shows_agent_reports_from_meanwhile() {
 #[tokio::test(flavor = "multi_thread")]
 async fn server_joins_with_delayed_token() {
     let mut bench = TestServers::new().await;
-    // Longer than the revocation delay: an admission must take effect immediately.
+    // Wait longer than the revocation grace period before joining. The new server must still be accepted immediately.
     bench.add_server_after(Duration::from_secs(3)).await;
     bench.stop().await;
 }
@@ -248,7 +249,7 @@ async fn a_server_that_was_away_during_its_removal_learns_of_it_from_the_others(
     }
     let request = pb::RemoveServerRequest { key: vec![5; 16], id: gone };
     bench.admin(leader).remove_server(request).await.unwrap();
-    // The server's own log still lists it as a voter, and it receives no messages.
+    // The removed server's own log still lists it as a voter, and it receives no raft messages.
     let home = bench.dir.path().join(gone.to_string());
     bench.restart(gone, home).await;
     learns_of_its_removal(&mut bench, gone).await;
@@ -261,7 +262,7 @@ async fn a_removal_that_its_leader_left_half_done_is_completed() {
     let (leader, gone) = (bench.leader().await, bench.follower().await);
     let half = bench.replica(leader).remove_server(ServerId(gone), Instant::now() + TEST_TIMEOUT);
     half.await.unwrap();
-    // The server requests voter status while its record still exists.
+    // The removed server requests voter status while its record is still in the replicated state.
     learns_of_its_removal(&mut bench, gone).await;
     eventually("its record is gone", || async {
         let state = bench.replica(leader).state();

@@ -236,7 +236,7 @@ async fn heartbeat_of_replaced_session_does_not_renew_lease() {
 async fn cluster_learns_which_peers_lack_its_roots() {
     let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
-    // North neither imports from nor exports to either cluster.
+    // Cluster north neither imports from nor exports to the other two clusters.
     let _stranger = bench.member(1, "north").await;
     let _east = east.publish(&bench, 1, 1, &[]).await;
     let watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();

@@ -25,7 +25,7 @@ async fn three() -> TestServers {
     bench
 }
 
-/// Subscribes as an agent that sends summaries and answers queries.
+/// Builds the subscribe request of an agent that sends summaries and answers queries.
 fn with_summaries(bench: &TestServers) -> pb::Subscribe {
     let mut subscribe = subscribe(bench);
     subscribe.hello.as_mut().unwrap().features.push(hello::FEATURE_SUMMARIES.to_owned());
@@ -137,7 +137,7 @@ async fn servers_exchange_time_without_valid_certificate() {
     let address = bench.servers[&2].address;
     let target = EgressTarget { host: address.ip().to_string(), port: address.port(), tls: true };
     let stream = Egress::default().connect(&target, None).await.unwrap();
-    // Before installation, the client does not have a root certificate yet.
+    // Before Sealane is installed, the client has no root certificate to verify the server with.
     let to_strangers = fetch_unverified_time(stream, &target.host).await.unwrap();
     for peer_time in [peers.time_of(ServerId(2)).await.unwrap(), to_strangers] {
         let now = clock::now();

@@ -25,7 +25,7 @@ pub(super) enum JwksFetchError {
     /// The forward proxy cannot be used.
     #[error(transparent)]
     Proxy(ProxyUrlError),
-    /// The forward proxy uses TLS, and the issuer has its own CAs.
+    /// The forward proxy uses TLS and the issuer has its own CAs, which is not supported.
     #[error(
         "{0} has a custom CA (--oidc-ca), which cannot be used through an https:// proxy: add the issuer \
          to NO_PROXY, or use a proxy at http://"

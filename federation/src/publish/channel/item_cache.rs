@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 /// The SHA-256 of an encoded item.
 pub type ViewItemDigest = [u8; 32];
 
-/// The table size at which unreferenced encodings are first swept.
+/// The size of the interning table at which unreferenced encodings are first removed.
 const MIN_SWEEP_SIZE: usize = 1_024;
 
 /// An encoded view item with its digest.
@@ -87,7 +87,7 @@ impl EncodingInterner {
         new
     }
 
-    /// The number of entries, including unswept ones.
+    /// The number of interned encodings, including unreferenced ones that were not removed yet.
     #[cfg(test)]
     pub(super) fn known(&self) -> usize {
         self.known.len()

@@ -83,7 +83,7 @@ fn committed(number: u64, index: u64) -> pb::Forwarded {
 #[tokio::test]
 async fn commands_keep_their_order_and_each_gets_its_own_answer() {
     let (forwarder, mut streams) = bench().await;
-    // Polling each once, in order, fixes their order.
+    // Poll each write once, in order, to fix the order of the commands.
     let mut writes: Vec<_> =
         (0..300u32).map(|n| Box::pin(forwarder.forward(ServerId(1), n.to_string().into()))).collect();
     for write in &mut writes {
@@ -135,7 +135,7 @@ async fn broken_stream_makes_sent_commands_unknown_and_reconnects() {
     take(&mut batches, 1).await;
     drop((batches, answers));
     assert_eq!(sent.await.unwrap(), Err(WriteError::Unknown));
-    // The previous stream may not have noticed yet that it ended.
+    // Retry, because the forwarder may not have noticed yet that the previous stream ended.
     for _ in 0..100 {
         let again = write(&forwarder, "again");
         let opened = timeout(Duration::from_millis(200), streams.recv()).await;

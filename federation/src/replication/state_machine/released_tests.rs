@@ -17,7 +17,7 @@ use tempfile::TempDir;
 /// Records by their keys, as they are stored.
 type StoredRecordMap = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The servers' directories.
+/// The storage directories that released server versions wrote.
 fn released() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
     let versions = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path().join("server-1/store"));
@@ -37,7 +37,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Opens a copy of the directory without these parts, and applies the log up to an index, or to its end.
+/// Opens a copy of a storage directory without the files in `without`, and applies the log up to index `until`, or to its
+/// end.
 fn read(directory: &Path, without: &[PathBuf], until: Option<u64>) -> StoredRecordMap {
     let at = TempDir::new().unwrap();
     copy(directory, at.path());

@@ -1,9 +1,9 @@
 //! The timestamp source for commands: the median of the servers' clocks.
 //!
-//! Invariant: the state's time never goes back, so one clock that is a day ahead would expire every join token and hold
-//! every fence for a day. The leader takes the median of all clocks, and followers take the time from the leader. Between
-//! comparisons, time advances by the monotonic clock, so setting a running server's clock has no effect. No command gets a
-//! timestamp before the first comparison, and the leader rejects commands far ahead of the median.
+//! Invariant: the replicated state's time never goes back, so one clock that is a day ahead would expire every join token
+//! and keep fenced agents locked out for a day. The leader takes the median of all clocks, and followers take the time from
+//! the leader. Between comparisons, time advances by the monotonic clock, so setting a running server's clock has no effect.
+//! No command gets a timestamp before the first comparison, and the leader rejects commands far ahead of the median.
 
 use sealane_core::time::Millis;
 use sealane_trust::clock;
@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 /// How long a write waits for the first clock comparison, which happens a few heartbeats after a leader is elected.
 const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-/// How far a command's timestamp may be ahead of the median. Clocks that were compared a second ago differ by far less.
+/// How far a command's timestamp may be ahead of the median of the servers' clocks. Clocks that were compared a second ago
+/// differ by far less.
 pub(crate) const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
 /// A wall clock time, with the monotonic instant at which it was read.

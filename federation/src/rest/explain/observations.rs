@@ -37,7 +37,7 @@ pub(super) fn held_view(
     };
     let holds = format!("cluster {name} holds revision {held}");
     let (current, message) = match silent {
-        // An agent gets every change at once, but revisions that do not affect it only occasionally.
+        // The view may still be current: an agent gets changes to its view at once, but other revisions only occasionally.
         None if held < changed => {
             (None, format!("{holds}, and has not yet confirmed all changes up to revision {changed}"))
         }
@@ -78,8 +78,8 @@ pub(super) fn pod_cidr_causes<'a>(
     exporters.filter_map(cause).collect()
 }
 
-/// The pod problems behind these failed calls, if the failures are ongoing. A gateway's report may cover other importers'
-/// calls.
+/// The pod problems that explain these failed calls, if the failures are ongoing. At least one failure must name the other
+/// cluster, because a gateway's report may cover other importers' calls.
 pub(super) fn pod_failure_causes(
     key: &ServiceKey,
     problems: &[Problem],

@@ -124,7 +124,8 @@ impl WhatIfObjects {
         }
     }
 
-    /// The assumptions that these objects make about a cluster's exports. Anything they omit keeps its current value.
+    /// The assumptions that these objects make about a cluster's exports. Anything that the objects omit keeps its current
+    /// value.
     pub(super) fn facts(
         &self,
         state: &State,
@@ -255,7 +256,7 @@ fn port(fields: PortFields) -> Result<Port, String> {
     })
 }
 
-/// Parses an enum field. The first entry of `words` is the default.
+/// Parses an enum field. The first listed value is the default.
 fn one_of<T: Copy>(field: &str, input: Option<&str>, choices: &[(&str, T)]) -> Result<T, String> {
     let matched = choices.iter().find(|(name, _)| input.is_none_or(|input| input == *name));
     matched.map(|(_, value)| *value).ok_or_else(|| {

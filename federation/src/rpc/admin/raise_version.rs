@@ -17,7 +17,8 @@ use tonic::{Code, Status};
 const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl ServerContext {
-    /// Raises the command version if every server supports this server's. Returns the resulting version.
+    /// Raises the federation's command version to the one that this server supports, if every other server supports it too.
+    /// Returns the resulting version.
     pub(super) async fn raise_version(&self, admin: ServiceAccount) -> Result<u32, Status> {
         let status = self.replica.status().borrow().clone();
         let recorded = self.replica.state().1.state.servers.keys().copied().collect::<BTreeSet<_>>();
@@ -45,7 +46,7 @@ impl ServerContext {
         let mut client = ServersClient::new(channel);
         match timeout(VERSION_QUERY_TIMEOUT, client.understands(peers::UnderstandsRequest {})).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().version),
-            // Builds of version 1 do not implement this RPC.
+            // Builds that support only command version 1 do not implement this RPC.
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(1),
             _ => Err(Status::unavailable(format!(
                 "server {server} did not report which command version it supports: start it, or remove it \

@@ -1,4 +1,4 @@
-//! Issues read-only user certificates. They are not in the state and simply expire.
+//! Issues read-only user certificates. They are not recorded in the replicated state, and stay valid until they expire.
 
 use super::AdminService;
 use crate::identity::pki::ADMIN_CERT_TTL;
@@ -12,7 +12,7 @@ use sealane_trust::issue::Validity;
 use std::time::Duration;
 use tonic::{Request, Status};
 
-/// The shortest useful certificate TTL.
+/// The minimum TTL of a read-only user's certificate.
 const MIN_READER_TTL: Duration = Duration::from_secs(60);
 
 impl AdminService {

@@ -31,7 +31,8 @@ impl AdminService {
         }
         let hash = field::hash(&request.secret_hash, "secret_hash").map_err(|e| invalid(&e))?;
         let scope = self.scope(request.scope).await?;
-        // Token expiry is checked against the log time, which may be ahead of every clock.
+        // Count the TTL from the replicated state's time if that is later: token expiry is checked against it, and it may be
+        // ahead of every clock.
         let now = self.serving.writer.clock().now().max(self.serving.state().meta.now);
         let expires = now.plus(request.ttl_s.saturating_mul(1000));
         let action = AdminAction::CreateToken { hash, scope, expires };
@@ -40,7 +41,7 @@ impl AdminService {
             Reply::Refused(refusal) => return Err(refused(&refusal)),
             _ => return Err(unexpected()),
         }
-        // A retry gets the data of the existing token.
+        // Read the stored token, so that a retried request gets the expiry and scope of the existing one.
         let stored = self.serving.replica.state().1.state.tokens.get(&hash).cloned();
         let member = stored.as_ref().is_some_and(|token| matches!(token.scope, TokenScope::Member { .. }));
         tracing::info!(%admin, member, "created a join token");
@@ -60,7 +61,7 @@ impl AdminService {
             Scope::Cluster(stated) => stated,
         };
         let name: ClusterName = field::name(&stated.name, "cluster.name").map_err(|e| invalid(&e))?;
-        // A server that lags may not know the member yet.
+        // Do a linearizable read first: a lagging server may not know yet that the cluster is a member.
         let read = self.serving.replica.read_index(Instant::now() + READ_INDEX_TIMEOUT).await;
         read.map_err(|e| Status::unavailable(e.to_string()))?;
         let machine = self.serving.replica.state();
@@ -87,7 +88,7 @@ fn new_cluster_scope(
     Ok(TokenScope::Cluster { name, trust_domain, exports, imports })
 }
 
-/// An empty list means the default grant.
+/// Builds a namespace grant. An empty list means the default grant.
 fn grant(namespaces: Vec<String>, default: fn() -> NamespaceGrant) -> NamespaceGrant {
     if namespaces.is_empty() { default() } else { NamespaceGrant { namespaces } }
 }

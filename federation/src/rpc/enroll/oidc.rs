@@ -1,4 +1,4 @@
-//! Verifies the tokens of a cluster's own issuer for joining.
+//! Verifies the token with which a cluster joins, issued by that cluster's own OIDC issuer.
 
 use super::{EnrollService, READ_INDEX_TIMEOUT, invalid};
 use crate::identity::jwks::JwksSource;
@@ -59,7 +59,8 @@ impl EnrollService {
         Ok(VerifiedIssuerToken { proof, id: claims.id.unwrap_or_default() })
     }
 
-    /// Looks up a cluster's admission. An unknown one may be new, so a miss is rechecked with a linearizable read.
+    /// Looks up a cluster's admission (its permission to join with OIDC tokens). An unknown one may be new, so a miss is
+    /// rechecked with a linearizable read.
     async fn admission(&self, name: &ClusterName) -> Result<Arc<Admission>, Status> {
         let lookup = || self.serving.replica.state().1.state.admissions.get(name).cloned();
         if let Some(admission) = lookup() {

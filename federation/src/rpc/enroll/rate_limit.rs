@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Instant;
 
-/// The token bucket's burst size and refill rate per second, for each source.
+/// The burst size of each source address's token bucket for join attempts. The bucket refills at `JOINS_PER_SECOND`.
 const JOIN_BURST: f64 = 50.0;
 const JOINS_PER_SECOND: f64 = 20.0;
-/// Maximum number of tracked sources. One that is idle for a few seconds needs no entry.
+/// Maximum number of source addresses that the join rate limiter tracks. A source that is idle for a few seconds has a full
+/// bucket and needs no entry.
 const MAX_TRACKED_SOURCES: usize = 4_096;
 
 /// A token bucket per source.
@@ -24,7 +25,7 @@ impl JoinRateLimiter {
         self.0.entry(source).or_insert(TokenBucket::new(JOIN_BURST, JOINS_PER_SECOND, now)).try_acquire(now)
     }
 
-    /// At the limit, evicts all full buckets, then the fullest remaining ones.
+    /// If the number of tracked sources is at its limit, evicts all full buckets, then the fullest remaining ones.
     fn evict(&mut self, now: Instant) {
         if self.0.len() < MAX_TRACKED_SOURCES {
             return;

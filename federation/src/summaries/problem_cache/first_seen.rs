@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 /// A problem that was gone this long (two diagnosis runs) counts as new when it returns.
 const RECURRENCE_WINDOW: Duration = Duration::from_secs(12);
-/// How long a resolved problem is remembered, so that the next one does not inherit its start time.
+/// How long a resolved problem is remembered, so that a later problem of the same service does not inherit its start time.
 const RESOLVED_PROBLEM_TTL: Duration = Duration::from_secs(300);
-/// How long after a problem was last seen agents may still report calls that failed because of it.
+/// How long after a problem was last seen agents may still report failed calls that the problem caused.
 const LATE_FAILURE_WINDOW: Duration = Duration::from_secs(30);
 /// Maximum number of tracked problems. Further ones get no start time.
 const MAX_TRACKED_PROBLEMS: usize = 10_000;
 
-/// A start time is recomputed for each response and varies by a few milliseconds. Within this window the first value is
-/// kept, so that unchanged responses stay identical.
+/// A problem's start time is recomputed for each response and varies by a few milliseconds. If it varies by less than this,
+/// the first value is kept, so that unchanged responses stay identical.
 const START_TIME_JITTER_WINDOW_MS: u64 = 1_000;
 
 /// Tracks when each problem began.
@@ -33,12 +33,14 @@ struct TrackedProblem {
     is_gone: bool,
     /// The start time reported to clients.
     reported_since: Millis,
-    /// When the preceding problem was last seen. Callers cannot distinguish the two, and report the earlier one's start.
+    /// When the preceding problem was last seen, which is the earliest start time accepted for this one. Calling proxies
+    /// cannot distinguish the two problems, and report the earlier one's start.
     not_before: Millis,
 }
 
 impl ProblemStartTracker {
-    /// Records a full diagnosis. Tracked problems that it lacks are resolved, except those of individual administrators.
+    /// Records a full diagnosis. Tracked problems that are missing from it count as resolved, except problems with an
+    /// individual administrator's certificate.
     pub(crate) fn update(&mut self, at: Instant, now: Millis, problems: &mut [Problem]) {
         let present: BTreeSet<_> = problems.iter().map(|problem| (problem.code, &problem.subject)).collect();
         for ((code, subject), tracked) in &mut self.0 {
@@ -115,7 +117,8 @@ impl ProblemStartTracker {
         }
     }
 
-    /// When each resolved service problem was last seen. A `calls-fail` that disappears was explained, not resolved.
+    /// When each resolved service problem was last seen. `calls-fail` is excluded: it disappears when its cause is found,
+    /// not only when the calls recover.
     fn resolved(&self, at: Instant, now: Millis) -> ResolvedServiceProblems {
         let mut over = ResolvedServiceProblems::new();
         for ((code, subject), tracked) in &self.0 {
@@ -130,13 +133,14 @@ impl ProblemStartTracker {
     }
 }
 
-/// Whether these unexplained calls stem from an earlier problem that was seen until `last`.
+/// Whether a `calls-fail` problem (failed calls without a known cause) stems from an earlier problem that was seen until
+/// `last`.
 fn is_late_report(problem: &Problem, (code, earlier): &(Code, AffectedObject), last: Millis) -> bool {
     let Some((called, there)) = service(&problem.subject).filter(|_| problem.code == Code::CallsFail) else {
         return false;
     };
     let is_on_the_way = match earlier {
-        // The refused export may have been a misspelling of the called name.
+        // Match any service in the namespace: the refused export's name may have been a misspelling of the called service.
         AffectedObject::Service(service, _) if *code == Code::ExportRefused => {
             service.namespace == called.namespace
         }
@@ -170,7 +174,8 @@ fn service(subject: &AffectedObject) -> Option<(&ServiceKey, &Option<ClusterName
     }
 }
 
-/// The wall-clock time of `then`, given that it is `now` at `at`.
+/// Converts the monotonic instant `then` to wall-clock time, given that the instant `at` corresponds to the wall-clock time
+/// `now`.
 fn time_of(then: Instant, at: Instant, now: Millis) -> Millis {
     Millis(now.0.saturating_sub(clock::millis(at.saturating_duration_since(then))))
 }

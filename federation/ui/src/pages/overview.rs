@@ -1,4 +1,5 @@
-//! The start page: the top problems, then every cluster with its lanes and traffic, worst first.
+//! The start page: the top problems, then every cluster with its lanes (probed paths to other clusters) and traffic, worst
+//! first.
 
 pub(crate) mod topology_map;
 
@@ -23,7 +24,7 @@ use topology_map::ClusterMap;
 
 /// The maximum number of problems on the start page. The problems page lists all.
 const MAX_PROBLEMS_SHOWN: usize = 5;
-/// The maximum number of rows in each lane table.
+/// The maximum number of rows in the tables of failing and busiest lanes (paths between clusters).
 const MAX_LANES_SHOWN: usize = 200;
 
 /// The query parameters of the start page.

@@ -27,11 +27,12 @@ pub(crate) struct ConfigDump {
     sessions: SessionsDump,
     pipes_in_use: usize,
     pipes_opened: usize,
-    /// How often a direction of a connection switched to bulk transfer.
+    /// How many times one direction of a connection has switched to bulk transfer.
     streams: usize,
 }
 
-/// The number of open sessions with other proxies, and of their streams.
+/// The number of open multiplexed sessions with other proxies and of their streams, outbound (`calling`) and inbound
+/// (`called`).
 #[derive(Debug, Serialize)]
 struct SessionsDump {
     calling: i64,
@@ -68,7 +69,7 @@ struct OutboundPortDump {
 struct CandidateDump {
     cluster: String,
     tier: &'static str,
-    /// Whether its pods are terminating. It is then used only while no candidate is ready.
+    /// Whether the candidate's pods are terminating. It is then used only while no candidate is ready.
     draining: bool,
     weight: u32,
     path: &'static str,

@@ -303,7 +303,8 @@ fn gateway_identity_is_accepted_only_for_its_terminated_share() {
         let accepted = |choice: &UpstreamChoice| choice.dial.as_ref().unwrap().accepted.len();
         choices.iter().map(|c| (c.via.kind(), c.share, accepted(c))).collect::<Vec<_>>()
     };
-    // The server does not report the split, or the gateway terminates for all endpoints.
+    // No counts: the federation server does not report how many endpoints the gateway terminates TLS for, or the gateway
+    // does so for all of them.
     assert_eq!(choices(None), [("gateway", 2 * ENDPOINT_SHARE, 2)]);
     assert_eq!(choices(Some((3, 0))), [("gateway", 2 * ENDPOINT_SHARE, 1)]);
     let apart = [("gateway", 2 * ENDPOINT_SHARE * 3 / 4, 1), ("gateway-itself", 2 * ENDPOINT_SHARE / 4, 2)];

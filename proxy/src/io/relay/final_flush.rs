@@ -1,8 +1,9 @@
 //! The final flush: when one side of a connection is dead, the data that it already sent is still delivered to the live
 //! side.
 //!
-//! A reset discards all that waits in a send queue. So the live side is reset only when it has acknowledged everything, or has
-//! stopped reading. Meanwhile its own data is read and discarded: it may not read before it has written everything.
+//! A reset discards the data in a socket's send queue. So the live side is reset only when it has acknowledged everything,
+//! or has stopped reading. Until then, data from the live side is read and discarded, because it may not start reading
+//! before it has written everything.
 
 use crate::io::dead_peer::{self, SendQueue};
 use std::io;

@@ -13,8 +13,8 @@ use tokio::time::{Sleep, sleep};
 
 /// The maximum number of pings since data was last sent. It leaves room for rustls's own KeyUpdate messages.
 pub(crate) const MAX_PINGS: u8 = 30;
-/// The number of unanswered keepalive checks after which the peer counts as dead: about two minutes, as with TCP keepalive,
-/// which an unacknowledged ping suspends.
+/// The number of unanswered keepalive checks after which the peer counts as dead: about two minutes, as with TCP keepalive.
+/// TCP keepalive itself does not run while a ping is unacknowledged.
 const MAX_UNANSWERED_CHECKS: u8 = 10;
 
 /// The action after a keepalive check.

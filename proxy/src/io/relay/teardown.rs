@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::net::TcpStream;
 
-/// The maximum number of reads discarded before the other direction is polled.
+/// The maximum number of reads whose data is discarded during the final flush before the opposite direction is polled.
 const DISCARDS_PER_POLL: usize = 16;
 
 /// The application's socket is dead. Forwards the data that it had sent, which often explains the failure: a response to a
@@ -59,7 +59,8 @@ pub(super) async fn flush_to_peer(
     })
     .await
     .unwrap_or_else(|_: io::Error| flush.abort());
-    // Cut the TLS side even after a graceful close: the peer has the end of the stream, and must free its side too.
+    // Abort the TLS side even after a graceful close: the peer has received the end of the stream, and must release the
+    // connection too.
     tls.abort();
     if flush.close() == CloseKind::Graceful { Ok(()) } else { Err(broken) }
 }

@@ -94,7 +94,7 @@ pub(super) async fn run(mut halves: [SpliceHalf<'_>; 2], traffic: &ByteCounters)
     Ok(())
 }
 
-/// Forwards the data that the dead socket had received.
+/// Flushes the data already received on the dead socket to the live socket.
 async fn flush(
     dead: &mut SpliceHalf<'_>,
     live: &mut SpliceHalf<'_>,
@@ -122,7 +122,7 @@ async fn flush(
         }
         let written = if dead.copy.is_none() { Poll::Ready(()) } else { Poll::Pending };
         let done = flush.poll_done(written, traffic.totals(), Some(live.socket.as_fd()), cx);
-        // Poll this last, since it may use up the task's budget.
+        // Poll the discarding last, since it may use up the task's Tokio cooperative scheduling budget.
         is_discarding = is_discarding && discarding.as_mut().poll(cx).is_pending();
         done
     })

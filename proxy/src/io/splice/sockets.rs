@@ -1,7 +1,7 @@
 //! The source and sink sockets of one direction. Each is registered with epoll only while it is waited for.
 //!
-//! Tokio's own streams register for reading and writing at once. Every packet that arrives while the sink is full then wakes
-//! a worker for nothing, which would be more than half of a bulk transfer's cost at a gateway.
+//! Tokio's own streams register for reading and writing at once. Every packet that arrives while the sink is full would then
+//! wake a worker for nothing, which would be more than half of a bulk transfer's cost at a gateway.
 #![allow(unsafe_code)]
 
 use crate::io::tcp_stream::PooledBuffer;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 
-/// How often a blocked write is retried when no file descriptor is left to register.
+/// How often a blocked write is retried when the process has no free file descriptor to register the socket with epoll.
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The events of a source: data, and the urgent data mark, at which every read ends.
 const READ_INTEREST: Interest = Interest::READABLE.add(Interest::PRIORITY);
@@ -85,7 +85,8 @@ impl<'a> SpliceSource<'a> {
 #[derive(Debug)]
 pub(super) struct SpliceSink<'a> {
     socket: &'a TcpStream,
-    /// Set once the socket was full. It uses a duplicate descriptor, since the socket may also be registered as a source.
+    /// The epoll registration for writing, created when the send buffer is first full. It uses a duplicate descriptor, since
+    /// the socket may also be registered as a source.
     registration: Option<AsyncFd<OwnedFd>>,
 }
 

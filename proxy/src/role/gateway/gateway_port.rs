@@ -27,8 +27,8 @@ use tokio::time::timeout;
 /// How long a connection from an unknown source waits to be identified. The API server learns a new pod's address a second
 /// or two after the pod starts, and the pod may call at once.
 const NEW_POD_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for an unknown source's reset, which marks an agent's port check. An agent resets right after it
-/// connects.
+/// How long to wait for a TCP reset from an unknown source. An agent that checks whether the port is open resets right after
+/// it connects.
 const PORT_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 /// The minimum interval between warnings about one unknown source.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -95,7 +95,7 @@ impl WarnThrottle {
     }
 }
 
-/// Handles a connection at a gateway port, if the port still has the same target.
+/// Handles a connection at a gateway port. Resets it if the port was reassigned to another import after the accept.
 pub(crate) async fn handle_connection(
     port_server: Arc<GatewayPortServer>,
     client: TcpStream,
@@ -112,7 +112,7 @@ pub(crate) async fn handle_connection(
         },
         () = wait_port_check(&client) => return,
     };
-    // An agent only checks that the port is open.
+    // A source without a workload is an agent, which only checks that the port is open.
     if origin.workload.is_none() {
         return;
     }
@@ -123,7 +123,7 @@ pub(crate) async fn handle_connection(
             return reset_on_drop(&client);
         }
     };
-    // There is no handshake, so the connection is never evicted.
+    // Plaintext has no TLS handshake. Mark it as finished, so that the connection limiter never evicts the connection.
     permit.end_handshake();
     let snapshot = context.current.load();
     let outbound = snapshot
@@ -158,10 +158,12 @@ async fn identify_source(
     if origin.is_ok() {
         return origin;
     }
-    // A waiting connection counts as a pending handshake, so unknown sources evict each other, never known pods.
+    // While it waits, the connection counts as a pending handshake in the limiter. So unknown sources evict each other,
+    // never known pods.
     let Ok(permit) = port_server.limiter.acquire(source) else { return origin };
     if !matches!(origin, Err(UnknownSource::NoPod)) {
-        // The source stays rejected, whatever the agent reports meanwhile.
+        // Wait only to see whether this is an agent's port check. The source stays rejected, whatever the agent reports
+        // during the wait.
         let _ = timeout(PORT_CHECK_TIMEOUT, permit.evicted()).await;
         return origin;
     }
@@ -207,7 +209,7 @@ async fn forward(
     outbound::proxy_opaque(context, client, &call, connection).await;
 }
 
-/// The choices for a gateway port. A port for a single endpoint never fails over to another.
+/// The upstream choices for a gateway port. A port for a single endpoint never fails over to another endpoint.
 fn choices<'a>(
     outbound: &'a OutboundConfig,
     gateway_port: &GatewayPortTarget,

@@ -5,7 +5,7 @@ use crate::authz::policy::{AccessPolicy, AccessRule, PolicyMode};
 use crate::inbound::revocation;
 use crate::telemetry::connections::POLICY_REVOKED;
 
-/// A target that callers of one namespace alone may reach.
+/// Adds an access policy to a target, which allows only callers from `namespace`.
 fn with_policy(target: TargetItem, mode: PolicyMode, namespace: &str) -> TargetItem {
     let rules = vec![AccessRule { namespaces: vec![namespace.to_owned()], ..AccessRule::default() }];
     let policy = AccessPolicy { name: format!("shop/only-{namespace}"), mode, rules };
@@ -78,7 +78,7 @@ async fn later_stream_of_a_session_ends_when_policy_denies_its_caller() {
     ends_when_refused(with_sessions, 1).await;
 }
 
-/// Denies the caller while a connection is open that had `before` earlier ones.
+/// Opens and ends `before` connections, then opens another and checks that it ends when a policy denies its caller.
 async fn ends_when_refused(carried: fn(ConfigItem) -> ConfigItem, before: usize) {
     let (listener, app) = listener().await;
     let mut chain = ProxyChain::to(app).await;
@@ -88,7 +88,7 @@ async fn ends_when_refused(carried: fn(ConfigItem) -> ConfigItem, before: usize)
         assert_eq!(tokio::join!(read_response(chain.entry), answer).0.as_deref(), Ok("hello"));
     }
     chain.server.connections("inbound", before).await;
-    // A removed export would end the connection only after an hour.
+    // Use a grace period of one hour, so that only a policy denial can end the connection during the test.
     tokio::spawn(revocation::run_revocation(Arc::clone(&chain.server.context), Duration::from_secs(3600)));
     let mut client = TcpStream::connect(chain.entry).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();

@@ -196,7 +196,8 @@ async fn a_frozen_gateway_or_directly_called_sidecar_fails_no_call() {
     .await;
 }
 
-/// A gateway that always routes slot `i` to sidecar `i`, as released gateways do while a sidecar accepts connections.
+/// A gateway that always routes slot `i` to sidecar `i`, as gateways of earlier releases do as long as the sidecar accepts
+/// TCP connections.
 async fn gateway_without_hedging(sidecars: Vec<SocketAddr>) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -311,7 +312,8 @@ async fn all_clients_of_a_busy_last_endpoint_are_served() {
         let (listener, app) = listener_with_backlog(5);
         let (chain, _freezers) = pods(&[app], multiplex_mode).await;
         tokio::spawn(async move {
-            // One request at a time. The first leaves an established session, and the second outlasts the timeout of a stream.
+            // The application handles one request at a time. The first request establishes a session, and the second takes
+            // longer than a stream's connect timeout.
             for millis in [0, 2_500].into_iter().chain(std::iter::repeat(5)) {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 sleep(Duration::from_millis(millis)).await;
@@ -377,7 +379,8 @@ async fn lasting_connections_spread_over_all_pods_behind_a_gateway() {
         };
         let of = |pod| letters.iter().filter(|letter| **letter == pod).count();
         let spread: Vec<usize> = (b'a'..).take(count).map(of).collect();
-        // A machine so slow that the gateway hedges may move connections, but then it also ejects.
+        // On a very slow machine the gateway hedges, which changes the distribution of connections. An ejection shows that
+        // this happened.
         let is_disturbed = chain.gateway.context.metrics.ejections.get() > 0;
         assert!(
             is_disturbed || spread.iter().all(|got| got.abs_diff(60 / count) <= 2),

@@ -143,7 +143,7 @@ async fn new_pod_is_served_once_its_address_is_known() {
     let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     gateway.context.current.origins.apply(OriginsUpdate { watched: true, ..OriginsUpdate::default() }, true);
     let (response, ()) = tokio::join!(read_response(at), async {
-        // The connection comes first.
+        // Let the connection arrive before the gateway learns the pod's address.
         for _ in 0..1000 {
             tokio::task::yield_now().await;
         }

@@ -269,7 +269,7 @@ async fn memory_pressure_makes_new_connections_dedicated() {
     assert_round_trip(chain.entry).await;
     chain.client.context.memory_budget.set_pressure_for_test();
     assert_round_trip(chain.entry).await;
-    // The session's connection is still open.
+    // The gateway's connection for the session is still open, so it is not among the ended ones.
     assert_eq!(chain.gateway.connections("gateway", 1).await.len(), 1);
     assert_eq!(outbound_session_counts(&chain.client).0, 1);
 }
@@ -682,7 +682,7 @@ async fn rapid_reset_ends_only_its_own_session() {
     let session = session(&chain).await;
     let flood = async {
         loop {
-            // A clone is not held to the stream limit.
+            // A cloned request handle does not wait for the session's stream limit.
             match session.clone().send_request(request(TUNNEL_PROTOCOL), false) {
                 Ok((_, mut stream)) => stream.send_reset(h2::Reason::CANCEL),
                 Err(error) => return error,

@@ -1,7 +1,8 @@
 //! The state of one direction of a connection that migrates from a stream to a dedicated connection. Pure.
 //!
-//! Invariant: the sender leaves the stream once, after all its data there, and marks that with a trailer. The receiver reads
-//! the stream to its end first. So nothing is lost or duplicated, and no offset is needed. A closed direction stays closed.
+//! Invariant: the sender switches from the stream to the dedicated connection once, and ends its data on the stream with a
+//! trailer. The receiver reads the stream to its end first. So nothing is lost or duplicated, and no offset is needed. A
+//! closed direction stays closed.
 
 /// The path that one direction uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 /// A link with at least this round-trip time is slow. On a faster one, head-of-line delay is too small to justify pacing.
 const SLOW_LINK_MIN_DELAY: Duration = Duration::from_millis(10);
-/// Queueing delay is compared with the round-trip time, but at least with this: busy machines delay some replies by half of
-/// it.
+/// Queueing delay is judged relative to the round-trip time, or to this value if that is larger: busy machines delay some
+/// ping replies by half this value.
 const MIN_REFERENCE_DELAY: Duration = Duration::from_millis(20);
-/// The initial and minimum share: about TCP's initial congestion window.
+/// The initial and minimum bytes that a stream may send per pacing round: about TCP's initial congestion window.
 pub(super) const INITIAL_SHARE_BYTES: usize = 16 * 1024;
-/// The maximum share.
+/// The maximum bytes that a stream may send per pacing round.
 const MAX_SHARE_BYTES: usize = STREAM_WINDOW_SIZE as usize;
 /// After this many idle round trips, slow start begins again, as in TCP.
 const IDLE_RESTART_RTTS: u32 = 4;
@@ -21,7 +21,7 @@ pub(super) struct LinkEstimate {
     /// The round-trip time of a ping that is not queued behind our data.
     pub(super) rtt: Duration,
     share: usize,
-    /// The share doubles up to this threshold. Above it, it grows slowly, as in TCP congestion avoidance.
+    /// The bytes allowed per round double up to this threshold. Above it they grow slowly, as in TCP congestion avoidance.
     slow_start_threshold: usize,
 }
 

@@ -9,7 +9,8 @@ use std::net::SocketAddr;
 /// How long an application may respond to no caller, and may keep half-closed connections open, before it counts as hung.
 pub(crate) const APP_HANG_TIMEOUT_MS: u64 = 10_000;
 
-/// How many callers must have given up. A single one may have half-closed and be waiting for a slow response.
+/// How many callers must have closed their side without a response before an application counts as hung. A single one may
+/// have half-closed and be waiting for a slow response.
 const MIN_ABANDONED_CONNECTIONS: usize = 3;
 
 /// The number of applications tracked. The least recently active one is evicted.

@@ -4,7 +4,7 @@ use super::{ConnectionRecord, lock};
 use crate::telemetry::metrics::ConnectionPath;
 use serde::Serialize;
 
-/// One record of `/connections`.
+/// One record in the response of the admin endpoint `/connections`.
 #[derive(Debug, Serialize)]
 pub(crate) struct ConnectionDump {
     pub(super) number: u64,

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The port name of every simulated service.
 const PORT: &str = "http";
 
-/// The full catalog of a cluster: its network, its interest, and exports with one endpoint each.
+/// The full catalog of a cluster: its network, the namespaces that it imports, and exports with one endpoint each.
 ///
 /// # Errors
 /// Fails if a name is invalid or the root CA cannot be created.

@@ -13,7 +13,7 @@ pub(crate) struct ServerCost {
     pub(crate) recomputed: u64,
     /// The number of view deltas sent to watchers.
     pub(crate) deltas: u64,
-    /// The bytes of those deltas.
+    /// The total size of the view deltas sent to watchers, in bytes.
     pub(crate) delta_bytes: u64,
     /// Progress messages, which only carry the current revision.
     pub(crate) progress: u64,

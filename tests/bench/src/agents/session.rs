@@ -15,9 +15,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// The same as in the real agent.
+/// The heartbeat interval, the same as in the real agent.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Room for one write and a few heartbeats.
+/// The capacity of the request queue: room for one write and a few heartbeats.
 const SEND_QUEUE_CAPACITY: usize = 4;
 
 /// An open catalog session. Dropping it closes the session.

@@ -94,7 +94,7 @@ async fn accept(listener: std::net::TcpListener, bytes_received: Arc<AtomicU64>)
     loop {
         let (stream, _) = listener.accept().await?;
         let (response, bytes_received) = (Arc::clone(&response), Arc::clone(&bytes_received));
-        // The load generator notices and counts connection errors.
+        // Ignore connection errors here: the load generator notices and counts them.
         tokio::spawn(async move { serve(stream, &response, &bytes_received).await });
     }
 }
@@ -116,7 +116,7 @@ async fn serve(mut stream: TcpStream, response: &[u8], bytes_received: &AtomicU6
                 have = 0;
                 stream.write_all(&vec![b'x'; PIECE_BYTES]).await?;
             }
-            // A proxy may have added headers.
+            // Match only the end of the request, because a proxy may have added headers.
             _ if request[..have].ends_with(b"\r\n\r\n") => {
                 have = 0;
                 stream.write_all(response).await?;

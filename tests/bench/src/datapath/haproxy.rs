@@ -8,7 +8,8 @@ use sealane_tests::debian::{self, DebianProgram};
 use std::path::Path;
 use std::process::Command;
 
-/// One thread, with the same TLS settings as the other products. Idle connections stay open, as in theirs.
+/// The configuration that all HAProxy hops share: one thread, and the same TLS settings as the other products. Idle
+/// connections stay open, as with the other products.
 const COMMON: &str = "\
 global
   nbthread 1

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The SNI name, of the same length as Sealane's.
 pub(super) const SERVER_NAME: &str = "p80.echo.shop.west.sealane.internal";
 const TRUST_DOMAIN: &str = "west.bench.local";
-/// Longer than any run.
+/// The lifetime of the benchmark's certificates: longer than any run.
 const CERTIFICATE_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The identity of one side of a TLS connection.

@@ -1,9 +1,9 @@
 //! Measures head-of-line blocking between streams of one session on a slow, lossy link: small exchanges next to a large
 //! transfer or a client that does not read. Compares with one connection per stream.
 //!
-//! Invariant: each turn opens its own session with its first connection, and ends before the proxies would open the next. So
-//! with sessions on, every stream of a turn starts in one session. An endless transfer migrates out of it, without loss
-//! before counting begins. The 1 MiB downloads stay in it.
+//! Invariant: each measurement (a turn) opens its own session with its first connection, and ends before the proxies would
+//! open the next session. So with sessions on, every stream of a turn starts in one session. An endless transfer migrates to
+//! a dedicated connection before counting begins, without loss. The 1 MiB downloads stay in the session.
 
 mod emulator;
 mod exchange;
@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// The age at which a session through a gateway stops accepting new streams. From 12 s on, a new stream opens the next
-/// session.
+/// The age at which a session through a gateway stops accepting new streams. Once a session is 12 s old, a new stream
+/// already opens its successor.
 const SESSION_MAX_AGE: Duration = Duration::from_millis(15_500);
 
 #[derive(Debug, Clone, clap::Args)]

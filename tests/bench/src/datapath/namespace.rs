@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-/// Set in the process that runs inside the namespace.
+/// The environment variable that marks the process that runs inside the network namespace.
 const INSIDE_ENV_VAR: &str = "SEALANE_BENCH_NAMESPACE";
 
 /// Sets up the namespace. Uses Reno because every kernel allows it, and because a pacing algorithm (BBR) would add its own

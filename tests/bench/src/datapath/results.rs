@@ -379,7 +379,7 @@ mod tests {
             let latency = (0..of).map(|n| Duration::from_micros(if n < late { 1000 } else { 100 })).collect();
             ((LoadKind::Paced, contender), LoadResult { latency, ..LoadResult::default() })
         };
-        // Two of 100 are late in the first repetition, but one in 150 overall, so the p99 values differ.
+        // Two of 100 responses are late in the first repetition, but only one in 150 overall, so the p99 values differ.
         let found = [(2, 100), (0, 200)].map(|(late, of)| Repetition {
             loads: [repetition(Contender::Direct, 0, of), repetition(Contender::Sealane, late, of)].into(),
             ..Repetition::default()

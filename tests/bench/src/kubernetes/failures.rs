@@ -1,5 +1,5 @@
-//! Measures what the importing cluster sees during an outage of the exporter's API server or agent, also if its own agent
-//! restarts meanwhile.
+//! Measures what the importing cluster sees during an outage of the exporting cluster's API server or agent, also if the
+//! importing agent restarts during the outage.
 //!
 //! "Nothing withdrawn" is verified: every EndpointSlice that `east` imports from `west` keeps its resource version.
 
@@ -221,7 +221,7 @@ async fn imported_slice_versions(world: &KubernetesFixture) -> Result<BTreeMap<S
     Ok(found)
 }
 
-/// Waits until `until`, and fails if a slice was written or removed meanwhile.
+/// Waits until `until`, and fails if any imported EndpointSlice in `before` has been rewritten or removed by then.
 async fn assert_unchanged_until(
     world: &KubernetesFixture,
     before: &BTreeMap<String, String>,

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// The maximum number of changes in flight: 500 per second at 30 ms each.
 const MAX_IN_FLIGHT: usize = 16;
-/// The maximum delay of a scheduled change.
+/// How late a scheduled background change may start. A later one is dropped.
 const MAX_START_DELAY: Duration = Duration::from_millis(50);
 
 /// The arrival process of background changes.
@@ -38,7 +38,8 @@ pub(super) struct SliceChurn {
 }
 
 impl SliceChurn {
-    /// No load, then each rate with both spacings, then the highest rate also for unexported Services.
+    /// The loads to measure: no load, then each rate evenly spaced and as a Poisson process, then the highest rate also for
+    /// unexported Services.
     pub(super) fn all(rates: &[u32]) -> Vec<SliceChurn> {
         let both = |rate, exported| {
             [Spacing::Even, Spacing::Poisson].map(|spacing| SliceChurn { rate, spacing, exported })
@@ -86,7 +87,7 @@ pub(super) struct RunningChurn {
 }
 
 impl RunningChurn {
-    /// Starts the load: each other Service in turn loses or regains an endpoint.
+    /// Starts the load: each background Service in turn loses or regains an endpoint.
     pub(super) fn begin(client: &Client, load: SliceChurn, others: BackgroundServices) -> Self {
         let (stop, stopped) = watch::channel(());
         let count = Arc::<ChurnCounters>::default();

@@ -5,7 +5,7 @@ use super::{KubernetesBenchArgs, KubernetesMeasurement};
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
 
-/// The latency goals at the proxy, above the baseline watch.
+/// The goals for the latency of a change at the proxy, minus the latency of a plain watch in the exporting cluster.
 const GOAL_P50_DELAY_MS: f64 = 10.0;
 const GOAL_P99_DELAY_MS: f64 = 30.0;
 /// The latency goal for an export.

@@ -41,7 +41,7 @@ struct Metadata {
     name: String,
     #[prost(string, tag = "3")]
     namespace: String,
-    /// The API server sets this field and the next.
+    /// The API server sets `uid` and `created`.
     #[prost(string, tag = "5")]
     uid: String,
     #[prost(message, optional, tag = "8")]

@@ -29,7 +29,7 @@ const NETWORK: &str = "lan";
 const ENROLL_CONCURRENCY: usize = 16;
 /// The timeout for a new cluster's first view.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval between summaries, as in a real agent.
+/// The interval between an agent's status summaries to the server, as in a real agent.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of proxies in each summary.
 const PROXIES: usize = 20;
@@ -80,14 +80,14 @@ impl ClusterFleet {
     pub(super) async fn change(&mut self) -> Result<()> {
         let count = self.sessions.len();
         let (session, service) = self.sessions.get_mut(self.changes % count).context("nobody is there")?;
-        // Alternate the address between rounds.
+        // Alternate the address on each pass over the clusters, so that every write is a real change.
         let value = if (self.changes / count).is_multiple_of(2) { 2 } else { 1 };
         self.changes += 1;
         session.write(&[catalog::endpoint(service, value)?]).await
     }
 
     /// # Errors
-    /// Fails if a watch has ended, which would understate the load.
+    /// Fails if a cluster's watch stream has ended, which would understate the server load.
     pub(super) fn check_watches(&mut self) -> Result<()> {
         match self.watches.try_join_next() {
             None => Ok(()),

@@ -44,7 +44,7 @@ impl fmt::Display for BackgroundChanges {
 }
 
 impl BackgroundChanges {
-    /// No load, each rate in `west`, and the highest rate from the simulated clusters.
+    /// The loads to measure: idle, each rate in cluster `west`, and the highest rate from the simulated clusters.
     pub(super) fn all(rates: &[u32]) -> Vec<BackgroundChanges> {
         let rates: Vec<u32> = rates.iter().copied().filter(|rate| *rate > 0).collect();
         let west = rates.iter().copied().map(BackgroundChanges::West);

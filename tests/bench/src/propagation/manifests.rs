@@ -33,7 +33,7 @@ impl ManifestWrite {
         self.write_at(site.root())
     }
 
-    /// Writes a draft under `root` and renames it into the manifest directory.
+    /// Writes a temporary file under `root` and renames it into the manifest directory.
     pub(super) fn write_at(&self, root: &Path) -> Result<()> {
         let (draft, path) = (root.join(format!("{}.draft", self.name)), manifest_path(root, &self.name));
         std::fs::write(&draft, &self.text).with_context(|| format!("can not write {}", draft.display()))?;
@@ -66,13 +66,14 @@ impl BenchManifests {
         site.export(NAMESPACE, PROBE_SERVICE)
     }
 
-    /// The number of ready endpoints after the next change. It always differs from the previous number, under any load.
+    /// The measured service's number of ready endpoints after its next change. It always differs from the previous number,
+    /// under any load.
     pub(super) fn ready(&self) -> u32 {
-        // The first value differs from the initial count.
+        // The first value differs from the initial number of ready endpoints, `PROBE_ENDPOINTS`.
         [7, 8, 6, 5][self.probes.fetch_add(1, Ordering::Relaxed) % 4]
     }
 
-    /// The measured service with this many ready endpoints.
+    /// The measured service's EndpointSlice, with `ready` ready endpoints.
     pub(super) fn probe(&self, ready: u32) -> ManifestWrite {
         slice(PROBE_SERVICE, 1, PROBE_ENDPOINTS, ready)
     }
@@ -88,7 +89,7 @@ impl BenchManifests {
     }
 }
 
-/// The path of a manifest in a site's directory.
+/// The path of a manifest in a lab cluster's directory.
 fn manifest_path(root: &Path, name: &str) -> PathBuf {
     root.join("manifests").join(format!("{name}.yaml"))
 }

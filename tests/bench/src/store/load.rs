@@ -65,7 +65,7 @@ pub(crate) async fn drive<C: StoreClient>(
     let (started, before) = (Instant::now(), cpu_times(servers)?);
     tokio::time::sleep_until(end.into()).await;
     let after = cpu_times(servers)?;
-    // Scale the CPU time, because late timers make its period differ from the measured one.
+    // Scale the CPU time to the measured period: timers fire late, so the CPU sampling period has a different length.
     let stretch = timing.measured.as_secs_f64() / started.elapsed().as_secs_f64();
     let mut latencies = LatencySamples::default();
     while let Some(done) = tasks.join_next().await {

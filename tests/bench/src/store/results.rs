@@ -1,13 +1,13 @@
-//! Aggregates the time slices of a run: medians with ranges, and ratios within each turn.
+//! Aggregates the time slices of a store benchmark: medians with ranges, and ratios between stores within each repetition.
 
 use super::EntryServer;
 use super::load::SliceResult;
 use crate::report::ReportTable;
 use std::collections::HashMap;
 
-/// The goals apply from this many clients.
+/// The minimum number of clients at which the throughput and p99 goals apply.
 const MIN_GOAL_CLIENTS: usize = 64;
-/// The goals as multiples of the first peer's figures: minimum throughput and maximum p99.
+/// Sealane's goals as multiples of the figures of etcd with TLS: minimum throughput and maximum p99.
 const GOAL_RATE: f64 = 2.0;
 const GOAL_P99: f64 = 1.0;
 
@@ -42,7 +42,7 @@ impl StoreResults {
         self.slices.get(&cell).map_or(&[], Vec::as_slice)
     }
 
-    /// Sealane's value divided by a peer's, paired by turn.
+    /// Sealane's value divided by that of the compared `store`, for each repetition.
     fn ratios(
         &self,
         via: EntryServer,
@@ -54,7 +54,7 @@ impl StoreResults {
         ours.iter().zip(theirs).map(|(o, t)| of(o) / of(t)).collect()
     }
 
-    /// One summary line per peer, for the client counts where the goals apply.
+    /// One summary line per compared store, for the client counts where the goals apply.
     pub(crate) fn verdicts(&self, clients: &[usize]) -> Vec<String> {
         let many = clients.iter().filter(|clients| **clients >= MIN_GOAL_CLIENTS);
         let cells: Vec<(EntryServer, usize)> =
@@ -63,7 +63,8 @@ impl StoreResults {
         peers.filter_map(|(store, name)| self.verdict(&cells, store, name)).collect()
     }
 
-    /// The smallest and largest ratio over these cases. The goal applies only to the first peer.
+    /// A summary line with the smallest and largest ratio of Sealane to `store` over these cases. The goal applies only to
+    /// the first compared store.
     fn verdict(&self, cells: &[(EntryServer, usize)], store: usize, name: &str) -> Option<String> {
         let range = |of: fn(&SliceResult) -> f64| -> Option<[f64; 2]> {
             let all = cells.iter().map(|(via, clients)| median(&mut self.ratios(*via, *clients, store, of)));
@@ -149,7 +150,7 @@ mod tests {
         SliceResult { latencies, elapsed: Duration::from_secs(1), server_cpu, client_cpu: server_cpu / 2 }
     }
 
-    /// Sample results: three turns of both stores, at the leader and at a follower.
+    /// Sample results: three repetitions of both stores, at the leader and at a follower.
     fn cells(clients: usize, turns: [(u64, u64); 3]) -> StoreResults {
         let mut cells = StoreResults::new(vec!["ours", "theirs"]);
         for (via, (ours, theirs)) in

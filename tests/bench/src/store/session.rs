@@ -38,9 +38,9 @@ impl BenchSession {
         let (requests, stream) = mpsc::channel(1);
         let open = pb::Open {
             hello: Some(hello::hello(Some(member.federation))),
-            // Later sessions of an instance must have higher numbers.
+            // Later export sessions of an agent instance must have higher numbers, so use the current time.
             session: SessionId::numbered(sealane_trust::clock::now().0, sealane_trust::random()?).0.to_vec(),
-            // Use the same instance in every session of a member, so that none is fenced as a duplicate agent.
+            // Use the same instance ID in every session of a cluster, so that no session is fenced as a duplicate agent.
             instance: sealane_trust::sha256(member.name.as_bytes())[..16].to_vec(),
             uid: None,
         };
@@ -124,7 +124,7 @@ fn endpoint(service: &types::ServiceKey, number: u64) -> types::CatalogChange {
         let put = types::PutEndpoints { service: Some(service.clone()), endpoints: vec![endpoint] };
         types::CatalogChange { kind: Some(Change::PutEndpoints(put)) }
     };
-    // Length prefixes take one or two bytes, so the first estimate may be a few bytes off.
+    // Protobuf length prefixes take one or two bytes, so the first estimate of the padding may be a few bytes off.
     let mut padding = PAYLOAD_BYTES.saturating_sub(change(0).encoded_len());
     while padding > 0 && change(padding).encoded_len() > PAYLOAD_BYTES {
         padding -= 1;

@@ -32,7 +32,7 @@ impl WithdrawalObserver {
     /// # Errors
     /// Fails on timeout.
     pub(super) async fn open(environment: &Environment) -> Result<Self> {
-        // Create the cluster's own endpoints first, so that kube-proxy never sees those of the other cluster.
+        // Create the Service in `east` first, so that its kube-proxy never sees endpoints of the other cluster for it.
         for cluster in ["east", "west"] {
             environment.apply(cluster, &exported().to_string()).await?;
         }
@@ -67,7 +67,7 @@ impl WithdrawalObserver {
 }
 
 impl PendingEndpointCount {
-    /// Returns the time at which the count was reached.
+    /// Waits until the proxy has the expected number of endpoints, and returns when that happened.
     pub(super) async fn wait(self) -> Result<Instant> {
         let reply = timeout(WAIT_TIMEOUT, self.0).await.context("the proxy was told nothing")?;
         reply.context("the proxy ended")?
@@ -99,8 +99,8 @@ fn exported() -> Value {
     json!({"apiVersion": "v1", "kind": "List", "items": [service, export]})
 }
 
-/// Creates a workload token of east's agent with its pod's IP address, because cluster DNS is unavailable outside the
-/// cluster.
+/// Creates a workload token at east's agent. Puts the agent pod's IP address in the token, because cluster DNS is
+/// unavailable outside the cluster.
 async fn token(environment: &Environment) -> Result<tempfile::TempPath> {
     let namespace = format!("--namespace={}", charts::NAMESPACE);
     let pod = ["get", "pod", "sealane-agent-0", &namespace, "--output=jsonpath={.status.podIP}"];

@@ -8,8 +8,8 @@ use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Joins the cgroups before `exec`, so that no child process escapes them. Output goes to a file, because a reader of a pipe
-/// shared with a daemon would wait forever.
+/// A script that joins the node's cgroups before `exec`, so that no child process escapes them. The daemon's output goes to
+/// a file, because a reader of a pipe shared with a daemon would wait forever.
 const ENTER_CGROUPS_SCRIPT: &str =
     r#"for group in $GROUPS_TO_ENTER; do echo 0 >"$group"; done; unset GROUPS_TO_ENTER; exec "$@""#;
 
@@ -77,7 +77,7 @@ impl NodeDaemon {
         self.child.id()
     }
 
-    /// The exit status and log tail, if the daemon has exited.
+    /// The daemon's exit status and the last lines of its log, if it has exited.
     pub(in super::super) fn exit_report(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok().flatten()?;
         let log_text = std::fs::read_to_string(&self.log).unwrap_or_default();

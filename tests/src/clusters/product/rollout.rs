@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// The timeout for a workload's rollout on a busy machine.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(240);
-/// The wait fails once a container has restarted this often.
+/// The wait for a rollout fails once a container has restarted this many times.
 const MAX_RESTARTS: u64 = 3;
 /// The kubectl flag that limits the log lines shown per container.
 const LOG_TAIL_FLAG: &str = "--tail=25";
@@ -96,7 +96,7 @@ impl Environment {
                         LOG_TAIL_FLAG,
                         previous,
                     ];
-                    // This fails for most containers, because they have no previous run.
+                    // Ignore errors: `logs --previous` fails for most containers, because they have not restarted.
                     let Ok(lines) = self.kubectl(cluster, &args).await else { continue };
                     for line in lines.lines() {
                         let _ = writeln!(text, "   {container}: {line}");

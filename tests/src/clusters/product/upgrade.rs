@@ -7,8 +7,8 @@ use futures::future::try_join_all;
 use serde_json::json;
 
 impl Environment {
-    /// Upgrades every release to this product and waits for each rollout: CRDs, then the federation, then the agents. The
-    /// nodes must have the image.
+    /// Upgrades every Helm release to `product` and waits for each rollout: CRDs, then the federation, then the agents. The
+    /// nodes must already have the new image.
     ///
     /// # Errors
     /// Fails if Helm fails or a component does not become ready.

@@ -3,7 +3,7 @@
 use super::super::layout::{Plan, Topology};
 use serde_json::{Value, json};
 
-/// The first server's gRPC and status NodePorts. Each further server's are ten higher.
+/// The first server's gRPC and status NodePorts. Each further server's ports are ten higher than the previous server's.
 const GRPC_NODE_PORT: u16 = 30_443;
 const STATUS_NODE_PORT: u16 = 30_444;
 /// The NodePort of a cluster's gateways.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// Checks that replicas agree on every command and state.
 #[derive(Debug, Default)]
 pub(super) struct ReplicasAgree {
-    /// For each index, the first replica's term, command digest and resulting state hash.
+    /// For each log index, the term, command digest and resulting state hash of the first replica that applied it.
     first: BTreeMap<u64, (u64, u64, u64)>,
     /// The index of the last command that each replica's process applied.
     last: BTreeMap<u64, u64>,

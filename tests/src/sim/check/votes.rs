@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// Checks that each server votes once per term.
 #[derive(Debug, Default)]
 pub(super) struct OneVoteATerm {
-    /// The vote of each server in each term.
+    /// The candidate that each server voted for, by server and term.
     votes: BTreeMap<(u64, u64), u64>,
     /// The highest term that each server has sent to any peer.
     terms: BTreeMap<u64, u64>,
@@ -21,7 +21,7 @@ impl Property for OneVoteATerm {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
         let Observation::Sent { from, message } = seen else { return Ok(()) };
         let kind = message.r#type();
-        // Pre-votes commit to nothing, and a forwarded read has no term.
+        // Skip these messages: pre-votes are not binding, and a forwarded read has no term.
         if matches!(
             kind,
             MessageType::RequestPreVote | MessageType::RequestPreVoteResponse | MessageType::ReadIndex

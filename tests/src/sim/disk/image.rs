@@ -24,7 +24,8 @@ enum ImageWrite {
 pub(super) struct ImageState {
     durable: SimImageContent,
     unsynced: VecDeque<ImageWrite>,
-    /// How many recent rounds are not durable yet, because the server batches them and the OS writes back late.
+    /// The number of recent rounds whose image writes are not durable yet, because the server batches them and the OS writes
+    /// back late.
     behind: usize,
 }
 
@@ -67,7 +68,7 @@ impl ImageState {
     }
 
     pub(super) fn crash(&mut self, random: &mut SimRng) {
-        // Often all pending writes are lost.
+        // In half of the crashes, all unsynced writes are lost. Otherwise a random prefix survives.
         let surviving = if random.permille(500) { 0 } else { random.below(self.unsynced.len() as u64 + 1) };
         self.sync(surviving as usize);
         self.unsynced.clear();
@@ -104,7 +105,7 @@ impl RestartImageStore for SimImage {
         Ok(())
     }
 
-    /// Called only at startup, so there are no pending writes.
+    /// Reads the durable image. Called only at startup, when there are no unsynced writes.
     fn load(&self, _: u32) -> Result<Option<(SnapshotMetadata, Vec<KeyValueRecord>)>, RestartImageError> {
         Ok(self.0.lock().image.load())
     }
@@ -117,7 +118,7 @@ impl RestartImageStore for SimImage {
     ) -> Result<(), RestartImageError> {
         let mut inner = self.0.lock();
         inner.count_operation().map_err(|_| crashed_error())?;
-        // A crash midway leaves an image without a header, which counts as absent.
+        // A crash during the replacement leaves an image without a header, which counts as absent.
         inner.image.durable = SimImageContent::default();
         inner.image.unsynced.clear();
         inner.image.write(ImageWrite::Replace(records.collect(), applied.clone()));

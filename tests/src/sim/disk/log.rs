@@ -95,7 +95,7 @@ impl LogState {
 
     fn sync(&mut self, writes: usize) {
         for write in self.unsynced.drain(..writes) {
-            // The visible content already accepted the same write.
+            // This cannot fail: the visible log already accepted the same write.
             let result = self.durable.apply(&write);
             debug_assert!(result.is_ok());
         }
@@ -110,7 +110,7 @@ impl LogState {
     }
 }
 
-/// The log, as the replica's `RaftLog`.
+/// The simulated disk's raft log, which implements `RaftLog` for the replica.
 #[derive(Debug)]
 pub(in crate::sim) struct SimLog(pub(in crate::sim) SimDisk);
 

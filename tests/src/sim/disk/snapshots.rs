@@ -16,7 +16,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Work that runs outside the driver loop.
+/// A snapshot job that runs outside the replica's driver loop.
 pub(in crate::sim) struct BackgroundJob(pub(in crate::sim) Box<dyn FnOnce() + Send>);
 
 impl fmt::Debug for BackgroundJob {
@@ -55,7 +55,7 @@ impl SnapshotFiles {
     }
 }
 
-/// The snapshots, as the replica's storage interface.
+/// The simulated disk's snapshots, which implement `SnapshotStore` for the replica.
 #[derive(Debug)]
 pub(in crate::sim) struct SimSnapshots {
     disk: SimDisk,
@@ -78,7 +78,7 @@ impl SimSnapshots {
 }
 
 impl SimDisk {
-    /// Takes the jobs that were started.
+    /// Takes the background jobs that the replica has spawned since the last call.
     pub(in crate::sim) fn take_jobs(&self) -> VecDeque<BackgroundJob> {
         std::mem::take(&mut self.lock().snapshots.jobs)
     }

@@ -99,7 +99,7 @@ impl Simulation {
             }
             ClientReaction::Violation(what) => return self.record_violation("answers-make-sense", what),
         };
-        // After healing, few commands are needed, and every client must get a turn.
+        // After the faults end, slow the clients down: few commands are needed, and every client must complete a request.
         let calm = self.now >= HEAL_AT_US;
         let pause =
             if calm { self.random.between(200_000, 800_000) } else { self.random.exponential(50_000) };

@@ -7,7 +7,8 @@ use crate::sim::profile::NetworkConditions;
 use crate::sim::random::SimRng;
 use sealane_core::identity::ServerId;
 
-/// Gives resource faults their own random sequence, so that they do not shift other draws.
+/// The salt that gives resource faults (slow snapshots, full disks) their own random sequence, so that they do not change
+/// the seed's other random draws.
 const RESOURCE_FAULT_SALT: u64 = 0x5ea1_a4e5_1000_0002;
 
 impl Simulation {

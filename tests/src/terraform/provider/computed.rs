@@ -6,7 +6,7 @@ use crate::terraform::value::{self, FALSE, NO_ENTRIES, NULL, UNKNOWN, ZERO};
 use anyhow::Result;
 use serde_json::Value;
 
-/// Generated values for attributes whose format modules and charts check.
+/// Fixed values for computed attributes whose format the modules or charts validate.
 const WELL_FORMED_VALUES: [(&str, &str); 3] = [
     ("addon_version", COREDNS_VERSION),
     ("cidr_block", "10.0.0.0/16"),
@@ -16,9 +16,9 @@ const WELL_FORMED_VALUES: [(&str, &str); 3] = [
 /// How computed attributes are filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ComputedStage {
-    /// They are marked unknown.
+    /// Unset computed attributes are marked as unknown.
     Planned,
-    /// They are generated.
+    /// Unknown attributes get generated values.
     Applied,
     /// Computed values keep their current state.
     Kept,

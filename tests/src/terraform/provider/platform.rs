@@ -39,7 +39,7 @@ impl Platform {
         })
     }
 
-    /// A resource as the provider reads it back from the cluster.
+    /// Returns a resource's state as the provider would read it back, with the changes that the cluster's controllers make.
     pub(super) fn refresh(self, type_name: &str, state: Vec<u8>) -> Result<Vec<u8>> {
         if type_name != SERVICE || state == NULL {
             return Ok(state);
@@ -52,7 +52,7 @@ impl Platform {
             Platform::Gke => {
                 let mut added = vec![("cloud.google.com/neg", r#"{"ingress":true}"#)];
                 if is_load_balancer {
-                    // A real Service gets some of these, depending on the kind of its load balancer.
+                    // A real GKE Service gets some of these annotations, depending on the kind of its load balancer.
                     added.extend([
                         ("cloud.google.com/neg-status", r#"{"zones":["europe-west1-b"]}"#),
                         ("networking.gke.io/backend-service", "k8s2-backend"),
@@ -69,7 +69,8 @@ impl Platform {
     }
 }
 
-/// The `ForceNew` arguments of load balancers, and of what they depend on. Terraform replaces a resource if one has changed.
+/// The `ForceNew` arguments of load balancers, and of the resources that they depend on. Terraform replaces a resource if
+/// one of these arguments changes.
 pub(super) fn force_new(type_name: &str) -> &'static [&'static [PathStep]] {
     match type_name {
         SERVICE => &[NAME, NAMESPACE, LOAD_BALANCER_CLASS, &[Key("spec"), Index(0), Key("cluster_ip")]],

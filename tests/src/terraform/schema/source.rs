@@ -11,12 +11,12 @@ pub(super) struct SchemaSource {
     main: String,
     provider: bool,
     classes: BTreeMap<String, Vec<SourceField>>,
-    /// Keyed by structure name. The type itself has the empty name.
+    /// The configurable inputs, by structure name. The Terraform type's own inputs are under the empty name.
     inputs: BTreeMap<String, Vec<(String, FieldInput)>>,
     write_only: BTreeSet<String>,
 }
 
-/// An attribute, parsed from its comment and the lines below.
+/// A Terraform attribute, parsed from its JavaScript comment and the code lines below that comment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SourceField {
     pub(super) name: String,
@@ -31,7 +31,7 @@ pub(super) struct SourceField {
 pub(super) enum FieldKind {
     /// A field of a plain type, without a class.
     Plain(Value),
-    /// A field of this class, and whether it is a set.
+    /// A field whose type is this JavaScript class, and whether the field is a set.
     Class(String, bool),
 }
 
@@ -193,7 +193,7 @@ impl SourceField {
 }
 
 impl FieldKind {
-    /// Parses the type from a line below the comment, if it has one.
+    /// Parses a field's type from one of the JavaScript lines below its comment. Returns `None` if the line names no type.
     fn read(line: &str) -> Option<Self> {
         if let Some((_, made)) = line.split_once(" = new ") {
             let (class, arguments) = made.split_once("(this, ")?;

@@ -1,4 +1,4 @@
-//! Thousands of idle unauthenticated connections use bounded memory, and other clients are served meanwhile.
+//! Thousands of idle unauthenticated connections use bounded memory, and other clients are still served during the flood.
 
 use crate::hostile::{plain_ports, ports, source_address};
 use anyhow::{Context, Result, ensure};
@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// The number of idle connections opened to each port in turn.
 const HALF_OPEN: usize = 10_000;
-/// The allowed memory growth: less than 10,000 unlimited handshakes would take.
+/// The allowed memory growth of a flooded process, in bytes. It is less than 10,000 pending handshakes would take without a
+/// limit.
 const MAX_MEMORY_GROWTH: u64 = 64 * 1024 * 1024;
 /// The idle connections to each metrics and probe port: more than its connection limit and queue together.
 const IDLE_ADMIN_CONNECTIONS: usize = 2_000;
@@ -58,7 +59,7 @@ fn every_port_survives_ten_thousand_half_open_connections() {
     });
 }
 
-/// Runs a future, and returns its result with the process's peak memory meanwhile.
+/// Runs a future, and returns its result with the process's peak memory while it ran.
 async fn with_peak_memory<T>(process: &ChildProcess, work: impl Future<Output = T>) -> Result<(T, u64)> {
     let mut work = std::pin::pin!(work);
     let mut peak = process.resident()?;

@@ -20,9 +20,10 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// The slow consumer's number of streams. With its agent's own, that is the limit per cluster.
+/// The number of watch streams that the slow consumer opens. Together with its agent's own stream, they reach the limit per
+/// cluster.
 const STREAMS: usize = 3;
-/// The flow-control window of each stream.
+/// The HTTP/2 flow-control window of each watch stream, in bytes.
 const WINDOW: u32 = 64;
 /// The number of services that change at once, the bytes per change, and the number of rounds.
 const SERVICES: usize = 40;

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 /// Small limits, so that a few changes create new files on the disk.
 const SMALL_FILE_OPTIONS: [&str; 4] = ["--snapshot-entries", "20", "--segment-bytes", "4096"];
-/// Enough changes to need new files.
+/// The number of catalog changes that makes a server create new files on its disk.
 const CHANGES: usize = 40;
 /// The certificate TTL of west's proxies. It is short, so that a frozen proxy's certificate soon expires.
 const CERTIFICATE_TTL: &str = "30s";
@@ -47,7 +47,8 @@ pub(super) struct FailureFixture {
     dns: SocketAddr,
 }
 
-/// The environment that puts a program's clock ahead by this many seconds, from SIGUSR1 or from its start.
+/// The environment variables that put a program's clock ahead by this many seconds. The variable `since` selects when: at
+/// SIGUSR1 or from the program's start.
 pub(super) fn clock(library: &Path, since: &str, seconds: u64) -> Vec<(String, String)> {
     vec![("LD_PRELOAD".to_owned(), text(library)), (since.to_owned(), seconds.to_string())]
 }
@@ -58,7 +59,7 @@ impl FailureFixture {
     /// The index of the server whose clock can be ahead.
     pub(super) const SKEWED_CLOCK_SERVER: usize = 2;
 
-    /// Returns `None` if the fault injection libraries cannot be compiled.
+    /// Starts the fixture. Returns `None` if the fault injection libraries cannot be compiled.
     pub(super) async fn new(lab: &LocalLab) -> Result<Option<Self>> {
         let libraries = (shim::build(lab, "clock")?, shim::build(lab, "full")?, shim::build(lab, "route")?);
         let (Some(clock), Some(disk), Some(route)) = libraries else { return Ok(None) };

@@ -20,7 +20,8 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PAGE_BYTES: usize = 1024 * 1024;
 
 impl FailureFixture {
-    /// Waits until every interface shows the problem with this code, subject and cause. Add any new such interface here.
+    /// Waits until every user interface that reports problems shows the problem with this code, subject and cause. Add any
+    /// new interface that reports problems to this check.
     pub(super) async fn shown_everywhere(&self, code: Code, subject: &str, cause: &str) -> Result<()> {
         let is_it = |problem: &Problem| {
             is_of(problem, code, subject) && problem.message.contains(cause) && !problem.next_step.is_empty()

@@ -29,7 +29,7 @@ async fn said_by_west(federation: &LocalFederation) -> Result<impl PartialEq + s
     let (c, export) = of_west(federation).await?;
     let export = export.context("west does not export shop/echo")?;
     let gateways = c.gateways.into_iter();
-    // Reachability is reported by other clusters.
+    // Leave out the gateways' reachability, because other clusters report it.
     let gateways: Vec<Gateway> =
         gateways.map(|g| Gateway { reached_from: vec![], unreached_from: vec![], ..g }).collect();
     Ok((
@@ -80,17 +80,17 @@ fn a_cluster_can_not_write_anothers_catalog() {
     in_lab(async |lab| {
         let mut pair = ClusterPair::new(lab, 1).await?;
         let before = said_by_west(&pair.federation).await?;
-        // East's operator has its certificate. Stop its agent, which holds the session.
+        // Act as east's operator, who has the agent's certificate. First stop east's agent, which holds the catalog session.
         pair.east.kill_agent();
         let identity = forge::agent(&pair.east)?;
         let server = pair.federation.servers[0].grpc;
         let roots = forge::roots(&pair.east)?;
         let session = session_of(pair.west.agent_admin()).await?;
-        // Even with west's session id: a session belongs to its cluster.
+        // Use west's session ID too. It must give no access to west's catalog, because a session belongs to its cluster.
         let opened = async || {
             Ok(Some(RawCatalogSession::open(dial(server, &identity, &roots)?, session, [1; 16]).await?))
         };
-        // Wait until the killed agent's session is found dead.
+        // Retry until the servers detect that the killed agent's session is dead.
         let (mut uplink, _) = wait::until("a session opens", WAIT_TIMEOUT, opened).await?;
         let west = forge::authority(&pair.west)?;
         let bundle = sealane_core::model::trust_bundle::Bundle {
@@ -154,7 +154,7 @@ async fn only_ever_itself(pair: &ClusterPair, roots: &Bundle) -> Result<()> {
         let refused = RawCatalogSession::open(dial(server, &forged, roots)?, [5; 16], [5; 16]).await;
         ensure!(refused.is_err(), "a forged agent is admitted");
     }
-    // They also reject a workload's certificate, and one signed by an agent's leaf.
+    // The servers also reject a workload's certificate, and a certificate signed by an agent's leaf certificate.
     let domain = TrustDomain::parse("sealane.local")?;
     let signing = forge::signing_leaf(&forge::agent(&pair.east)?, &forge::agent_key(&pair.east)?, &domain)?;
     let forged = forge::identity(&signing, west, &[])?;

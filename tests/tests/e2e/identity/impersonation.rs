@@ -103,7 +103,8 @@ async fn cases(owner: &LabCluster, other_cluster: &LabCluster, name: &str) -> Re
     ])
 }
 
-/// Calls until the caller's proxy refuses for the expected reason. No marker request may ever get a response.
+/// Calls a service until the caller's proxy rejects the impostor for the expected reason. None of the test's requests may
+/// ever get a response.
 async fn calls_are_refused(three: &ThreeClusters, service: &str, case: &ImpostorCase) -> Result<()> {
     let pod = three.east.pod("client")?;
     let entry = pod.calls(&format!("shop/{service}:80"))?;
@@ -139,7 +140,7 @@ async fn stand_in(
         ensure!(captured.refused > refused, "{}: nobody came", case.who);
         ensure!(captured.bytes.is_empty(), "{}: {captured:?}", case.who);
     }
-    // Control: with the right identity, the same server does receive the data.
+    // Control: with the right identity, the impostor server does receive the data.
     impostor.present(&DirectCaller::enrol(own, "shop", service).await?.identity);
     let entry = three.east.pod("client")?.calls(&format!("shop/{service}:80"))?;
     wait::until_true("the true one hears the marker", WAIT_TIMEOUT, async || {
@@ -200,7 +201,7 @@ fn call_skips_an_endpoint_with_a_wrong_certificate() {
     });
 }
 
-/// On the client side: a caller that presents another cluster's identity is rejected.
+/// A caller that presents a cluster's identity without a valid certificate from that cluster's CA is rejected.
 #[test]
 fn caller_with_another_clusters_identity_is_rejected() {
     in_lab(async |lab| {
@@ -227,7 +228,7 @@ fn caller_with_another_clusters_identity_is_rejected() {
                 let answer = caller.dial(address, sni, &trust).await?;
                 ensure!(matches!(answer, Err(DialRefusal::Alert(_))), "{who} at {address}: {answer:?}");
             }
-            // Control: the same identity from its own CA is accepted.
+            // Control: the same identity is accepted when its own cluster's CA signs it.
             let caller = DirectCaller { identity: forge::identity(&east, &id, &[])?, bundle: trust.clone() };
             let peer = caller.dial(address, sni, &trust).await??;
             ensure!(peer == "spiffe://west.sealane.local/ns/shop/sa/echo", "{peer}");

@@ -21,7 +21,7 @@ const UNRECOGNIZED: &str = "UnrecognisedName";
 const UNROUTABLE_NAMES: [&str; 10] = [
     // This service runs in the cluster, but is never exported.
     LEDGER,
-    // Exported by east and imported by west. A gateway never forwards to another cluster.
+    // `shop/cart` is exported by east and only imported by west. West's gateway must not forward it to another cluster.
     "p80.cart.shop.svc.clusterset.local",
     "p81.echo.shop.svc.clusterset.local",
     "p8080.echo.shop.svc.clusterset.local",
@@ -30,7 +30,7 @@ const UNROUTABLE_NAMES: [&str; 10] = [
     "p80.echo.shop.svc.cluster.local",
     "echo.shop.svc.clusterset.local",
     "probe.east.sealane.internal",
-    // With an IP address, no SNI is sent.
+    // A client that connects by IP address sends no SNI.
     "127.0.0.1",
 ];
 
@@ -114,7 +114,7 @@ fn what_is_not_exported_is_refused_in_a_flat_network_too() {
     in_lab(async |lab| {
         let lan = |name: &str, block| LabClusterSpec::new(name, block).in_network("lan");
         let mut pair = with_a_ledger(lab, lan("east", 1), lan("west", 3)).await?;
-        // Without the gateway, only the sidecars can refuse.
+        // Stop west's gateway, so that only the sidecars can refuse the call.
         if let Some(gateway) = pair.west.gateway.take() {
             gateway.kill();
         }

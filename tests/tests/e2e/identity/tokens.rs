@@ -81,7 +81,7 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
         foreign.root_hash = late.root_hash;
         let token_file = write(lab, "with-our-root", &foreign)?;
         agent_is_refused(lab, &token_file, "there is no such join token").await?;
-        // The token lasts a second, and the steps above may take less.
+        // Wait for the token to expire: it lasts one second, and the steps above may take less.
         tokio::time::sleep(Duration::from_millis(1_200)).await;
         agent_is_refused(lab, &lab.path().join("late"), "the join token expired").await?;
         let server = token(&ours, &lab.path().join("server"), &["--server"]).await?;
@@ -90,7 +90,7 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
             .await?;
         let clusters = ours.client()?.clusters().await?.clusters;
         ensure!(clusters.is_empty(), "somebody joined: {clusters:?}");
-        // Control: a valid token joins, so the token was the cause.
+        // Control: an agent with a valid token joins, so the invalid tokens caused the refusals.
         LabCluster::enrol(&ours, lab, LabClusterSpec::new("east", 1)).await?;
         Ok(())
     });
@@ -110,7 +110,7 @@ fn chains(
     let of_a_member = forge::signing_leaf(&forge::agent(member)?, &forge::agent_key(member)?, &domain)?;
     Ok(vec![
         forge::identity(&fake, server, std::slice::from_ref(&root))?,
-        // With the real issuer in the chain, although it did not sign.
+        // A fake server certificate with the real issuer appended to its chain, although that issuer did not sign it.
         forge::identity(&fake, server, real)?,
         forge::identity(&key, server, &[root])?,
         forge::identity(&of_a_member, server, &[])?,
@@ -158,7 +158,7 @@ fn impostor_server_with_the_real_root_appended_gets_no_secret() {
                 "{number}: {captured:?}"
             );
         }
-        // Control: with the real issuer's key, the same server does receive the secret.
+        // Control: with a certificate from the real issuer, the impostor server does receive the token's secret.
         let true_one = forge::identity(&issuer, "spiffe://sealane.local/server/1", &[])?;
         impostor.present(&true_one);
         let _agent = agent(lab, &write(lab, "told", &of_cluster)?)?;

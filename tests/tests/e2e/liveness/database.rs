@@ -16,10 +16,11 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// The maximum number of probe connections until the cluster is back.
+/// The maximum number of probe connections that the database may receive until its cluster has recovered.
 const MAX_PROBE_CONNECTIONS: usize = 5;
 
-/// Greets each client as MySQL does, and counts connections. While it hangs, only the kernel accepts them.
+/// A fake database that greets each client as MySQL does, and counts connections. While it is paused, only the kernel
+/// accepts connections.
 struct FakeMysql {
     address: SocketAddr,
     connections: Arc<AtomicUsize>,

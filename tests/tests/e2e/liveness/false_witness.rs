@@ -1,4 +1,4 @@
-//! A member that sends false lane reports about another cluster.
+//! A member cluster that sends false lane reports (probe results) about another cluster.
 
 use anyhow::{Context, Result};
 use sealane_core::command::CatalogChange;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// The interval between its heartbeats.
+/// The interval between the false witness's heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Joins with interest in the namespace `shop`, and reports `verdict` for a cluster while the task runs.

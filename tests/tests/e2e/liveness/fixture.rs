@@ -89,14 +89,15 @@ impl LivenessFixture {
         Ok(())
     }
 
-    /// The tier of west's `shop/echo` in an importer's proxy, or `None` if the proxy does not have it.
+    /// The priority tier of west's `shop/echo` in an importing cluster's proxy, or `None` if the proxy has no candidate in
+    /// west.
     pub(super) async fn tier(&self, importer: &LabCluster) -> Result<Option<String>> {
         let config = inspect::config(importer.pod("client")?.admin).await?;
         Ok(config.candidates("shop/echo").find(|c| c.cluster == "west").map(|c| c.tier.clone()))
     }
 
-    /// Checks for three TTLs, under traffic from some importers, that no proxy loses west and no request fails. The store's
-    /// view is read from `server`.
+    /// Checks for three lease TTLs, under traffic from `callers`, that no proxy loses west and no request fails. The
+    /// federation's state is read from `server`.
     pub(super) async fn nothing_is_withdrawn(&self, server: usize, callers: &[&LabCluster]) -> Result<()> {
         let relays = callers.iter().map(|site| site.pod("client")?.calls("shop/echo:80"));
         let traffic: Vec<TrafficGenerator> =
@@ -126,7 +127,8 @@ impl LivenessFixture {
         Ok(())
     }
 
-    /// Checks that west, lost at that instant, is withdrawn from both importers and their proxies in time.
+    /// Checks that west, which was lost at the instant `lost`, is withdrawn from both importing clusters and their proxies
+    /// within `WITHDRAWAL_TIMEOUT`.
     pub(super) async fn is_withdrawn(&self, server: usize, lost: Instant) -> Result<Duration> {
         for site in self.importers() {
             let what = format!("west is withdrawn from {}", site.name());

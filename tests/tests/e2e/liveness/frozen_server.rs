@@ -9,11 +9,12 @@ use sealane_tests::shim::in_lab_with;
 use sealane_tests::{LEASE_TTL, WAIT_TIMEOUT};
 use std::time::Instant;
 
-/// How often agents may reconnect until a follower has some. Each attempt succeeds about one time in three.
+/// The maximum number of times that agents are restarted until some of them connect to a follower. Each attempt succeeds
+/// about one time in three.
 const MAX_RECONNECT_ATTEMPTS: usize = 30;
 
-/// A follower with agents' sessions and views freezes. No lease lapses, and a cluster that dies then or later is withdrawn
-/// in time.
+/// A follower that serves agents' catalog sessions and view streams freezes. No lease lapses, and a cluster that dies then
+/// or later is withdrawn in time.
 #[test]
 fn frozen_server_lapses_no_lease_and_delays_no_withdrawal() {
     in_lab_with("route", "a_server_that_falls_silent", async |lab, library| {
@@ -53,8 +54,8 @@ async fn every_lease_lives(federation: &LocalFederation, server: usize) -> Resul
     Ok(())
 }
 
-/// Finds the leader, and a follower with a session and an importer's view. Agents pick servers at random, so the importers'
-/// agents restart until there is one.
+/// Finds the leader, and a follower that serves a catalog session and an importing cluster's view stream. Agents pick
+/// servers at random, so the importers' agents are restarted until there is such a follower.
 async fn leader_and_busy_follower(trio: &mut LivenessFixture) -> Result<(usize, usize)> {
     for choice in 0..MAX_RECONNECT_ATTEMPTS {
         let leader = trio.federation.leader().await?;
@@ -65,7 +66,7 @@ async fn leader_and_busy_follower(trio: &mut LivenessFixture) -> Result<(usize, 
             Ok(all.then_some((sessions, views)))
         });
         let ((sessions, views), _) = connected.await?;
-        // Of any two views, one is an importer's.
+        // Require two view streams: only one cluster is not an importer, so at least one of them is an importer's.
         let busy = (0..3).find(|at| *at != leader && sessions[*at] > 0 && views[*at] > 1);
         if let Some(busy) = busy {
             trio.wait_until_healthy().await?;

@@ -1,6 +1,6 @@
 //! Steady load while certificates renew, a root rotates, gateways roll and the configuration changes, all at once.
 //!
-//! The load continues until each of these has been observed, so a busy machine makes the test longer but not weaker.
+//! The load continues until each of those changes has been observed, so a busy machine makes the test longer but not weaker.
 
 use super::fixture::{
     CallRoute, ProxyVersion, SERVICES, SessionFixture, TestGateway, TestGateways, config, each, eventually,
@@ -18,13 +18,14 @@ use std::time::{Duration, Instant};
 
 /// The interval between configuration changes.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(20);
-/// How many configurations each sidecar must have received. Only some changes affect it, and agents coalesce fast ones.
+/// The minimum number of configuration updates that each sidecar must receive. Only some changes affect a given sidecar, and
+/// agents coalesce fast changes.
 const MIN_CONFIGURATIONS: u64 = 10;
 /// The minimum number of federation revisions during the test.
 const MIN_REVISIONS: u64 = 150;
 /// The minimum number of certificates that each sidecar of `west` must have used.
 const MIN_CERTIFICATES: usize = 3;
-/// The age at which a session through a gateway gets a successor: four fifths of 15 s.
+/// The age at which a session through a gateway is replaced by a new one, in milliseconds: four fifths of 15 s.
 const SESSION_RENEWAL_AGE_MS: u64 = 12_000;
 
 pub(super) async fn fails_no_request(world: &SessionFixture, gateways: &mut TestGateways) -> Result<()> {
@@ -33,7 +34,8 @@ pub(super) async fn fails_no_request(world: &SessionFixture, gateways: &mut Test
     let (routes, is_over, begun) = (world.routes()?, Cell::new(false), Instant::now());
     let before = SidecarProgress::of_all(world).await?;
     let ages_and_rolls = async {
-        // The first gateway is of the new version, so it has sessions when it stops. Released ones do not support slots.
+        // Use north's first gateway: it runs the new version, so it has sessions when it stops. Gateways of the released
+        // version do not support SNI slots.
         sessions_age_out(world, north[0].address).await?;
         roll(world, &world.north, north).await
     };
@@ -87,8 +89,8 @@ async fn roll(world: &SessionFixture, site: &LabCluster, gateways: &mut [TestGat
         ensure!(status.success() && !log.contains("did not end in time"), "{name}, {status}:\n{log}");
         eprintln!("sessions: {name} drained in {took:.1?}");
         *gateway = world.gateway(site, gateway.address, gateway.version.other()).await?;
-        // Callers drop a draining gateway. These gateways do not linger, so the next one must not stop before callers have
-        // this one back.
+        // Callers stop using a draining gateway. These gateways exit without a shutdown delay, so wait until callers use the
+        // replacement before stopping the next one.
         world.wait_for_both_gateways(site).await?;
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! A fixture of three clusters in separate networks, with sidecars and gateways of both versions.
 //!
-//! `east` calls `north` and `west`, and `west` calls `north`. Only west's certificates are short-lived. A session ends with
-//! either side's certificate, so only those from `east` to `north` age out.
+//! `east` calls `north` and `west`, and `west` calls `north`. Only west's certificates are short-lived. A session ends when
+//! either side's certificate does, so only sessions from `east` to `north` live long enough to reach their maximum age.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{
@@ -23,7 +23,7 @@ pub(super) const SERVICES: [(&str, &[&str]); 3] = [
     ("mixed", &["new-1", "released-1"]),
 ];
 
-/// The build that a proxy runs.
+/// The version that a proxy runs: this build or the first release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProxyVersion {
     New,
@@ -56,7 +56,8 @@ pub(super) struct TestGateway {
     pub(super) process: ChildProcess,
 }
 
-/// Separate from the [`SessionFixture`], because gateways are replaced while other tasks borrow that.
+/// The gateways of `north` and `west`. They are separate from the [`SessionFixture`], because gateways are replaced while
+/// other tasks borrow the fixture.
 pub(super) struct TestGateways {
     /// North's gateways, initially of the new version.
     pub(super) north: [TestGateway; 2],
@@ -161,7 +162,7 @@ impl SessionFixture {
             eventually(&format!("{route} has two gateways with all endpoints"), async || {
                 let config = inspect::config(route.admin).await?;
                 let weights: Vec<_> = config.candidates(&route.service).map(|c| c.weight as usize).collect();
-                // The gateways share the endpoints' weight.
+                // The gateways' weights add up to the number of endpoints behind them.
                 let is_whole = weights.iter().sum::<usize>() >= route.pods.len();
                 ensure!(weights.len() == 2 && is_whole, "{weights:?}");
                 Ok(())
@@ -195,7 +196,7 @@ impl SessionFixture {
 }
 
 impl CallRoute {
-    /// The route from one cluster's caller of this version to one of another cluster's [`SERVICES`].
+    /// The route from the calling pod in `from` whose sidecar has this version, to one of the [`SERVICES`] of `to`.
     pub(super) fn of(from: &LabCluster, version: ProxyVersion, to: &LabCluster, kind: &str) -> Result<Self> {
         let pod = from.pod(&format!("{}-caller", version.name()))?;
         let (_, pods) = SERVICES.iter().find(|(name, _)| *name == kind).context("no such service")?;
@@ -317,7 +318,7 @@ pub(super) fn each(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Polls slowly until a check passes, because serving `/config` costs a proxy more than a call.
+/// Polls at a slow rate until a check passes, because serving `/config` costs a proxy more CPU than a call.
 pub(super) async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let mut interval = tokio::time::interval(Duration::from_millis(300));
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -14,8 +14,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 /// How often each route sends one request on a new connection and one on its persistent connection.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a persistent connection is used. A stopping gateway drains for 15 s, and the difference is slack for a busy
-/// machine.
+/// How long a persistent connection is used before it is replaced. A stopping gateway drains for 15 s, and the difference is
+/// slack for a busy machine.
 const CONNECTION_MAX_AGE: Duration = Duration::from_secs(3);
 
 /// Counts of successful requests.

@@ -48,12 +48,13 @@ pub(super) async fn and_on_again(world: &SessionFixture) -> Result<()> {
 }
 
 impl SessionCaller {
-    /// Opens connections until each pod was reached in the wanted mode. Returns the milliseconds that took per pod.
+    /// Opens connections until each pod has been reached in the wanted connection mode. Returns how many milliseconds that
+    /// took, per pod.
     async fn until_all_pods(&mut self, wanted: ConnectionMode) -> Result<BTreeMap<String, u128>> {
         let (begun, mut pods) = (Instant::now(), BTreeMap::new());
         without_failure(&format!("new connections are {wanted:?}"), async || {
             ask_on(&self.route, &mut self.open).await?;
-            // The last call's stream may still be open.
+            // Poll again later if the previous call's stream is still open.
             if self.streams().await? != 1 {
                 return Ok(false);
             }

@@ -10,7 +10,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// The SNI slot prefixes of a service with two endpoints.
+/// The SNI prefixes that select each endpoint slot of a service with two endpoints.
 const SLOTS: [&str; 2] = ["s0-2", "s1-2"];
 
 pub(super) async fn work_together(world: &SessionFixture, gateways: &TestGateways) -> Result<()> {

@@ -12,7 +12,8 @@ use sealane_tests::traffic::{RequestCounts, failures};
 use serde_json::json;
 use std::time::Duration;
 
-/// This many responses take longer than the request timeout, so a hanging request is counted too.
+/// The number of new responses that each failure check waits for. They take longer than the request timeout, so the check
+/// also sees a hanging request fail.
 const RESPONSES_PER_CHECK: u64 = 40;
 /// The client pod without a sidecar, which calls pods without a sidecar.
 const BARE_CLIENT: &str = "caller";

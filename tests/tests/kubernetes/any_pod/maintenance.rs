@@ -11,7 +11,7 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 const STORE: &str = "statefulset/sealane-federation";
-/// The minimum duration of the store's outage.
+/// The minimum duration of the federation servers' outage.
 const STORE_OUTAGE_PERIOD: Duration = Duration::from_secs(60);
 
 /// A cluster starts a root rotation. All new proxy certificates are signed by the new root, and each proxy gets one within
@@ -53,7 +53,7 @@ pub(super) async fn without_the_store(
     .await?;
     let since = Instant::now();
     while since.elapsed() < STORE_OUTAGE_PERIOD {
-        // Each check waits for more responses.
+        // This loop needs no sleep, because each check waits for more responses.
         load.assert_no_failures("the store was away").await?;
     }
     scale(environment, "east", STORE, "--replicas=1").await?;

@@ -12,7 +12,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 const HEADLESS: &str = "nodes.shop.svc.clusterset.local.";
-/// The prefix of both clusters' Service addresses, which no pod has.
+/// The common prefix of both clusters' Service IP addresses. No pod address has this prefix.
 const SERVICE_IP_PREFIX: &str = "10.120.";
 
 pub(super) async fn pods_without_a_proxy_call(

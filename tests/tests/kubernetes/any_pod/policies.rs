@@ -10,12 +10,13 @@ use sealane_tests::clusters::Environment;
 use serde_json::json;
 use std::time::Duration;
 
-/// The time for a policy to take effect. It includes up to two seconds for the guest's retry.
+/// The timeout for an AccessPolicy to take effect. It includes up to two seconds for the pod `guest` to reconnect.
 const POLICY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The greeting of `guarded`.
+/// The greeting that the pod `guarded` sends on each connection.
 const GREETING: &str = "here is guarded\n";
 
-/// The policy allows the ServiceAccount of `client`, but not that of `guest`.
+/// Tests an AccessPolicy first in audit mode, then enforced. It allows the ServiceAccount of the pod `client`, but not that
+/// of the pod `guest`.
 pub(super) async fn a_policy_is_tried_and_then_holds(environment: &Environment) -> Result<()> {
     until_true("the guest keeps a connection", POD_START_TIMEOUT, async || {
         Ok(log(environment).await?.ends_with(GREETING))
@@ -68,7 +69,8 @@ async fn write(environment: &Environment, mode: &str) -> Result<()> {
     environment.apply("west", &policy.to_string()).await
 }
 
-/// Whether an agent reports that the policy would deny the guest. Only the agent of the called sidecar does.
+/// Whether any agent reports that the policy would deny the pod `guest`. Only the agent replica that serves the called
+/// sidecar reports it.
 async fn is_reported(environment: &Environment) -> Result<bool> {
     for agent in ["sealane-agent-0", "sealane-agent-1"] {
         let status = get_via_port_forward(environment, ("west", NAMESPACE, agent, 7451), "/status").await?;
@@ -79,7 +81,7 @@ async fn is_reported(environment: &Environment) -> Result<bool> {
     Ok(false)
 }
 
-/// The guest's log of its connection.
+/// The log of the pod `guest`, which records the data and disconnects of its connection.
 async fn log(environment: &Environment) -> Result<String> {
     environment.kubectl("east", &["logs", "--namespace=shop", "guest", "--container=guest"]).await
 }

@@ -31,7 +31,8 @@ pub(super) async fn probes_tell_the_living_from_the_dead(environment: &Environme
     Ok(())
 }
 
-/// Tests a pod whose application has this unique port. `answer` is what a client without a proxy gets.
+/// Tests the probes of a pod whose application listens on `port`, which no other pod uses. `answer` is the response that a
+/// client without a proxy must get.
 async fn probed(environment: &Environment, name: &str, port: u16, answer: &str) -> Result<()> {
     environment.apply("west", &pod(name, port).to_string()).await?;
     ready(environment, name, &ALL).await?;

@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 pub(super) const LABEL: &str = "sealane.dev/inject";
 /// The name of a Service whose pod has a sidecar.
 pub(super) const GUARDED: &str = "guarded.shop.svc.clusterset.local.";
-/// The SPIFFE ID of `guest`.
+/// The SPIFFE ID of the pod `guest`, which has a sidecar.
 pub(super) const GUEST: &str = "spiffe://east.sealane.local/ns/shop/sa/guest";
-/// The SPIFFE ID of `client`, attested by its cluster's gateway.
+/// The SPIFFE ID of the pod `client`, which has no sidecar. Its cluster's gateway attests the identity.
 const CLIENT: &str = "spiffe://east.sealane.local/sealane/gateway/ns/shop/sa/default";
 /// The admin ports of sidecars and gateways, which list recent callers.
 const ADMIN: [u16; 2] = [15_020, 15_100];

@@ -123,7 +123,7 @@ pub(super) async fn prepare(plane: &ControlPlane) -> Result<()> {
         json!({STATUS: "injected: its connections are not captured", "sealane.dev/inbound-port": "15008"});
     let items = [objects(), vec![early("early", json!({})), early("uncaptured", uncaptured)]].concat();
     plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()).await?;
-    // This control plane has no quota controller.
+    // Write the quota's status by hand, because this control plane has no quota controller.
     let used = json!({"requests.cpu": "0", "limits.cpu": "0", "limits.memory": "0"});
     let patch = format!("--patch={}", json!({"status": {"hard": quota(), "used": used}}));
     let args =
@@ -131,7 +131,7 @@ pub(super) async fn prepare(plane: &ControlPlane) -> Result<()> {
     plane.kubectl(&args).await.map(drop)
 }
 
-/// Lets the API server reach the webhook on loopback, which is not allowed as an endpoint address.
+/// Lets the API server reach the webhook on loopback, although Kubernetes does not allow loopback as an endpoint address.
 pub(super) async fn connect(plane: &ControlPlane, webhook: SocketAddr) -> Result<()> {
     let service = json!({"apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "sealane-webhook", "namespace": "sealane-system"},

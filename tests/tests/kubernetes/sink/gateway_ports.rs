@@ -1,5 +1,5 @@
-//! Imports from other networks, against a real API server: EndpointSlices that record gateway ports and have gateways as
-//! endpoints.
+//! Tests imports from other networks against a real API server. Their EndpointSlices record the assigned gateway ports, and
+//! have this cluster's gateways as endpoints.
 
 use super::*;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};

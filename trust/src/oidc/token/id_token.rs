@@ -31,16 +31,17 @@ pub enum IdTokenError {
     /// The `aud` claim lacks the configured audience.
     #[error("the token's audience is {0:?}, which does not include the configured audience")]
     Audience(Vec<String>),
-    /// The token has expired.
+    /// The token expired this many seconds ago.
     #[error("the token expired {} ago: sign in again", humanize_seconds(*.0))]
     Expired(u64),
-    /// The token is not valid yet.
+    /// The token becomes valid only in this many seconds.
     #[error("the token becomes valid in {}: the clock of this server or of the issuer is wrong", humanize_seconds(*.0))]
     NotYetValid(u64),
-    /// The token's lifetime is too long.
+    /// The token's lifetime, given in seconds, is too long.
     #[error("the token is valid for {0} s; at most {max} s are allowed", max = MAX_TOKEN_TTL_MS / 1000)]
     LongLived(u64),
-    /// The issuer left out the groups claim, and says so (Entra ID's groups overage claim).
+    /// The issuer left out the groups claim because the user is in too many groups, and marked the token accordingly (Entra
+    /// ID's groups overage claim).
     #[error(
         "the token of {0} lists no groups: the identity provider leaves them out for people in too many groups (groups overage; \
          over 200 in Entra ID). Ask its administrator to emit only the groups assigned to the application, or use app roles \
@@ -50,7 +51,7 @@ pub enum IdTokenError {
 }
 
 impl IdTokenError {
-    /// Converts a parse error.
+    /// Converts a JWT parse error to `IdTokenError::Malformed`.
     fn from_parse_error(refusal: &JwtError) -> Self {
         IdTokenError::Malformed(match refusal {
             JwtError::TooLarge(bytes) => {
@@ -74,7 +75,7 @@ impl IdTokenError {
 /// The claims that an ID token must have.
 #[derive(Debug, Clone, Copy)]
 pub struct ExpectedIdClaims<'a> {
-    /// The issuer.
+    /// The required `iss` claim.
     pub issuer: &'a str,
     /// An audience that the token must include.
     pub audience: &'a str,

@@ -71,7 +71,8 @@ impl AdmissionSpec {
         self.subject.as_deref().unwrap_or(DEFAULT_SUBJECT)
     }
 
-    /// Whether the spec matches the servers' state. They do not report the keys, so those are not compared.
+    /// Whether the spec matches the admission that the servers have. The servers do not report the issuer's keys, so the
+    /// keys are not compared.
     fn matches(&self, added: &Added) -> bool {
         let same = |admission: &[String], has: &[String]| admission.is_empty() || admission == has;
         self.mistake.is_none()
@@ -94,18 +95,20 @@ impl AdmissionObject {
         self
     }
 
-    /// Whether the servers applied this generation of the object, in this epoch.
+    /// Whether the servers applied this generation of the Admission in the current epoch, that is, since their last restore
+    /// from a backup.
     fn is_done(&self, epoch: &str) -> bool {
         self.status["epoch"] == epoch
             && self.has_condition(|c| c.status == "True" || c.reason == REASON_REMOVED)
     }
 
-    /// Whether the cluster was removed since this generation was written, in any epoch.
+    /// Whether the cluster was removed since this generation of the Admission was written, before or after any restore from
+    /// a backup.
     fn was_removed(&self) -> bool {
         self.has_condition(|c| c.reason == REASON_REMOVED || c.reason == REASON_RETURNED)
     }
 
-    /// Whether the cluster was removed in an earlier epoch, so that the servers know it only from their backup.
+    /// Whether the cluster was removed before the servers were restored, so that they know it only from their backup.
     pub(super) fn returned_from_backup(&self, epoch: &str) -> bool {
         let is_previous_epoch = self.status["epoch"] != epoch;
         self.has_condition(|c| {
@@ -120,7 +123,8 @@ impl AdmissionObject {
     }
 }
 
-/// Decides the action. An epoch ends when the servers are restored from a backup, which may lack that epoch's changes.
+/// Decides the action for an Admission. `epoch` changes when the servers are restored from a backup, which may lack changes
+/// from the previous epoch.
 pub(super) fn decide(
     admission: &AdmissionObject,
     added: Option<&Added>,
@@ -132,8 +136,8 @@ pub(super) fn decide(
         (true, _) => AdmissionAction::Remove,
         // The cluster was removed with the CLI, and must not return automatically.
         (false, None) if admission.is_done(epoch) || admission.was_removed() => AdmissionAction::Keep,
-        // The backup predates the removal. It may also predate a rejoin by token, so a person must decide whether to remove
-        // the cluster.
+        // The restored backup predates the cluster's removal. It may also predate a rejoin by token, so a person must decide
+        // whether to remove the cluster again.
         (false, Some(_)) if admission.returned_from_backup(epoch) => AdmissionAction::Keep,
         (false, Some(added)) if admission.is_done(epoch) && admission.spec.matches(added) => {
             AdmissionAction::Keep
@@ -142,8 +146,8 @@ pub(super) fn decide(
     }
 }
 
-/// Why the servers cannot apply Admissions yet. An older server would treat one as a manual command, and keep it after the
-/// object is deleted.
+/// The reason why Admissions cannot be applied, if the command version is too old. An older server would treat an Admission
+/// as a manual `sealane cluster add`, and keep the permission after the object is deleted.
 pub(super) fn version_too_old(version: u32) -> Option<String> {
     (version < DECLARED_ADMISSION_VERSION).then(|| {
         format!(
@@ -300,7 +304,7 @@ mod tests {
             "{condition:?}"
         );
 
-        // The status from then on.
+        // The Admission's status after the servers were restored.
         removed.status = json!({"epoch": "7"});
         removed.conditions[0].reason = condition.reason.clone();
         assert_eq!(decide(&removed, Some(&known()), true, "7"), AdmissionAction::Keep);

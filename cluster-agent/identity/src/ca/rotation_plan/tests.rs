@@ -121,7 +121,7 @@ enum RotationEvent {
 
 struct ModelImporter {
     live: bool,
-    /// Whether it has received the published roots since it last reconnected.
+    /// Whether the importer has received the published roots since it last reconnected.
     received: bool,
     roots: BTreeSet<u64>,
     sequence: u64,

@@ -8,7 +8,8 @@ use k8s_openapi::ByteString;
 use sealane_core::time::Millis;
 
 const TOKEN_ENTRY_PREFIX: &str = "token.";
-/// A Secret holds 1 MiB, and a token takes a few hundred bytes.
+/// The maximum number of unexpired workload tokens in the Secret. A Secret holds 1 MiB, and a token takes a few hundred
+/// bytes.
 const MAX_PENDING_TOKENS: usize = 512;
 
 impl SecretKeyStore {

@@ -174,7 +174,7 @@ async fn replacing_external_ca_starts_a_rotation() {
     agent.poll(&[]).await;
     assert_eq!(agent.published(), 1);
 
-    // Only its owner renews an external CA.
+    // The agent does not rotate an external CA on request: only the CA's owner renews it.
     let (messages, ()) = tokio::join!(rotate(directory.path(), false), async {
         while agent.rotator.ca.roots().completed().is_none() {
             agent.poll(&[]).await;

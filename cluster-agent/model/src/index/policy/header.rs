@@ -1,4 +1,4 @@
-//! Validates the parts of an AccessPolicy outside its spec. Any error there may be a misspelled or misplaced line that was
+//! Validates the parts of an AccessPolicy outside its spec. An error in them may be a misspelled or misplaced line that was
 //! meant to restrict access.
 
 use super::raw::NO_VALUE_ERROR;

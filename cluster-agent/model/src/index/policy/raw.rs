@@ -30,7 +30,8 @@ pub struct AccessPolicyObject {
     /// The untyped spec. An error in it denies callers instead of rejecting the object.
     #[serde(default)]
     pub spec: Option<Value>,
-    /// The errors outside the spec, which only the source sees: see [`header_errors`](super::header_errors).
+    /// The errors outside the spec. Only the code that reads the raw object can find them: see
+    /// [`header_errors`](super::header_errors).
     #[serde(skip)]
     pub header_flaws: FieldErrors,
 }
@@ -59,7 +60,7 @@ impl IndexedPolicy {
         let meta = object.metadata;
         let key = PolicyKey { namespace: namespace_of(&meta)?, name: name_of(&meta)?.to_owned() };
         let mut spec = PolicySpecParser::of(object.spec.map(|stored| spec_with_nulls(&meta, stored)));
-        // The default mode is the strictest one, so an empty value is safe here.
+        // The default `mode`, `Enforce`, is the strictest one, so a `null` mode is safe to treat as unset.
         spec.fields.retain(|name, value| name != "mode" || !value.is_null());
         let selector = spec.selector(&meta);
         let misplaced = misplaced_labels(&meta, spec.fields.contains_key("mtls"));
@@ -115,7 +116,8 @@ impl PolicySpecParser {
         }
     }
 
-    /// Parses the selector. An invalid one selects all pods. Call this before the other fields are taken.
+    /// Parses `podSelector`. An invalid selector selects all pods. Call this before parsing the other spec fields: the check
+    /// for misplaced fields needs them.
     fn selector(&mut self, meta: &ObjectMeta) -> PodSelector {
         let is_empty =
             |v: &Value| v.as_object().is_some_and(Map::is_empty) || v.as_array().is_some_and(Vec::is_empty);
@@ -124,7 +126,7 @@ impl PolicySpecParser {
             written.is_some_and(|fields| fields.is_empty() || fields.values().any(is_empty));
         let mut selector: PodSelector = self.take_object("podSelector");
         selector.has_empty_field = has_empty_field;
-        // A line that slipped into matchLabels is valid YAML, and selects no pod.
+        // Detect a policy field that was indented into `matchLabels` by mistake: it is valid YAML, but selects no pod.
         let is_misplaced = |key: &&str| match (*key, selector.label(key)) {
             ("namespace", Some(_)) => meta.namespace.is_none(),
             (_, Some("Enforce" | "Audit" | "Strict" | "Permissive")) => !self.fields.contains_key(*key),
@@ -138,7 +140,7 @@ impl PolicySpecParser {
         })
     }
 
-    /// Takes a field. Returns the default if it is missing or has the wrong type.
+    /// Removes and parses a spec field. Returns the default if the field is missing or has the wrong type.
     fn take<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
         match self.fields.remove(name) {
             None => T::default(),
@@ -153,7 +155,7 @@ impl PolicySpecParser {
         }
     }
 
-    /// Takes a struct field. Rejects a list, which serde would accept.
+    /// Removes and parses a spec field that must be an object. Rejects a list, which serde would accept.
     fn take_object<T: DeserializeOwned + Default>(&mut self, name: &str) -> T {
         if self.fields.get(name).is_some_and(Value::is_array) {
             self.fields.remove(name);
@@ -176,7 +178,7 @@ impl PolicySpecParser {
         }
     }
 
-    /// Takes an optional enum field. An unknown value is an error and yields `strictest`.
+    /// Removes and parses an optional enum field of the spec. An unknown value is an error and yields `strictest`.
     fn choice<T: Copy, const N: usize>(
         &mut self,
         name: &str,

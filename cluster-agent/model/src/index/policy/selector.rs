@@ -3,14 +3,16 @@
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A pod with more labels has none stored, so that pod authors cannot exhaust the agent's memory.
+/// The maximum number of labels stored per pod. A pod with more has none stored, so that pod authors cannot exhaust the
+/// agent's memory.
 const MAX_POD_LABELS: usize = 128;
 
 /// The labels of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PodLabels {
     known: BTreeMap<String, String>,
-    /// Whether there are too many labels to store. Then every selector matches, so a pod cannot escape its policy this way.
+    /// Whether the pod has too many labels to store. Then every selector matches, so a pod cannot escape a policy by adding
+    /// labels.
     too_many: bool,
 }
 

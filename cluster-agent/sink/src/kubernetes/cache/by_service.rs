@@ -69,7 +69,7 @@ impl ObservedObjects {
         self.service_of.len() - self.exports
     }
 
-    /// The number of conditions in each state.
+    /// The number of status conditions by object kind, type, status and reason, for metrics.
     pub(crate) fn condition_counts(&self) -> &ConditionCounts {
         &self.condition_counts
     }

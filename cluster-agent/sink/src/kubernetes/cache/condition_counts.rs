@@ -6,7 +6,7 @@ use prometheus_client::encoding::EncodeLabelSet;
 use sealane_agent_model::desired::Condition;
 use std::collections::BTreeMap;
 
-/// The label value for anything not in its list.
+/// The metric label value for a condition type, status or reason that is not in the fixed lists.
 const OTHER_LABEL_VALUE: &str = "Other";
 const CONDITION_TYPES: [&str; 3] = ["Valid", "Ready", "Conflict"];
 const CONDITION_STATUSES: [&str; 3] = ["True", "False", "Unknown"];
@@ -63,7 +63,7 @@ impl ConditionLabels {
             known_or_other(&condition.kind, &CONDITION_TYPES),
             known_or_other(&condition.status, &CONDITION_STATUSES),
         );
-        // Bound the number of reasons by the length of the list.
+        // Count at most as many reasons per condition as `CONDITION_REASONS` has entries.
         let reasons = condition.reason.split(',').take(CONDITION_REASONS.len());
         reasons.map(move |reason| {
             let reason = known_or_other(reason, &CONDITION_REASONS);

@@ -112,11 +112,11 @@ pub enum ObjectPart {
 /// The owner of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ObjectOwnership {
-    /// The agent applied it, and it has the agent's label.
+    /// The agent applied the object, and it has the agent's label.
     Managed,
-    /// The agent applied it, but its label was removed. It is still reconciled, but never deleted.
+    /// The agent applied the object, but its label was removed. It is still reconciled, but never deleted.
     Unlabelled,
-    /// These other field managers wrote it.
+    /// The agent did not apply the object. Holds the field managers that wrote it.
     Foreign(Vec<String>),
 }
 
@@ -131,9 +131,9 @@ pub struct ObservedObject {
     pub generation: Option<i64>,
     /// The object's owner.
     pub owner: ObjectOwnership,
-    /// The view revision at which the agent last changed it.
+    /// The view revision at which the agent last changed the object.
     pub revision: Revision,
-    /// The federation of that revision, if recorded.
+    /// The federation that `revision` belongs to, if the object records it.
     pub federation: Option<FederationId>,
     /// The object's addresses: a ServiceImport's clusterset addresses, a Service's addresses, or a slice's endpoint
     /// addresses.
@@ -144,17 +144,18 @@ pub struct ObservedObject {
     pub endpoint: Option<EndpointId>,
     /// The object's status conditions.
     pub conditions: Vec<Condition>,
-    /// The other field managers of its status.
+    /// The field managers of the object's status, other than the agent.
     pub status_writers: Vec<String>,
-    /// The other field managers of its main part.
+    /// The field managers of the object apart from its status, other than the agent.
     pub writers: Vec<String>,
-    /// The digest of the agent's fields in the main part.
+    /// The digest of the fields that the agent owns outside the status.
     pub main: OwnedFieldsDigest,
     /// The digest of the agent's fields in the status.
     pub status: OwnedFieldsDigest,
-    /// Per part, the digest that was applied to produce this state, in case the API server normalized it.
+    /// Per part (main, status), the digest of the apply request that produced this state. It differs from the observed
+    /// digest if the API server normalized the object.
     pub applied: [Option<OwnedFieldsDigest>; 2],
-    /// Per part (main, status), whether other managers share an exclusively owned field.
+    /// Per part (main, status), whether other field managers share a field that the agent must own exclusively.
     pub shared: [bool; 2],
 }
 
@@ -212,7 +213,7 @@ impl ObservedObject {
         }
     }
 
-    /// The other field managers of a part.
+    /// The field managers of a part (main or status), other than the agent.
     #[must_use]
     pub fn other_writers(&self, part: ObjectPart) -> &[String] {
         match part {
@@ -221,13 +222,13 @@ impl ObservedObject {
         }
     }
 
-    /// The other controllers that write its status. Manual edits with kubectl do not count.
+    /// The controllers other than the agent that write the object's status. Manual edits with kubectl do not count.
     pub fn controllers(&self) -> impl Iterator<Item = &str> {
         self.status_writers.iter().map(String::as_str).filter(|writer| !writer.starts_with("kubectl"))
     }
 
-    /// Whether it was written from a newer view of this federation than `revision`. The preflight check ensures that the
-    /// cluster belongs to this federation, so another federation's revision always counts as older.
+    /// Whether the object was written from a newer view of this federation than `revision`. The preflight check ensures that
+    /// the cluster belongs to this federation, so another federation's revision always counts as older.
     #[must_use]
     pub fn is_ahead_of(&self, federation: FederationId, revision: Revision) -> bool {
         self.federation.is_none_or(|theirs| theirs == federation) && self.revision > revision
@@ -293,7 +294,8 @@ pub fn service_of(kind: SinkKind, meta: &ObjectMeta) -> Option<ServiceKey> {
     if let Some(import) = owner(SinkKind::Import) {
         return service(import);
     }
-    // The owner's name is a hash of the service's name, and the slice's name starts with the service's.
+    // Find the service among the prefixes of the slice's name: the slice's name starts with the service's name, and the
+    // owning derived Service's name is a hash of it.
     let name = meta.name.as_deref().unwrap_or_default();
     let mut prefixes = name.match_indices('-').filter_map(|(at, _)| service(&name[..at]));
     let Some(derived) = owner(SinkKind::Service) else {

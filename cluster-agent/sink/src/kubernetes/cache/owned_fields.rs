@@ -88,7 +88,8 @@ impl ExclusiveFields {
         }
     }
 
-    /// Whether an apply could leave part of the fields unchanged, because other managers own them too or the agent does not.
+    /// Whether a server-side apply could leave some of the exclusive fields unchanged, because other field managers own them
+    /// too or the agent does not.
     pub(crate) fn is_shared(&self, object: &Value, entries: &[ManagedFieldsEntry], part: ObjectPart) -> bool {
         let is_agent_entry = |entry: &&ManagedFieldsEntry| is_applied(entry) && part_of(entry) == part;
         let other_entries = entries.iter().filter(|entry| !is_agent_entry(entry));
@@ -119,7 +120,8 @@ impl ExclusiveFields {
         entry.fields_v1.as_ref()?.0.get(fields_v1_key(self.parent))?.as_object()
     }
 
-    /// The `managedFields` that make the agent the sole owner; `None` if it never applied that part.
+    /// The `managedFields` that make the agent the sole owner of the exclusive fields; `None` if the agent never applied
+    /// `part`.
     pub(crate) fn claim(
         &self,
         object: &Value,
@@ -150,7 +152,7 @@ impl ExclusiveFields {
         let Some(Value::Object(below)) = fields.get_mut(&parent) else { return };
         let before = below.len();
         below.retain(|name, _| !self.fields.iter().any(|field| fields_v1_key(field) == *name));
-        // Remove an emptied parent, which would otherwise mean owning all of it.
+        // Remove a parent field that has no children left: in `managedFields`, an empty set means owning the whole field.
         let emptied = below.len() < before && below.keys().all(|name| name == ".");
         if let Some(fields) = fields.as_object_mut().filter(|_| emptied) {
             fields.remove(&parent);

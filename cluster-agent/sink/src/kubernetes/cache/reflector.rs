@@ -1,4 +1,5 @@
-//! The reflectors that list and watch the sink's kinds, and reduce each object on arrival.
+//! The reflectors (as in a client-go informer) that list and watch the kinds that the sink writes, and reduce each object to
+//! the compared fields on arrival.
 
 use super::object::{ObjectKey, ObservedObject, SinkKind, service_of};
 use crate::kubernetes::api::{SinkApiResources, with_write_timeout};
@@ -17,16 +18,17 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::sleep;
 
-/// A watch that is further ahead of the sink blocks.
+/// The capacity of the watch event queue. A watch blocks when this many events wait for the sink.
 pub(crate) const EVENT_QUEUE_CAPACITY: usize = 256;
 /// How long one watch lasts. An unresponsive API server is detected soon after.
 const WATCH_TIMEOUT_S: u32 = 50;
 
-/// The initial and maximum backoff. The maximum bounds how late a change is seen after an API server outage.
+/// The initial and maximum backoff for retrying a failed watch. The maximum bounds how late a change is seen after an API
+/// server outage.
 const WATCH_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
 
-/// How long a failed watch must stay silent before readability is tested. It exceeds the maximum backoff, within which a
-/// broken watch would fail again.
+/// How long after a watch's last error a list request tests whether the kind is readable again. It exceeds the maximum watch
+/// backoff, within which a broken watch would fail again.
 pub(crate) const RECOVERY_CHECK_DELAY: Duration = Duration::from_secs(5);
 
 /// Adapts the agent's backoff to kube's trait.

@@ -11,7 +11,7 @@ use sealane_core::labels::{MANAGED_BY, SLICE_MANAGER, SLICE_SERVICE, SLICE_SOURC
 use serde_json::{Value, json};
 
 const MAX_LISTED_DIFFERENCES: usize = 3;
-/// Longer values are truncated in messages.
+/// The maximum length of a field value in a difference message. Longer values are truncated.
 const MAX_VALUE_BYTES: usize = 160;
 
 /// Fields that an API server declares but drops if their feature gate is off. Routing works without them.
@@ -202,7 +202,7 @@ mod tests {
             },
         });
         let mut found = wanted.clone();
-        // The API server's defaults.
+        // Add the defaults that the API server sets.
         found["spec"]["ports"][0]["targetPort"] = json!(80);
         found["metadata"]["annotations"] = json!({ REVISION_ANNOTATION: "1.6", "theirs": "1" });
         change(&mut found);

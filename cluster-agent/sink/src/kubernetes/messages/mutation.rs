@@ -12,12 +12,12 @@ pub struct DriftReport {
     pub message: String,
     /// Whether the drift may misroute clients.
     pub severe: bool,
-    /// Whether it was observed before the last write, and may be outdated.
+    /// Whether the drift was observed before the last write, and may be outdated.
     pub stale: bool,
 }
 
 impl DriftReport {
-    /// Admission changed the object when it was stored.
+    /// Reports that an admission webhook or policy changed the object when it was stored.
     pub(crate) fn by_admission(target: &WriteTarget, difference: ObjectDiff) -> Self {
         let ObjectDiff { message: detail, severe } = difference;
         let (what, mark) = (
@@ -36,7 +36,7 @@ impl DriftReport {
         DriftReport { message: detail, severe, stale: false }
     }
 
-    /// Other writers change the object repeatedly.
+    /// Reports that other writers change the object repeatedly.
     pub(crate) fn by_other_writers(target: &WriteTarget, writers: &[String], difference: ObjectDiff) -> Self {
         let ObjectDiff { message: detail, severe } = difference;
         let who = if writers.is_empty() { "somebody".to_owned() } else { writers.join(", ") };
@@ -47,7 +47,7 @@ impl DriftReport {
         }
     }
 
-    /// Another writer deletes the object repeatedly.
+    /// Reports that another writer deletes the object repeatedly.
     pub(crate) fn removed(target: &WriteTarget) -> Self {
         DriftReport { message: format!("somebody keeps removing {}", target.0), severe: true, stale: false }
     }

@@ -1,5 +1,5 @@
-//! Derives a service's local error from its objects, for operators of other clusters who cannot see them. Every replica
-//! computes it. Pure.
+//! Derives a service's error in this cluster from its objects, for operators of other clusters who cannot see those objects.
+//! Every replica computes it. No I/O.
 
 use crate::kubernetes::cache::by_service::ObservedObjects;
 use crate::kubernetes::cache::object::{ObjectKey, ObjectOwnership, ObjectPart, ObservedObject, SinkKind};
@@ -12,7 +12,7 @@ use sealane_core::name::ServiceKey;
 use sealane_proto::service_errors::IMPORT_NOT_READY_PREFIX;
 
 /// A service's error: its import cannot be created or drifts, or the federation or the API server rejects it. `wanted` says
-/// whether it is imported here. `feedback` holds write results that its objects may not show.
+/// whether this cluster imports the service. `feedback` holds write results that its objects may not show.
 pub(crate) fn service_error(
     observed: &ObservedObjects,
     service: &ServiceKey,
@@ -22,7 +22,7 @@ pub(crate) fn service_error(
     let import = || {
         let why = match observed.import(service) {
             Some(seen) => import(service, seen, feedback),
-            // No import exists whose status could give the reason.
+            // No ServiceImport exists whose status could give the reason, so use the write results.
             None => feedback.and_then(|feedback| feedback.import_refusal(service)),
         };
         why.map(|why| format!("{IMPORT_NOT_READY_PREFIX}{why}"))

@@ -23,7 +23,7 @@ use std::net::IpAddr;
 pub struct SliceBackend {
     /// The backend's tier.
     pub tier: Tier,
-    /// Whether its pod is terminating but still serving.
+    /// Whether the backend's pod is terminating but still serving.
     pub draining: bool,
     /// The backend's cluster.
     pub cluster: ClusterName,
@@ -39,7 +39,7 @@ pub struct SliceBackend {
     pub hostname: Option<Hostname>,
     /// The backend's node, for local endpoints only.
     pub node: Option<String>,
-    /// Whether it is a local gateway, whose gateway ports lead to `cluster`.
+    /// Whether the backend is a gateway of this cluster, whose gateway ports lead to `cluster`.
     pub is_gateway: bool,
 }
 
@@ -89,7 +89,8 @@ fn direct_backend<'a>(
     }
 }
 
-/// The priority that kube-proxy is shown, by port and IP family.
+/// The best failover priority among an import's backends, by port and IP family. kube-proxy gets only the backends with that
+/// priority.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ActivePriorities {
     traffic: TrafficPolicy,
@@ -119,14 +120,15 @@ impl ActivePriorities {
         chosen
     }
 
-    /// The priority of a backend; `None` if it is never used. Zones are ignored here, because hints handle them per node.
+    /// The failover priority of a backend; `None` if it is never used. It ignores zones, because topology hints handle them
+    /// per node.
     fn priority(&self, tier: Tier, draining: bool) -> Option<FailoverPriority> {
         let excluded = self.local_only && tier != Tier::Local;
         let priority = self.traffic.priority(tier, true);
         (!excluded).then_some(if draining { priority.of_draining() } else { priority })
     }
 
-    /// Splits a backend's ports into the selected ones and the others.
+    /// Splits a backend's ports into those for which kube-proxy may use it (`true`) and the others (`false`).
     #[must_use]
     pub fn split(&self, backend: &SliceBackend) -> [(bool, BTreeMap<PortName, u16>); 2] {
         let (family, priority) = (family_of(backend.address), self.priority(backend.tier, backend.draining));
@@ -137,8 +139,9 @@ impl ActivePriorities {
         [(true, chosen), (false, rest)]
     }
 
-    /// Splits gateway ports on which no gateway listens yet. They are selected unless another priority is, so that gateways
-    /// are added to the slice where they will be used.
+    /// Splits gateway ports on which no gateway listens yet into those that kube-proxy may use (`true`) and the others. A
+    /// port counts as usable unless another priority is active for it, so that gateways are later added to the slice where
+    /// they will be used.
     #[must_use]
     pub fn split_without_gateways(
         &self,

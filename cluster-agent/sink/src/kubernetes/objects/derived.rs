@@ -27,7 +27,7 @@ pub struct ExtraServiceMetadata {
     pub annotations: BTreeMap<String, String>,
 }
 
-/// The derived Service's name, as the reference controllers compute it.
+/// The derived Service's name, as the reference controllers of the Multi-Cluster Services API compute it.
 #[must_use]
 pub fn name(service: &ServiceKey) -> String {
     hashed_name(&service.to_string())
@@ -55,7 +55,7 @@ pub fn matching_addresses(addresses: &[IpAddr], families: &[IpFamily]) -> Vec<Ip
         .collect()
 }
 
-/// The body of the derived Service. `addresses` are the ones it had before, if any.
+/// The body of the derived Service. `addresses` are the cluster IPs that it had before, if any.
 #[must_use]
 pub fn body(
     outbound: &OutboundService,
@@ -78,7 +78,8 @@ pub fn body(
         let seconds = import.session_affinity_timeout_s.unwrap_or(DEFAULT_AFFINITY_TIMEOUT_S);
         spec["sessionAffinityConfig"] = json!({ "clientIP": { "timeoutSeconds": seconds } });
     }
-    // The slices' hints do the routing. `PreferClose` stands in for the newer values, because every API server knows it.
+    // The EndpointSlices' topology hints do the routing. Use `PreferClose` instead of the newer `trafficDistribution`
+    // values, because every API server knows it.
     let prefers_close = match outbound.traffic {
         TrafficPolicy::Local => {
             import.traffic_distribution.as_deref().is_some_and(|d| d.starts_with("Prefer"))

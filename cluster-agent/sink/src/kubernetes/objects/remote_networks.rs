@@ -32,9 +32,9 @@ pub struct RemoteClusterRoute {
     pub cluster: ClusterName,
     /// The remote cluster's tier.
     pub tier: Tier,
-    /// Whether its pods are terminating but still serving.
+    /// Whether the service's pods in the remote cluster are terminating but still serving.
     pub draining: bool,
-    /// The gateway ports that lead to it, by the import's port names.
+    /// The local gateway ports that lead to the remote cluster, by the import's port names.
     pub gateway_ports: BTreeMap<PortName, u16>,
     /// The IP family of the slice that records the ports while no gateway listens on them.
     pub family: IpFamily,
@@ -171,7 +171,8 @@ impl RemoteInstance<'_> {
     }
 }
 
-/// The gateway ports that an import needs. `has` says which endpoints already have ports; they are preferred at the limit.
+/// The gateway ports that an import needs. `has` says which endpoints already have ports; they are preferred when a headless
+/// import has more than `MAX_REMOTE_INSTANCES` endpoints.
 #[must_use]
 pub fn required_gateway_ports(
     import: &Import,
@@ -248,7 +249,7 @@ pub fn format_ports_annotation(ports: &[Port], gateway_ports: &BTreeMap<PortName
     mappings.collect::<Vec<_>>().join(",")
 }
 
-/// Parses the annotation. Ignores entries that are not valid gateway ports.
+/// Parses a slice's gateway ports annotation. Ignores entries that are not valid gateway ports.
 #[must_use]
 pub fn parse_ports_annotation(record: &str) -> BTreeMap<u16, u16> {
     let parse = |pair: &str| {

@@ -49,7 +49,7 @@ struct SliceGroupKey {
     family: IpFamily,
     chosen: bool,
     ports: BTreeMap<PortName, u16>,
-    /// Whether its endpoints are local gateways, and its ports gateway ports.
+    /// Whether the group's endpoints are this cluster's gateways, and its ports are gateway ports.
     gateways: bool,
 }
 
@@ -156,7 +156,7 @@ impl TopologyHints {
     ) -> Option<Self> {
         let zone_first = outbound.traffic == TrafficPolicy::Zone;
         let wanted = match (outbound.traffic, outbound.import.traffic_distribution.as_deref()) {
-            // No hints: every endpoint gets the same share.
+            // The `spread` traffic policy sets no hints: every endpoint gets the same share.
             (TrafficPolicy::Spread, _) => return None,
             (TrafficPolicy::Zone, _) => TopologyHints::Zone,
             (TrafficPolicy::Local, Some("PreferSameNode")) if !missing.node_hints => TopologyHints::Node,
@@ -217,7 +217,8 @@ fn labels(outbound: &OutboundService, group: &SliceGroupKey, derived: &str) -> B
     labels
 }
 
-/// The annotation with a group's gateway ports, from which all replicas and the next leader learn them.
+/// The annotation that records a slice's gateway ports. All agent replicas, including the next leader, learn the assignments
+/// from it.
 fn annotations(outbound: &OutboundService, group: &SliceGroupKey) -> BTreeMap<String, String> {
     let record = || {
         (

@@ -18,9 +18,9 @@ pub struct WriteFeedback {
     pub foreign: BTreeMap<ObjectKey, Vec<String>>,
     /// Rejected writes, with the reason.
     pub refusal_message: BTreeMap<WriteTarget, String>,
-    /// Targets that did not stay as written, even after a rewrite.
+    /// The objects and statuses that did not stay as written, even after a rewrite.
     pub altered: BTreeMap<WriteTarget, DriftReport>,
-    /// Contested objects whose repair is deferred.
+    /// The objects that keep being changed after each write, and whose next write is in backoff.
     pub contested: BTreeSet<ObjectKey>,
     /// The gateway ports allocated to the service. Its slices may not record them yet.
     pub gateway_ports: GatewayPortMap,
@@ -31,7 +31,7 @@ pub(crate) fn refusal_message(target: &WriteTarget, why: &str) -> String {
     format!("the API server refuses {}: {why}", describe_target(target))
 }
 
-/// Whether the import's clients depend on the target. They do not depend on a status or an export.
+/// Whether the import's clients depend on the written object part. They do not depend on a status or a ServiceExport.
 fn affects_clients((key, part): &WriteTarget) -> bool {
     key.kind != SinkKind::Export && *part == ObjectPart::Main
 }
@@ -53,7 +53,7 @@ impl WriteFeedback {
             .or_else(|| altered.next().map(|(_, altered)| altered.message.clone()))
     }
 
-    /// Drift that does not affect clients.
+    /// The message about a change to a managed object that does not affect the import's clients, if any.
     pub(super) fn minor_drift(&self) -> Option<String> {
         let mut altered =
             self.altered.iter().filter(|(target, altered)| affects_clients(target) && !altered.severe);

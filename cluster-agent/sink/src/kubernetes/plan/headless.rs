@@ -24,9 +24,9 @@ struct InstanceRoute<'a> {
     instance: RemoteInstance<'a>,
     /// The instance's gateway ports, by the import's port names.
     gateway_ports: BTreeMap<PortName, u16>,
-    /// The gateways that listen on all of those ports.
+    /// The gateways that listen on all of the endpoint's gateway ports.
     gateways: BTreeSet<IpAddr>,
-    /// The IP family of its local address and of these gateways.
+    /// The IP family of the endpoint's local address and of its gateways.
     family: IpFamily,
     /// The Service that gives the endpoint its local address.
     service: ObjectKey,
@@ -84,7 +84,7 @@ impl ServicePlanner<'_> {
             self.slice(self.slice_of(import, &route), &owner);
             backends.extend(self.address(&route).map(|address| route.instance.backend(address)));
             let service = observed.objects.get(&route.service);
-            // Do not spend a Service address before a gateway routes there.
+            // Do not use up a Service address before a gateway routes to the endpoint.
             if service.is_none() && route.gateways.is_empty() {
                 continue;
             }

@@ -68,7 +68,7 @@ impl ServicePlanner<'_> {
     }
 
     /// The `Ready` condition of an import that has its addresses: true if some client can connect over `families`. `subject`
-    /// names their owner in messages.
+    /// is what messages call the owner of those families: "the import" or "this cluster".
     fn ready(&self, outbound: &OutboundService, subject: &str, families: &[IpFamily]) -> ConditionDraft {
         let import = &outbound.import;
         let context = ReachContext::of(import, ImportDataplane::KubeProxy, |cluster| {

@@ -74,7 +74,7 @@ pub(super) fn desired_statuses(
     wanted.collect()
 }
 
-/// Finds the gaps of all policies in one scan of the pods.
+/// Finds the ways to bypass each policy, in one scan of the pods.
 fn gaps<'a>(
     index: &'a ClusterIndex,
     uncaptured: &BTreeSet<String>,

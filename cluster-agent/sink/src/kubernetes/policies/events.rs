@@ -22,9 +22,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Throttles the checks, because proxies report constantly.
+/// The minimum interval between checks for denied callers, because proxies report constantly.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A check also runs after this time without a change, for Events that were rate limited.
+/// Denied callers are also checked after this time without a change, to record Events that were rate limited.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum interval between Events about one policy.
 const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(300);

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The initial and maximum backoff after a rejection.
+/// The initial and maximum backoff after the API server rejects a write.
 const REFUSAL_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
 /// The backoff state of a rejected write.
@@ -90,7 +90,8 @@ impl WriteBackoffs {
         retain_targets(&mut self.refused, service, |target| planned.contains(target));
     }
 
-    /// The objects whose main part is deferred because it keeps being changed.
+    /// The objects whose write (apart from the status) is in backoff, because admission or another writer keeps changing
+    /// them.
     pub(crate) fn contested(
         &self,
         service: &ServiceKey,
@@ -113,8 +114,8 @@ impl WriteBackoffs {
         altered.max(self.contests.until(&target, apply.content, now))
     }
 
-    /// Removes the effects in backoff, and those that depend on them. Returns the removed applies that are contested.
-    /// `recheck_at` schedules a reconcile regardless.
+    /// Removes the effects in backoff, and those that depend on them. Returns the removed applies whose object another
+    /// writer keeps changing. `recheck_at` schedules a reconcile even if no effect was removed.
     pub(crate) fn defer_effects(
         &mut self,
         service: &ServiceKey,

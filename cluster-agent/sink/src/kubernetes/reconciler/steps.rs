@@ -65,7 +65,7 @@ impl SinkReconciler {
         let mut effects = plan(sources, setting, service, &observed, feedback);
         feedback.contested = self.write_backoffs.contested(service, &effects, now);
         if !feedback.contested.is_empty() {
-            // Replan, so that the status does not wait for the contested objects.
+            // Plan again, so that the status does not wait for objects whose write is in backoff.
             effects = plan(sources, setting, service, &observed, feedback);
         }
         let planned: BTreeSet<WriteTarget> = effects.iter().filter_map(SinkEffect::target).collect();
@@ -86,7 +86,7 @@ impl SinkReconciler {
         } else if !feedback.foreign.is_empty() {
             self.rechecks.set(service.clone(), now + FOREIGN_OBJECT_RECHECK_INTERVAL);
         }
-        // Poll, because no event signals that other services released gateway ports.
+        // Some gateway ports could not be allocated. Poll, because no event signals that other services released theirs.
         if lacks_ports && !self.rechecks.contains(service) {
             self.rechecks.set(service.clone(), now + FOREIGN_OBJECT_RECHECK_INTERVAL);
         }

@@ -66,7 +66,7 @@ impl ServiceWorkQueue {
         self.delayed.next_deadline()
     }
 
-    /// Makes the delayed services that are due ready.
+    /// Moves the services whose delay has ended to the ready set.
     pub(crate) fn release_due(&mut self, now: Instant) {
         while let Some(service) = self.delayed.pop_due(now) {
             self.update_ready(&service);

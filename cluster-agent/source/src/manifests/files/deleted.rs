@@ -10,7 +10,8 @@ const RETAINED_POLICIES_REASON: &str = "was deleted, but its AccessPolicies stay
                       correct or delete that manifest";
 
 impl ManifestDirectory {
-    /// Forgets a deleted file, except for its policies. [`ManifestDirectory::release_deleted_policies`] decides about those.
+    /// Forgets a deleted file, except for its AccessPolicies. [`ManifestDirectory::release_deleted_policies`] decides when
+    /// to drop them.
     pub(super) fn delete(
         &mut self,
         name: String,

@@ -28,7 +28,7 @@ fn answer(probe: &EndpointProbe, health: SimulatedHealth) -> ProbeResponse {
     }
 }
 
-/// A witness, its cluster's endpoints, and how often each delicate process was reached.
+/// The probe state under test, the peer cluster's endpoints, and how often a probe reached each delicate process.
 #[derive(Default)]
 struct WitnessFixture {
     witness: ClusterWitness,
@@ -75,7 +75,7 @@ use SimulatedHealth::{Hangs, Healthy, Unreachable};
 fn delicate_endpoints_are_not_reached_while_lease_is_live() {
     let mut fixture = WitnessFixture::of(delicate(1..=20));
     assert_eq!(fixture.rounds(5, Live, Healthy), "+++++");
-    // Not even when nothing responds and extra endpoints are probed.
+    // Delicate processes are not reached even when nothing responds and extra endpoints are probed.
     assert_eq!(fixture.rounds(5, Live, Unreachable), "-----");
     assert_eq!(fixture.rounds(5, Live, Hangs), "+++++", "kernels answer for programs that hang");
     assert_eq!(fixture.reached, BTreeMap::new());
@@ -175,7 +175,7 @@ fn timeout_counts_only_for_previously_responsive_endpoints() {
     assert_eq!(fixture.rounds(9, Live, Unreachable), ".........", "a policy may always have hidden them");
     assert_eq!(fixture.rounds(9, Lapsed, Unreachable), ".........");
     assert_eq!(fixture.rounds(1, Live, Healthy), "+");
-    // The endpoints were replaced by hidden ones, which is no evidence.
+    // The endpoints are replaced by ones that never responded, so their timeouts prove nothing.
     fixture.eligible = delicate([3]);
     assert_eq!(fixture.rounds(2, Live, Unreachable), "..");
     fixture.eligible = delicate([1, 3]);

@@ -250,7 +250,7 @@ async fn a_command_that_no_server_can_apply_is_left_out_by_recovery_alone() {
 async fn a_log_that_holds_other_entries_than_were_applied_is_refused() {
     let (mut cluster, mut other) = (written(1, 20).await, written(1, 5).await);
     other.stop(ONE).await;
-    // Each start begins a term.
+    // Each restart begins a new raft term.
     other.restart(ONE).await;
     let leader = other.leader().await;
     for n in 0..40 {

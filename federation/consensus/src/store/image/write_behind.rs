@@ -1,7 +1,7 @@
 //! A write-behind cache for the restart image, with its own thread.
 //!
 //! The raft loop only queues changed records. Once a second they are written as one batch with only the latest value of
-//! each, so a hot record costs one write a second. A crash loses the queue, which the log still has.
+//! each, so a hot record costs one write a second. A crash loses the queued changes, but the raft log still has them.
 //!
 //! Invariant: no image failure stops the server. An image that cannot be written, or whose space the log needs, is discarded
 //! and rebuilt at the next start.
@@ -14,7 +14,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How long changes are batched. The log keeps far more entries than arrive in this time.
+/// How long changes are batched before they are written to the restart image. The raft log keeps far more entries than
+/// arrive in this time.
 const WRITE_BATCH_DELAY: Duration = Duration::from_secs(1);
 /// Pending bytes that trigger an early write.
 const MAX_PENDING_BYTES: usize = 8 << 20;
@@ -85,8 +86,8 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
         }
     }
 
-    /// Waits until a batch is due. Returns `false` at shutdown. If the image was replaced in the meantime, the batch is
-    /// empty and the loop continues.
+    /// Waits until a batch is due. Returns `false` at shutdown. If the image was replaced during the wait, the batch is
+    /// empty and the writer loop continues.
     fn wait(&self) -> bool {
         let pending = lock(&self.pending);
         let nothing = |pending: &mut PendingImageWrites| pending.head.is_none() && !pending.is_over();

@@ -47,8 +47,8 @@ pub(crate) struct FrameBuilder {
 }
 
 impl FrameBuilder {
-    /// Builds the frame of a batch. `checkpoint` repeats the hard state and truncation point, which would be lost with
-    /// earlier segments.
+    /// Builds the frame of a batch. `checkpoint` repeats the hard state and truncation point, which would otherwise be lost
+    /// when earlier segments are deleted.
     pub(crate) fn new(batch: &LogBatch, checkpoint: Option<(&HardState, LogPosition)>) -> Self {
         let mut frame = FrameBuilder {
             bytes: vec![0; FRAME_HEADER_BYTES],

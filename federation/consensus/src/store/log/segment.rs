@@ -53,7 +53,8 @@ impl WalSegment {
         zeroed.write_all_at(&encode_header(first, salt), 0).map_err(io_error("write", &spare))?;
         zeroed.sync_all().map_err(io_error("sync", &spare))?;
         fs::rename(&spare, &path).map_err(io_error("rename", &path))?;
-        // After this failure the rename may or may not be durable, so make the error non-retryable whatever its cause.
+        // After a failed directory sync the rename may or may not be durable, so make the error non-retryable whatever its
+        // cause.
         durable::sync_dir(dir).map_err(|error| io_error("sync", dir)(io::Error::other(error)))?;
         Ok(WalSegment { first, salt, len, path, file: zeroed })
     }
@@ -185,7 +186,8 @@ impl SpareSegment {
         )
     }
 
-    /// Returns the prepared file. If it is unusable or failed, fills a new one, because there may be space now.
+    /// Returns the prepared spare segment file. If it is unusable or preparing it failed, zero-fills a new one, because the
+    /// disk may have space now.
     pub(crate) fn take(mut self, dir: &Path, len: u64, usable: bool) -> Result<File, RaftLogError> {
         match self.0.take().map(JoinHandle::join) {
             Some(Ok(Ok(file))) if usable => Ok(file),

@@ -45,12 +45,12 @@ struct EntryLocation {
 struct WalIndex {
     hard_state: HardState,
     truncated: LogPosition,
-    /// The log index of the first slot.
+    /// The log index of the first entry in `slots`.
     first: u64,
     slots: VecDeque<EntryLocation>,
     bytes: u64,
     cached_bytes: u64,
-    /// Slots before this index are not cached.
+    /// Entries before this log index are not cached in memory.
     cached_from: u64,
 }
 
@@ -297,7 +297,7 @@ impl Wal {
         RaftLogError::Damaged { path: self.dir.clone(), offset: 0, why }
     }
 
-    /// The first of these committed positions from which the remaining log continues without a gap.
+    /// The first of these snapshot positions from which the remaining log continues without a gap.
     fn snapshot_covering_gap(&self, covered: &[LogPosition]) -> Option<LogPosition> {
         let index = &self.index;
         let before = |at: &LogPosition| at.index + 1 == index.first;
@@ -405,7 +405,7 @@ impl Wal {
         self.segments.get(&self.current).ok_or_else(|| RaftLogError::Misuse("write without a segment".into()))
     }
 
-    /// Writes one frame, in a new segment when this one is full.
+    /// Writes one frame, in a new segment if the current one is full.
     fn append(
         &mut self,
         build: impl Fn(Option<(&HardState, LogPosition)>) -> FrameBuilder,
@@ -415,7 +415,8 @@ impl Wal {
             self.current()?.zero_tail(self.end)?;
             self.torn = false;
         }
-        // A crash or a full disk left this segment without its first frame.
+        // A crash or a full disk may have left this segment without its first frame, which must repeat the hard state and
+        // truncation point.
         let bare = self.end == segment::SEGMENT_HEADER_BYTES as u64 && self.sequence > 1;
         let mut built = build(bare.then_some((&self.index.hard_state, self.index.truncated)));
         // A segment from an earlier run may be larger than the configured size.

@@ -117,7 +117,7 @@ async fn three() -> (ReplicaGroup, TestLinks) {
 async fn writes_reach_everyone_and_large_snapshots_a_newcomer() {
     let (mut cluster, links) = three().await;
     let value = "x".repeat(40_000);
-    // On a busy machine leadership may move meanwhile.
+    // On a busy machine, leadership may move during these writes.
     for n in 0..150 {
         let write = cluster::set(&format!("k{n}"), &value);
         while let Err(error) = cluster.leader().await.propose(write.clone()).await {

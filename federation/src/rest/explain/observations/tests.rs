@@ -191,7 +191,7 @@ fn exporters_of_the_same_network_with_the_same_pod_addresses_are_named_as_the_ca
         state.clusters.insert(placed.id, Arc::new(placed));
     }
     let from = |importer: &str| pod_cidr_causes(&state, &cluster(&state, importer), names.iter(), &seen);
-    // The cluster that joined later must change, whichever one calls.
+    // The advice is to change the pod CIDR of the cluster that joined later, whichever cluster is the caller.
     let cause = |exporter: &str| {
         Cause {
         cluster: exporter.to_owned(),

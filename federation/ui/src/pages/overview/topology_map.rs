@@ -1,5 +1,5 @@
-//! The SVG map: clusters on a ring, with the lanes between them. With many clusters it shows regions or only the worst
-//! clusters, so it stays readable with 3 or 300. The tables below it hold the same data as text.
+//! The SVG map: clusters on a ring, with the lanes (probed paths) between them. With many clusters it shows regions or only
+//! the worst clusters, so it stays readable with 3 or 300. The tables below it hold the same data as text.
 
 use super::ClusterRow;
 use crate::components::{HealthLevel, count, percent_encode};
@@ -8,9 +8,9 @@ use sealane_api::{LaneVerdict, Pair};
 use std::collections::BTreeMap;
 use std::f64::consts::{PI, TAU};
 
-/// The maximum number of nodes on the ring.
+/// The maximum number of clusters or regions drawn on the map.
 const MAX_NODES: usize = 16;
-/// The size of the SVG and the radii of the ring.
+/// The width and height of the map's SVG.
 const MAP_SIZE: (f64, f64) = (960.0, 480.0);
 const RING: (f64, f64) = (370.0, 170.0);
 /// The maximum length of a node label.
@@ -26,7 +26,7 @@ pub(crate) struct MapNode {
     note: String,
 }
 
-/// The lanes between two nodes, in both directions.
+/// The probe results and traffic between two map nodes, summed over both directions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct MapEdge {
     pub(crate) up: usize,
@@ -161,7 +161,7 @@ impl MapEdge {
     fn health(self) -> HealthLevel {
         match self {
             MapEdge { down: 1.., .. } => HealthLevel::Bad,
-            // More than 5 % of calls fail.
+            // Warn if more than 5 % of calls fail.
             MapEdge { failures, connections, .. } if failures > connections / 20 => HealthLevel::Warning,
             _ => HealthLevel::Good,
         }

@@ -129,11 +129,11 @@ async fn stalled_migrated_transfer_does_not_block_its_session() {
 /// The fault injected into connections whose SNI names an endpoint.
 #[derive(Clone)]
 enum MigrationFault {
-    /// They are refused as unknown.
+    /// The migration connections are refused as an unknown server name.
     Refused,
-    /// They are closed at the first response of the endpoint's proxy.
+    /// The migration connections are closed at the first response of the endpoint's proxy.
     Lost,
-    /// They are closed when the token is cancelled.
+    /// The migration connections are closed when the token is cancelled.
     Cut(CancellationToken),
 }
 

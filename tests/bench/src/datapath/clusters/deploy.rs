@@ -219,7 +219,8 @@ impl BenchClusters<'_> {
         let import = "{.spec.ips[0]}";
         let to_sided = self.entry(&format!("serviceimport/{SIDECAR_POD}"), import).await?;
         let to_bare = self.entry(&format!("serviceimport/{BARE_POD}"), import).await?;
-        // In the Envoy pod, capture redirects this to the Envoy sidecar, like all traffic to Services.
+        // In the Envoy pod, traffic capture redirects connections to this Service to the Envoy sidecar, like all traffic to
+        // Services.
         let to_envoy = self.entry(&format!("service/{GATEWAY}"), "{.spec.clusterIP}").await?;
         let direct = SocketAddr::new(self.called.first().address().into(), DIRECT_NODE_PORT);
         let (bare, sided, envoy) = (

@@ -87,7 +87,7 @@ impl SidecarTemplate {
         let containers = pod["spec"]["initContainers"].as_array()?;
         let proxy = containers.iter().find(|container| container["name"] == PROXY_CONTAINER)?;
         let mut rules = containers.iter().find(|container| container["args"][0] == "capture")?.clone();
-        // The API server adds each pod's own volume mounts.
+        // Remove the copied volume mounts: the API server adds each pod's own.
         rules.as_object_mut()?.remove("volumeMounts");
         Some(SidecarTemplate { rules, requests: proxy["resources"]["requests"].clone() })
     }

@@ -28,7 +28,7 @@ const ROUTES: &str = "ip link set dev \"$1\" up mtu 1500 txqueuelen 10000 \
     && ip rule add pref 100 iif lo ipproto tcp sport \"$2\" lookup 100";
 /// Packets may arrive this much early, because sleeping before each one would cost more than forwarding it.
 const EARLY_DELIVERY_WINDOW: Duration = Duration::from_micros(250);
-/// Larger than the device's MTU.
+/// The size of the packet read buffer: larger than the TUN device's MTU.
 const PACKET_BUFFER_BYTES: usize = 2048;
 /// The protocol number of TCP.
 const TCP: u8 = 6;

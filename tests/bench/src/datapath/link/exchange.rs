@@ -1,4 +1,5 @@
-//! One turn: small requests on a fixed schedule, on persistent and on new connections, next to a background load.
+//! One measurement (a turn) of the link benchmark: small requests on a fixed schedule, on persistent and on new connections,
+//! next to a background load.
 //!
 //! Invariant: latency counts from when a request was due, not when it was sent. The open connections always fit in one
 //! session.
@@ -135,7 +136,8 @@ async fn transfer(
         BackgroundLoad::Pieces => {
             let mut piece = vec![0u8; PIECE_BYTES];
             loop {
-                // A connection that carried several downloads would migrate out of the session.
+                // Use a new connection for each download: one that carried several would migrate out of the session as a
+                // bulk transfer.
                 let mut stream = open(entry).await?;
                 stream.write_all(PIECE_REQUEST).await?;
                 stream.read_exact(&mut piece).await?;

@@ -21,7 +21,7 @@ pub(super) fn report(args: &LinkArgs, found: &LinkResults, counts: &PacketCounts
     report
 }
 
-/// A case's p99 minus the median without background load and loss, in round trips.
+/// The latency that a case adds, in round trips: its p99 minus the median without background load and packet loss.
 fn added(args: &LinkArgs, found: &LinkResults, case: LinkCase, kind: LatencySelector) -> Option<f64> {
     let quiet = found.get(&LinkCase { loss: 0, beside: BackgroundLoad::Nothing, ..case })?;
     let (slow, usual) = (kind(found.get(&case)?).quantile(0.99)?, kind(quiet).quantile(0.5)?);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The same as Kubernetes' default.
+/// The maximum number of endpoints per EndpointSlice, the same as Kubernetes' default.
 pub(super) const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 /// A shrunk slice merges with another if together they have at most this many endpoints. It is well below the maximum, to
 /// avoid flapping.
@@ -55,7 +55,7 @@ fn fill(pack: &mut BTreeSet<IpAddr>, unassigned: &mut BTreeSet<IpAddr>) {
     }
 }
 
-/// The fullest slice that fits `count` more endpoints, or else a new number.
+/// The number of the fullest slice that has room for `count` more endpoints, or else an unused slice number.
 fn best_fit(packs: &SliceAssignments, count: usize) -> usize {
     let fits = packs.iter().filter(|(_, pack)| pack.len() + count <= MAX_ENDPOINTS_PER_SLICE);
     let fullest = fits.max_by_key(|(number, pack)| (pack.len(), usize::MAX - **number));

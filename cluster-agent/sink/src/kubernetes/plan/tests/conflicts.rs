@@ -44,7 +44,7 @@ fn contested_import_backs_off_and_names_the_writer() {
     let mut world = reconciled_import(|_| {});
     let local = |object: &mut Value| object["spec"]["internalTrafficPolicy"] = json!("Local");
     let steps = contend(&mut world, 60, |api| api.change(&import, "gitops", local));
-    // At 0, 1, 3, 7, 15 and 31 seconds. The status has its own backoff.
+    // The repairs come at 0, 1, 3, 7, 15 and 31 seconds. The status has its own backoff.
     assert_eq!(count(&steps, "apply ServiceImport"), 6, "{steps:?}");
     let of_status = count(&steps, "apply ServiceImport status");
     assert!((1..=7).contains(&of_status), "{of_status}");
@@ -57,7 +57,7 @@ fn contested_import_backs_off_and_names_the_writer() {
     let ready = |api: &InMemoryApiServer| api.objects[&import]["status"]["conditions"][0].clone();
     assert_eq!((&ready(&api)["status"], &ready(&api)["message"]), (&json!("False"), &json!(why)));
 
-    // New desired content does not wait.
+    // New desired content is written without waiting for the backoff.
     let now = start + Duration::from_secs(60);
     reconciler
         .update_sources(sources(|web| web.labels = BTreeMap::from([("team".to_owned(), "b".to_owned())])));

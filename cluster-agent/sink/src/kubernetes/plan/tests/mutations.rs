@@ -58,7 +58,7 @@ fn mutated_object_is_retried_and_reported_until_policy_is_gone() {
     assert_eq!(reconciler.service_errors().get(&name("shop/web")), Some(&error));
     assert_eq!(reconciler.status().2, Some(why));
 
-    // The exporter's changes are still written meanwhile.
+    // The exporter's changes are still written while the mutated object is in backoff.
     let now = start + Duration::from_secs(600);
     reconciler.update_sources(sources(|web| web.session_affinity = SessionAffinity::ClientIp));
     rounds(&mut reconciler, &mut api, "nothing", now);

@@ -7,16 +7,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The first repair is immediate. The delay before each further one starts at the first value and doubles up to the second.
+/// The backoff for rewriting an object that another writer changed. The first rewrite is immediate. The delay before each
+/// further one starts at the first value and doubles up to the second.
 const REPAIR_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// A target that is unchanged for this long is no longer contested. It exceeds the maximum backoff, so that the backoff
-/// itself does not end the contention.
+/// An object that needed no rewrite for this long no longer counts as contested by another writer. It exceeds the maximum
+/// backoff, so that the backoff itself does not end the contention.
 const CONTENTION_TTL: Duration = Duration::from_secs(180);
-/// The number of consecutive repairs from which a target counts as contested.
+/// The number of consecutive rewrites of the same content from which an object counts as contested by another writer.
 const CONTENTION_THRESHOLD: u32 = 2;
-/// A write that is unchanged for this long is probably stable. Under memory pressure it is evicted if it needed no repair.
+/// A written object that stays unchanged for this long is probably stable. When the tracker is full, its entry is evicted if
+/// it needed no rewrite.
 const SETTLE_PERIOD: Duration = Duration::from_secs(10);
-/// Limit on the targets whose last write is tracked. Contested ones are evicted last.
+/// Limit on the objects and statuses whose last write is tracked. Those that another writer keeps changing are evicted last.
 const MAX_TRACKED_TARGETS: usize = 4_096;
 const MIN_EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -47,7 +49,7 @@ impl LastWrite {
     }
 }
 
-/// The delay after this many repairs.
+/// The delay before the next rewrite of an object that was already rewritten `repairs` times.
 fn repair_delay(repairs: u32) -> Duration {
     REPAIR_BACKOFF.0.saturating_mul(1 << repairs.saturating_sub(1).min(20)).min(REPAIR_BACKOFF.1)
 }

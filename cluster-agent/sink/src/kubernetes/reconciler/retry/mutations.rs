@@ -12,9 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The initial backoff, and the maximum while few services are affected.
+/// The initial backoff for rewriting an object that admission mutated, and the maximum backoff while few services are
+/// affected.
 const MUTATION_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// The backoff is multiplied once per this many affected services, which keeps the total at a few writes per second.
+/// The backoff multiplier grows by one per this many services with mutated objects, which keeps the total at a few writes
+/// per second.
 const SERVICES_PER_BACKOFF_MULTIPLE: u32 = 120;
 
 #[derive(Debug)]
@@ -76,7 +78,8 @@ impl MutationBackoffs {
         super::retain_targets(&mut self.by_service, service, |target| planned.contains(target));
     }
 
-    /// Records an intact write. If the target was mutated before, clears all backoffs and returns their services.
+    /// Records a write that admission did not mutate. If it mutated this object before, clears the backoffs of all mutated
+    /// objects and returns their services.
     pub(super) fn on_stored_intact(&mut self, service: &ServiceKey, target: &WriteTarget) -> Vec<ServiceKey> {
         match self.by_service.get(service).is_some_and(|entries| entries.contains_key(target)) {
             true => std::mem::take(&mut self.by_service).into_keys().collect(),

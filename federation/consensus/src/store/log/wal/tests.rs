@@ -333,7 +333,7 @@ fn a_log_that_ends_before_what_was_committed_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     append(&mut wal, 2..20, 2, 500);
-    // Write votes until a new segment starts with one and holds no entry.
+    // Write votes until a new segment starts with a vote and holds no entry.
     let before = wal.current;
     while wal.current == before {
         wal.write(&LogBatch { hard_state: Some(hard_state(3, 1, 19)), ..LogBatch::default() }).unwrap();
