@@ -655,14 +655,14 @@ pub struct Explanation {
 impl Explanation {
     /// Whether clients can still reach some pod that no entry of `causes` affects.
     #[must_use]
-    pub fn others_serve(&self) -> bool {
+    pub fn has_unaffected_endpoint(&self) -> bool {
         let used =
             || self.decisions.iter().filter(|it| it.outcome != DecisionOutcome::Rejected && !it.unreached);
         let pods = |cluster: &str| {
             used().filter(|it| it.cluster == cluster && it.kind == SubjectKind::Endpoint).count()
         };
         let spares = |cause: &Cause, cluster: &str| {
-            cause.cluster != cluster || (!cause.misleads() && pods(cluster) > 1)
+            cause.cluster != cluster || (!cause.can_misroute() && pods(cluster) > 1)
         };
         used().any(|it| self.causes.iter().all(|cause| spares(cause, &it.cluster)))
     }

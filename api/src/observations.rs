@@ -31,14 +31,14 @@ pub struct Cause {
 impl Cause {
     /// Whether this cause can also make a call succeed at the wrong pod, as overlapping pod addresses do.
     #[must_use]
-    pub fn misleads(&self) -> bool {
+    pub fn can_misroute(&self) -> bool {
         self.code == Code::PodAddressesOverlap.as_str()
     }
 
     /// The effect on calls to the exporter, as a phrase.
     #[must_use]
     pub fn effect(&self) -> &'static str {
-        if self.misleads() { "fail, or reach the wrong pod" } else { "fail" }
+        if self.can_misroute() { "fail, or reach the wrong pod" } else { "fail" }
     }
 }
 

@@ -270,7 +270,7 @@ impl Command {
 
     /// Whether the command queries the servers with an administrator's context. Otherwise the global options do not apply.
     #[must_use]
-    pub fn asks_servers(&self) -> bool {
+    pub fn queries_servers(&self) -> bool {
         if let Command::Check(args) = self {
             return !args.pre;
         }
@@ -468,7 +468,7 @@ mod tests {
         assert_eq!((globals(&["federation", "install"]), globals(&["problem"])), (1, 1));
         let line = ["sealane", "federation", "install", "--kube-context", "hub", "-o", "json"];
         let args = Args::try_parse_from(line).unwrap();
-        assert!(args.command.has_format() && !args.command.asks_servers());
+        assert!(args.command.has_format() && !args.command.queries_servers());
         let Command::Federation(FederationArgs { command: FederationCommand::Install(install), .. }) =
             args.command
         else {

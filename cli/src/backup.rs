@@ -107,7 +107,7 @@ struct BackupReport {
 pub async fn backup(context: &AdminContext, args: &BackupArgs, format: OutputFormat) -> Result<()> {
     let keep = args.keep.map(|keep| keep as usize);
     ensure!(
-        keep.is_none() || matches!(args.to, BackupLocation::BucketUrl(_)),
+        keep.is_none() || matches!(args.to, BackupLocation::Bucket(_)),
         "--keep applies only to backups in a bucket, not to a file"
     );
     let mut writer =
@@ -173,7 +173,7 @@ pub async fn read(
             }
             Box::new(file)
         }
-        BackupLocation::BucketUrl(bucket) => {
+        BackupLocation::Bucket(bucket) => {
             let federation = federation.map(|federation| federation.to_string());
             let by_metadata = credentials.metadata_credentials;
             let mut download = bucket::fetch(bucket, by_metadata, federation.as_deref()).await?;

@@ -25,7 +25,7 @@ use tokio::runtime::{Builder, Runtime};
 /// Returns the command's error; [`sealane_client::exit::code`] maps it to the exit code.
 pub fn run(args: Args) -> Result<ExitCode> {
     let Args { global, command } = args;
-    if !command.asks_servers() {
+    if !command.queries_servers() {
         reject_global_options(&global, command.has_format())?;
     }
     if let Some(context) = &global.federation_context {
@@ -147,7 +147,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
             Command::Reader(ReaderCommand::Create(args)) => {
                 return commands::reader::create(servers, args, global.output).await;
             }
-            Command::Ui(args) => return commands::ui::run_through(&hub, *args, global.output).await,
+            Command::Ui(args) => return commands::ui::run_via_port_forward(&hub, *args, global.output).await,
             // Other commands were already run in a server's pod.
             _ => {}
         }
@@ -178,12 +178,12 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
         }
         Command::Upgrade(args) => commands::upgrade::run(ServerAccess::Direct(&context), args, format).await,
         Command::Cluster(ClusterCommand::ExpireLeases) => {
-            commands::expire_leases::lapses(&context, format).await
+            commands::expire_leases::expire(&context, format).await
         }
         Command::Backup(args) => backup::backup(&context, &args, format).await,
         Command::Diagnose(args) => commands::diagnose::run(&client, &args, format).await,
         Command::Server(ServerCommand::RaiseVersion) => {
-            commands::raise_version::version(&context, format).await
+            commands::raise_version::raise(&context, format).await
         }
         Command::Server(ServerCommand::Remove { id }) => commands::remove::server(&context, id, format).await,
         command => return show(client.consistent(global.consistent), command, format).await,

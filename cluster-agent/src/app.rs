@@ -302,9 +302,9 @@ impl Agent {
         let index = self.spawn_source(&tasks, &stop, &platform)?;
         self.spawn_uplink(&tasks, &stop, &leadership, &index);
         let injected = self.spawn_injection(&tasks, &stop, &platform, (&index, &leadership))?;
-        let sync_state = self.channels.findings.sync_state();
+        let sync_state = self.channels.source_status.sync_state();
         let pods = PodAttestor::new(index.clone(), sync_state, platform.reviews(), &self.own.trust_domain)
-            .with_gateways(platform.installation().map(|home| home.gateway))
+            .with_gateways(platform.system_workloads().map(|home| home.gateway))
             .with_recorder(platform.event_recorder());
         let roots = (injected, self.channels.roots.subscribe());
         maintenance::spawn(&platform, (&tasks, &writers), roots, &leadership, &stop);
@@ -419,7 +419,7 @@ impl Agent {
             summaries: SummarySources {
                 connection_stats: c.connection_stats.clone(),
                 proxies: c.proxies.subscribe(),
-                sync_state: c.findings.sync_state(),
+                sync_state: c.source_status.sync_state(),
                 dns: self.metrics.dns.clone(),
                 index: index.clone(),
                 network: self.own.network.clone(),
@@ -489,7 +489,7 @@ impl Agent {
                     federation: membership.federation,
                     namespace: args.namespace.to_string(),
                     replica: args.replica,
-                    marks: self.args.service_metadata(),
+                    extra_metadata: self.args.service_metadata(),
                     cached_view: c.cached_view.subscribe(),
                     common: c.common.subscribe(),
                     refused: c.catalog_stream.refused(),
@@ -560,9 +560,9 @@ impl Agent {
             self.own.clone(),
             self.channels.catalog.clone(),
             (
-                self.channels.findings.clone(),
+                self.channels.source_status.clone(),
                 PodInfoPublisher {
-                    system_workloads: platform.installation(),
+                    system_workloads: platform.system_workloads(),
                     ..self.channels.cluster_watches.clone()
                 },
             ),

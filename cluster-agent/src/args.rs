@@ -265,7 +265,7 @@ pub enum SourceConfig {
         out: PathBuf,
     },
     /// Read the cluster's objects from a Kubernetes API server.
-    KubernetesConfig(Kubernetes),
+    Kubernetes(Kubernetes),
 }
 
 /// The arguments do not match the selected source.
@@ -341,7 +341,7 @@ impl RunArgs {
             return foreign("--out", "imports are written to the API server");
         }
         let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-        Ok(SourceConfig::KubernetesConfig(Kubernetes {
+        Ok(SourceConfig::Kubernetes(Kubernetes {
             kubeconfig: self.kubeconfig.clone(),
             context: self.kube_context.clone(),
             namespace: self.namespace.clone(),
@@ -528,7 +528,7 @@ mod tests {
             namespace: "sealane-system".parse().unwrap(),
             replica: "a-0".to_owned(),
         };
-        assert_eq!(source(&["--source", "kubernetes"]), Ok(SourceConfig::KubernetesConfig(kubernetes)));
+        assert_eq!(source(&["--source", "kubernetes"]), Ok(SourceConfig::Kubernetes(kubernetes)));
         let refused: [(&[&str], &str); 7] = [
             (
                 &["--manifests", "m", "--out", "o", "--service-label", "owner=a"],

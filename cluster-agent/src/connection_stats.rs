@@ -179,16 +179,12 @@ pub(crate) struct SummarySchedule {
     /// The time of the last summary and of the next scheduled one.
     times: Option<(tokio::time::Instant, tokio::time::Instant)>,
     new_failures: watch::Receiver<u64>,
-    reading: watch::Receiver<SourceSyncState>,
+    sync_state: watch::Receiver<SourceSyncState>,
 }
 
 impl SummarySchedule {
     fn new(connection_stats: &ProxyStatsCollector, sync_state: watch::Receiver<SourceSyncState>) -> Self {
-        SummarySchedule {
-            times: None,
-            new_failures: connection_stats.new_failures.subscribe(),
-            reading: sync_state,
-        }
+        SummarySchedule { times: None, new_failures: connection_stats.new_failures.subscribe(), sync_state }
     }
 
     /// Waits until the next summary is due. Cancel-safe.
@@ -198,7 +194,7 @@ impl SummarySchedule {
             let soon = tokio::select! {
                 () = sleep_until(*next) => return,
                 () = watch_ext::next_change(&mut self.new_failures) => *last + URGENT_SUMMARY_DELAY,
-                () = watch_ext::next_change(&mut self.reading) => tokio::time::Instant::now() + URGENT_SUMMARY_DELAY,
+                () = watch_ext::next_change(&mut self.sync_state) => tokio::time::Instant::now() + URGENT_SUMMARY_DELAY,
             };
             *next = soon.min(*next);
         }
@@ -209,7 +205,7 @@ impl SummarySchedule {
         let now = tokio::time::Instant::now();
         self.times = Some((now, now + SUMMARY_INTERVAL));
         self.new_failures.mark_unchanged();
-        self.reading.mark_unchanged();
+        self.sync_state.mark_unchanged();
     }
 }
 

@@ -120,7 +120,7 @@ impl State {
             }
             Err(refusal) => ApplyOutcome {
                 reply: Reply::Refused(refusal),
-                dirty: BTreeSet::from([RecordKey::FederationMeta]),
+                dirty: BTreeSet::from([RecordKey::Meta]),
                 events: StateEvents::default(),
             },
         };

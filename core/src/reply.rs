@@ -14,7 +14,7 @@ pub enum Reply {
         server: Option<ServerId>,
     },
     /// A join succeeded.
-    JoinOutcome(JoinOutcome),
+    Joined(JoinOutcome),
     /// A session was opened or refused.
     Session(Result<(), SessionError>),
     /// A catalog write was applied or refused.

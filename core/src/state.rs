@@ -163,7 +163,7 @@ pub enum TokenScope {
         imports: NamespaceGrant,
     },
     /// The token admits a federation server.
-    ServerRecord {
+    Server {
         /// The new server's ID, assigned when the token was created.
         id: ServerId,
     },
@@ -341,11 +341,11 @@ pub const MAX_ADMIN_RESULTS: usize = 1024;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordKey {
     /// The key of [`State::meta`].
-    FederationMeta,
+    Meta,
     /// The key of an entry in [`State::servers`].
-    ServerRecord(ServerId),
+    Server(ServerId),
     /// The key of an entry in [`State::tokens`].
-    JoinTokenRecord(Hash),
+    Token(Hash),
     /// The key of an entry in [`State::clusters`].
     Cluster(ClusterId),
     /// The key of an entry in [`State::shards`].
@@ -360,7 +360,7 @@ pub enum RecordKey {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Record {
     /// The federation's metadata.
-    FederationMeta(FederationMeta),
+    Meta(FederationMeta),
     /// A federation server's record.
     Server(Arc<ServerRecord>),
     /// A join token's record.

@@ -247,7 +247,7 @@ impl TestFederation {
         let token = self.token(scope(cluster));
         let action = Action::Join { token, key: [1; 32], not_after: Millis(1 << 40) };
         match self.run(None, action).reply {
-            Reply::JoinOutcome(JoinOutcome::Cluster { id, .. }) => id,
+            Reply::Joined(JoinOutcome::Cluster { id, .. }) => id,
             other => panic!("{other:?}"),
         }
     }

@@ -94,8 +94,8 @@ async fn listen(args: &RunArgs, directory: &ServerDirectory) -> anyhow::Result<S
         }),
     };
     Ok(ServerListeners {
-        grpc_acceptor: bind("--listen", args.listen, &me.address).await?,
-        status_acceptor: bind("--status-listen", args.status_listen, &me.status_address).await?,
+        grpc: bind("--listen", args.listen, &me.address).await?,
+        status: bind("--status-listen", args.status_listen, &me.status_address).await?,
         metrics: bind("--metrics-listen", Some(args.metrics_listen), "").await?,
     })
 }

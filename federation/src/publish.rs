@@ -47,7 +47,7 @@ pub struct NotMemberError;
 pub enum PullError {
     /// The watcher's cluster is not a member.
     #[error(transparent)]
-    NotMemberError(#[from] NotMemberError),
+    NotMember(#[from] NotMemberError),
     /// The watcher fell too far behind and must resync.
     #[error("the client read its stream too slowly: {0}")]
     Lagged(#[from] ResumeError),

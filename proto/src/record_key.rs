@@ -21,9 +21,9 @@ const TAG_ADMISSION: u8 = 7;
 pub fn encode(key: &RecordKey) -> Vec<u8> {
     let tagged = |tag: u8, rest: &[u8]| [&[tag], rest].concat();
     match key {
-        RecordKey::FederationMeta => vec![TAG_META],
-        RecordKey::ServerRecord(id) => tagged(TAG_SERVER, &id.0.to_be_bytes()),
-        RecordKey::JoinTokenRecord(hash) => tagged(TAG_TOKEN, hash),
+        RecordKey::Meta => vec![TAG_META],
+        RecordKey::Server(id) => tagged(TAG_SERVER, &id.0.to_be_bytes()),
+        RecordKey::Token(hash) => tagged(TAG_TOKEN, hash),
         RecordKey::Cluster(id) => tagged(TAG_CLUSTER, &id.0.to_be_bytes()),
         RecordKey::Shard(service, cluster) => [
             &[TAG_SHARD],
@@ -48,9 +48,9 @@ pub fn decode(bytes: &[u8]) -> Result<RecordKey, InvalidMessage> {
     let (tag, rest) = bytes.split_first().ok_or_else(refusal)?;
     let number = || rest.try_into().map(u64::from_be_bytes).map_err(|_| refusal());
     Ok(match *tag {
-        TAG_META if rest.is_empty() => RecordKey::FederationMeta,
-        TAG_SERVER => RecordKey::ServerRecord(ServerId(number()?)),
-        TAG_TOKEN => RecordKey::JoinTokenRecord(rest.try_into().map_err(|_| refusal())?),
+        TAG_META if rest.is_empty() => RecordKey::Meta,
+        TAG_SERVER => RecordKey::Server(ServerId(number()?)),
+        TAG_TOKEN => RecordKey::Token(rest.try_into().map_err(|_| refusal())?),
         TAG_CLUSTER => RecordKey::Cluster(ClusterId(number()?)),
         TAG_SHARD => shard(rest).ok_or_else(refusal)?,
         TAG_ADMIN_RESULT => RecordKey::AdminResult(AdminKey(number()?)),

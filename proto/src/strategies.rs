@@ -281,7 +281,7 @@ fn token_scope() -> impl Strategy<Value = TokenScope> {
         (label(), label(), grant(), grant()).prop_map(|(name, trust_domain, exports, imports)| {
             TokenScope::Cluster { name, trust_domain, exports, imports }
         }),
-        any::<u64>().prop_map(|id| TokenScope::ServerRecord { id: ServerId(id) }),
+        any::<u64>().prop_map(|id| TokenScope::Server { id: ServerId(id) }),
         cluster_id().prop_map(|id| TokenScope::Member { id }),
     ]
 }
@@ -441,7 +441,7 @@ pub fn reply() -> impl Strategy<Value = Reply> {
     prop_oneof![
         Just(Reply::Done),
         option::of(server_id()).prop_map(|server| Reply::TokenCreated { server }),
-        joined.prop_map(Reply::JoinOutcome),
+        joined.prop_map(Reply::Joined),
         session.prop_map(Reply::Session),
         catalog.prop_map(Reply::Catalog),
         refusal().prop_map(Reply::Refused),
@@ -451,9 +451,9 @@ pub fn reply() -> impl Strategy<Value = Reply> {
 /// Generates an arbitrary record key.
 pub fn record_key() -> impl Strategy<Value = RecordKey> {
     prop_oneof![
-        Just(RecordKey::FederationMeta),
-        server_id().prop_map(RecordKey::ServerRecord),
-        hash().prop_map(RecordKey::JoinTokenRecord),
+        Just(RecordKey::Meta),
+        server_id().prop_map(RecordKey::Server),
+        hash().prop_map(RecordKey::Token),
         cluster_id().prop_map(RecordKey::Cluster),
         (service(), cluster_id()).prop_map(|(service, cluster)| RecordKey::Shard(service, cluster)),
         any::<u64>().prop_map(|at| RecordKey::AdminResult(AdminKey(at))),
@@ -559,7 +559,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
 /// Generates an arbitrary state record.
 pub fn record() -> impl Strategy<Value = Record> {
     prop_oneof![
-        meta().prop_map(Record::FederationMeta),
+        meta().prop_map(Record::Meta),
         server().prop_map(|s| Record::Server(Arc::new(s))),
         token().prop_map(|t| Record::Token(Arc::new(t))),
         cluster().prop_map(|c| Record::Cluster(Arc::new(c))),

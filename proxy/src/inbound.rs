@@ -98,7 +98,7 @@ pub(crate) async fn accept_hello(
         Err(error) => {
             tracing::debug!(%from, %error, "a connection did not begin with a TLS ClientHello");
             context.metrics.rejected(error.reason());
-            if matches!(error, HelloReadError::ReceivedHello(_)) {
+            if matches!(error, HelloReadError::Invalid(_)) {
                 refuse(stream, TlsAlert::DecodeError).await;
             }
             return None;

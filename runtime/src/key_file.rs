@@ -15,7 +15,7 @@ pub enum KeyFileError {
     File(#[from] FileError),
     /// The file does not contain a valid key.
     #[error("{}: {_1}", .0.display())]
-    In(PathBuf, Box<KeyError>),
+    InvalidKey(PathBuf, Box<KeyError>),
     /// The key for a new file could not be generated.
     #[error(transparent)]
     Generate(KeyError),
@@ -34,7 +34,7 @@ pub fn write(path: &Path, key: &PrivateKey) -> Result<(), KeyFileError> {
 /// # Errors
 /// Fails if anyone but the owner can read the file, or it holds no P-256 private key.
 pub fn read(path: &Path) -> Result<PrivateKey, KeyFileError> {
-    let damaged = |source| KeyFileError::In(path.to_owned(), Box::new(source));
+    let damaged = |source| KeyFileError::InvalidKey(path.to_owned(), Box::new(source));
     PrivateKey::from_pem(&file::read_private(path, MAX_KEY_FILE)?).map_err(damaged)
 }
 

@@ -50,13 +50,13 @@ pub use pod::{Pod, PodNetwork};
 pub use product::Product;
 pub use runner::{beside_no_clusters, in_clusters, in_clusters_alone, two_flat_clusters};
 pub use shop::{export, shop};
-pub use state::{Place, STATE_ENV_VAR};
+pub use state::{EnvironmentDir, STATE_ENV_VAR};
 pub use up::READY_JSONPATH;
 
 /// A set of running clusters.
 #[derive(Debug, Clone)]
 pub struct Environment {
-    place: Place,
+    state_dir: EnvironmentDir,
     record: EnvironmentRecord,
     progress: ProgressLog,
 }
@@ -67,7 +67,7 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if clusters already run, a requirement is missing, or a component does not become ready.
-    pub async fn up(env_dir: Place, plans: &[Plan]) -> Result<Self> {
+    pub async fn up(env_dir: EnvironmentDir, plans: &[Plan]) -> Result<Self> {
         Self::begin(env_dir, plans, None, ProgressLog::begin()).await
     }
 
@@ -75,7 +75,7 @@ impl Environment {
     ///
     /// # Errors
     /// Fails in the same cases as [`Environment::up`].
-    pub async fn prepared(env_dir: Place, plans: &[Plan], product: &Product) -> Result<Self> {
+    pub async fn prepared(env_dir: EnvironmentDir, plans: &[Plan], product: &Product) -> Result<Self> {
         Self::begin(env_dir, plans, Some(product), ProgressLog::begin()).await
     }
 
@@ -84,7 +84,7 @@ impl Environment {
     ///
     /// # Errors
     /// Fails like [`Environment::up`], and if Sealane does not become ready.
-    pub async fn up_with(env_dir: Place, plans: &[Plan], product: &Product) -> Result<Self> {
+    pub async fn up_with(env_dir: EnvironmentDir, plans: &[Plan], product: &Product) -> Result<Self> {
         let progress = ProgressLog::begin();
         // Hold the environment's lock until Sealane is installed, so that `clusters status` shows the start as unfinished.
         let _lock = reserve(&env_dir, progress).await?;
@@ -94,7 +94,7 @@ impl Environment {
     }
 
     async fn begin(
-        env_dir: Place,
+        env_dir: EnvironmentDir,
         plans: &[Plan],
         product: Option<&Product>,
         progress: ProgressLog,
@@ -105,7 +105,7 @@ impl Environment {
 
     /// Starts the clusters. The caller holds the lock.
     async fn up_locked(
-        env_dir: Place,
+        env_dir: EnvironmentDir,
         plans: &[Plan],
         product: Option<&Product>,
         progress: ProgressLog,
@@ -119,10 +119,10 @@ impl Environment {
             );
         }
         clear(&env_dir, &groups).await.context("what an earlier run left can not be removed")?;
-        let order = up::StartRequest { place: &env_dir, groups: &groups, plans, product, progress };
+        let order = up::StartRequest { state_dir: &env_dir, groups: &groups, plans, product, progress };
         let proven = async {
             let record = up::up(&order).await?;
-            let environment = Environment { place: env_dir.clone(), record, progress };
+            let environment = Environment { state_dir: env_dir.clone(), record, progress };
             environment.verify_isolation().await.context("the clusters run, their networks are not apart")?;
             anyhow::Ok(environment)
         };
@@ -141,7 +141,7 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if there is none, or a node is dead.
-    pub fn running(env_dir: Place) -> Result<Self> {
+    pub fn running(env_dir: EnvironmentDir) -> Result<Self> {
         let environment = Self::existing(env_dir)?;
         if let Some(node) = environment.dead_nodes().next() {
             anyhow::bail!("{}", dead_node_message(&node.name()));
@@ -153,21 +153,21 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if there is none, or all nodes are dead.
-    pub fn existing(place: Place) -> Result<Self> {
-        let Some(record) = place.record()? else {
+    pub fn existing(state_dir: EnvironmentDir) -> Result<Self> {
+        let Some(record) = state_dir.record()? else {
             ensure!(
-                !place.is_locked()?,
+                !state_dir.is_locked()?,
                 "the clusters of {} are being brought up, or taken down: wait for it",
-                place.path().display()
+                state_dir.path().display()
             );
-            anyhow::bail!("no clusters run in {}: bring some up first", place.path().display());
+            anyhow::bail!("no clusters run in {}: bring some up first", state_dir.path().display());
         };
         ensure!(
             record.nodes().any(|(_, init)| init.alive()),
             "every node of {} is dead: take the clusters down, and bring them up again",
-            place.path().display()
+            state_dir.path().display()
         );
-        Ok(Environment { place, record, progress: ProgressLog::begin() })
+        Ok(Environment { state_dir, record, progress: ProgressLog::begin() })
     }
 
     /// The dead nodes. A cluster is lost if its first node is dead.
@@ -180,7 +180,7 @@ impl Environment {
     /// # Errors
     /// Fails if the environment's lock file cannot be checked.
     pub fn is_locked(&self) -> Result<bool> {
-        self.place.is_locked()
+        self.state_dir.is_locked()
     }
 
     /// The plans of all clusters.
@@ -191,7 +191,7 @@ impl Environment {
     /// The kubeconfig, with an admin context for each cluster.
     #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
-        self.place.kubeconfig()
+        self.state_dir.kubeconfig()
     }
 
     /// Builds a command that can reach the API servers, and the pods on a flat network. It gets the kubeconfig, and kubectl
@@ -201,11 +201,11 @@ impl Environment {
     /// Fails if the tools' folder is unknown.
     pub fn command(&self, program: &str) -> Result<Command> {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net={}", self.place.hub().display())).arg("--").arg(program);
+        command.arg(format!("--net={}", self.state_dir.hub().display())).arg("--").arg(program);
         without_proxy(&mut command).env("KUBECONFIG", self.kubeconfig()).env("PATH", path()?);
         // Use a separate discovery cache: other environments have API servers at the same addresses with other resource
         // kinds.
-        command.env("KUBECACHEDIR", self.place.path().join("kube-cache")).env(GOGC_ENV.0, GOGC_ENV.1);
+        command.env("KUBECACHEDIR", self.state_dir.path().join("kube-cache")).env(GOGC_ENV.0, GOGC_ENV.1);
         Ok(command)
     }
 
@@ -214,7 +214,7 @@ impl Environment {
     /// # Errors
     /// Fails without root, or if the network is gone.
     pub fn enter(&self) -> Result<()> {
-        let hub = File::open(self.place.hub()).context("the clusters' network is gone")?;
+        let hub = File::open(self.state_dir.hub()).context("the clusters' network is gone")?;
         rustix::thread::move_into_link_name_space(hub.as_fd(), Some(LinkNameSpaceType::Network))
             .context("can not enter the clusters' network")
     }
@@ -319,7 +319,7 @@ pub async fn make_images() -> Result<()> {
 }
 
 /// Checks the machine's requirements and takes the environment's lock.
-async fn reserve(env_dir: &Place, progress: ProgressLog) -> Result<File> {
+async fn reserve(env_dir: &EnvironmentDir, progress: ProgressLog) -> Result<File> {
     requirements::ensure_all(&|what| progress.log(what)).await?;
     env_dir.lock()
 }
@@ -334,7 +334,7 @@ pub fn dead_node_message(node: &str) -> String {
 ///
 /// # Errors
 /// Fails if another command holds the lock, or something cannot be removed.
-pub async fn down(env_dir: &Place) -> Result<()> {
+pub async fn down(env_dir: &EnvironmentDir) -> Result<()> {
     let _lock = env_dir.lock()?;
     let groups = EnvironmentCgroups::of(&env_dir.group())?;
     clear(env_dir, &groups).await?;
@@ -343,7 +343,7 @@ pub async fn down(env_dir: &Place) -> Result<()> {
 }
 
 /// Removes all of an environment except its directory and lock file.
-async fn clear(env_dir: &Place, groups: &EnvironmentCgroups) -> Result<()> {
+async fn clear(env_dir: &EnvironmentDir, groups: &EnvironmentCgroups) -> Result<()> {
     groups.clear().await?;
     netns::unmount(env_dir.path()).await?;
     for entry in std::fs::read_dir(env_dir.path())? {
@@ -359,7 +359,7 @@ async fn clear(env_dir: &Place, groups: &EnvironmentCgroups) -> Result<()> {
 }
 
 /// Moves the logs of a failed start to a folder that survives cleanup. Returns a message that names it.
-fn keep_logs(env_dir: &Place) -> String {
+fn keep_logs(env_dir: &EnvironmentDir) -> String {
     let failed = env_dir.path().join("failed");
     let _none_before = std::fs::remove_dir_all(&failed);
     for entry in std::fs::read_dir(env_dir.path()).into_iter().flatten().flatten() {

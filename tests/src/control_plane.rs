@@ -72,7 +72,7 @@ fn can_run(name: &str) -> bool {
 #[derive(Debug, Clone)]
 pub struct Shape {
     name: String,
-    place: u8,
+    host_number: u8,
     controllers: bool,
     own_issuer: bool,
     issuer: &'static str,
@@ -82,10 +82,10 @@ pub struct Shape {
 impl Shape {
     /// etcd and an API server. `name` is the kubeconfig context. `place` (1 to 200) is the host number, unique within a lab.
     #[must_use]
-    pub fn new(name: &str, place: u8) -> Self {
+    pub fn new(name: &str, host_number: u8) -> Self {
         Shape {
             name: name.to_owned(),
-            place,
+            host_number,
             controllers: false,
             own_issuer: false,
             issuer: arguments::ISSUER,
@@ -140,7 +140,7 @@ impl ControlPlane {
     /// # Errors
     /// Fails if a tool cannot be built, or with the log tail if a program does not become ready.
     pub async fn start(lab: &LocalLab, shape: Shape) -> Result<Self> {
-        let address = IpAddr::V4(lab.address(NETWORK, shape.place));
+        let address = IpAddr::V4(lab.address(NETWORK, shape.host_number));
         let folder = lab.directory(&format!("{}-control-plane", shape.name))?;
         let pki = certificates(&folder.join("pki"), address)?;
         let kubeconfig = folder.join("kubeconfig");

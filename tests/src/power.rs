@@ -21,7 +21,7 @@ pub enum BrokenFsync {
     /// fsync and fdatasync do nothing.
     Sync,
     /// fsync of a directory does nothing.
-    Names,
+    Directory,
 }
 
 /// The environment variables for a server with simulated power cuts.
@@ -37,7 +37,7 @@ pub fn environment(
     };
     let lie = lie.map(|lie| match lie {
         BrokenFsync::Sync => "fsync",
-        BrokenFsync::Names => "names",
+        BrokenFsync::Directory => "names",
     });
     let mut variables = vec![
         ("LD_PRELOAD".to_owned(), library.to_string_lossy().into_owned()),

@@ -75,7 +75,7 @@ pub struct ReleaseFixture {
     /// The folder, named after the commit.
     pub folder: PathBuf,
     /// The Unix time at which the fixture was written, in seconds.
-    pub agent_output: i64,
+    pub written_at: i64,
 }
 
 impl ReleaseFixture {
@@ -94,8 +94,8 @@ impl ReleaseFixture {
     fn of(folder: PathBuf) -> Result<Self> {
         let path = folder.join(TIMESTAMP_FILE);
         let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let agent_output = text.trim().parse().with_context(|| path.display().to_string())?;
-        Ok(ReleaseFixture { folder, agent_output })
+        let written_at = text.trim().parse().with_context(|| path.display().to_string())?;
+        Ok(ReleaseFixture { folder, written_at })
     }
 
     /// Copies the fixture into a lab with owner-only permissions.
@@ -112,7 +112,7 @@ impl ReleaseFixture {
     /// # Errors
     /// Fails if this machine's clock is before 1970.
     pub fn clock_offset(&self) -> Result<i64> {
-        Ok(self.agent_output + 60 - now()?)
+        Ok(self.written_at + 60 - now()?)
     }
 
     /// The released version's recorded CLI and agent output, by query.

@@ -100,8 +100,8 @@ fn rows(ground: EnvironmentKind) -> Vec<(&'static str, SpecFn)> {
     let suite = SPECS.into_iter().filter(|(name, _)| !name.starts_with('x'));
     match ground {
         EnvironmentKind::Full => SPECS.into(),
-        EnvironmentKind::Usual => suite.collect(),
-        EnvironmentKind::Apart => {
+        EnvironmentKind::Standard => suite.collect(),
+        EnvironmentKind::SeparateNetworks => {
             suite.filter(|(name, _)| !name.starts_with("o7_")).chain(SEPARATE_NETWORK_SPECS).collect()
         }
     }
@@ -122,9 +122,9 @@ fn main() -> ExitCode {
     let grounds = match EnvironmentKind::running() {
         Ok(Some(ground)) => vec![ground],
         Ok(None) => match std::env::var(TIER).as_deref() {
-            Ok("integration") => vec![EnvironmentKind::Full, EnvironmentKind::Apart],
-            Ok("nightly") => vec![EnvironmentKind::Usual],
-            _ => vec![EnvironmentKind::Full, EnvironmentKind::Usual, EnvironmentKind::Apart],
+            Ok("integration") => vec![EnvironmentKind::Full, EnvironmentKind::SeparateNetworks],
+            Ok("nightly") => vec![EnvironmentKind::Standard],
+            _ => vec![EnvironmentKind::Full, EnvironmentKind::Standard, EnvironmentKind::SeparateNetworks],
         },
         Err(error) => {
             eprintln!("error: {error:#}");
@@ -136,9 +136,9 @@ fn main() -> ExitCode {
 }
 
 /// Runs the specs for one kind of environment.
-fn run_specs(arguments: &Arguments, ground: EnvironmentKind) -> ExitCode {
-    let run = Arc::new(ConformanceRun { ground, ..ConformanceRun::default() });
-    let trials = rows(ground).into_iter().map(|(name, act)| {
+fn run_specs(arguments: &Arguments, environment_kind: EnvironmentKind) -> ExitCode {
+    let run = Arc::new(ConformanceRun { environment_kind, ..ConformanceRun::default() });
+    let trials = rows(environment_kind).into_iter().map(|(name, act)| {
         let run = Arc::clone(&run);
         Trial::ignorable_test(name, move || run.spec(name, act))
     });
@@ -167,7 +167,7 @@ fn missing() -> Option<String> {
 /// One run of a set of conformance specs.
 #[derive(Debug, Default)]
 struct ConformanceRun {
-    ground: EnvironmentKind,
+    environment_kind: EnvironmentKind,
     world: OnceLock<Result<Mutex<Option<Arc<ConformanceEnvironment>>>, String>>,
     done: Mutex<Vec<(&'static str, Duration, &'static str)>>,
 }
@@ -200,7 +200,8 @@ impl ConformanceRun {
     fn world(&self) -> Result<Arc<ConformanceEnvironment>, Failed> {
         let entered = self.world.get_or_init(|| {
             let start = Instant::now();
-            let world = ConformanceEnvironment::open(self.ground).map_err(|error| format!("{error:#}"))?;
+            let world =
+                ConformanceEnvironment::open(self.environment_kind).map_err(|error| format!("{error:#}"))?;
             eprintln!("clusters: {:.1} s", start.elapsed().as_secs_f64());
             Ok(Mutex::new(Some(Arc::new(world))))
         });

@@ -12,7 +12,7 @@ pub enum BackupLocation {
     /// A local file.
     File(PathBuf),
     /// A bucket, with a path in it.
-    BucketUrl(BucketUrl),
+    Bucket(BucketUrl),
 }
 
 /// A bucket in cloud storage, with a path.
@@ -44,7 +44,7 @@ impl fmt::Display for BackupLocation {
         let BucketUrl { cloud, account, name, path } = match self {
             BackupLocation::Stdio => return f.write_str("-"),
             BackupLocation::File(path) => return write!(f, "{}", path.display()),
-            BackupLocation::BucketUrl(bucket) => bucket,
+            BackupLocation::Bucket(bucket) => bucket,
         };
         let scheme = match cloud {
             StorageProvider::Aws => "s3",
@@ -88,7 +88,7 @@ impl FromStr for BackupLocation {
         if folders.iter().any(|part| matches!(*part, "" | "." | "..")) {
             return Err("the bucket path must not contain empty segments, `.` or `..`".to_owned());
         }
-        Ok(BackupLocation::BucketUrl(BucketUrl { cloud, account, name, path: folders.join("/") }))
+        Ok(BackupLocation::Bucket(BucketUrl { cloud, account, name, path: folders.join("/") }))
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
         let parse = |text: &str| text.parse::<BackupLocation>();
         let bucket = |cloud, account: &str, name: &str, path: &str| {
             let (account, name, path) = (account.to_owned(), name.to_owned(), path.to_owned());
-            Ok(BackupLocation::BucketUrl(BucketUrl { cloud, account, name, path }))
+            Ok(BackupLocation::Bucket(BucketUrl { cloud, account, name, path }))
         };
         assert_eq!(parse("-"), Ok(BackupLocation::Stdio));
         assert_eq!(parse("a/b.backup"), Ok(BackupLocation::File("a/b.backup".into())));

@@ -73,7 +73,7 @@ impl BackupWriter {
                 let file = file.with_context(|| format!("cannot write to {}", folder.display()))?;
                 Ok(BackupWriter::File(file, path))
             }
-            BackupLocation::BucketUrl(bucket) => {
+            BackupLocation::Bucket(bucket) => {
                 let folder = BucketFolder::of(bucket, by_metadata)?;
                 let name = retention::name(federation, clock::now());
                 let upload = Box::new(folder.upload(&name)?);

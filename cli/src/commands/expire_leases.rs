@@ -16,7 +16,7 @@ struct ConfirmLapsesOutput {
 ///
 /// # Errors
 /// Fails if there is no leader, or it refuses.
-pub async fn lapses(context: &AdminContext, format: OutputFormat) -> Result<()> {
+pub async fn expire(context: &AdminContext, format: OutputFormat) -> Result<()> {
     let mut client = admin::connect(context)?;
     let reply = admin::write(context, async || {
         Ok(client.confirm_lapses(ConfirmLapsesRequest {}).await?.into_inner())

@@ -30,7 +30,7 @@ fn text(e: &Explanation) -> String {
     }
     match e.ready {
         Some(true) if e.causes.is_empty() => text.push_str("ready: clients can connect\n"),
-        Some(true) if e.others_serve() => text.push_str("ready, but some calls may fail\n"),
+        Some(true) if e.has_unaffected_endpoint() => text.push_str("ready, but some calls may fail\n"),
         Some(true) => text.push_str("ready, but calls fail\n"),
         Some(false) => text.push_str("not ready: clients cannot connect\n"),
         None => {}

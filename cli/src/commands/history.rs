@@ -1,6 +1,6 @@
 //! `sealane history`: what changed, when, and by whom.
 
-use super::token::span;
+use super::token::parse_positive_duration;
 use anyhow::Result;
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
@@ -209,7 +209,7 @@ fn format_time(at: Timestamp, zone: &TimeZone) -> String {
 fn parse_since(text: &str) -> Result<Timestamp, String> {
     let refusal = match since(text, &Zoned::now()) {
         Some(at) if at >= Timestamp::UNIX_EPOCH => return Ok(at),
-        None if span(text).is_err() => {
+        None if parse_positive_duration(text).is_err() => {
             "expected a time such as 02:50 or 2026-11-21T02:50:00Z, or an age such as 30m, 2h or 3d"
         }
         // A duration can reach back before the earliest representable time.
@@ -240,7 +240,7 @@ fn time_of_day(text: &str, now: &Zoned) -> Option<Timestamp> {
 }
 
 fn ago(text: &str, now: &Zoned) -> Option<Timestamp> {
-    let seconds = i64::try_from(span(text).ok()?.as_secs()).ok()?;
+    let seconds = i64::try_from(parse_positive_duration(text).ok()?.as_secs()).ok()?;
     Timestamp::from_second(now.timestamp().as_second().checked_sub(seconds)?).ok()
 }
 

@@ -16,7 +16,7 @@ struct RaiseVersionOutput {
 ///
 /// # Errors
 /// Fails if a server does not support the newest version, or does not respond.
-pub async fn version(context: &AdminContext, format: OutputFormat) -> Result<()> {
+pub async fn raise(context: &AdminContext, format: OutputFormat) -> Result<()> {
     let mut client = admin::connect(context)?;
     let reply =
         admin::write(context, async || Ok(client.raise_version(RaiseVersionRequest {}).await?.into_inner()))

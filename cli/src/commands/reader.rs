@@ -45,7 +45,7 @@ pub struct ReaderIdentityArgs {
     /// The reader's name: lower-case letters, digits, `-` and `.`.
     pub name: ServiceAccount,
     /// How long the certificate is valid, from 1m to 90d.
-    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = super::token::span)]
+    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = super::token::parse_positive_duration)]
     pub ttl: Duration,
 }
 

@@ -1,6 +1,6 @@
 //! `sealane status`: the problems, worst first, and then an overview of servers and clusters.
 
-use super::token::span;
+use super::token::parse_positive_duration;
 use super::watch::WatchArgs;
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
@@ -32,7 +32,7 @@ pub struct StatusArgs {
         value_name = "TIME",
         num_args = 0..=1,
         default_missing_value = "5m",
-        value_parser = span,
+        value_parser = parse_positive_duration,
         conflicts_with = "watch"
     )]
     pub wait: Option<Duration>,

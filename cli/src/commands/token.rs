@@ -62,7 +62,7 @@ pub struct CreateTokenArgs {
     #[arg(long, value_name = "PATTERN", value_parser = pattern, conflicts_with = "server")]
     pub imports: Vec<String>,
     /// How long the token is valid, such as 30m, 12h or 2d.
-    #[arg(long, default_value = "1h", value_parser = span)]
+    #[arg(long, default_value = "1h", value_parser = parse_positive_duration)]
     pub ttl: Duration,
     /// Write the token to this file, with mode 0600 [default: standard output].
     #[arg(long, value_name = "FILE")]
@@ -189,7 +189,7 @@ fn scope(args: &CreateTokenArgs) -> Scope {
 }
 
 /// Parses a duration of at least one second.
-pub(super) fn span(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_positive_duration(text: &str) -> Result<Duration, String> {
     let span = parse_duration(text).map_err(|error| error.to_string())?;
     if span.as_secs() == 0 { Err("must be at least 1s".to_owned()) } else { Ok(span) }
 }
@@ -200,9 +200,9 @@ mod tests {
 
     #[test]
     fn duration_needs_a_unit() {
-        assert_eq!(span("90m").unwrap(), Duration::from_secs(5400));
+        assert_eq!(parse_positive_duration("90m").unwrap(), Duration::from_secs(5400));
         for bad in ["", "5", "s", "-1s", "0s", "1y", "1.5h", "999999999999999999d"] {
-            assert!(span(bad).is_err(), "{bad}");
+            assert!(parse_positive_duration(bad).is_err(), "{bad}");
         }
     }
 }

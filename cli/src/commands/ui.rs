@@ -93,7 +93,7 @@ pub async fn run(client: StatusClient, args: UiArgs, format: OutputFormat) -> Re
 ///
 /// # Errors
 /// Fails if kubectl cannot reach the servers.
-pub async fn run_through(hub: &HubCluster, args: UiArgs, format: OutputFormat) -> Result<()> {
+pub async fn run_via_port_forward(hub: &HubCluster, args: UiArgs, format: OutputFormat) -> Result<()> {
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
     let out = directory.path().join("context");
     let who = ReaderIdentityArgs { name: "ui".parse()?, ttl: READER_CERT_TTL };

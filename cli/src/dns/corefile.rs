@@ -43,7 +43,7 @@ pub(super) struct ServerBlock {
 #[derive(Debug)]
 struct CorefileDirective {
     /// The tokens of the directive's first line.
-    tokenize: Vec<String>,
+    tokens: Vec<String>,
     span: Range<usize>,
 }
 
@@ -107,7 +107,7 @@ impl ServerBlock {
 
     /// The first-line arguments of each directive of a plugin.
     pub(super) fn directive<'a>(&'a self, plugin: &'a str) -> impl Iterator<Item = &'a [String]> {
-        self.directives.iter().filter_map(move |directive| match &directive.tokenize[..] {
+        self.directives.iter().filter_map(move |directive| match &directive.tokens[..] {
             [name, rest @ ..] if name == plugin => Some(rest),
             _ => None,
         })
@@ -117,7 +117,7 @@ impl ServerBlock {
     pub(super) fn copy(&self, text: &str, key: &str, without: &str) -> String {
         let mut copy = format!("{key} {{\n");
         for directive in &self.directives {
-            if directive.tokenize.first().is_some_and(|name| name != without) {
+            if directive.tokens.first().is_some_and(|name| name != without) {
                 copy.push_str(&format!("    {}\n", &text[directive.span.clone()]));
             }
         }
@@ -224,10 +224,8 @@ fn block(tokens: &[CorefileToken], first: usize) -> Result<(ServerBlock, usize),
         let end = directive_end(tokens, at);
         let line = tokens[at..end.min(line_end(tokens, at))].iter().map(|token| token.text.clone());
         let line = line.take_while(|token| token != "{").collect();
-        directives.push(CorefileDirective {
-            tokenize: line,
-            span: tokens[at].span.start..tokens[end - 1].span.end,
-        });
+        directives
+            .push(CorefileDirective { tokens: line, span: tokens[at].span.start..tokens[end - 1].span.end });
         at = end;
     }
     let close = tokens.get(at).ok_or(CorefileError::UnclosedBlock(tokens[first].lines.0))?;
@@ -256,7 +254,7 @@ mod tests {
     /// The keys of each block, and the first lines of its directives.
     fn read(text: &str) -> Vec<(String, Vec<String>)> {
         let file = Corefile::read(text).unwrap();
-        let lines = |block: &ServerBlock| block.directives.iter().map(|d| d.tokenize.join(" ")).collect();
+        let lines = |block: &ServerBlock| block.directives.iter().map(|d| d.tokens.join(" ")).collect();
         file.blocks.iter().map(|block| (block.keys.join(" "), lines(block))).collect()
     }
 

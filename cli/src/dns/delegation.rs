@@ -41,7 +41,7 @@ pub(super) enum TextEdit {
 
 impl CorefileListener {
     /// The listener of the block that answers for a zone. The root zone's name is empty.
-    pub(super) fn like(file: &Corefile, zone: &str) -> Option<Self> {
+    pub(super) fn for_zone(file: &Corefile, zone: &str) -> Option<Self> {
         file.blocks.iter().find_map(|block| CorefileListener::of(block, zone))
     }
 
@@ -175,7 +175,7 @@ mod tests {
     }
 
     fn applied(text: &str, delegation: ZoneDelegation) -> String {
-        let listen = CorefileListener::like(&Corefile::read(text).unwrap(), "").unwrap_or_default();
+        let listen = CorefileListener::for_zone(&Corefile::read(text).unwrap(), "").unwrap_or_default();
         let TextEdit::Text(next) = apply(text, &listen, delegation).unwrap() else { panic!("{text:?}") };
         next
     }
@@ -292,7 +292,7 @@ mod tests {
 
     fn check_round_trip(text: &str, delegation: ZoneDelegation) -> Result<(), TestCaseError> {
         let Ok(before) = Corefile::read(text) else { return Ok(()) };
-        let listen = CorefileListener::like(&before, "").unwrap_or_default();
+        let listen = CorefileListener::for_zone(&before, "").unwrap_or_default();
         let TextEdit::Text(once) = apply(text, &listen, delegation).unwrap() else {
             prop_assert!(before.serves(ZONE));
             return Ok(());

@@ -253,12 +253,13 @@ fn coredns(
     let file = Corefile::read(text).map_err(|why| malformed(COREDNS_CONFIG, &why))?;
     node_local(observed, &file, plan);
     let delegation = method(observed, server, requested)?;
-    let listen = CorefileListener::like(&file, "").unwrap_or_default();
+    let listen = CorefileListener::for_zone(&file, "").unwrap_or_default();
     let custom = server.custom && file.imports_servers();
     let (map, map_name) =
         if custom { (observed.custom.as_ref(), COREDNS_CUSTOM_CONFIG) } else { (Some(main), COREDNS_CONFIG) };
     let before = map.and_then(|map| map.data.get(map_name.1)).map_or("", String::as_str);
-    let is_foreign = custom && (file.serves(ZONE) || observed.custom.as_ref().is_some_and(others_serve));
+    let is_foreign =
+        custom && (file.serves(ZONE) || observed.custom.as_ref().is_some_and(has_foreign_zone_block));
     let next = match delegation::apply(before, &listen, delegation)
         .map_err(|why| malformed(map_name, &why))?
     {
@@ -408,7 +409,7 @@ fn auto_mode(service: IpAddr) -> ManualSetting {
 }
 
 /// Whether a server block in `coredns-custom` that Sealane did not write answers for `clusterset.local`.
-fn others_serve(custom: &DnsConfigMap) -> bool {
+fn has_foreign_zone_block(custom: &DnsConfigMap) -> bool {
     let mut blocks =
         custom.data.iter().filter(|(key, _)| key.ends_with(".server") && key.as_str() != OWN_KEY);
     blocks.any(|(_, text)| Corefile::read(text).is_ok_and(|file| file.serves(ZONE)))

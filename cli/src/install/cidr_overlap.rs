@@ -28,7 +28,7 @@ const NODE_RANGES_OUTPUT: &str = r#"--output=jsonpath={range .items[*]}{.metadat
 const POD_IPS_OUTPUT: &str = "--output=jsonpath={.items[*].status.podIPs[*].ip}";
 
 /// Rejects adding a cluster to a network in which another one has overlapping pod addresses.
-pub(super) async fn ensure_none(
+pub(super) async fn ensure_no_overlap(
     servers: ServerAccess<'_>,
     cluster: &KubectlCluster,
     name: &str,

@@ -70,7 +70,7 @@ pub async fn run(
     )
     .await?;
     if let Some(network) = network(servers, release, &values, args, &issuer).await? {
-        cidr_overlap::ensure_none(servers, &cluster, args.name.as_str(), &network).await?;
+        cidr_overlap::ensure_no_overlap(servers, &cluster, args.name.as_str(), &network).await?;
     }
     let what = if args.common.dry_run {
         "get the cluster's join settings from the servers"

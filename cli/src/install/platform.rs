@@ -151,7 +151,7 @@ impl Platform {
     /// Detects the platform with kubectl. With `--skip-platform-check`, a path that cannot be read counts as absent.
     pub(super) async fn of(cluster: &KubectlCluster, common: &super::InstallOptions) -> Result<Self> {
         let get = async |path: &str| -> Result<Option<Value>> {
-            let text = unless_hidden(cluster.kubectl(&["get", "--raw", path], b"").await)?;
+            let text = none_if_absent_or_forbidden(cluster.kubectl(&["get", "--raw", path], b"").await)?;
             text.map(|text| serde_json::from_str(&text).with_context(|| format!("{path} is not JSON")))
                 .transpose()
         };
@@ -209,7 +209,7 @@ impl Platform {
 }
 
 /// The result of a kubectl request; `None` if the object is not found or access is forbidden.
-fn unless_hidden<T>(result: Result<T>) -> Result<Option<T>> {
+fn none_if_absent_or_forbidden<T>(result: Result<T>) -> Result<Option<T>> {
     let is_hidden = |refused: &ProgramFailure| {
         ["(NotFound)", "(Forbidden)"].iter().any(|why| refused.stderr.contains(why))
     };

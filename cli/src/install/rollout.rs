@@ -23,7 +23,7 @@ pub(super) async fn wait_ready(
     registration_timeout: Duration,
 ) -> Result<()> {
     let selector = selector(component);
-    replace_imageless(cluster, &selector).await?;
+    delete_pods_without_image(cluster, &selector).await?;
     for workload in workloads(cluster, &selector).await? {
         let timeout = rollout_timeout(&cluster.get(&[&workload]).await?, registration_timeout);
         roll_out(cluster, &workload, &selector, timeout).await?;
@@ -39,7 +39,7 @@ fn rollout_timeout(workload: &Value, registration_timeout: Duration) -> Duration
 
 /// Deletes pods that still wait for an image from an earlier run. Their pull backoff is a minute or more, while new pods
 /// pull at once.
-async fn replace_imageless(cluster: &KubectlCluster, selector: &str) -> Result<()> {
+async fn delete_pods_without_image(cluster: &KubectlCluster, selector: &str) -> Result<()> {
     let pods = unready_pods(&cluster.get(&["pods", selector]).await?);
     let names: Vec<&str> =
         pods.iter().filter(|pod| pod.missing_image.is_some()).map(|pod| pod.name.as_str()).collect();

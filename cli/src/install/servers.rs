@@ -112,7 +112,7 @@ async fn install(args: InstallArgs) -> Result<()> {
     step("install the servers", release.install(&values)).await?;
     let timeout = platform.registration_timeout();
     step("start the servers", rollout::wait_ready(&cluster, "federation", timeout)).await?;
-    let mut installed = step("query the servers", ask_with_retries(&args.kube_context, timeout)).await?;
+    let mut installed = step("query the servers", query_with_retries(&args.kube_context, timeout)).await?;
     // Ignore errors: the user may not be allowed to read the cluster's ClusterProperty, and the membership is only
     // informational.
     let member_of = membership::federation(&cluster).await.ok().flatten();
@@ -184,7 +184,7 @@ fn ensure_unchanged(current_values: &Value, args: &InstallArgs) -> Result<()> {
 
 /// Queries the servers, with retries: the request goes to their advertised addresses, and a new load balancer may not
 /// forward yet.
-async fn ask_with_retries(context: &str, timeout: Duration) -> Result<FederationInstallOutput> {
+async fn query_with_retries(context: &str, timeout: Duration) -> Result<FederationInstallOutput> {
     let deadline = Instant::now() + timeout;
     loop {
         match query_status(context).await {

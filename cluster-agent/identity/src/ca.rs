@@ -109,7 +109,7 @@ impl CaSnapshot {
             let found = roots.authority.trust_domain().clone();
             return Err(CaError::WrongTrustDomain { found, expected: domain.clone() });
         }
-        let members = Bundle::new(domain.clone(), roots.members())?;
+        let members = Bundle::new(domain.clone(), roots.proxy_roots())?;
         Ok(CaSnapshot { roots, members })
     }
 }
@@ -398,9 +398,9 @@ mod tests {
         let (east, now) = (TrustDomain::parse("east.fed").unwrap(), clock::now());
         let (life, lag) = (Duration::from_secs(60), Duration::ZERO);
         let first = CaRoots::generate(&east).unwrap();
-        let second = first.replaced(None, now, life, lag).unwrap();
-        let withdrawn = second.withdrawn(now);
-        let steps = [first.clone(), second, withdrawn.clone(), withdrawn.forgotten()];
+        let second = first.rotate(None, now, life, lag).unwrap();
+        let withdrawn = second.withdraw_previous(now);
+        let steps = [first.clone(), second, withdrawn.clone(), withdrawn.delete_previous()];
         let steps = steps.map(|roots| {
             // Reload the roots as a restarted agent would.
             let found = CaRoots::from_json(&roots.to_json()).unwrap();
@@ -424,7 +424,7 @@ mod tests {
         ] {
             assert_eq!(verifies(&steps[known].record(), &steps[step]), expected, "{known} at {step}");
         }
-        let dropped = ClusterCa::new(first.dropped(None, now, life).unwrap(), &east).unwrap();
+        let dropped = ClusterCa::new(first.rotate_and_distrust(None, now, life).unwrap(), &east).unwrap();
         assert!(!verifies(&steps[0].record(), &dropped) && dropped.bundle().roots().len() == 1);
     }
 

@@ -207,7 +207,7 @@ impl AgentKeyStore {
         match self {
             AgentKeyStore::Directory(state) => {
                 state.set_roots(&next.to_json())?;
-                let (certificate, key) = next.pair();
+                let (certificate, key) = next.pem_pair();
                 state.mirror_root(&certificate, &key)?;
                 Ok(true)
             }

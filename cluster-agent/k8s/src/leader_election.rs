@@ -198,7 +198,7 @@ pub enum ElectionStep {
 enum LeaseObservation {
     Unknown,
     Absent,
-    KubeLeaseRecord { record: KubeLeaseRecord, since: Instant },
+    Present { record: KubeLeaseRecord, since: Instant },
 }
 
 /// The state machine of one replica's leader election. No I/O.
@@ -243,7 +243,7 @@ impl LeaderElection {
     #[must_use]
     pub fn holder(&self) -> Option<&str> {
         match &self.observed {
-            LeaseObservation::KubeLeaseRecord { record, .. } => record.holder.as_deref(),
+            LeaseObservation::Present { record, .. } => record.holder.as_deref(),
             LeaseObservation::Unknown | LeaseObservation::Absent => None,
         }
     }
@@ -252,7 +252,7 @@ impl LeaderElection {
     #[must_use]
     pub fn transitions(&self) -> Option<u32> {
         match &self.observed {
-            LeaseObservation::KubeLeaseRecord { record, .. } => Some(record.transitions),
+            LeaseObservation::Present { record, .. } => Some(record.transitions),
             LeaseObservation::Unknown | LeaseObservation::Absent => None,
         }
     }
@@ -261,7 +261,7 @@ impl LeaderElection {
     #[must_use]
     pub fn version(&self) -> Option<&str> {
         match &self.observed {
-            LeaseObservation::KubeLeaseRecord { record, .. } => Some(&record.version),
+            LeaseObservation::Present { record, .. } => Some(&record.version),
             LeaseObservation::Unknown | LeaseObservation::Absent => None,
         }
     }
@@ -278,7 +278,7 @@ impl LeaderElection {
         let (record, since) = match &self.observed {
             LeaseObservation::Unknown => return ElectionStep::Read,
             LeaseObservation::Absent => return self.begin_term(None),
-            LeaseObservation::KubeLeaseRecord { record, since } => (record, *since),
+            LeaseObservation::Present { record, since } => (record, *since),
         };
         match &record.holder {
             Some(_) if self.holds(record) => ElectionStep::Write {
@@ -313,7 +313,8 @@ impl LeaderElection {
     pub fn on_read(&mut self, now: Instant, found: Option<KubeLeaseRecord>) {
         let Some(record) = found else {
             // The Lease was deleted. Its holder recreates it immediately; others wait until it would have expired.
-            let had_holder = matches!(&self.observed, LeaseObservation::KubeLeaseRecord { record, .. } if record.holder.is_some());
+            let had_holder =
+                matches!(&self.observed, LeaseObservation::Present { record, .. } if record.holder.is_some());
             if self.term.is_some() || !had_holder {
                 self.observed = LeaseObservation::Absent;
             }
@@ -323,18 +324,16 @@ impl LeaderElection {
             self.term = None;
         }
         let since = match &self.observed {
-            LeaseObservation::KubeLeaseRecord { record: known, since } if known.version == record.version => {
-                *since
-            }
+            LeaseObservation::Present { record: known, since } if known.version == record.version => *since,
             _ => now,
         };
-        self.observed = LeaseObservation::KubeLeaseRecord { record, since };
+        self.observed = LeaseObservation::Present { record, since };
     }
 
     /// Records a successful write that was sent at `began`.
     pub fn on_written(&mut self, began: Instant, record: KubeLeaseRecord) {
         self.term = Some(HeldTerm { number: record.transitions, lease: record.uid.clone(), renewed: began });
-        self.observed = LeaseObservation::KubeLeaseRecord { record, since: began };
+        self.observed = LeaseObservation::Present { record, since: began };
     }
 
     /// Records a write conflict.

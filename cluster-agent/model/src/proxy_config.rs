@@ -236,7 +236,7 @@ impl ProxyConfigChanges {
     }
 
     /// Marks imports whose addresses changed, so that their outbound configuration is rebuilt.
-    pub fn readdressed(&mut self, services: Vec<ServiceKey>) {
+    pub fn mark_address_changed(&mut self, services: Vec<ServiceKey>) {
         self.outbound.extend(services);
     }
 }

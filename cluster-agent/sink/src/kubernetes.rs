@@ -93,7 +93,7 @@ pub struct KubernetesSinkInputs {
     /// The name of this replica in Events.
     pub replica: String,
     /// Extra labels and annotations for derived Services.
-    pub marks: ExtraServiceMetadata,
+    pub extra_metadata: ExtraServiceMetadata,
     /// The cluster's current view.
     pub cached_view: channel::Receiver<Arc<CachedView>>,
     /// The shared proxy configuration.
@@ -206,7 +206,7 @@ async fn discover_with_retry(
 ) -> (SinkApiResources, ClusterCapabilities) {
     let mut backoff = Backoff::new(PREFLIGHT_BACKOFF.0, PREFLIGHT_BACKOFF.1);
     loop {
-        match discover_capabilities(client, &inputs.namespace, &inputs.marks).await {
+        match discover_capabilities(client, &inputs.namespace, &inputs.extra_metadata).await {
             Ok(capabilities) => {
                 let fields = capabilities.missing.names();
                 if !fields.is_empty() {
@@ -243,7 +243,7 @@ struct KubernetesSink {
     inputs: KubernetesSinkInputs,
     leadership: Leadership,
     reconciler: SinkReconciler,
-    setting: PlanContext,
+    plan_context: PlanContext,
     writer: SinkEffectExecutor,
     write_guard: SinkWriteGuard,
     /// Tracks the period after this replica becomes leader during which gateways already listed in EndpointSlices are
@@ -283,7 +283,7 @@ impl KubernetesSink {
     ) -> Self {
         let reconciler = SinkReconciler::new(Instant::now(), inputs.metrics.clone());
         let recorder = SinkEventRecorder::new(resources.clone(), &inputs.replica, reconciler.limiter());
-        let setting = PlanContext {
+        let plan_context = PlanContext {
             cluster: inputs.cluster.clone(),
             families: capabilities.families,
             versions: capabilities.versions,
@@ -292,7 +292,7 @@ impl KubernetesSink {
             revision: Revision::default(),
             changed: Revision::default(),
             now: clock::now(),
-            extra_metadata: inputs.marks.clone(),
+            extra_metadata: inputs.extra_metadata.clone(),
             gateways: KnownGateways {
                 listening: inputs.listening.borrow_and_update().clone(),
                 ..KnownGateways::default()
@@ -302,7 +302,7 @@ impl KubernetesSink {
         KubernetesSink {
             client,
             reconciler,
-            setting,
+            plan_context,
             writer: SinkEffectExecutor { resources, recorder, leadership: leadership.clone() },
             leadership,
             inputs,
@@ -350,7 +350,7 @@ impl KubernetesSink {
             if due <= now && self.discoveries.is_empty() {
                 self.last_discovery = now;
                 let (client, namespace) = (self.client.clone(), self.inputs.namespace.clone());
-                let marks = self.inputs.marks.clone();
+                let marks = self.inputs.extra_metadata.clone();
                 self.discoveries
                     .spawn(async move { discover_capabilities(&client, &namespace, &marks).await });
             }
@@ -368,8 +368,8 @@ impl KubernetesSink {
                 SinkWakeup::Observed(Some(event)) => self.observe(event, &mut events),
                 SinkWakeup::Done(Ok(done)) => self.reconciler.on_done(done, Instant::now()),
                 SinkWakeup::PreflightDone(Ok(found)) => self.finish_preflight(found),
-                SinkWakeup::DiscoveryDone(Ok(found)) if !found.matches(&self.setting) => {
-                    let (before, now) = (self.setting.versions, found.versions);
+                SinkWakeup::DiscoveryDone(Ok(found)) if !found.matches(&self.plan_context) => {
+                    let (before, now) = (self.plan_context.versions, found.versions);
                     tracing::warn!(
                         ?before,
                         ?now,
@@ -420,7 +420,7 @@ impl KubernetesSink {
 
     fn update_sources(&mut self) {
         if let Some((sources, revisions)) = self.inputs.sources() {
-            [self.setting.revision, self.setting.changed] = revisions;
+            [self.plan_context.revision, self.plan_context.changed] = revisions;
             self.reconciler.update_sources(sources);
             self.reconciler.requeue_behind();
         }
@@ -430,7 +430,7 @@ impl KubernetesSink {
     /// replica begins to write. Requeues the affected services on a change.
     fn update_trust(&mut self, term: Option<u32>, now: Instant) {
         let trusting = self.update_trust.is_active(term, now);
-        if std::mem::replace(&mut self.setting.gateways.trusting, trusting) != trusting {
+        if std::mem::replace(&mut self.plan_context.gateways.trusting, trusting) != trusting {
             self.reconciler.requeue_all_gateway_ports();
         }
     }
@@ -438,8 +438,8 @@ impl KubernetesSink {
     /// Updates which gateway ports each gateway has open, and requeues the affected services.
     fn update_open_ports(&mut self) {
         let now = self.inputs.listening.borrow_and_update().clone();
-        let before = std::mem::replace(&mut self.setting.gateways.listening, now.clone());
-        if self.setting.gateways.trusting && before.keys().ne(now.keys()) {
+        let before = std::mem::replace(&mut self.plan_context.gateways.listening, now.clone());
+        if self.plan_context.gateways.trusting && before.keys().ne(now.keys()) {
             // Shortly after this replica begins to write, gateways listed in EndpointSlices are kept while they are ready.
             // So a change in the ready gateways affects every service with gateway ports.
             self.reconciler.requeue_all_gateway_ports();
@@ -478,7 +478,7 @@ impl KubernetesSink {
     fn start_preflight(&mut self) {
         let other = preflight::other_controller(&self.reconciler.observed);
         let (client, leadership, over) = (self.client.clone(), self.leadership.clone(), self.inputs.removed);
-        let names = [self.setting.cluster.to_string(), self.inputs.federation.to_string()];
+        let names = [self.plan_context.cluster.to_string(), self.inputs.federation.to_string()];
         self.preflights.spawn(async move {
             other?;
             if over {
@@ -506,16 +506,17 @@ impl KubernetesSink {
     }
 
     fn dispatch(&mut self) {
-        self.setting.now = clock::now();
+        self.plan_context.now = clock::now();
         // A changed address budget needs no requeue: services that wait for an address are retried periodically.
-        self.setting.address_budget = service_cidrs::remote_endpoint_budget(&self.inputs.ranges.borrow());
-        while let Some((service, effects)) = self.reconciler.next(&self.setting, Instant::now()) {
+        self.plan_context.address_budget =
+            service_cidrs::remote_endpoint_budget(&self.inputs.ranges.borrow());
+        while let Some((service, effects)) = self.reconciler.next(&self.plan_context, Instant::now()) {
             self.workers.spawn(self.writer.clone().execute(service, effects));
         }
         // Ignore the results of cleanups: the watch shows their effect, and failed ones are retried.
         while self.cleanups.try_join_next().is_some() {}
         let free_slots = MAX_CONCURRENT_CLEANUPS - self.cleanups.len();
-        for (key, effects) in self.reconciler.misnamed.due(&self.setting, Instant::now(), free_slots) {
+        for (key, effects) in self.reconciler.misnamed.due(&self.plan_context, Instant::now(), free_slots) {
             let placeholder = ServiceKey::first_of(&key.namespace);
             self.cleanups.spawn(self.writer.clone().execute(placeholder, effects));
         }
@@ -552,7 +553,7 @@ mod tests {
             federation: FederationId([7; 16]),
             namespace: "sealane-system".to_owned(),
             replica: "replica".to_owned(),
-            marks: ExtraServiceMetadata::default(),
+            extra_metadata: ExtraServiceMetadata::default(),
             cached_view,
             common,
             refused: channel::channel(Arc::default()).1,

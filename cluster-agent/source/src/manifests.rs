@@ -105,7 +105,7 @@ async fn watch_directory(
     events: &mpsc::Sender<SourceEvent>,
     (ready, backup_task): (&mut bool, &mut JoinHandle<()>),
 ) -> Result<(), String> {
-    files.directory_is_back();
+    files.restart_grace_periods();
     read_everything(files, &mut watch)?;
     let mut initial = vec![SourceEvent::Unavailable(UnreadableKinds::new())];
     initial.extend(files.take_events());

@@ -177,7 +177,7 @@ impl EnrollmentContext<'_> {
     async fn join(&self, method: &JoinMethod) -> anyhow::Result<AgentCredentials> {
         let (mut refused, mut backoff) = (None, backoff());
         loop {
-            if let Some(ticket) = method.ticket(refused, self.waiting) {
+            if let Some(ticket) = method.credential(refused, self.waiting) {
                 self.platform.wait_until_unclaimed(&ticket, self.waiting).await;
                 match enroll::join(self.key_store, &ticket).await {
                     Ok(credentials) => return Ok(credentials),
@@ -210,10 +210,10 @@ enum JoinMethod {
 
 impl JoinMethod {
     /// The current join credential, unless it is the one that was rejected.
-    fn ticket(&self, refused: Option<[u8; 32]>, waiting: &StartupStatus) -> Option<JoinCredential> {
+    fn credential(&self, refused: Option<[u8; 32]>, waiting: &StartupStatus) -> Option<JoinCredential> {
         let join_token = match self {
             JoinMethod::Projected(projected) => {
-                return Some(JoinCredential::ProjectedTokenConfig(projected.clone()));
+                return Some(JoinCredential::ProjectedToken(projected.clone()));
             }
             JoinMethod::Token(join_token) => join_token,
         };

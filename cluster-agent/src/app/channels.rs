@@ -39,7 +39,7 @@ pub(super) struct AgentChannels {
     pub(super) standing: watch::Sender<CertificateStanding>,
     pub(super) view_stream: watch::Sender<ViewStreamState>,
     pub(super) on_disk: watch::Sender<ViewDiskStatus>,
-    pub(super) findings: SourceStatusPublisher,
+    pub(super) source_status: SourceStatusPublisher,
     pub(super) lease: watch::Sender<Option<LeaseStatus>>,
     pub(super) proxies: ProxyRegistry,
     /// The proxies' connection stats.
@@ -91,7 +91,7 @@ impl AgentChannels {
             standing: watch::Sender::default(),
             view_stream: watch::Sender::default(),
             on_disk: watch::Sender::new(ViewDiskStatus { ephemeral, ..ViewDiskStatus::default() }),
-            findings: SourceStatusPublisher::default(),
+            source_status: SourceStatusPublisher::default(),
             lease: watch::Sender::default(),
             proxies: ProxyRegistry::default(),
             connection_stats: ProxyStatsCollector::default(),
@@ -120,7 +120,7 @@ impl AgentChannels {
             standing: self.standing.subscribe(),
             view_stream: self.view_stream.subscribe(),
             on_disk: self.on_disk.subscribe(),
-            sync_state: self.findings.sync_state(),
+            sync_state: self.source_status.sync_state(),
             lease: self.lease.subscribe(),
             proxies: self.proxies.subscribe(),
             outcome: self.outcome.subscribe(),
@@ -133,8 +133,8 @@ impl AgentChannels {
     /// The errors of this cluster's services, to report to the servers.
     pub(super) fn service_error_receivers(&self) -> ServiceErrorReceivers {
         ServiceErrorReceivers {
-            source_errors: self.findings.errors(),
-            exports: self.findings.export_errors(),
+            source_errors: self.source_status.errors(),
+            exports: self.source_status.export_errors(),
             sink_errors: self.service_errors.subscribe(),
             refused: self.catalog_stream.refused(),
             access: self.access.subscribe(),

@@ -63,7 +63,7 @@ impl Agent {
             not_ready_reason: self.channels.injection.clone(),
         };
         tasks.spawn(webhook.start(bind("--inject-listen", address)?, args, stop.clone())?);
-        let read = (index.clone(), self.channels.findings.sync_state());
+        let read = (index.clone(), self.channels.source_status.sync_state());
         tasks.spawn(sealane_agent_inject::follow_namespaces(read, own, namespaces_tx, stop.clone()));
         Ok(namespaces)
     }

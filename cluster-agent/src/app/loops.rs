@@ -116,7 +116,7 @@ impl SharedConfigInputs {
             verdicts: &verdicts,
         };
         let mut changed = ProxyConfigChanges::since(before, &inputs);
-        changed.readdressed(addresses.update(&changed, &cached_view));
+        changed.mark_address_changed(addresses.update(&changed, &cached_view));
         let next = before.next(&inputs, &changed, |service| addresses.addresses_of(service));
         let differs = next.is_some();
         let mut common = next.unwrap_or_else(|| before.clone());

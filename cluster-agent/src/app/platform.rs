@@ -77,7 +77,7 @@ impl AgentPlatform {
                 let writer = OutputWriter::open(&out).context("--out")?;
                 AgentPlatform::Files { manifests, recursive, out, writer }
             }
-            SourceConfig::KubernetesConfig(args) => {
+            SourceConfig::Kubernetes(args) => {
                 let client = sealane_agent_k8s::client(&args).await?;
                 AgentPlatform::Kubernetes { client, args, restored: RelistSignal::default() }
             }
@@ -206,14 +206,14 @@ impl AgentPlatform {
         index: &Arc<RwLock<ClusterIndex>>,
         proxies: &ProxyRegistry,
     ) -> GatewayLivenessSource {
-        match self.installation() {
+        match self.system_workloads() {
             None => GatewayLivenessSource::of(proxies),
             Some(home) => GatewayLivenessSource::Service(index.clone(), home.service),
         }
     }
 
     /// Sealane's own objects in the cluster; `None` outside Kubernetes.
-    pub(super) fn installation(&self) -> Option<SystemWorkloads> {
+    pub(super) fn system_workloads(&self) -> Option<SystemWorkloads> {
         let AgentPlatform::Kubernetes { args, .. } = self else { return None };
         Some(SystemWorkloads::of(&args.namespace))
     }

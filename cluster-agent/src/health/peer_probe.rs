@@ -51,7 +51,7 @@ struct EndpointProbeRound {
 /// The probe state of all probed clusters.
 #[derive(Debug, Default)]
 struct ProbedClusters {
-    offers: ProbeEndpointsByCluster,
+    targets: ProbeEndpointsByCluster,
     leases: BTreeMap<ClusterName, PeerLeaseState>,
     witnesses: BTreeMap<ClusterName, ClusterWitness>,
     in_flight: BTreeSet<ClusterName>,
@@ -67,7 +67,7 @@ impl ProbedClusters {
     /// Sets the eligible endpoints, and drops clusters that are no longer probed.
     fn set_targets(&mut self, offers: ProbeEndpointsByCluster) {
         self.witnesses.retain(|cluster, _| offers.contains_key(cluster));
-        self.offers = offers;
+        self.targets = offers;
     }
 
     /// Updates the peers' lease states. Returns the clusters whose lease just expired.
@@ -90,7 +90,7 @@ impl ProbedClusters {
 
     /// The probes for a cluster's next round; `None` if there are none or a round is in flight.
     fn begin_round(&mut self, cluster: &ClusterName) -> Option<(PeerLeaseState, Vec<EndpointProbe>)> {
-        let offered = self.offers.get(cluster).filter(|_| !self.in_flight.contains(cluster))?;
+        let offered = self.targets.get(cluster).filter(|_| !self.in_flight.contains(cluster))?;
         let lease = *self.leases.get(cluster)?;
         let probes = self.witnesses.entry(cluster.clone()).or_default().next_probes(offered, lease);
         if probes.is_empty() {
@@ -126,7 +126,7 @@ pub async fn run_endpoint_prober(
     lanes: mpsc::Sender<LaneEvent>,
     stop: CancellationToken,
 ) {
-    let saved = persist::answered(&state).unwrap_or_else(|error| {
+    let saved = persist::load_histories(&state).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the probe history of other clusters: the agent rebuilds it");
         None
     });
@@ -152,7 +152,7 @@ pub async fn run_endpoint_prober(
                     clusters.set_targets(targets::select_endpoints(&cached_view.borrow(), common));
                     view_changed = false;
                 }
-                clusters.offers.keys().cloned().collect()
+                clusters.targets.keys().cloned().collect()
             }
             Some(round) = in_flight.next() => {
                 let probes = clusters.end_round(&round);
@@ -187,7 +187,7 @@ pub async fn run_endpoint_prober(
 
 async fn save_histories(state: &StateDir, histories: &ProbeHistories) {
     let (state, histories) = (state.clone(), histories.clone());
-    let saved = tokio::task::spawn_blocking(move || persist::set_answered(&state, &histories)).await;
+    let saved = tokio::task::spawn_blocking(move || persist::store_histories(&state, &histories)).await;
     let error = match saved {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),

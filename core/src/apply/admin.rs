@@ -102,7 +102,7 @@ fn create_token(
             issuer::check_no_admission(&draft.state, name)?;
             scope.clone()
         }
-        TokenScope::ServerRecord { id } => TokenScope::ServerRecord { id: allocate_server_id(draft, *id)? },
+        TokenScope::Server { id } => TokenScope::Server { id: allocate_server_id(draft, *id)? },
         TokenScope::Member { id } => {
             let member = readmit::member(&draft.state, *id)?;
             issuer::check_no_admission(&draft.state, &member.name)?;
@@ -110,11 +110,11 @@ fn create_token(
         }
     };
     let server = match &scope {
-        TokenScope::ServerRecord { id } => Some(*id),
+        TokenScope::Server { id } => Some(*id),
         TokenScope::Cluster { .. } | TokenScope::Member { .. } => None,
     };
     draft.state.tokens.insert(hash, Arc::new(JoinTokenRecord { hash, scope, expires, consumed: None }));
-    draft.dirty.insert(RecordKey::JoinTokenRecord(hash));
+    draft.dirty.insert(RecordKey::Token(hash));
     Ok(Reply::TokenCreated { server })
 }
 
@@ -146,7 +146,7 @@ pub(super) fn drop_tokens(draft: &mut StateDraft, gone: impl Fn(&JoinTokenRecord
     let hashes: Vec<Hash> = draft.state.tokens.values().filter(|t| gone(t)).map(|t| t.hash).collect();
     for hash in &hashes {
         draft.state.tokens.remove(hash);
-        draft.dirty.insert(RecordKey::JoinTokenRecord(*hash));
+        draft.dirty.insert(RecordKey::Token(*hash));
     }
     hashes.len()
 }

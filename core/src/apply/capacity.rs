@@ -15,7 +15,7 @@ pub(super) fn put(draft: &mut StateDraft, id: ServerId, bytes: u64) -> Result<Re
     };
     if existing.capacity != bytes {
         draft.state.servers.insert(id, Arc::new(ServerRecord { capacity: bytes, ..(*existing).clone() }));
-        draft.dirty.insert(RecordKey::ServerRecord(id));
+        draft.dirty.insert(RecordKey::Server(id));
     }
     Ok(Reply::Done)
 }

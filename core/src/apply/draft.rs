@@ -18,11 +18,7 @@ pub(super) struct StateDraft {
 
 impl StateDraft {
     pub(super) fn new(state: State) -> Self {
-        StateDraft {
-            state,
-            dirty: BTreeSet::from([RecordKey::FederationMeta]),
-            events: StateEvents::default(),
-        }
+        StateDraft { state, dirty: BTreeSet::from([RecordKey::Meta]), events: StateEvents::default() }
     }
 
     pub(super) fn now(&self) -> Millis {

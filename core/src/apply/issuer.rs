@@ -171,7 +171,7 @@ pub(super) fn join(
     if !admission.used.contains_key(&proof.token) {
         record_token_use(draft, Admission::clone(&admission), proof, key)?;
     }
-    Ok(Reply::JoinOutcome(JoinOutcome::Cluster { id, name: proof.cluster.clone(), trust_domain, generation }))
+    Ok(Reply::Joined(JoinOutcome::Cluster { id, name: proof.cluster.clone(), trust_domain, generation }))
 }
 
 fn record_token_use(

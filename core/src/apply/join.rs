@@ -36,14 +36,14 @@ pub(super) fn join(
             let (name, trust_domain) = (name.clone(), trust_domain.clone());
             (JoinOutcome::Cluster { id, name, trust_domain, generation }, Some(id))
         }
-        TokenScope::ServerRecord { id } if draft.state.servers.contains_key(id) => {
+        TokenScope::Server { id } if draft.state.servers.contains_key(id) => {
             return Err(Refusal::new(RefusalCode::Exists, format!("server {id} is already a member")));
         }
-        TokenScope::ServerRecord { id } => (JoinOutcome::Server { id: *id }, None),
+        TokenScope::Server { id } => (JoinOutcome::Server { id: *id }, None),
         TokenScope::Member { id } => return Err(readmit::previous_key_required(&draft.state, *id)),
     };
     consume(draft, &token, TokenConsumption { key, cluster });
-    Ok(Reply::JoinOutcome(joined))
+    Ok(Reply::Joined(joined))
 }
 
 pub(super) fn find_token(state: &State, token: &Hash) -> Result<Arc<JoinTokenRecord>, Refusal> {
@@ -64,7 +64,7 @@ pub(super) fn check_not_expired(draft: &StateDraft, token: &JoinTokenRecord) -> 
 pub(super) fn consume(draft: &mut StateDraft, token: &JoinTokenRecord, consumed: TokenConsumption) {
     let consumed = JoinTokenRecord { consumed: Some(consumed), ..token.clone() };
     draft.state.tokens.insert(token.hash, Arc::new(consumed));
-    draft.dirty.insert(RecordKey::JoinTokenRecord(token.hash));
+    draft.dirty.insert(RecordKey::Token(token.hash));
 }
 
 /// Handles a retry by the token's consumer after a lost reply, and returns the same reply.
@@ -91,9 +91,9 @@ fn retry(
             // A key that has since been replaced must not get the key generation of its replacement.
             let generation = current.map_or(0, |cluster| cluster.generation);
             let (name, trust_domain) = (name.clone(), trust_domain.clone());
-            Ok(Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }))
+            Ok(Reply::Joined(JoinOutcome::Cluster { id, name, trust_domain, generation }))
         }
-        (TokenScope::ServerRecord { id }, _) => Ok(Reply::JoinOutcome(JoinOutcome::Server { id: *id })),
+        (TokenScope::Server { id }, _) => Ok(Reply::Joined(JoinOutcome::Server { id: *id })),
         (TokenScope::Cluster { name, .. }, None) => {
             Err(Refusal::new(RefusalCode::NotFound, format!("cluster {name} is not a member any more")))
         }

@@ -100,5 +100,5 @@ fn check_generation(member: &Cluster, generation: u32) -> Result<(), Refusal> {
 
 fn joined(member: &Cluster, generation: u32) -> Reply {
     let (name, trust_domain) = (member.name.clone(), member.trust_domain.clone());
-    Reply::JoinOutcome(JoinOutcome::Cluster { id: member.id, name, trust_domain, generation })
+    Reply::Joined(JoinOutcome::Cluster { id: member.id, name, trust_domain, generation })
 }

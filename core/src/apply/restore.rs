@@ -45,7 +45,7 @@ impl State {
 
 /// Whether a cluster joined with this token and may still retry to get its certificate.
 fn is_retryable_join(token: &JoinTokenRecord) -> bool {
-    token.consumed.is_some() && !matches!(token.scope, TokenScope::ServerRecord { .. })
+    token.consumed.is_some() && !matches!(token.scope, TokenScope::Server { .. })
 }
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
         before.meta.cluster_version = 3;
         let consumed = Some(TokenConsumption { key: [9; 32], cluster: Some(ClusterId(1)) });
         let member = TokenScope::Member { id: ClusterId(1) };
-        let server = TokenScope::ServerRecord { id: ServerId(103) };
+        let server = TokenScope::Server { id: ServerId(103) };
         before.tokens = [(1, &member, &consumed), (2, &member, &None), (3, &server, &consumed)]
             .into_iter()
             .map(|(n, scope, consumed)| {

@@ -34,17 +34,17 @@ pub(super) fn put(
     }
     draft.state.servers.insert(id, Arc::new(server));
     draft.state.meta.next_server = draft.state.meta.next_server.max(id.0.saturating_add(1));
-    draft.dirty.insert(RecordKey::ServerRecord(id));
+    draft.dirty.insert(RecordKey::Server(id));
     Ok(Reply::Done)
 }
 
 pub(super) fn remove(draft: &mut StateDraft, id: ServerId) -> Result<Reply, Refusal> {
     // Drop the server's join tokens, even if it never ran: they would admit it again, and its certificate is valid for
     // years.
-    let dropped = admin::drop_tokens(draft, |token| token.scope == TokenScope::ServerRecord { id });
+    let dropped = admin::drop_tokens(draft, |token| token.scope == TokenScope::Server { id });
     if draft.state.servers.remove(&id).is_none() && dropped == 0 {
         return Err(Refusal::new(RefusalCode::NotFound, format!("there is no server {id}")));
     }
-    draft.dirty.insert(RecordKey::ServerRecord(id));
+    draft.dirty.insert(RecordKey::Server(id));
     Ok(Reply::Done)
 }

@@ -116,10 +116,7 @@ fn refusal_advances_only_revision_and_time() {
     world.at = 50_000;
     let applied = world.run(agent("east"), Action::RemoveServer { id: ServerId(1) });
     assert_eq!(code(&applied.reply), RefusalCode::Forbidden);
-    assert_eq!(
-        (applied.dirty, applied.events),
-        (BTreeSet::from([RecordKey::FederationMeta]), StateEvents::default())
-    );
+    assert_eq!((applied.dirty, applied.events), (BTreeSet::from([RecordKey::Meta]), StateEvents::default()));
     let mut expected = before;
     expected.meta.revision = Revision { generation: 1, index: world.index };
     expected.meta.now = Millis(50_000);

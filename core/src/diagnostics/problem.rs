@@ -105,7 +105,7 @@ pub enum AffectedObject {
     /// The whole federation.
     Federation,
     /// The problem affects one federation server.
-    ServerObservation(ServerId),
+    Server(ServerId),
     /// The problem affects one cluster.
     Cluster(ClusterName),
     /// A service, optionally in one cluster.
@@ -122,7 +122,7 @@ impl AffectedObject {
     pub fn parts(&self) -> (&'static str, String, Option<&ClusterName>) {
         match self {
             AffectedObject::Federation => ("federation", String::new(), None),
-            AffectedObject::ServerObservation(id) => ("server", id.to_string(), None),
+            AffectedObject::Server(id) => ("server", id.to_string(), None),
             AffectedObject::Cluster(name) => ("cluster", name.to_string(), None),
             AffectedObject::Service(service, cluster) => ("service", service.to_string(), cluster.as_ref()),
             AffectedObject::Pod(cluster, pod) => ("pod", pod.clone(), Some(cluster)),
@@ -135,7 +135,7 @@ impl fmt::Display for AffectedObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             AffectedObject::Federation => f.write_str("federation"),
-            AffectedObject::ServerObservation(id) => write!(f, "server {id}"),
+            AffectedObject::Server(id) => write!(f, "server {id}"),
             AffectedObject::Cluster(cluster) => write!(f, "cluster {cluster}"),
             AffectedObject::Service(service, None) => write!(f, "service {service}"),
             AffectedObject::Service(service, Some(cluster)) => write!(f, "service {service} in {cluster}"),

@@ -62,7 +62,7 @@ pub enum EndpointSelector {
     /// Exactly this endpoint.
     Endpoint(EndpointId),
     /// The endpoint that the gateway maps to this slot, or another if that one is not serving.
-    EndpointSlot(EndpointSlot),
+    Slot(EndpointSlot),
 }
 
 /// The service, or single endpoint, that a client requests by SNI.
@@ -90,7 +90,7 @@ impl fmt::Display for SniTarget {
         match &self.selector {
             EndpointSelector::Any => {}
             EndpointSelector::Endpoint(endpoint) => write!(f, "{endpoint}.")?,
-            EndpointSelector::EndpointSlot(slot) => write!(f, "{slot}.")?,
+            EndpointSelector::Slot(slot) => write!(f, "{slot}.")?,
         }
         let ServiceKey { namespace, name } = &self.service;
         write!(f, "p{}.{name}.{namespace}{CLUSTERSET_SUFFIX}", self.port)
@@ -168,7 +168,7 @@ fn target(rest: &str) -> Option<SniTarget> {
 /// Parses the label before the port: a slot or an endpoint id.
 fn parse_selector(label: &str) -> Option<EndpointSelector> {
     let endpoint = || EndpointId::parse(label).ok().map(EndpointSelector::Endpoint);
-    EndpointSlot::parse(label).map(EndpointSelector::EndpointSlot).or_else(endpoint)
+    EndpointSlot::parse(label).map(EndpointSelector::Slot).or_else(endpoint)
 }
 
 /// Parses `p` plus a canonical decimal port: no sign, no leading zero, never 0.
@@ -217,8 +217,7 @@ mod tests {
         let endpoint = EndpointSelector::Endpoint(EndpointId::parse("e-abcdefghij234").unwrap());
         let one = SniTarget { selector: endpoint, ..any.clone() };
         assert_eq!("e-ABCDEFGHIJ234.p443.cart.shop.svc.clusterset.local".parse(), Ok(one));
-        let slot =
-            SniTarget { selector: EndpointSelector::EndpointSlot(EndpointSlot::new(2, 10).unwrap()), ..any };
+        let slot = SniTarget { selector: EndpointSelector::Slot(EndpointSlot::new(2, 10).unwrap()), ..any };
         assert_eq!("S2-10.p443.cart.shop.svc.clusterset.local".parse(), Ok(slot));
         let probe = ServerName::Probe(ClusterName::parse("west").unwrap());
         assert_eq!(ServerName::parse("probe.west.sealane.internal"), Ok(probe));
@@ -263,7 +262,7 @@ mod tests {
             one: bool,
         ) {
             let endpoint = || EndpointSelector::Endpoint(EndpointId::parse("e-abcdefghij234").unwrap());
-            let slot = slot.and_then(|(number, of)| EndpointSlot::new(number, of)).map(EndpointSelector::EndpointSlot);
+            let slot = slot.and_then(|(number, of)| EndpointSlot::new(number, of)).map(EndpointSelector::Slot);
             let wanted = slot.unwrap_or_else(|| if one { endpoint() } else { EndpointSelector::Any });
             let target = SniTarget { selector: wanted, port, service: service(&format!("{namespace}/{name}")) };
             prop_assert_eq!(target.to_string().parse::<SniTarget>().unwrap(), target);

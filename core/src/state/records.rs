@@ -41,9 +41,9 @@ impl Record {
     #[must_use]
     pub fn key(&self) -> RecordKey {
         match self {
-            Record::FederationMeta(_) => RecordKey::FederationMeta,
-            Record::Server(server) => RecordKey::ServerRecord(server.id),
-            Record::Token(token) => RecordKey::JoinTokenRecord(token.hash),
+            Record::Meta(_) => RecordKey::Meta,
+            Record::Server(server) => RecordKey::Server(server.id),
+            Record::Token(token) => RecordKey::Token(token.hash),
             Record::Cluster(cluster) => RecordKey::Cluster(cluster.id),
             Record::Shard(service, cluster, _) => RecordKey::Shard(service.clone(), *cluster),
             Record::AdminResult(key, _) => RecordKey::AdminResult(*key),
@@ -88,9 +88,9 @@ impl State {
     #[must_use]
     pub fn record(&self, key: &RecordKey) -> Option<Record> {
         Some(match key {
-            RecordKey::FederationMeta => Record::FederationMeta(self.meta.clone()),
-            RecordKey::ServerRecord(id) => Record::Server(self.servers.get(id)?.clone()),
-            RecordKey::JoinTokenRecord(hash) => Record::Token(self.tokens.get(hash)?.clone()),
+            RecordKey::Meta => Record::Meta(self.meta.clone()),
+            RecordKey::Server(id) => Record::Server(self.servers.get(id)?.clone()),
+            RecordKey::Token(hash) => Record::Token(self.tokens.get(hash)?.clone()),
             RecordKey::Cluster(id) => Record::Cluster(self.clusters.get(id)?.clone()),
             RecordKey::Shard(service, id) => {
                 Record::Shard(service.clone(), *id, self.shards.get(&(service.clone(), *id))?.clone())
@@ -102,7 +102,7 @@ impl State {
 
     /// Every record, in the order of [`RecordKey`].
     pub fn records(&self) -> impl Iterator<Item = Record> {
-        std::iter::once(Record::FederationMeta(self.meta.clone()))
+        std::iter::once(Record::Meta(self.meta.clone()))
             .chain(self.servers.values().cloned().map(Record::Server))
             .chain(self.tokens.values().cloned().map(Record::Token))
             .chain(self.clusters.values().cloned().map(Record::Cluster))
@@ -125,8 +125,8 @@ impl State {
         let mut meta = None;
         for record in records {
             match record {
-                Record::FederationMeta(found) if meta.is_none() => meta = Some(found),
-                Record::FederationMeta(_) => return Err(twice(RecordKey::FederationMeta)),
+                Record::Meta(found) if meta.is_none() => meta = Some(found),
+                Record::Meta(_) => return Err(twice(RecordKey::Meta)),
                 other => state.load(other)?,
             }
         }
@@ -138,7 +138,7 @@ impl State {
     fn load(&mut self, record: Record) -> Result<(), RecordError> {
         let key = record.key();
         let fresh = match record {
-            Record::FederationMeta(_) => false,
+            Record::Meta(_) => false,
             Record::Server(server) => self.load_server(server),
             Record::Token(token) => self.load_token(token),
             Record::Cluster(cluster) => return self.load_cluster(cluster),
@@ -233,14 +233,14 @@ mod tests {
         let but = |key: &RecordKey| all.iter().filter(|r| r.key() != *key).cloned().collect::<Vec<_>>();
         let (east, west) = (ClusterId(1), ClusterId(2));
         let mut with = all.clone();
-        with.push(Record::FederationMeta(state.meta.clone()));
-        assert_eq!(State::from_records(with), Err(twice(RecordKey::FederationMeta)));
-        for key in state.record_keys().filter(|key| *key != RecordKey::FederationMeta) {
+        with.push(Record::Meta(state.meta.clone()));
+        assert_eq!(State::from_records(with), Err(twice(RecordKey::Meta)));
+        for key in state.record_keys().filter(|key| *key != RecordKey::Meta) {
             let mut with = all.clone();
             with.push(state.record(&key).unwrap());
             assert_eq!(State::from_records(with), Err(twice(key)));
         }
-        assert_eq!(State::from_records(but(&RecordKey::FederationMeta)), Err(RecordError::NoMeta));
+        assert_eq!(State::from_records(but(&RecordKey::Meta)), Err(RecordError::NoMeta));
         let orphan = RecordError::Orphan { service: key("shop/cart"), cluster: west };
         assert_eq!(State::from_records(but(&RecordKey::Cluster(west))), Err(orphan));
         for (change, expected) in [

@@ -32,7 +32,7 @@ const STORAGE_PARTS: [&str; 4] = ["marker", "log", "snapshots", "state"];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// The log index of the newest intact state (restart image or snapshot), from which recovery replayed the log.
-    pub newest_intact_state: u64,
+    pub base_index: u64,
     /// The index of the last log entry that was kept.
     pub last: u64,
     /// Descriptions of the damaged data that was skipped.
@@ -65,8 +65,7 @@ pub fn force_new_cluster<M: StateMachine>(
     let _lock = layout.lock()?;
     let new = StorageLayout { dir: config.dir.join(RECOVERY_STAGING_DIR) };
     let (damage, skipped) = (Vec::new(), Vec::new());
-    let mut report =
-        RecoveryReport { newest_intact_state: 0, last: 0, damage, skipped, kept_in: PathBuf::new() };
+    let mut report = RecoveryReport { base_index: 0, last: 0, damage, skipped, kept_in: PathBuf::new() };
     // Staging writes the marker file last, and the swap then writes the `number` file, so either file proves that staging is
     // complete.
     let complete = StorageMarker::load(&new.dir).ok().flatten().is_some() || new.dir.join("number").exists();
@@ -91,8 +90,8 @@ fn rebuild<M: StateMachine>(
     let entries = entries_after_base(salvage.entries, &metadata);
     let (index, term) = entries.last().map_or((metadata.index, metadata.term), |e| (e.index, e.term));
     let last = LogPosition { index, term };
-    (report.newest_intact_state, report.last) = (metadata.index, last.index);
-    if report.newest_intact_state == 0 {
+    (report.base_index, report.last) = (metadata.index, last.index);
+    if report.base_index == 0 {
         return Err(OpenReplicaError::NoState { first: salvage.truncated.index + 1 });
     }
     let mut machine = M::restore(records.into_iter().map(Ok))?;

@@ -32,7 +32,7 @@ pub async fn recover(args: RecoverArgs) -> anyhow::Result<()> {
         );
     }
     tracing::info!(
-        base = report.newest_intact_state,
+        base = report.base_index,
         last = report.last,
         kept_in = %report.kept_in.display(),
         "recovered the federation: start this server with `run`, and never again start another server of the old \

@@ -57,9 +57,9 @@ pub(super) const REVOCATION_GRACE_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct ServerListeners {
     /// The gRPC listener for servers, agents and administrators.
-    pub grpc_acceptor: TcpListener,
+    pub grpc: TcpListener,
     /// The status API listener.
-    pub status_acceptor: TcpListener,
+    pub status: TcpListener,
     /// The plain HTTP metrics listener.
     pub metrics: TcpListener,
 }
@@ -155,8 +155,7 @@ pub async fn start_with(
 ) -> anyhow::Result<RunningServer> {
     let (renew_admin, web) = (settings.renew_admin.clone(), settings.web.clone());
     let serving = assemble(&directory, settings).await?;
-    let (address, status_address) =
-        (listeners.grpc_acceptor.local_addr()?, listeners.status_acceptor.local_addr()?);
+    let (address, status_address) = (listeners.grpc.local_addr()?, listeners.status.local_addr()?);
     let metrics_address = listeners.metrics.local_addr()?;
     let (tasks, stop, revocations) = (TaskTracker::new(), CancellationToken::new(), Revocations::none());
     let router =
@@ -183,12 +182,8 @@ pub async fn start_with(
         membership::maintain_membership(serving.clone(), directory.identity, refusing),
     ));
     tasks.spawn(metrics_listener::serve(listeners.metrics, serving.clone(), stop.clone()));
-    tasks.spawn(serve(
-        grpc_acceptor(&serving, listeners.grpc_acceptor, &revocations, &stop),
-        routes(&serving),
-    ));
-    tasks
-        .spawn(serve_http(status_acceptor(&serving, listeners.status_acceptor, &revocations, &stop), router));
+    tasks.spawn(serve(grpc_acceptor(&serving, listeners.grpc, &revocations, &stop), routes(&serving)));
+    tasks.spawn(serve_http(status_acceptor(&serving, listeners.status, &revocations, &stop), router));
     if let Some(web) = web {
         let summaries = serving.summaries.clone();
         tasks.spawn(web.serve(move |why| summaries.set_ui_error(why)));

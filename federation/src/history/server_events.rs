@@ -85,11 +85,7 @@ mod tests {
     }
 
     fn of_1(kind: Kind) -> HistoryChange {
-        HistoryChange {
-            kind,
-            subject: AffectedObject::ServerObservation(ServerId(1)),
-            message: kind.to_string(),
-        }
+        HistoryChange { kind, subject: AffectedObject::Server(ServerId(1)), message: kind.to_string() }
     }
 
     #[test]

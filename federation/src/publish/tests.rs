@@ -155,7 +155,7 @@ async fn a_watcher_wakes_for_its_own_view_only_and_ends_with_its_cluster() {
     bench.admin(99, AdminAction::RemoveCluster { name: PublisherFixture::name(2) });
     bench.publish();
     assert_eq!(two.changed().await, Err(NotMemberError));
-    assert_eq!(two.pull(), Err(PullError::NotMemberError(NotMemberError)));
+    assert_eq!(two.pull(), Err(PullError::NotMember(NotMemberError)));
     assert_eq!(bench.publisher.watch(ClusterId(2)).err(), Some(NotMemberError));
     drop(two);
     assert_eq!(bench.publisher.counts().watchers, 1);

@@ -153,7 +153,7 @@ impl ServerContext {
         let exists = status.voters.contains(&id)
             || status.learners.contains(&id)
             || state.servers.contains_key(&id)
-            || state.tokens.values().any(|token| token.scope == TokenScope::ServerRecord { id });
+            || state.tokens.values().any(|token| token.scope == TokenScope::Server { id });
         if !exists {
             return Err(Status::not_found(format!("there is no server {id}")));
         }

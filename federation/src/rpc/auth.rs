@@ -35,7 +35,7 @@ impl AuthenticatedAgent {
 /// state must never return false by mistake, because a refused server shuts down.
 #[must_use]
 pub fn is_member_server(state: &State, id: ServerId) -> bool {
-    let admitted = |scope: &TokenScope| *scope == TokenScope::ServerRecord { id };
+    let admitted = |scope: &TokenScope| *scope == TokenScope::Server { id };
     !state.is_founded()
         || state.servers.contains_key(&id)
         // A server with a certificate has used its token, though a lagging state may not show that yet.

@@ -120,7 +120,7 @@ impl WatchStreamHandler {
 
     fn ended(&self, error: PullError) -> Status {
         match error {
-            PullError::NotMemberError(gone) => self.removed(gone),
+            PullError::NotMember(gone) => self.removed(gone),
             PullError::Lagged(_) => Status::aborted(format!("{error}; subscribe again and compare digests")),
         }
     }

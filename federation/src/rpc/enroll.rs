@@ -82,7 +82,7 @@ impl EnrollService {
         let csr = parse(&request.csr)?;
         let token = sha256(&secret);
         let scope = self.scope(&token).await?;
-        if matches!(scope, TokenScope::ServerRecord { .. }) && self.serving.pki.root.is_none() {
+        if matches!(scope, TokenScope::Server { .. }) && self.serving.pki.root.is_none() {
             return Err(no_root());
         }
         let validity = self.validity();
@@ -95,11 +95,11 @@ impl EnrollService {
             .wait_applied(written.index, tokio::time::Instant::now() + LOCAL_APPLY_TIMEOUT)
             .await;
         match written.reply {
-            Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
+            Reply::Joined(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
                 tracing::info!(cluster = %name, %id, "a cluster joined");
                 self.cluster(&csr, (id, &name, generation), &trust_domain, validity)
             }
-            Reply::JoinOutcome(JoinOutcome::Server { id }) => {
+            Reply::Joined(JoinOutcome::Server { id }) => {
                 tracing::info!(server = %id, "admitted a server");
                 self.server(&csr, id)
             }
@@ -127,7 +127,7 @@ impl EnrollService {
             .wait_applied(written.index, tokio::time::Instant::now() + LOCAL_APPLY_TIMEOUT)
             .await;
         match written.reply {
-            Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
+            Reply::Joined(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
                 tracing::info!(cluster = %name, %id, %source, token, "a cluster joined with a token of its issuer");
                 self.cluster(&csr, (id, &name, generation), &trust_domain, validity)
             }

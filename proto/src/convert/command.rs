@@ -106,7 +106,7 @@ impl Wire for TokenScope {
                     imports: Some(imports.to_wire()),
                 })
             }
-            TokenScope::ServerRecord { id } => Kind::Server(id.0),
+            TokenScope::Server { id } => Kind::Server(id.0),
             TokenScope::Member { id } => Kind::Member(id.0),
         };
         wire::TokenScope { kind: Some(kind) }
@@ -122,7 +122,7 @@ impl Wire for TokenScope {
                 imports: required(m.imports, "cluster.imports")?,
             }),
             // Accept server id 0 here: a command carries 0, because `apply` assigns the id.
-            Kind::Server(number) => Ok(TokenScope::ServerRecord { id: ServerId(number) }),
+            Kind::Server(number) => Ok(TokenScope::Server { id: ServerId(number) }),
             Kind::Member(number) => Ok(TokenScope::Member { id: ClusterId(number) }),
         }
     }

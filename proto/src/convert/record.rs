@@ -44,9 +44,9 @@ impl Wire for RecordKey {
     fn to_wire(&self) -> wire::RecordKey {
         use wire::record_key::Kind;
         let kind = match self {
-            RecordKey::FederationMeta => Kind::Meta(wire::Empty {}),
-            RecordKey::ServerRecord(id) => Kind::Server(id.0),
-            RecordKey::JoinTokenRecord(hash) => Kind::Token(hash.to_vec()),
+            RecordKey::Meta => Kind::Meta(wire::Empty {}),
+            RecordKey::Server(id) => Kind::Server(id.0),
+            RecordKey::Token(hash) => Kind::Token(hash.to_vec()),
             RecordKey::Cluster(id) => Kind::Cluster(id.0),
             RecordKey::Shard(service, cluster) => {
                 Kind::Shard(wire::ShardKey { service: Some(service.to_wire()), cluster: cluster.0 })
@@ -60,9 +60,9 @@ impl Wire for RecordKey {
     fn from_wire(m: wire::RecordKey) -> Result<Self, InvalidMessage> {
         use wire::record_key::Kind;
         Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
-            Kind::Meta(wire::Empty {}) => RecordKey::FederationMeta,
-            Kind::Server(number) => RecordKey::ServerRecord(server_id(number, "server")?),
-            Kind::Token(bytes) => RecordKey::JoinTokenRecord(hash(&bytes, "token")?),
+            Kind::Meta(wire::Empty {}) => RecordKey::Meta,
+            Kind::Server(number) => RecordKey::Server(server_id(number, "server")?),
+            Kind::Token(bytes) => RecordKey::Token(hash(&bytes, "token")?),
             Kind::Cluster(number) => RecordKey::Cluster(ClusterId(number)),
             Kind::Shard(m) => RecordKey::Shard(required(m.service, "shard.service")?, ClusterId(m.cluster)),
             Kind::AdminResult(number) => RecordKey::AdminResult(AdminKey(number)),
@@ -77,7 +77,7 @@ impl Wire for Record {
     fn to_wire(&self) -> wire::Record {
         use wire::record::Kind;
         let kind = match self {
-            Record::FederationMeta(meta) => Kind::Meta(meta.to_wire()),
+            Record::Meta(meta) => Kind::Meta(meta.to_wire()),
             Record::Server(server) => Kind::Server(server.to_wire()),
             Record::Token(token) => Kind::Token(token.to_wire()),
             Record::Cluster(cluster) => Kind::Cluster(cluster.to_wire()),
@@ -97,7 +97,7 @@ impl Wire for Record {
         use wire::record::Kind;
         check_min_version(m.min_version, RECORD_VERSION)?;
         Ok(match m.kind.ok_or_else(|| InvalidMessage::unknown("kind"))? {
-            Kind::Meta(m) => Record::FederationMeta(inner(m, "meta")?),
+            Kind::Meta(m) => Record::Meta(inner(m, "meta")?),
             Kind::Server(m) => Record::Server(shared(m, "server")?),
             Kind::Token(m) => Record::Token(shared(m, "token")?),
             Kind::Cluster(m) => Record::Cluster(shared(m, "cluster")?),

@@ -17,7 +17,7 @@ impl Wire for Reply {
             Reply::TokenCreated { server } => {
                 Kind::TokenCreated(wire::TokenCreated { server: server.map(|s| s.0) })
             }
-            Reply::JoinOutcome(joined) => Kind::Joined(joined.to_wire()),
+            Reply::Joined(joined) => Kind::Joined(joined.to_wire()),
             Reply::Session(result) => Kind::Session(to_session(result)),
             Reply::Catalog(result) => Kind::Catalog(to_catalog(result)),
             Reply::Refused(refusal) => Kind::Refused(refusal.to_wire()),
@@ -32,7 +32,7 @@ impl Wire for Reply {
             Kind::TokenCreated(m) => Ok(Reply::TokenCreated {
                 server: m.server.map(|n| server_id(n, "token_created.server")).transpose()?,
             }),
-            Kind::Joined(m) => Ok(Reply::JoinOutcome(inner(m, "joined")?)),
+            Kind::Joined(m) => Ok(Reply::Joined(inner(m, "joined")?)),
             Kind::Session(m) => Ok(Reply::Session(session(m).map_err(|e| e.within("session"))?)),
             Kind::Catalog(m) => Ok(Reply::Catalog(catalog(m).map_err(|e| e.within("catalog"))?)),
             Kind::Refused(m) => Ok(Reply::Refused(inner(m, "refused")?)),

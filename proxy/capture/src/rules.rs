@@ -40,12 +40,12 @@ const VERDICT_REGISTER: u32 = 0;
 const DATA_REGISTER: u32 = 1;
 const CMP_EQUAL: u32 = 0;
 const CMP_NOT_EQUAL: u32 = 1;
-const FROM_INTERFACE: u32 = 4;
+const META_INPUT_INTERFACE: u32 = 4;
 const META_SOCKET_UID: u32 = 10;
 const META_L4_PROTOCOL: u32 = 16;
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
-const WITH_TIMEOUT_AND_WRITTEN_BY_RULES: u32 = 0x30;
+const SET_FLAGS_TIMEOUT_DYNAMIC: u32 = 0x30;
 /// The nftables data type of a port, which `nft list` shows as `inet_service`.
 const TYPE_PORT: u32 = 13;
 const TCP: u8 = 6;
@@ -214,7 +214,7 @@ impl InboundRules<'_> {
             vec![meta(META_L4_PROTOCOL), compare(CMP_NOT_EQUAL, &[TCP]), decide(VERDICT_RETURN)],
             // Exclude pod-local traffic, including the sidecar's connections to the application.
             vec![
-                meta(FROM_INTERFACE),
+                meta(META_INPUT_INTERFACE),
                 compare(CMP_EQUAL, &LOOPBACK_INTERFACE_INDEX.to_ne_bytes()),
                 decide(VERDICT_RETURN),
             ],
@@ -273,7 +273,7 @@ fn refused_ports_set() -> NetlinkAttributes {
     NetlinkAttributes::default()
         .text(1, TABLE_NAME)
         .text(2, REFUSED_PORTS_SET)
-        .number(3, WITH_TIMEOUT_AND_WRITTEN_BY_RULES)
+        .number(3, SET_FLAGS_TIMEOUT_DYNAMIC)
         .number(4, TYPE_PORT)
         .number(5, 2)
         .nested(9, &size)
@@ -466,7 +466,11 @@ mod tests {
         let ports = [NonZeroU16::new(15_008).unwrap()];
         let expected = vec![
             vec![meta(META_L4_PROTOCOL), compare(CMP_NOT_EQUAL, &[6]), decide(VERDICT_RETURN)],
-            vec![meta(FROM_INTERFACE), compare(CMP_EQUAL, &1_u32.to_ne_bytes()), decide(VERDICT_RETURN)],
+            vec![
+                meta(META_INPUT_INTERFACE),
+                compare(CMP_EQUAL, &1_u32.to_ne_bytes()),
+                decide(VERDICT_RETURN),
+            ],
             vec![
                 field(TRANSPORT_HEADER, TARGET_PORT),
                 compare(CMP_EQUAL, &15_008_u16.to_be_bytes()),

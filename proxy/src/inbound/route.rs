@@ -99,7 +99,7 @@ fn service(snapshot: &ConfigSnapshot, target: SniTarget) -> Result<InboundRoute,
     let (endpoint, slot) = match selector {
         EndpointSelector::Any => (None, None),
         EndpointSelector::Endpoint(endpoint) => (Some(endpoint), None),
-        EndpointSelector::EndpointSlot(slot) => (None, Some(slot)),
+        EndpointSelector::Slot(slot) => (None, Some(slot)),
     };
     let Some(inbound) = snapshot.inbound.get(&service) else { return Err(RouteError::NotExported(service)) };
     let Some(backends) = inbound.ports.get(&port) else { return Err(RouteError::NoPort(service, port)) };

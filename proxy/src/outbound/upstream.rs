@@ -303,7 +303,7 @@ async fn dial_with_slot(
 }
 
 fn slot_target(target: &SniTarget, slot: EndpointSlot) -> SniTarget {
-    SniTarget { selector: EndpointSelector::EndpointSlot(slot), ..target.clone() }
+    SniTarget { selector: EndpointSelector::Slot(slot), ..target.clone() }
 }
 
 impl Upstream {

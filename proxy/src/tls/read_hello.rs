@@ -20,7 +20,7 @@ const INITIAL_BUFFER_SIZE: usize = 1024;
 pub(crate) enum HelloReadError {
     /// The bytes are not a valid ClientHello.
     #[error(transparent)]
-    ReceivedHello(#[from] HelloError),
+    Invalid(#[from] HelloError),
     /// The ClientHello did not arrive within 5 s.
     #[error("the client did not send a complete ClientHello within 5 s")]
     Timeout,
@@ -36,7 +36,7 @@ impl HelloReadError {
     /// The metric label.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
-            HelloReadError::ReceivedHello(_) => "not_a_client_hello",
+            HelloReadError::Invalid(_) => "not_a_client_hello",
             HelloReadError::Timeout => "client_hello_timeout",
             HelloReadError::Closed => "closed_early",
             HelloReadError::Io(_) => "broken",

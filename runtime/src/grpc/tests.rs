@@ -28,7 +28,7 @@ struct EndlessCallSignals {
 /// A response body: either one frame, or endless with a signal when it is dropped.
 enum TestBody {
     Text(Option<String>),
-    EndlessCallSignals(#[expect(dead_code, reason = "it acts when it is dropped")] DropGuard),
+    Endless(#[expect(dead_code, reason = "it acts when it is dropped")] DropGuard),
 }
 
 impl Body for TestBody {
@@ -41,7 +41,7 @@ impl Body for TestBody {
     ) -> Poll<Option<Result<hyper::body::Frame<Self::Data>, Infallible>>> {
         match &mut *self {
             TestBody::Text(text) => Poll::Ready(text.take().map(|t| Ok(hyper::body::Frame::data(t.into())))),
-            TestBody::EndlessCallSignals(_) => Poll::Pending,
+            TestBody::Endless(_) => Poll::Pending,
         }
     }
 }
@@ -54,7 +54,7 @@ async fn answer(
     let peer = peer.verified().map_or("nobody".to_owned(), |v| v.spiffe_id.to_string());
     let remote = request.extensions().get::<RemoteAddr>().unwrap().0.to_string();
     let body = match request.uri().path() {
-        "/endless" => TestBody::EndlessCallSignals(endless.dropped.drop_guard()),
+        "/endless" => TestBody::Endless(endless.dropped.drop_guard()),
         "/silent" => {
             endless.entered.cancel();
             let _guard = endless.dropped.drop_guard();

@@ -98,7 +98,7 @@ const PEERS: [Contender; 4] =
 
 impl Contender {
     /// Whether this proxy supports a load. The bulk streams are not HTTP.
-    fn carries(self, load: LoadKind) -> bool {
+    fn supports(self, load: LoadKind) -> bool {
         matches!(self, Contender::Direct | Contender::Envoy | Contender::Sealane)
             || !matches!(load, LoadKind::Upload | LoadKind::Download)
     }
@@ -262,7 +262,7 @@ fn measure(
     let wanted = |load: &LoadKind| args.only.is_empty() || args.only.contains(load);
     let turns = LOADS.into_iter().filter(wanted).flat_map(|load| std::iter::repeat_n(load, load.turns()));
     for (index, load) in turns.enumerate() {
-        let mut order: Vec<_> = targets.iter().filter(|(contender, _)| contender.carries(load)).collect();
+        let mut order: Vec<_> = targets.iter().filter(|(contender, _)| contender.supports(load)).collect();
         // Rotate the order of the targets, because the first one may be slowed by work left over from the previous load.
         let first = (index + number) % order.len();
         order.rotate_left(first);

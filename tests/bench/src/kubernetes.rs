@@ -66,7 +66,7 @@ pub(crate) struct KubernetesBenchArgs {
 }
 
 impl KubernetesBenchArgs {
-    fn others(&self, exported: bool) -> BackgroundServices {
+    fn background_services(&self, exported: bool) -> BackgroundServices {
         BackgroundServices { services: self.services, endpoints: self.endpoints, pods: false, exported }
     }
 }
@@ -143,7 +143,7 @@ pub(crate) async fn run(args: KubernetesBenchArgs) -> Result<BenchReport> {
     eprintln!("{} Services are on their way to east", args.services + 1);
     services::create_probe(&world.west).await?;
     for exported in [true, false] {
-        services::create_background(&world.west, args.others(exported)).await?;
+        services::create_background(&world.west, args.background_services(exported)).await?;
     }
     world.exported = args.services + 1;
     let mut watchers = ProbeWatchers {
@@ -171,7 +171,7 @@ async fn measure(
     world: &mut KubernetesFixture,
     watchers: &mut ProbeWatchers,
 ) -> KubernetesMeasurement {
-    let background = RunningChurn::begin(&world.west.client, load, args.others(load.exported));
+    let background = RunningChurn::begin(&world.west.client, load, args.background_services(load.exported));
     tokio::time::sleep(WARM_UP_PERIOD).await;
     let (began, before) = (Instant::now(), background.counts());
     let samples = LatencySamples::default;

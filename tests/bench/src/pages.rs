@@ -205,7 +205,7 @@ fn report(args: &PagesArgs, answers: &[PathTimings], spans: &[ServerUsage]) -> B
         report.ratios.push(format!(
             "While an endpoint changes each second, {} open browsers cost the servers {:.1} % of a core",
             with.browsers,
-            with.share() - without.share()
+            with.cpu_percent() - without.cpu_percent()
         ));
     }
     report.tables = vec![times(answers), costs(spans)];
@@ -224,7 +224,7 @@ fn report(args: &PagesArgs, answers: &[PathTimings], spans: &[ServerUsage]) -> B
 
 impl ServerUsage {
     /// CPU usage in percent of one core.
-    fn share(&self) -> f64 {
+    fn cpu_percent(&self) -> f64 {
         self.cpu.as_secs_f64() * 100.0 / self.took.as_secs_f64()
     }
 }
@@ -257,7 +257,7 @@ fn costs(spans: &[ServerUsage]) -> ReportTable {
         table.rows.push(vec![
             span.browsers.to_string(),
             span.what.to_owned(),
-            format!("{:.1}", span.share()),
+            format!("{:.1}", span.cpu_percent()),
             format!("{:.1}", span.resident as f64 / MIB),
             format!("{:.1}", span.pages as f64 / span.took.as_secs_f64()),
         ]);

@@ -61,7 +61,7 @@ struct PropagationMeasurement {
     /// The latency from just before the write until a plain watch sees it.
     floor: LatencySamples,
     /// `arrival` minus `floor`, for each change.
-    over: LatencySamples,
+    over_floor: LatencySamples,
     /// The achieved rate of background changes per second.
     change_rate: f64,
     /// Background updates per second at the proxy. Several changes may be coalesced into one.
@@ -108,7 +108,7 @@ async fn measure(
         load,
         arrival: LatencySamples::default(),
         floor: LatencySamples::default(),
-        over: LatencySamples::default(),
+        over_floor: LatencySamples::default(),
         change_rate: 0.0,
         arrival_rate: 0.0,
     };
@@ -130,7 +130,7 @@ async fn measure(
             .context("a change did not arrive in east")??;
         measured.arrival.push(arrived - start);
         measured.floor.push(notified - start);
-        measured.over.push(arrived.saturating_duration_since(notified));
+        measured.over_floor.push(arrived.saturating_duration_since(notified));
     }
     let seconds = began.elapsed().as_secs_f64();
     measured.arrival_rate = (listener.others() - seen) as f64 / seconds;
@@ -178,7 +178,7 @@ impl BaselineWatch {
 fn report(args: &PropagationArgs, all: &[PropagationMeasurement]) -> BenchReport {
     let mut report = BenchReport::new("From a change in west to a proxy in east");
     for m in all {
-        let over = |share: f64| m.over.quantile(share).map_or(0.0, |d| d.as_secs_f64() * 1000.0);
+        let over = |share: f64| m.over_floor.quantile(share).map_or(0.0, |d| d.as_secs_f64() * 1000.0);
         let met = over(0.5) <= GOAL_P50_DELAY_MS && over(0.99) <= GOAL_P99_DELAY_MS;
         report.ratios.push(format!(
             "{}: p50 {:.1} ms and p99 {:.1} ms over a bare file watch (goal 10 and 30: {})",
@@ -229,7 +229,7 @@ fn times(all: &[PropagationMeasurement]) -> ReportTable {
     for m in all {
         let three = |s: &LatencySamples| [0.5, 0.99, 1.0].map(|share| s.millis(share));
         let mut row = vec![m.load.to_string()];
-        row.extend([&m.over, &m.arrival, &m.floor].into_iter().flat_map(three));
+        row.extend([&m.over_floor, &m.arrival, &m.floor].into_iter().flat_map(three));
         table.rows.push(row);
     }
     table

@@ -13,7 +13,7 @@ use crate::store::directory;
 use anyhow::{Result, bail, ensure};
 use proxy::WithdrawalObserver;
 use rustix::process::Signal;
-use sealane_tests::clusters::{ClusterLossFixture, Place, Product, down};
+use sealane_tests::clusters::{ClusterLossFixture, EnvironmentDir, Product, down};
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -33,7 +33,7 @@ pub(crate) struct WithdrawalArgs {
 /// The withdrawal and recovery times measured so far.
 #[derive(Default)]
 struct WithdrawalResults {
-    hung: WithdrawalTimes,
+    frozen: WithdrawalTimes,
     killed: WithdrawalTimes,
     recovery: LatencySamples,
 }
@@ -64,14 +64,14 @@ impl WithdrawalTimes {
 /// reported.
 pub(crate) async fn run(args: WithdrawalArgs) -> Result<BenchReport> {
     ensure!(args.repetitions + args.kills > 0, "there is nothing to measure");
-    let env_dir = Place::at(&directory(args.directory.as_deref()).join("clusters"))?;
+    let env_dir = EnvironmentDir::at(&directory(args.directory.as_deref()).join("clusters"))?;
     let mut results = WithdrawalResults::default();
     let measured = tokio::select! {
         measured = measure(&env_dir, &args, &mut results) => measured,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
     let failed = measured.and(down(&env_dir).await);
-    if results.hung.slices.len() + results.killed.slices.len() == 0 {
+    if results.frozen.slices.len() + results.killed.slices.len() == 0 {
         failed?;
         bail!("nothing was measured");
     }
@@ -80,7 +80,11 @@ pub(crate) async fn run(args: WithdrawalArgs) -> Result<BenchReport> {
     Ok(report)
 }
 
-async fn measure(env_dir: &Place, args: &WithdrawalArgs, results: &mut WithdrawalResults) -> Result<()> {
+async fn measure(
+    env_dir: &EnvironmentDir,
+    args: &WithdrawalArgs,
+    results: &mut WithdrawalResults,
+) -> Result<()> {
     let product = Product::of_this_build().await?;
     for kill in 1..=args.kills.max(1) {
         let losing = ClusterLossFixture::begin(env_dir.clone(), &product).await?;
@@ -88,7 +92,7 @@ async fn measure(env_dir: &Place, args: &WithdrawalArgs, results: &mut Withdrawa
         let stops = if kill == 1 { args.repetitions } else { 0 };
         for stop in 1..=stops {
             eprintln!("stop {stop} of {stops}");
-            results.hung.measure(&losing, &proxy, Signal::STOP).await?;
+            results.frozen.measure(&losing, &proxy, Signal::STOP).await?;
             results.recovery.push(losing.resume().await?);
         }
         if args.kills > 0 {
@@ -109,9 +113,9 @@ fn report(results: &WithdrawalResults) -> BenchReport {
     for (event, samples) in [
         (
             "every process stopped, until no EndpointSlice has its endpoints (goal 10000)",
-            &results.hung.slices,
+            &results.frozen.slices,
         ),
-        ("the same, until a proxy was told", &results.hung.proxy),
+        ("the same, until a proxy was told", &results.frozen.proxy),
         ("every process continued, until its endpoints are back", &results.recovery),
         (
             "every process killed, until no EndpointSlice has its endpoints (goal 10000)",

@@ -3,8 +3,10 @@
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand};
 use sealane_tests::charts::{CHARTS, NAMESPACE};
-use sealane_tests::clusters::layout::{MAX_CLUSTERS, NodePlan, Plan, Topology, plan, usual, with_workers};
-use sealane_tests::clusters::{self, Environment, Place, Product};
+use sealane_tests::clusters::layout::{
+    MAX_CLUSTERS, NodePlan, Plan, Topology, default_plans, plan, with_workers,
+};
+use sealane_tests::clusters::{self, Environment, EnvironmentDir, Product};
 use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::{terraform, tools};
 use std::os::unix::process::CommandExt;
@@ -153,7 +155,7 @@ fn run(command: ClustersCommand) -> Result<ExitCode> {
             }
             println!("{}", terraform::runner::program()?.display());
         }
-        ClustersCommand::Down => runtime.block_on(clusters::down(&Place::usual()?))?,
+        ClustersCommand::Down => runtime.block_on(clusters::down(&EnvironmentDir::from_env()?))?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -162,13 +164,13 @@ async fn up(arguments: &UpArgs) -> Result<()> {
     let topology = if arguments.networks { Topology::Networks } else { Topology::Flat };
     let count = arguments.count.into();
     let plans = match &arguments.dual_stack[..] {
-        [] => usual(count, topology),
+        [] => default_plans(count, topology),
         [none] if none == "none" => plan(count, topology, &[]),
         named => plan(count, topology, named),
     };
     let plans = plans.and_then(|plans| with_workers(plans, &arguments.worker)).map_err(anyhow::Error::msg)?;
     let work = async {
-        let env_dir = Place::usual()?;
+        let env_dir = EnvironmentDir::from_env()?;
         if arguments.bare {
             return Environment::up(env_dir, &plans).await;
         }
@@ -182,7 +184,7 @@ async fn up(arguments: &UpArgs) -> Result<()> {
         interrupted = interrupted() => {
             interrupted?;
             eprintln!("interrupted; removing what was started");
-            clusters::down(&Place::usual()?).await?;
+            clusters::down(&EnvironmentDir::from_env()?).await?;
             bail!("interrupted")
         }
     }
@@ -208,7 +210,7 @@ fn values(text: &str) -> Result<(String, PathBuf), String> {
 
 /// Opens the existing environment. Dead nodes only cause a warning, so the other clusters stay usable.
 fn running() -> Result<Environment> {
-    let environment = Environment::existing(Place::usual()?)?;
+    let environment = Environment::existing(EnvironmentDir::from_env()?)?;
     for node in environment.dead_nodes() {
         eprintln!("warning: {}", clusters::dead_node_message(&node.name()));
     }
@@ -224,7 +226,7 @@ async fn interrupted() -> Result<()> {
 }
 
 async fn status() -> Result<ExitCode> {
-    let environment = Environment::existing(Place::usual()?)?;
+    let environment = Environment::existing(EnvironmentDir::from_env()?)?;
     let lost: Vec<NodePlan<'_>> = environment.dead_nodes().collect();
     let mut all = true;
     for node in environment.plans().flat_map(Plan::nodes) {

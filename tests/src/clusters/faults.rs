@@ -54,7 +54,7 @@ impl Environment {
             Ok(!self.processes(cluster)?.into_iter().any(|pid| runs(pid, program)))
         })
         .await?;
-        let nodes = self.cluster(cluster)?.plan.nodes().map(|node| self.place.node(node));
+        let nodes = self.cluster(cluster)?.plan.nodes().map(|node| self.state_dir.node(node));
         let started: Vec<PathBuf> = nodes.filter(|node| NodeDaemon::was_started(node, program)).collect();
         ensure!(!started.is_empty(), "no {program} was started in {cluster}");
         started.iter().try_for_each(|node| NodeDaemon::restart(node, program).map(drop))
@@ -63,7 +63,7 @@ impl Environment {
     /// The IDs of all processes of a cluster, including its pods.
     pub(super) fn processes(&self, cluster: &str) -> Result<Vec<i32>> {
         let RunningCluster { plan, .. } = self.cluster(cluster)?;
-        Ok(EnvironmentCgroups::of(&self.place.group())?.processes_of(&plan.name).into_iter().collect())
+        Ok(EnvironmentCgroups::of(&self.state_dir.group())?.processes_of(&plan.name).into_iter().collect())
     }
 }
 

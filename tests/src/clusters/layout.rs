@@ -70,7 +70,7 @@ pub fn plan(count: usize, topology: Topology, dual_stack: &[String]) -> Result<V
 ///
 /// # Errors
 /// Fails if there are too many clusters.
-pub fn usual(count: usize, topology: Topology) -> Result<Vec<Plan>, String> {
+pub fn default_plans(count: usize, topology: Topology) -> Result<Vec<Plan>, String> {
     let second = (topology == Topology::Flat && count > 1).then(|| NAMES[1].to_owned());
     plan(count, topology, second.as_slice())
 }

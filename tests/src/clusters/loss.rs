@@ -1,6 +1,6 @@
 //! A fixture for losing a whole cluster: two clusters on a flat network, where `west` serves and `east` calls.
 
-use super::{Environment, Place, Product, export, shop, two_flat_clusters};
+use super::{Environment, EnvironmentDir, Product, export, shop, two_flat_clusters};
 use crate::{LEASE_TTL, WAIT_TIMEOUT};
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
@@ -23,7 +23,7 @@ impl ClusterLossFixture {
     ///
     /// # Errors
     /// Fails if a step times out.
-    pub async fn begin(env_dir: Place, product: &Product) -> Result<Self> {
+    pub async fn begin(env_dir: EnvironmentDir, product: &Product) -> Result<Self> {
         let environment = Environment::prepared(env_dir, &two_flat_clusters(), product).await?;
         for cluster in ["east", "west"] {
             environment.apply(cluster, &shop(cluster).to_string()).await?;

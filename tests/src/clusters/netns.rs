@@ -2,7 +2,7 @@
 
 use super::command::{COMMAND_TIMEOUT, command_with_args, run, without_proxy};
 use super::layout::{HUB, HUB_6, NODE_PORTS, NodePlan, Plan, Topology};
-use super::state::Place;
+use super::state::EnvironmentDir;
 use anyhow::{Context, Result, ensure};
 use std::ffi::OsStr;
 use std::path::Path;
@@ -21,7 +21,7 @@ pub(super) fn inside<S: AsRef<OsStr>>(
 }
 
 /// Creates the network between the clusters: a bridge in its own namespace.
-pub(super) async fn hub(env_dir: &Place) -> Result<()> {
+pub(super) async fn hub(env_dir: &EnvironmentDir) -> Result<()> {
     make(&env_dir.hub()).await?;
     let script = format!(
         "ip link set lo up\n\
@@ -34,7 +34,7 @@ pub(super) async fn hub(env_dir: &Place) -> Result<()> {
 }
 
 /// Creates a node's network namespace, with a veth pair to the bridge.
-pub(super) async fn node(env_dir: &Place, node: NodePlan<'_>) -> Result<()> {
+pub(super) async fn node(env_dir: &EnvironmentDir, node: NodePlan<'_>) -> Result<()> {
     let network = env_dir.network(node);
     make(&network).await?;
     let veth_script = format!(
@@ -53,7 +53,7 @@ pub(super) async fn node(env_dir: &Place, node: NodePlan<'_>) -> Result<()> {
 
 /// Adds routes to each node's pods: from the other nodes of its cluster, and on a flat network from all nodes and the
 /// bridge's namespace.
-pub(super) async fn routes(env_dir: &Place, plans: &[Plan]) -> Result<()> {
+pub(super) async fn routes(env_dir: &EnvironmentDir, plans: &[Plan]) -> Result<()> {
     let nodes: Vec<NodePlan<'_>> = plans.iter().flat_map(Plan::nodes).collect();
     let flat = nodes.iter().filter(|node| node.cluster.topology == Topology::Flat);
     sh(&env_dir.hub(), &flat.map(|node| route_script(*node, true)).collect::<String>()).await?;

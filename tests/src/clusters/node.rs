@@ -6,7 +6,7 @@ use super::cgroup::EnvironmentCgroups;
 use super::command::{COMMAND_TIMEOUT, command_with_args, run, without_proxy};
 use super::config;
 use super::layout::{NodePlan, Plan};
-use super::state::{Place, ProcessIdentity};
+use super::state::{EnvironmentDir, ProcessIdentity};
 use crate::kubernetes::arguments::{self, ApiServerOptions};
 use crate::kubernetes::kubeconfig::{self, KubeconfigEntry};
 use crate::kubernetes::pki::{CertificateSubject, ClusterPki, MASTERS, NODES};
@@ -47,13 +47,22 @@ pub(super) struct StartingNode<'a> {
 impl<'a> StartingNode<'a> {
     /// Creates the cluster's certificates, and each node's folder and cgroups. Returns the nodes in order. Their network
     /// namespaces must exist.
-    pub(super) fn prepare(env_dir: &Place, groups: &EnvironmentCgroups, plan: &'a Plan) -> Result<Vec<Self>> {
+    pub(super) fn prepare(
+        env_dir: &EnvironmentDir,
+        groups: &EnvironmentCgroups,
+        plan: &'a Plan,
+    ) -> Result<Vec<Self>> {
         let pki = env_dir.cluster(&plan.name).join("pki");
         certificates(&pki, plan)?;
         plan.nodes().map(|node| Self::make(env_dir, groups, node, &pki)).collect()
     }
 
-    fn make(env_dir: &Place, groups: &EnvironmentCgroups, plan: NodePlan<'a>, pki: &Path) -> Result<Self> {
+    fn make(
+        env_dir: &EnvironmentDir,
+        groups: &EnvironmentCgroups,
+        plan: NodePlan<'a>,
+        pki: &Path,
+    ) -> Result<Self> {
         let state = env_dir.node(plan);
         for name in ["logs", "daemons", "cni", "etcd", "plugins", "volumes"] {
             std::fs::create_dir_all(state.join(name)).with_context(|| format!("can not make {name}"))?;

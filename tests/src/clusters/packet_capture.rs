@@ -23,14 +23,14 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if the capture or the action fails.
-    pub async fn overheard(
+    pub async fn capture_plaintext(
         &self,
         texts: &[&str],
         action: impl AsyncFnOnce() -> Result<()>,
     ) -> Result<BTreeSet<String>> {
         // Create the socket on a separate thread that enters the clusters' network namespace. The socket stays in that
         // namespace.
-        let socket = std::thread::scope(|scope| scope.spawn(|| self.tap()).join());
+        let socket = std::thread::scope(|scope| scope.spawn(|| self.open_packet_socket()).join());
         let socket = socket.map_err(|_| anyhow!("it panicked"))??;
         let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
         let over = StopOnDrop::default();
@@ -43,7 +43,7 @@ impl Environment {
     }
 
     /// Opens a packet socket that receives a copy of every frame between the clusters.
-    fn tap(&self) -> Result<OwnedFd> {
+    fn open_packet_socket(&self) -> Result<OwnedFd> {
         self.enter()?;
         let made = || {
             let flags = SocketFlags::CLOEXEC;

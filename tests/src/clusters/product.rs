@@ -179,7 +179,7 @@ impl Environment {
     /// # Errors
     /// Fails if the Secret exists.
     pub async fn secret(&self, cluster: &str, name: &str, token: &str) -> Result<()> {
-        let file = self.place.cluster(cluster).join(name);
+        let file = self.state_dir.cluster(cluster).join(name);
         write_secret(&file, token)?;
         let from = format!("--from-file=token={}", file.display());
         let args = ["--namespace", NAMESPACE, "create", "secret", "generic", name, from.as_str()];
@@ -244,7 +244,7 @@ impl Environment {
         values: &Value,
         product: &Product,
     ) -> Result<()> {
-        let own = self.place.cluster(&plan.name).join(format!("{chart}.json"));
+        let own = self.state_dir.cluster(&plan.name).join(format!("{chart}.json"));
         std::fs::write(&own, format!("{values:#}")).context("can not write the values")?;
         let mut args = vec![verb.to_owned(), chart.to_owned(), product.chart(chart), NO_OPENAPI.to_owned()];
         for file in std::iter::once(own.as_path()).chain(product.files(chart)) {

@@ -1,7 +1,7 @@
 //! Runs a test with its own clusters, and removes them whether it passes or fails.
 
 use super::layout::{Plan, Topology, plan};
-use super::{Environment, Place, down};
+use super::{Environment, EnvironmentDir, down};
 use crate::{alone, beside_others, skip, tools};
 use anyhow::Result;
 use std::sync::{Mutex, PoisonError};
@@ -25,9 +25,9 @@ static CLUSTERS_LOCK: Mutex<()> = Mutex::new(());
 ///
 /// # Panics
 /// Panics if the test fails.
-pub fn in_clusters(name: &str, test: impl AsyncFnOnce(Place) -> Result<()>) {
+pub fn in_clusters(name: &str, test: impl AsyncFnOnce(EnvironmentDir) -> Result<()>) {
     if can_run(name) {
-        beside_no_clusters(async || with_place(test).await);
+        beside_no_clusters(async || with_state_dir(test).await);
     }
 }
 
@@ -44,9 +44,9 @@ pub fn beside_no_clusters(test: impl AsyncFnOnce() -> Result<()>) {
 ///
 /// # Panics
 /// Panics if the test fails.
-pub fn in_clusters_alone(name: &str, test: impl AsyncFnOnce(Place) -> Result<()>) {
+pub fn in_clusters_alone(name: &str, test: impl AsyncFnOnce(EnvironmentDir) -> Result<()>) {
     if can_run(name) {
-        alone(async || with_place(test).await);
+        alone(async || with_state_dir(test).await);
     }
 }
 
@@ -63,9 +63,9 @@ fn can_run(name: &str) -> bool {
     reason.is_none()
 }
 
-async fn with_place(test: impl AsyncFnOnce(Place) -> Result<()>) -> Result<()> {
+async fn with_state_dir(test: impl AsyncFnOnce(EnvironmentDir) -> Result<()>) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let env_dir = Place::at(&folder.path().join("clusters"))?;
+    let env_dir = EnvironmentDir::at(&folder.path().join("clusters"))?;
     let result = test(env_dir.clone()).await;
     if result.is_err()
         && let Ok(environment) = Environment::running(env_dir.clone())

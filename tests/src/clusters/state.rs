@@ -65,14 +65,14 @@ fn start_time(pid: u32) -> Option<u64> {
 
 /// The state directory of an environment. Environments in different directories are independent.
 #[derive(Debug, Clone)]
-pub struct Place(PathBuf);
+pub struct EnvironmentDir(PathBuf);
 
-impl Place {
+impl EnvironmentDir {
     /// The directory in `SEALANE_CLUSTERS`, or the default.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Place::at`].
-    pub fn usual() -> Result<Self> {
+    /// Fails in the same cases as [`EnvironmentDir::at`].
+    pub fn from_env() -> Result<Self> {
         let folder = std::env::var_os(STATE_ENV_VAR).unwrap_or_else(|| "/var/lib/sealane-clusters".into());
         Self::at(Path::new(&folder))
     }
@@ -90,7 +90,7 @@ impl Place {
         // socket paths.
         let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
         anyhow::ensure!(text.chars().all(plain), "the path {text} may have letters, digits and /-_. only");
-        Ok(Place(folder))
+        Ok(EnvironmentDir(folder))
     }
 
     /// The path of the state directory.
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn two_folders_have_different_groups_and_one_lock_each() {
         let parent = tempfile::tempdir().unwrap();
-        let folders = ["a", "b"].map(|name| Place(parent.path().join(name)));
+        let folders = ["a", "b"].map(|name| EnvironmentDir(parent.path().join(name)));
         assert_ne!(folders[0].group(), folders[1].group());
         assert!(!folders[0].is_locked().unwrap(), "there is no lock yet");
         let lock = folders[0].lock().unwrap();
@@ -238,7 +238,8 @@ mod tests {
 
     #[test]
     fn trailing_slash_names_the_same_directory() {
-        let groups = ["/x/clusters", "/x/clusters/"].map(|path| Place::at(Path::new(path)).unwrap().group());
+        let groups =
+            ["/x/clusters", "/x/clusters/"].map(|path| EnvironmentDir::at(Path::new(path)).unwrap().group());
         assert_eq!(groups[0], groups[1]);
     }
 
@@ -246,7 +247,7 @@ mod tests {
     fn a_folder_of_somebody_else_is_refused_and_left_as_it_is() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("diary"), "mine").unwrap();
-        let refused = Place(folder.path().to_owned()).lock().unwrap_err().to_string();
+        let refused = EnvironmentDir(folder.path().to_owned()).lock().unwrap_err().to_string();
         assert!(refused.contains("is not of test clusters"), "{refused}");
         let left: Vec<_> =
             std::fs::read_dir(folder.path()).unwrap().map(|e| e.unwrap().file_name()).collect();

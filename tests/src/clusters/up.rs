@@ -7,7 +7,7 @@ use super::layout::Plan;
 use super::netns;
 use super::node::StartingNode;
 use super::progress::ProgressLog;
-use super::state::{EnvironmentRecord, Place, RunningCluster};
+use super::state::{EnvironmentDir, EnvironmentRecord, RunningCluster};
 use super::{Product, dns, product, tools, volumes};
 use crate::kubernetes::kubeconfig::{self, KubeconfigEntry};
 use anyhow::{Context, Result};
@@ -34,7 +34,7 @@ pub const READY_JSONPATH: &str = r#"jsonpath={.status.conditions[?(@.type=="Read
 /// The clusters to start, and their state directory.
 #[derive(Clone, Copy)]
 pub(super) struct StartRequest<'a> {
-    pub(super) place: &'a Place,
+    pub(super) state_dir: &'a EnvironmentDir,
     pub(super) groups: &'a EnvironmentCgroups,
     pub(super) plans: &'a [Plan],
     /// The Sealane build that supplies the image and CRDs. `None` for clusters without Sealane.
@@ -44,7 +44,7 @@ pub(super) struct StartRequest<'a> {
 
 /// Builds the tools and starts the clusters, until nodes and DNS are ready.
 pub(super) async fn up(order: &StartRequest<'_>) -> Result<EnvironmentRecord> {
-    let StartRequest { place, plans, product, progress, .. } = *order;
+    let StartRequest { state_dir, plans, product, progress, .. } = *order;
     // Installing Sealane also needs Helm.
     let needed: &[_] = if product.is_some() { &tools::ALL } else { &TOOLS };
     tools::ready(needed).await?;
@@ -55,28 +55,28 @@ pub(super) async fn up(order: &StartRequest<'_>) -> Result<EnvironmentRecord> {
     };
     archives.extend(own.iter().map(|archive| archive.path().to_owned()));
     progress.log("tools and images are there");
-    netns::hub(place).await?;
+    netns::hub(state_dir).await?;
     for node in plans.iter().flat_map(Plan::nodes) {
-        std::fs::create_dir_all(place.node(node)).context("no folder for the node")?;
-        netns::node(place, node).await?;
+        std::fs::create_dir_all(state_dir.node(node)).context("no folder for the node")?;
+        netns::node(state_dir, node).await?;
     }
-    netns::routes(place, plans).await?;
+    netns::routes(state_dir, plans).await?;
     progress.log("networks are there");
     let clusters = try_join_all(plans.iter().map(|plan| cluster(order, plan, &archives))).await?;
     let record = EnvironmentRecord { clusters };
-    merge(place, plans)?;
-    place.write(&record)?;
-    progress.log(&format!("the clusters are ready: {}", place.kubeconfig().display()));
+    merge(state_dir, plans)?;
+    state_dir.write(&record)?;
+    progress.log(&format!("the clusters are ready: {}", state_dir.kubeconfig().display()));
     Ok(record)
 }
 
 async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) -> Result<RunningCluster> {
-    let StartRequest { place, groups, product, progress, .. } = *order;
+    let StartRequest { state_dir, groups, product, progress, .. } = *order;
     let say = |what: &str| progress.log(&format!("{}: {what}", plan.name));
-    let mut nodes = StartingNode::prepare(place, groups, plan)?;
+    let mut nodes = StartingNode::prepare(state_dir, groups, plan)?;
     let inits = try_join_all(nodes.iter_mut().map(StartingNode::boot)).await?;
     say("containerd answers");
-    let hub = place.hub();
+    let hub = state_dir.hub();
     let import = async |init| {
         for archive in archives {
             images::import(init, archive).await?;
@@ -87,7 +87,7 @@ async fn cluster(order: &StartRequest<'_>, plan: &Plan, archives: &[PathBuf]) ->
     tokio::try_join!(first.start_api_server(&hub), try_join_all(inits.iter().copied().map(import)))?;
     say("the API server is ready, images are imported");
     let kubectl = tools::KUBECTL.ready().await?;
-    let state = place.cluster(&plan.name);
+    let state = state_dir.cluster(&plan.name);
     first.start_controllers().await?;
     volumes::serve(first, &state, plan, &kubectl)?;
     for node in &mut nodes {
@@ -136,7 +136,7 @@ fn objects(plan: &Plan) -> Value {
 }
 
 /// Writes one kubeconfig with a context for each cluster. The first cluster is the current context.
-fn merge(env_dir: &Place, plans: &[Plan]) -> Result<()> {
+fn merge(env_dir: &EnvironmentDir, plans: &[Plan]) -> Result<()> {
     let folders: Vec<PathBuf> = plans.iter().map(|plan| env_dir.cluster(&plan.name).join("pki")).collect();
     let access = plans.iter().zip(&folders).map(|(plan, pki)| KubeconfigEntry {
         name: &plan.name,

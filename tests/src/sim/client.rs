@@ -69,13 +69,13 @@ pub(super) struct SimAgent {
     session: Option<(SessionId, u64)>,
     opened: u64,
     resync: bool,
-    pub(super) wants: DesiredCatalog,
+    pub(super) desired: DesiredCatalog,
     stamp: u64,
 }
 
 #[derive(Debug)]
 pub(super) enum ClientRole {
-    SimAgent(SimAgent),
+    Agent(SimAgent),
     /// Holds the tokens whose creation was acknowledged.
     Admin(BTreeSet<Hash>),
     Reader,
@@ -97,13 +97,13 @@ pub(super) struct SimClient {
 /// Creates all clients.
 pub(super) fn all(random: &mut SimRng) -> Vec<SimClient> {
     let agents = (1..).zip(genesis::CLUSTERS).map(|(id, name)| {
-        ClientRole::SimAgent(SimAgent {
+        ClientRole::Agent(SimAgent {
             cluster: ClusterId(id),
             name,
             session: None,
             opened: 0,
             resync: false,
-            wants: DesiredCatalog::new(),
+            desired: DesiredCatalog::new(),
             stamp: 0,
         })
     });
@@ -123,7 +123,7 @@ impl SimClient {
     /// Starts a new request.
     pub(super) fn begin(&mut self, now: u64) -> anyhow::Result<()> {
         let body = match &mut self.role {
-            ClientRole::SimAgent(agent) => agent.next(&mut self.random)?,
+            ClientRole::Agent(agent) => agent.next(&mut self.random)?,
             ClientRole::Admin(_) => {
                 let bytes = self.random.bytes16();
                 let unique = bytes.first_chunk().context("sixteen bytes hold ten")?;
@@ -172,11 +172,11 @@ impl SimClient {
 impl ClientRole {
     fn on_applied(&mut self, pending: &PendingClientRequest, index: u64, reply: &Reply) -> ClientReaction {
         match (self, pending.op, reply) {
-            (ClientRole::SimAgent(agent), ClientOp::Open(session), Reply::Session(Ok(()))) => {
+            (ClientRole::Agent(agent), ClientOp::Open(session), Reply::Session(Ok(()))) => {
                 (agent.session, agent.resync) = (Some((session, 0)), true);
                 ClientReaction::Done(index)
             }
-            (ClientRole::SimAgent(agent), ClientOp::Write(session, sequence), Reply::Catalog(result)) => {
+            (ClientRole::Agent(agent), ClientOp::Write(session, sequence), Reply::Catalog(result)) => {
                 match result {
                     Ok(result) if result.refused.is_empty() => {
                         (agent.session, agent.resync) = (Some((session, sequence)), false);
@@ -237,7 +237,7 @@ impl SimAgent {
     /// The changes that publish the whole catalog, as at the start of a session.
     fn all(&self) -> Vec<CatalogChange> {
         let mut changes = Vec::new();
-        for (service, (created, endpoints)) in &self.wants {
+        for (service, (created, endpoints)) in &self.desired {
             let (ids, service) = (endpoints.keys().cloned().collect(), service.clone());
             changes
                 .push(CatalogChange::PutExport { service: service.clone(), export: Self::export(*created) });
@@ -245,7 +245,7 @@ impl SimAgent {
             let endpoints = endpoints.values().cloned().collect();
             changes.push(CatalogChange::PutEndpoints { service, endpoints });
         }
-        changes.push(CatalogChange::Synced { services: self.wants.keys().cloned().collect() });
+        changes.push(CatalogChange::Synced { services: self.desired.keys().cloned().collect() });
         changes
     }
 
@@ -253,13 +253,13 @@ impl SimAgent {
         let service = ServiceKey::parse(random.pick(&SERVICES))?;
         self.stamp += 1;
         let stamp = Millis(self.stamp);
-        let Some((created, endpoints)) = self.wants.get_mut(&service) else {
-            self.wants.insert(service.clone(), (stamp, BTreeMap::new()));
+        let Some((created, endpoints)) = self.desired.get_mut(&service) else {
+            self.desired.insert(service.clone(), (stamp, BTreeMap::new()));
             return Ok(CatalogChange::PutExport { service, export: Self::export(stamp) });
         };
         Ok(match random.below(10) {
             0 => {
-                self.wants.remove(&service);
+                self.desired.remove(&service);
                 CatalogChange::RemoveExport { service }
             }
             1 | 2 => {

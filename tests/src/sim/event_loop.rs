@@ -214,7 +214,7 @@ impl Simulation {
 
     fn start(&mut self, id: u64) {
         let (now, seed) = (self.instant(), self.random.next());
-        let Some(server) = self.servers.get_mut(&id).filter(|s| s.station.is_none()) else { return };
+        let Some(server) = self.servers.get_mut(&id).filter(|s| s.replica.is_none()) else { return };
         match server.start(now, seed, &self.profile, self.fault) {
             Ok(StartInfo { index, from_snapshot }) => {
                 let from = if from_snapshot { "a snapshot" } else { "its image" };
@@ -230,7 +230,7 @@ impl Simulation {
     /// Schedules the next round of a server's driver loop as early as possible.
     fn schedule_round(&mut self, id: u64) {
         let now = self.now;
-        let Some(server) = self.servers.get_mut(&id).filter(|s| s.station.is_some()) else { return };
+        let Some(server) = self.servers.get_mut(&id).filter(|s| s.replica.is_some()) else { return };
         let at = now.max(server.paused_until).max(server.busy_until);
         if server.wake_at.is_none_or(|due| at < due) {
             server.wake_at = Some(at);
@@ -266,7 +266,7 @@ impl Simulation {
         server.busy_until = now + cost;
         let (noted, sent, server_reply) = (server.journal.take(), server.outbox.take(), server.answers());
         let jobs = server.disk.take_jobs();
-        let state = server.station.as_ref().map(|station| station.state().0);
+        let state = server.replica.as_ref().map(|station| station.state().0);
         for noted in &noted {
             self.trace.record(&[id, noted.index, noted.term, noted.digest, noted.hash]);
             self.observe(&Observation::Applied { server: id, noted });
@@ -290,7 +290,7 @@ impl Simulation {
     fn next_round(&mut self, id: u64) {
         let (now, base) = (self.now, self.base);
         let Some(server) = self.servers.get_mut(&id) else { return };
-        let Some(station) = &server.station else { return };
+        let Some(station) = &server.replica else { return };
         let status = station.status();
         let seen = (status.is_leader(), status.term, status.leader.map(|l| l.0));
         let due = u64::try_from(station.next_tick().saturating_duration_since(base).as_micros());
@@ -333,7 +333,7 @@ impl Simulation {
     fn message(&mut self, from: u64, to: u64, message: RaftMessage, snapshot: Option<SimSnapshot>) {
         let with_snapshot = snapshot.is_some();
         let Some(server) = self.servers.get_mut(&to) else { return };
-        let accepted = match (&server.station, snapshot) {
+        let accepted = match (&server.replica, snapshot) {
             (None, _) => false,
             (Some(station), Some(snapshot)) => {
                 self.trace.log(
@@ -369,14 +369,14 @@ impl Simulation {
         at: u64,
         report: impl FnOnce(&sealane_federation_consensus::transport::ReplicaLink),
     ) {
-        if let Some(station) = self.servers.get(&at).and_then(|s| s.station.as_ref()) {
+        if let Some(station) = self.servers.get(&at).and_then(|s| s.replica.as_ref()) {
             report(station.link());
             self.schedule_round(at);
         }
     }
 
     fn job(&mut self, id: u64, run: u64, job: BackgroundJob) {
-        let Some(server) = self.servers.get_mut(&id).filter(|s| s.run == run && s.station.is_some()) else {
+        let Some(server) = self.servers.get_mut(&id).filter(|s| s.run == run && s.replica.is_some()) else {
             return;
         };
         server.run_job(job);
@@ -389,7 +389,7 @@ impl Simulation {
     fn end(&mut self) {
         let running = self.servers.values();
         let finals: Vec<FinalState> = running
-            .filter_map(|s| Some(FinalState { server: s.id, state: s.station.as_ref()?.state() }))
+            .filter_map(|s| Some(FinalState { server: s.id, state: s.replica.as_ref()?.state() }))
             .collect();
         for FinalState { server, state } in &finals {
             let hash = super::machine::hash_of(ObservedMachine::records(&state.1));

@@ -72,7 +72,7 @@ impl SimNetwork {
     }
 
     fn delay(&self, random: &mut SimRng) -> u64 {
-        if random.permille(self.conditions.late) {
+        if random.permille(self.conditions.late_permille) {
             random.between(20_000, 1_500_000)
         } else {
             random.exponential(self.conditions.delay)
@@ -86,10 +86,10 @@ impl SimNetwork {
 
     /// Draws the delivery delays of a message between a client and a server.
     pub(super) fn carry_client(&self, random: &mut SimRng) -> DeliveryDelays {
-        if random.permille(self.conditions.lose) {
+        if random.permille(self.conditions.loss_permille) {
             return Vec::new();
         }
-        let copies = if random.permille(self.conditions.repeat) { 2 } else { 1 };
+        let copies = if random.permille(self.conditions.duplicate_permille) { 2 } else { 1 };
         (0..copies).map(|_| self.delay(random)).collect()
     }
 }

@@ -7,11 +7,11 @@ use sealane_federation_consensus::sim::NodeConfig;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NetworkConditions {
     /// Lost messages per thousand.
-    pub(super) lose: u64,
+    pub(super) loss_permille: u64,
     /// Duplicated messages per thousand.
-    pub(super) repeat: u64,
+    pub(super) duplicate_permille: u64,
     /// Messages per thousand that are delayed so long that many later messages overtake them.
-    pub(super) late: u64,
+    pub(super) late_permille: u64,
     /// The mean message delay, in microseconds.
     pub(super) delay: u64,
 }
@@ -19,7 +19,7 @@ pub(super) struct NetworkConditions {
 impl NetworkConditions {
     /// A healthy network.
     pub(super) const HEALTHY: NetworkConditions =
-        NetworkConditions { lose: 0, repeat: 0, late: 0, delay: 500 };
+        NetworkConditions { loss_permille: 0, duplicate_permille: 0, late_permille: 0, delay: 500 };
 }
 
 /// The parameters of one history.
@@ -40,9 +40,9 @@ pub(super) struct FaultProfile {
 impl FaultProfile {
     pub(super) fn draw(random: &mut SimRng) -> Self {
         let conditions = NetworkConditions {
-            lose: random.pick(&[0, 5, 30, 150]),
-            repeat: random.pick(&[0, 10, 100]),
-            late: random.pick(&[0, 5, 40]),
+            loss_permille: random.pick(&[0, 5, 30, 150]),
+            duplicate_permille: random.pick(&[0, 10, 100]),
+            late_permille: random.pick(&[0, 5, 40]),
             delay: random.pick(&[300, 2_000, 15_000]),
         };
         let mut weights = [0; 9];

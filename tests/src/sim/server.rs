@@ -53,7 +53,7 @@ pub(super) struct SimServer {
     /// The number of times that the server's process has started.
     pub(super) run: u64,
     pub(super) disk: SimDisk,
-    pub(super) station: Option<SimReplica<ObservedMachine, SimLog>>,
+    pub(super) replica: Option<SimReplica<ObservedMachine, SimLog>>,
     pub(super) outbox: Outbox,
     pub(super) journal: ApplyJournal,
     pub(super) paused_until: u64,
@@ -80,7 +80,7 @@ impl SimServer {
             id,
             run: 0,
             disk,
-            station: None,
+            replica: None,
             outbox: Outbox::default(),
             journal: ApplyJournal::default(),
             paused_until: 0,
@@ -110,7 +110,7 @@ impl SimServer {
             Err(panic) => return Err(panic_message(panic.as_ref())),
         };
         self.run += 1;
-        self.station = Some(station);
+        self.replica = Some(station);
         self.last_status = (false, 0, None);
         Ok(started)
     }
@@ -191,7 +191,7 @@ impl SimServer {
 
     /// Runs one round of the server's driver loop.
     pub(super) fn step(&mut self, now: Instant) -> RoundOutcome {
-        let Some(station) = &mut self.station else { return RoundOutcome::Completed };
+        let Some(station) = &mut self.replica else { return RoundOutcome::Completed };
         machine::enter(&self.journal);
         let disk = self.disk.clone();
         let mut before =
@@ -213,7 +213,7 @@ impl SimServer {
 
     /// Crashes the process. The disk may lose unsynced data.
     pub(super) fn crash(&mut self, random: &mut SimRng) {
-        self.station = None;
+        self.replica = None;
         self.waiting.clear();
         self.reading.clear();
         self.disk.crash(random);
@@ -222,7 +222,7 @@ impl SimServer {
 
     /// Proposes a client's command. Returns a reply only if the proposal fails immediately.
     pub(super) fn propose(&mut self, ticket: RequestTicket, command: Vec<u8>) -> Option<ServerReply> {
-        match self.station.as_ref()?.propose(command.into()) {
+        match self.replica.as_ref()?.propose(command.into()) {
             Ok(answer) => {
                 self.waiting.push((ticket, answer));
                 None
@@ -233,7 +233,7 @@ impl SimServer {
 
     /// Starts a client's read.
     pub(super) fn read(&mut self, ticket: RequestTicket) {
-        if let Some(Ok(answer)) = self.station.as_ref().map(SimReplica::read) {
+        if let Some(Ok(answer)) = self.replica.as_ref().map(SimReplica::read) {
             self.reading.push((ticket, answer));
         }
     }
@@ -255,7 +255,7 @@ impl SimServer {
             ));
             false
         });
-        let state = self.station.as_ref().map_or(0, |station| station.state().0);
+        let state = self.replica.as_ref().map_or(0, |station| station.state().0);
         self.reading.retain_mut(|(ticket, answer)| {
             replies.push((
                 *ticket,

@@ -308,7 +308,7 @@ fn attributes(attributes: &[SchemaAttribute]) -> Vec<wire::Attribute> {
     let encoded = attributes.iter().map(|attribute| {
         let (kind, nested_type) = match &attribute.shape {
             AttributeType::Plain(kind) => (kind.to_string().into_bytes(), None),
-            AttributeType::NestedSchemaBlock(mode, inner) => {
+            AttributeType::Nested(mode, inner) => {
                 let nesting = nesting(*mode).into();
                 (Vec::new(), Some(wire::Object { attributes: self::attributes(inner), nesting }))
             }

@@ -44,7 +44,7 @@ pub enum AttributeType {
     /// A plain value, with its type in Terraform's JSON notation.
     Plain(Value),
     /// Nested objects with their own attributes.
-    NestedSchemaBlock(NestingMode, Vec<SchemaAttribute>),
+    Nested(NestingMode, Vec<SchemaAttribute>),
 }
 
 /// A nested block of a schema.
@@ -93,7 +93,7 @@ impl SchemaBlock {
             optional: nested.min_items == 0,
             computed: false,
             write_only: false,
-            shape: AttributeType::NestedSchemaBlock(nested.mode, nested.block.flat()),
+            shape: AttributeType::Nested(nested.mode, nested.block.flat()),
         });
         self.attributes.into_iter().chain(nested).collect()
     }
@@ -144,7 +144,7 @@ fn build(
                 block,
             });
         } else if field.optional || field.required {
-            let shape = AttributeType::NestedSchemaBlock(mode, block.flat());
+            let shape = AttributeType::Nested(mode, block.flat());
             built.attributes.push(attribute(source, field, depth, shape));
         } else {
             let shape = AttributeType::Plain(type_of(mode, &block.flat()));
@@ -175,7 +175,7 @@ fn type_of(mode: NestingMode, attributes: &[SchemaAttribute]) -> Value {
     let types = attributes.iter().map(|attribute| {
         let value = match &attribute.shape {
             AttributeType::Plain(value) => value.clone(),
-            AttributeType::NestedSchemaBlock(mode, attributes) => type_of(*mode, attributes),
+            AttributeType::Nested(mode, attributes) => type_of(*mode, attributes),
         };
         (attribute.name.clone(), value)
     });

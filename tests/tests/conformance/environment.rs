@@ -4,8 +4,8 @@ use super::cluster::{ObjectKind, SpecCluster};
 use super::fixture::SpecFixture;
 use anyhow::{Context, Result, anyhow};
 use futures::future::LocalBoxFuture;
-use sealane_tests::clusters::layout::{Plan, Topology, plan, usual, with_workers};
-use sealane_tests::clusters::{self, Environment, Place, Product};
+use sealane_tests::clusters::layout::{Plan, Topology, default_plans, plan, with_workers};
+use sealane_tests::clusters::{self, Environment, EnvironmentDir, Product};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -42,9 +42,9 @@ pub(crate) enum EnvironmentKind {
     #[default]
     Full,
     /// The clusters that `clusters up 2` starts by default, in which users run the official conformance suite.
-    Usual,
+    Standard,
     /// Clusters in separate networks with the same addresses, connected by gateways.
-    Apart,
+    SeparateNetworks,
 }
 
 impl EnvironmentKind {
@@ -52,7 +52,7 @@ impl EnvironmentKind {
     pub(crate) fn running() -> Result<Option<Self>> {
         let Some(environment) = running()? else { return Ok(None) };
         let is_flat = environment.plans().all(|plan| plan.topology == Topology::Flat);
-        Ok(Some(if is_flat { EnvironmentKind::Full } else { EnvironmentKind::Apart }))
+        Ok(Some(if is_flat { EnvironmentKind::Full } else { EnvironmentKind::SeparateNetworks }))
     }
 
     fn plans(self) -> Result<Vec<Plan>> {
@@ -61,8 +61,8 @@ impl EnvironmentKind {
             EnvironmentKind::Full => {
                 plan(2, Topology::Flat, &east).and_then(|plans| with_workers(plans, &east))
             }
-            EnvironmentKind::Usual => usual(2, Topology::Flat),
-            EnvironmentKind::Apart => usual(2, Topology::Networks),
+            EnvironmentKind::Standard => default_plans(2, Topology::Flat),
+            EnvironmentKind::SeparateNetworks => default_plans(2, Topology::Networks),
         };
         plans.map_err(anyhow::Error::msg)
     }
@@ -71,7 +71,7 @@ impl EnvironmentKind {
 /// The environment that is already running, if the tests should reuse it.
 fn running() -> Result<Option<Environment>> {
     let folder = std::env::var_os(EXISTING_CLUSTERS_ENV_VAR);
-    folder.map(|folder| Environment::running(Place::at(folder.as_ref())?)).transpose()
+    folder.map(|folder| Environment::running(EnvironmentDir::at(folder.as_ref())?)).transpose()
 }
 
 /// The clusters that the specs run in.
@@ -79,7 +79,7 @@ fn running() -> Result<Option<Environment>> {
 pub(crate) struct ConformanceEnvironment {
     environment: Environment,
     /// The clusters to remove at the end, if this run started them.
-    own: Option<(Place, tempfile::TempDir)>,
+    own: Option<(EnvironmentDir, tempfile::TempDir)>,
 }
 
 impl ConformanceEnvironment {
@@ -90,7 +90,7 @@ impl ConformanceEnvironment {
         }
         let plans = kind.plans()?;
         let folder = tempfile::tempdir().context("no folder for clusters")?;
-        let env_dir = Place::at(&folder.path().join("clusters"))?;
+        let env_dir = EnvironmentDir::at(&folder.path().join("clusters"))?;
         runtime()?.block_on(async {
             let product = Product::of_this_build().await?;
             match Environment::up_with(env_dir.clone(), &plans, &product).await {

@@ -191,7 +191,7 @@ impl<'a> ApplicationClients<'a> {
         Ok(String::from_utf8(output)?)
     }
 
-    async fn long_mail(&self) -> Result<Vec<u8>> {
+    async fn send_long_mail(&self) -> Result<Vec<u8>> {
         let ((address, port), letter) = (self.address_of("mail")?, self.file("letter").display().to_string());
         let url = format!("smtp://{address}:{port}/caller");
         let whom = ["--mail-from", "east@example.org", "--mail-rcpt", "west@example.org"];
@@ -213,7 +213,7 @@ impl<'a> ApplicationClients<'a> {
             let cache = self.cache(&["PING"], None).await? == "PONG\n";
             let sums = self.sum_of("small").await? == sum(b"hello\n").as_bytes();
             self.sql("SELECT 1", None).await?;
-            Ok(web && cache && sums && self.long_mail().await? == b"sent")
+            Ok(web && cache && sums && self.send_long_mail().await? == b"sent")
         })
         .await?;
         Ok(())
@@ -272,7 +272,7 @@ impl<'a> ApplicationClients<'a> {
 
     async fn send_mail(&self) -> Result<()> {
         for _ in 0..MAIL_COUNT {
-            ensure!(self.long_mail().await? == b"sent");
+            ensure!(self.send_long_mail().await? == b"sent");
         }
         let letters = std::fs::read_to_string(self.file("letters"))?.replace('\r', "");
         let (arrived, sent) = (letters.matches("for west@example.org\n").count(), long_mail("\n"));

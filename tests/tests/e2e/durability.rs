@@ -212,7 +212,7 @@ fn power_cut_with_reordered_writes_loses_nothing_acknowledged() {
 /// The durability checks fail on a disk with a broken fsync, which proves that they can detect data loss.
 #[test]
 fn broken_fsync_is_detected_as_data_loss() {
-    for lie in [BrokenFsync::Sync, BrokenFsync::Names] {
+    for lie in [BrokenFsync::Sync, BrokenFsync::Directory] {
         in_lab_with("power", "a_disk_that_lies_about_its_syncs", async |lab, library| {
             let honest = environment(library, UnsyncedDataLoss::All, None);
             let liar = environment(library, UnsyncedDataLoss::All, Some(lie));
@@ -225,7 +225,7 @@ fn broken_fsync_is_detected_as_data_loss() {
             println!("{lie:?}: of {} exports lost: {found:?}", alone.acknowledged().len());
             ensure!(found != Ok(0), "{lie:?}: the lie was not noticed");
             // Without file syncs, this run's data is all lost. Without directory syncs, part of the log is.
-            ensure!(lie == BrokenFsync::Names || found == Ok(alone.acknowledged().len()), "{found:?}");
+            ensure!(lie == BrokenFsync::Directory || found == Ok(alone.acknowledged().len()), "{found:?}");
             Ok(())
         });
     }

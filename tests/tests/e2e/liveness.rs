@@ -194,7 +194,7 @@ fn a_stopped_leader_and_the_silence_of_all_withdraw_nothing() {
         trio.nothing_is_withdrawn(other, &[&trio.east, &trio.edge]).await?;
         stopped.signal(Signal::CONT)?;
         trio.wait_until_healthy().await?;
-        all_fall_silent(trio, other).await?;
+        freeze_all_agents(trio, other).await?;
         trio.west.kill_all();
         let took = trio.is_withdrawn(other, Instant::now()).await?;
         println!("withdrawn {took:?} after SIGKILL");
@@ -202,7 +202,7 @@ fn a_stopped_leader_and_the_silence_of_all_withdraw_nothing() {
     });
 }
 
-async fn all_fall_silent(trio: &LivenessFixture, server: usize) -> Result<()> {
+async fn freeze_all_agents(trio: &LivenessFixture, server: usize) -> Result<()> {
     let client = trio.federation.client_of(server)?;
     let signal = |signal| {
         let agents = [&trio.east, &trio.edge, &trio.west].map(|site| site.agent.as_ref());

@@ -184,7 +184,7 @@ fn agents_and_contexts_learn_of_added_servers() {
 }
 
 /// Makes a server write to the raft log. Every command advances the federation's time, even a refused one.
-async fn moves_the_time(federation: &LocalFederation, at: usize) -> Result<()> {
+async fn advance_federation_time(federation: &LocalFederation, at: usize) -> Result<()> {
     let mut context = Context::load(&federation.context)?;
     context.keep_only(&federation.servers[at].grpc.to_string())?;
     let request = RemoveClusterRequest { key: admin::idempotency_key()?, name: "nobody".to_owned() };
@@ -216,7 +216,7 @@ fn a_clock_that_is_ahead_from_the_start_ends_no_join_token() {
         federation.environment = Vec::new();
         federation.start_all().await?;
         federation.wait_for_voters(3).await?;
-        moves_the_time(&federation, 0).await?;
+        advance_federation_time(&federation, 0).await?;
         joins(lab, &open).await
     });
 }
@@ -237,7 +237,7 @@ fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
         federation.start(wrong).await?;
         federation.wait_for_voters(3).await?;
         federation.servers[wrong].process.as_ref().context("no process")?.signal(Signal::USR1)?;
-        moves_the_time(&federation, wrong).await?;
+        advance_federation_time(&federation, wrong).await?;
         LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
         joins(lab, &open).await?;
         // The servers compare their clocks periodically.

@@ -32,7 +32,7 @@ fn sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_whi
             tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::First)).await??.binary;
         let (world, mut gateways) = SessionFixture::start(lab, released).await?;
         versions::work_together(&world, &gateways).await.context("proxies of both versions")?;
-        toggle::and_on_again(&world).await.context("the annotation sealane.dev/sessions")?;
+        toggle::toggle_off_and_on(&world).await.context("the annotation sealane.dev/sessions")?;
         churn::fails_no_request(&world, &mut gateways).await.context("while all changes")
     });
 }

@@ -5,7 +5,7 @@ use sealane_demo::harness::wait;
 use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use serde_json::{Value, json};
 
-async fn asked(pair: &ClusterPair) -> Result<Value> {
+async fn upgrade_check(pair: &ClusterPair) -> Result<Value> {
     let output = pair.federation.sealane(&["upgrade", "--check", "--output", "json"]).await?;
     Ok(serde_json::from_str(&output)?)
 }
@@ -33,14 +33,14 @@ fn upgrade_check_lists_versions_and_warns_of_an_unresponsive_server() {
             "warnings": [],
         });
         wait::until_true("everybody has said which version runs", WAIT_TIMEOUT, async || {
-            let plan = asked(&pair).await?;
+            let plan = upgrade_check(&pair).await?;
             ensure!(plan == expected, "{plan}");
             Ok(true)
         })
         .await?;
         pair.federation.kill(2);
         wait::until_true("the lost server is named, and nothing else", WAIT_TIMEOUT, async || {
-            let plan = asked(&pair).await?;
+            let plan = upgrade_check(&pair).await?;
             let warnings = plan["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
             let named: Vec<&str> = warnings.collect();
             ensure!(

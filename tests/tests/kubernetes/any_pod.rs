@@ -59,9 +59,9 @@ fn any_pod_calls_services_of_another_network() {
                 policies::a_policy_is_tried_and_then_holds(environment).await?;
                 maintenance::pods_start_without_a_sidecar_while_nobody_answers_the_webhook(environment).await
             },
-            probes::probes_tell_the_living_from_the_dead(environment),
-            maintenance::a_root_is_exchanged(environment, "east"),
-            maintenance::a_root_is_exchanged(environment, "west"),
+            probes::probes_detect_a_dead_application(environment),
+            maintenance::rotate_root(environment, "east"),
+            maintenance::rotate_root(environment, "west"),
         )?;
         load.assert_no_failures("certificates were renewed, roots were exchanged and the webhook was away")
             .await?;

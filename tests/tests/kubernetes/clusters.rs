@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::wait::{until, until_true};
 use sealane_tests::clusters::layout::{Topology, plan, with_workers};
-use sealane_tests::clusters::{self, Environment, Place, beside_no_clusters, shop};
+use sealane_tests::clusters::{self, Environment, EnvironmentDir, beside_no_clusters, shop};
 use sealane_tests::{WAIT_TIMEOUT, skip, tools};
 use serde_json::json;
 
@@ -27,7 +27,7 @@ fn pods_of_two_clusters_reach_each_other_and_leave_nothing_behind() {
     }
     beside_no_clusters(async || {
         let folder = tempfile::tempdir()?;
-        let env_dir = Place::at(&folder.path().join("clusters"))?;
+        let env_dir = EnvironmentDir::at(&folder.path().join("clusters"))?;
         let before = HostState::capture()?;
         let east = ["east".to_owned()];
         let plans = plan(2, Topology::Flat, &east).and_then(|plans| with_workers(plans, &east));
@@ -94,7 +94,8 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
                     .await?;
             ensure!(nodes == "node/east", "{nodes}");
             // The command has verified the network isolation itself, with pods that are still running.
-            let there = Environment::running(Place::at(&env_dir)?)?.shell("west", "echo here").await?;
+            let there =
+                Environment::running(EnvironmentDir::at(&env_dir)?)?.shell("west", "echo here").await?;
             ensure!(there.trim() == "here", "{there:?}");
             Ok(())
         };
@@ -169,7 +170,7 @@ async fn worker(environment: &Environment) -> Result<()> {
 }
 
 /// A dead node is reported by name, and the other cluster stays usable.
-async fn lose(environment: &Environment, env_dir: &Place) -> Result<()> {
+async fn lose(environment: &Environment, env_dir: &EnvironmentDir) -> Result<()> {
     ensure!(Environment::existing(env_dir.clone())?.dead_nodes().count() == 0, "a cluster is lost");
     environment.signal_program("west", "containerd", Signal::KILL)?;
     let (left, _) = until("west is lost", WAIT_TIMEOUT, async || {

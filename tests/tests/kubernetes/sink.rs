@@ -121,7 +121,7 @@ impl SinkFixture {
             federation: FederationId([7; 16]),
             namespace: "default".to_owned(),
             replica: "agent-0".to_owned(),
-            marks: self.marks.clone(),
+            extra_metadata: self.marks.clone(),
             cached_view: watch::Sender::new(Arc::new(CachedView::empty())).subscribe(),
             common: self.common.subscribe(),
             refused: watch::Sender::default().subscribe(),

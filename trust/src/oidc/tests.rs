@@ -166,7 +166,7 @@ fn issuer_subject_and_audience_must_match_exactly() {
     let other = "system:serviceaccount:shop:cart".to_owned();
     let subject = JwtError::Subject { found: other.clone(), wanted: SUBJECT.to_owned() };
     assert_eq!(error_for(&json!({"sub": other}), ISSUED_AT), subject);
-    let audience = |found: &[&str]| JwtError::JwtAudience {
+    let audience = |found: &[&str]| JwtError::Audience {
         found: found.iter().map(|s| (*s).to_owned()).collect(),
         wanted: AUDIENCE.to_owned(),
     };

@@ -53,7 +53,7 @@ pub enum JwtError {
     },
     /// The `aud` claim is not exactly the expected audience.
     #[error("the token's audience is {found:?}; it must be the federation's id, {wanted}, and nothing else")]
-    JwtAudience {
+    Audience {
         /// The token's audiences.
         found: Vec<String>,
         /// The expected audience.
@@ -245,7 +245,7 @@ impl JwtPayload {
         };
         if audience != [expected.audience] {
             let found = audience.iter().take(8).map(|one| truncate_claim(one)).collect();
-            return Err(JwtError::JwtAudience { found, wanted: expected.audience.to_owned() });
+            return Err(JwtError::Audience { found, wanted: expected.audience.to_owned() });
         }
         self.check_times(expected.now)?;
         Ok(VerifiedClaims { expires: millis(self.exp), id: self.jti.as_deref().map(truncate_claim) })

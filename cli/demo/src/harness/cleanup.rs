@@ -13,7 +13,7 @@ pub struct CleanupGuard {
     child: Child,
     // The child's standard input. The kernel closes this pipe when this process dies for any reason, which starts the
     // cleanup.
-    lifeline: Option<ChildStdin>,
+    stdin_pipe: Option<ChildStdin>,
 }
 
 impl CleanupGuard {
@@ -34,14 +34,14 @@ impl CleanupGuard {
             .with_context(|| {
                 format!("cannot start {} to remove the directory at the end", binary.display())
             })?;
-        let lifeline = child.stdin.take();
-        Ok(CleanupGuard { child, lifeline })
+        let stdin_pipe = child.stdin.take();
+        Ok(CleanupGuard { child, stdin_pipe })
     }
 }
 
 impl Drop for CleanupGuard {
     fn drop(&mut self) {
-        drop(self.lifeline.take());
+        drop(self.stdin_pipe.take());
         let _ = self.child.wait();
     }
 }

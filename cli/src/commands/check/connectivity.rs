@@ -71,7 +71,7 @@ pub(super) async fn run(
     };
     let ok = called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty();
     causes.retain(|cause| {
-        args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str()) && (!ok || cause.misleads())
+        args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str()) && (!ok || cause.can_misroute())
     });
     let report = TestCallReport {
         ok,

@@ -186,7 +186,7 @@ impl CaRoots {
 
     /// The roots with which the agent verifies its proxies. Includes a withdrawn root, since proxies may renew an expired
     /// certificate.
-    pub(super) fn members(&self) -> Vec<CertificateDer<'static>> {
+    pub(super) fn proxy_roots(&self) -> Vec<CertificateDer<'static>> {
         self.with(self.previous.as_ref())
     }
 
@@ -225,7 +225,7 @@ impl CaRoots {
     ///
     /// # Errors
     /// Fails if the root cannot be generated or cross-signed.
-    pub fn replaced(
+    pub fn rotate(
         &self,
         external_ca: Option<CertificateAuthority>,
         now: Millis,
@@ -260,7 +260,7 @@ impl CaRoots {
     ///
     /// # Errors
     /// Fails if the root cannot be generated.
-    pub fn dropped(
+    pub fn rotate_and_distrust(
         &self,
         external_ca: Option<CertificateAuthority>,
         now: Millis,
@@ -290,7 +290,7 @@ impl CaRoots {
 
     /// Removes the previous root from the published bundle.
     #[must_use]
-    pub fn withdrawn(&self, now: Millis) -> Self {
+    pub fn withdraw_previous(&self, now: Millis) -> Self {
         let previous = self
             .previous
             .clone()
@@ -300,7 +300,7 @@ impl CaRoots {
 
     /// Deletes the previous root.
     #[must_use]
-    pub fn forgotten(&self) -> Self {
+    pub fn delete_previous(&self) -> Self {
         CaRoots { previous: None, ..self.changed() }
     }
 
@@ -321,7 +321,7 @@ impl CaRoots {
     }
 
     /// The signing root's certificate and key in PEM, the only format that older versions read.
-    pub(crate) fn pair(&self) -> (String, Zeroizing<String>) {
+    pub(crate) fn pem_pair(&self) -> (String, Zeroizing<String>) {
         (self.authority.chain_pem(), self.authority.key().to_pem())
     }
 

@@ -19,7 +19,7 @@ pub enum JoinCredential {
     /// A single-use join token.
     Token(JoinToken),
     /// Projected ServiceAccount tokens from the cluster's own issuer.
-    ProjectedTokenConfig(ProjectedTokenConfig),
+    ProjectedToken(ProjectedTokenConfig),
 }
 
 /// The settings for joining with projected tokens: the values that `sealane cluster add` printed, and the token file.
@@ -45,7 +45,7 @@ impl JoinCredential {
     pub fn federation(&self) -> FederationId {
         match self {
             JoinCredential::Token(token) => token.federation,
-            JoinCredential::ProjectedTokenConfig(projected) => projected.federation,
+            JoinCredential::ProjectedToken(projected) => projected.federation,
         }
     }
 
@@ -54,7 +54,7 @@ impl JoinCredential {
     pub fn cluster(&self) -> Option<&ClusterName> {
         match self {
             JoinCredential::Token(_) => None,
-            JoinCredential::ProjectedTokenConfig(projected) => Some(&projected.cluster),
+            JoinCredential::ProjectedToken(projected) => Some(&projected.cluster),
         }
     }
 
@@ -63,21 +63,21 @@ impl JoinCredential {
     pub fn secret_hash(&self) -> Option<[u8; 32]> {
         match self {
             JoinCredential::Token(token) => Some(token.secret_hash()),
-            JoinCredential::ProjectedTokenConfig(_) => None,
+            JoinCredential::ProjectedToken(_) => None,
         }
     }
 
     pub(super) fn root(&self) -> RootHash {
         match self {
             JoinCredential::Token(token) => token.root_hash,
-            JoinCredential::ProjectedTokenConfig(projected) => projected.root,
+            JoinCredential::ProjectedToken(projected) => projected.root,
         }
     }
 
     pub(super) fn servers(&self) -> &[String] {
         match self {
             JoinCredential::Token(token) => &token.endpoints,
-            JoinCredential::ProjectedTokenConfig(projected) => &projected.servers,
+            JoinCredential::ProjectedToken(projected) => &projected.servers,
         }
     }
 
@@ -88,7 +88,7 @@ impl JoinCredential {
             JoinCredential::Token(token) => {
                 wire::JoinRequest { secret: token.secret().to_vec(), csr, projected: None }
             }
-            JoinCredential::ProjectedTokenConfig(projected) => {
+            JoinCredential::ProjectedToken(projected) => {
                 let projected = Some(projected.read_token()?);
                 wire::JoinRequest { secret: Vec::new(), csr, projected }
             }
@@ -101,7 +101,7 @@ impl JoinCredential {
     pub fn is_retryable(&self, error: &EnrollError) -> bool {
         match self {
             JoinCredential::Token(_) => error.is_transient(),
-            JoinCredential::ProjectedTokenConfig(_) => {
+            JoinCredential::ProjectedToken(_) => {
                 matches!(error, EnrollError::Call(_) | EnrollError::File(_)) || error.is_transient()
             }
         }
@@ -137,7 +137,7 @@ mod tests {
             servers: vec!["127.0.0.1:7443".to_owned()],
             uid: Some("u-1".parse().unwrap()),
         };
-        let ticket = JoinCredential::ProjectedTokenConfig(projected.clone());
+        let ticket = JoinCredential::ProjectedToken(projected.clone());
         let absent = projected.read_token().unwrap_err();
         assert!(matches!(absent, EnrollError::File(_)) && ticket.is_retryable(&absent));
         for text in ["one", "two\n"] {
@@ -165,7 +165,7 @@ mod tests {
         let (file, cluster) = (PathBuf::from("t"), "east".parse().unwrap());
         let projected =
             ProjectedTokenConfig { file, cluster, federation, root: RootHash([8; 32]), servers, uid: None };
-        let ticket = JoinCredential::ProjectedTokenConfig(projected);
+        let ticket = JoinCredential::ProjectedToken(projected);
         assert!(ticket.is_retryable(&refused));
         assert!(!ticket.is_retryable(&EnrollError::Reply("it comes from another federation".to_owned())));
     }

@@ -273,7 +273,7 @@ impl CredentialRenewer {
             None => PrivateKey::generate()?,
         };
         let key = join_key.insert(key);
-        let credentials = request_join(&JoinCredential::ProjectedTokenConfig(projected), key).await?;
+        let credentials = request_join(&JoinCredential::ProjectedToken(projected), key).await?;
         tracing::info!(cluster = %credentials.membership.cluster, id = %credentials.membership.cluster_id, "rejoined the federation");
         Ok(credentials)
     }

@@ -338,7 +338,7 @@ fn put_roots(contents: &mut KeyStoreSecretData, next: &CaRoots) -> Result<bool, 
     if before + 1 != next.edition() {
         return Ok(false);
     }
-    let (certificate, key) = next.pair();
+    let (certificate, key) = next.pem_pair();
     contents.insert(CLUSTER_ROOTS_ENTRY.to_owned(), ByteString(next.to_json().to_vec()));
     contents.insert(CA_KEY.to_owned(), ByteString(key.as_bytes().to_vec()));
     contents.insert(CA_CERTIFICATE.to_owned(), ByteString(certificate.into_bytes()));
@@ -436,8 +436,8 @@ mod tests {
         let mut contents = KeyStoreSecretData::new();
         add_ca(&mut contents, || ClusterCa::generate(&east, None)).unwrap();
         let first = ca(&contents, &east).unwrap();
-        let second = first.roots().replaced(None, now, Duration::ZERO, Duration::ZERO).unwrap();
-        let other = first.roots().replaced(None, now, Duration::ZERO, Duration::ZERO).unwrap();
+        let second = first.roots().rotate(None, now, Duration::ZERO, Duration::ZERO).unwrap();
+        let other = first.roots().rotate(None, now, Duration::ZERO, Duration::ZERO).unwrap();
         assert!(put_roots(&mut contents, &second).unwrap());
         assert!(!put_roots(&mut contents, &other).unwrap(), "another replica was faster");
         let found = ca(&contents, &east).unwrap();
@@ -465,7 +465,7 @@ mod tests {
                 "another replica has nothing to write"
             );
             let noted = ca(&contents, &east).unwrap().roots();
-            let next = noted.replaced(None, now, hour, Duration::ZERO).unwrap();
+            let next = noted.rotate(None, now, hour, Duration::ZERO).unwrap();
             assert!(put_roots(&mut contents, &next).unwrap());
             let Some(PreviousRootState::Trusted(until)) =
                 ca(&contents, &east).unwrap().roots().previous_state()

@@ -192,7 +192,7 @@ impl RootRotator {
                 (roots.next_edition(), vec![EXTERNAL_CA_MESSAGE.to_owned()])
             }
             RotationStep::Replace => {
-                let next = roots.replaced(offered, now, self.svid_ttl, lag)?;
+                let next = roots.rotate(offered, now, self.svid_ttl, lag)?;
                 let messages = vec![format!(
                     "this cluster has a new root certificate. {}",
                     describe_previous_trust(&next)
@@ -206,12 +206,12 @@ impl RootRotator {
                 );
                 (roots.next_edition(), vec![messages])
             }
-            RotationStep::Drop => (roots.dropped(offered, now, self.svid_ttl)?, self.cut_off()),
+            RotationStep::Drop => (roots.rotate_and_distrust(offered, now, self.svid_ttl)?, self.cut_off()),
             RotationStep::Withdraw => {
                 tracing::info!("the previous root certificate of this cluster is no longer trusted");
-                (roots.withdrawn(now), Vec::new())
+                (roots.withdraw_previous(now), Vec::new())
             }
-            RotationStep::Forget => (roots.forgotten(), Vec::new()),
+            RotationStep::Forget => (roots.delete_previous(), Vec::new()),
         };
         for sentence in &messages {
             tracing::warn!("{sentence}");

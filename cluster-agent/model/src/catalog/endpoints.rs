@@ -82,7 +82,7 @@ pub(super) fn join(
                 endpoint.inbound_port = None;
             }
             endpoint.stray =
-                !is_of_pod(slice_endpoint.address, key, pod) && !own.allows(slice_endpoint.address);
+                !is_pod_address(slice_endpoint.address, key, pod) && !own.allows(slice_endpoint.address);
             let node = node_name(slice_endpoint, pod).cloned();
             // The pod's namespace decides its access policies, whatever service it backs.
             let namespace = pod.map_or(&key.namespace, |(pod, _)| &pod.namespace);
@@ -177,7 +177,7 @@ fn endpoint(
 
 /// Whether the pod's status lists `address`. A host-network pod counts only for services of its own namespace, because the
 /// node and its other programs share the address.
-fn is_of_pod(address: IpAddr, service: &ServiceKey, pod: Option<(&PodKey, &PodInfo)>) -> bool {
+fn is_pod_address(address: IpAddr, service: &ServiceKey, pod: Option<(&PodKey, &PodInfo)>) -> bool {
     pod.is_some_and(|(key, pod)| {
         pod.ips.contains(&address) && (!pod.host_network || key.namespace == service.namespace)
     })

@@ -37,7 +37,7 @@ impl ExportVersion {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct AcknowledgedExports {
     shards: SharedMap<ServiceKey, ExportShard>,
-    editions: OrdMap<ServiceKey, (ExportVersion, Revision)>,
+    versions: OrdMap<ServiceKey, (ExportVersion, Revision)>,
 }
 
 impl AcknowledgedExports {
@@ -46,10 +46,10 @@ impl AcknowledgedExports {
         let mut changed = false;
         for service in shared_map::changed(&self.shards, shards) {
             let edition = shards.get(service).map(|shard| ExportVersion::of(shard));
-            if self.editions.get(service).map(|(current, _)| *current) != edition {
+            if self.versions.get(service).map(|(current, _)| *current) != edition {
                 match edition {
-                    Some(edition) => self.editions.insert(service.clone(), (edition, revision)),
-                    None => self.editions.remove(service),
+                    Some(edition) => self.versions.insert(service.clone(), (edition, revision)),
+                    None => self.versions.remove(service),
                 };
                 changed = true;
             }
@@ -65,21 +65,21 @@ pub struct ConfirmedExports {
     acknowledged: OrdMap<ServiceKey, (ExportVersion, Revision)>,
     /// Exports that the servers acknowledged at a revision that the view has not reached yet.
     waiting: BTreeMap<ServiceKey, (ExportVersion, Revision)>,
-    editions: ExportVersions,
+    versions: ExportVersions,
 }
 
 impl ConfirmedExports {
     /// The export versions that a view of this revision reflects.
     pub fn update(&mut self, acknowledged: &AcknowledgedExports, view: Revision) -> ExportVersions {
-        for service in shared_map::changed(&self.acknowledged, &acknowledged.editions) {
-            self.editions.remove(service);
-            match acknowledged.editions.get(service) {
+        for service in shared_map::changed(&self.acknowledged, &acknowledged.versions) {
+            self.versions.remove(service);
+            match acknowledged.versions.get(service) {
                 Some(edition) => self.waiting.insert(service.clone(), *edition),
                 None => self.waiting.remove(service),
             };
         }
-        self.acknowledged = acknowledged.editions.clone();
-        let editions = &mut self.editions;
+        self.acknowledged = acknowledged.versions.clone();
+        let editions = &mut self.versions;
         self.waiting.retain(|service, (edition, revision)| {
             let reached = *revision <= view;
             if reached {
@@ -87,7 +87,7 @@ impl ConfirmedExports {
             }
             !reached
         });
-        self.editions.clone()
+        self.versions.clone()
     }
 }
 

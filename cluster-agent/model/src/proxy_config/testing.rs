@@ -205,7 +205,7 @@ impl ConfigTestState {
         let verdicts = Arc::new(verdicts.clone());
         let inputs = ProxyConfigInputs { own: &own, cached_view, catalog, verdicts: &verdicts };
         let mut changed = ProxyConfigChanges::since(before, &inputs);
-        changed.readdressed(addresses.update(changed.addressed(cached_view)));
+        changed.mark_address_changed(addresses.update(changed.addressed(cached_view)));
         let of = |service: &ServiceKey| {
             AssignedAddresses::provisional(addresses.address_of(service).into_iter().collect())
         };

@@ -19,7 +19,7 @@ pub(super) fn describe_target((key, part): &WriteTarget) -> String {
 #[derive(Debug, Clone, PartialEq)]
 pub enum SinkEffect {
     /// Apply an object or its status.
-    ApplyRequest(ApplyRequest),
+    Apply(ApplyRequest),
     /// Delete an object, if it is unchanged.
     Delete {
         /// The object to delete.
@@ -76,7 +76,7 @@ impl SinkEffect {
     #[must_use]
     pub fn target(&self) -> Option<WriteTarget> {
         match self {
-            SinkEffect::ApplyRequest(apply) => Some(apply.target()),
+            SinkEffect::Apply(apply) => Some(apply.target()),
             SinkEffect::Delete { key, .. } => Some((key.clone(), ObjectPart::Main)),
             SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) | SinkEffect::RecordEvent(_) => None,
         }
@@ -86,7 +86,7 @@ impl SinkEffect {
     #[must_use]
     pub fn content(&self) -> Option<OwnedFieldsDigest> {
         match self {
-            SinkEffect::ApplyRequest(apply) => Some(apply.content),
+            SinkEffect::Apply(apply) => Some(apply.content),
             SinkEffect::Delete { .. }
             | SinkEffect::CheckForeign(_)
             | SinkEffect::Compare(_)
@@ -99,7 +99,7 @@ impl SinkEffect {
     #[must_use]
     pub fn waits_for(&self, unwritten: &BTreeSet<WriteTarget>) -> bool {
         match self {
-            SinkEffect::ApplyRequest(_) | SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) => false,
+            SinkEffect::Apply(_) | SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) => false,
             SinkEffect::Delete { endpoints_move, .. } => {
                 *endpoints_move
                     && unwritten

@@ -101,7 +101,7 @@ fn plan_effects(key: &ObjectKey, seen: &ObservedObject, setting: &PlanContext) -
     body["kind"] = json!(SinkKind::Export.as_str());
     body["metadata"] = json!({ "name": key.name, "namespace": key.namespace.as_str() });
     let resource_version = Some(seen.resource_version.clone());
-    let mut effects = vec![SinkEffect::ApplyRequest(ApplyRequest {
+    let mut effects = vec![SinkEffect::Apply(ApplyRequest {
         key: key.clone(),
         part: ObjectPart::Status,
         body,

@@ -157,7 +157,7 @@ impl ServicePlanner<'_> {
         let service = self.derived_service(outbound, current, &derived, &readiness);
         // kube-proxy matches endpoints by port name. On a rename, write the slices with the new name first, then the
         // Service, and delete the old slices last.
-        let over = |effect: &mut SinkEffect| matches!(effect, SinkEffect::ApplyRequest(a) if a.key == derived && a.resource_version.is_some());
+        let over = |effect: &mut SinkEffect| matches!(effect, SinkEffect::Apply(a) if a.key == derived && a.resource_version.is_some());
         let renamed = self.effects.pop_if(over);
         self.slices(outbound, current, service, &readiness);
         self.effects.extend(renamed);
@@ -454,8 +454,7 @@ impl ServicePlanner<'_> {
             self.context.missing.prune(&mut body);
         }
         let digest = OwnedFieldsDigest::of(key.kind, ObjectPart::Status, &body);
-        let first =
-            |effect: &SinkEffect| matches!(effect, SinkEffect::ApplyRequest(apply) if apply.key == *key);
+        let first = |effect: &SinkEffect| matches!(effect, SinkEffect::Apply(apply) if apply.key == *key);
         let unwritable = self.feedback.is_deferred(key);
         let later = (self.effects.iter().any(first) && !unwritable) || self.is_from_newer_view(current);
         if later || current.matches(ObjectPart::Status, digest) {
@@ -500,7 +499,7 @@ impl ServicePlanner<'_> {
             }
             SinkKind::Import | SinkKind::Service | SinkKind::Slice => true,
         });
-        self.effects.push(SinkEffect::ApplyRequest(ApplyRequest {
+        self.effects.push(SinkEffect::Apply(ApplyRequest {
             key: key.clone(),
             part,
             body,

@@ -328,7 +328,7 @@ impl SinkReconciler {
                     self.metrics.count_refusal(target.0.kind, reason);
                     tracing::warn!(object = %target.0, error, "the API server refuses an object");
                     let feedback = self.feedback.entry(service.clone()).or_default();
-                    feedback.refusal_message.insert(target.clone(), error.clone());
+                    feedback.refused_writes.insert(target.clone(), error.clone());
                     self.write_backoffs.on_refused(&service, target, error, wait, now);
                     self.dirty.insert(service.clone());
                 }

@@ -108,7 +108,7 @@ impl SinkEffectExecutor {
             }
             let (target, content) = (effect.target(), effect.content());
             let flow = match effect {
-                SinkEffect::ApplyRequest(apply) => self.apply(apply, &mut outcomes).await,
+                SinkEffect::Apply(apply) => self.apply(apply, &mut outcomes).await,
                 SinkEffect::Delete { key, uid, version, .. } => {
                     let preconditions = Preconditions { uid: Some(uid), resource_version: Some(version) };
                     self.delete(key, preconditions, &mut outcomes).await

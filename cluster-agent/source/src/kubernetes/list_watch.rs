@@ -256,7 +256,7 @@ enum ListWatchState<T> {
     /// A streaming list is in progress.
     Streaming(RawWatchStream<T>),
     /// A paginated list is in progress: the rest of the current page, and the continue token or the list's version.
-    ObjectListPage { items: std::vec::IntoIter<T>, then: NextPage },
+    Paging { items: std::vec::IntoIter<T>, then: NextPage },
     /// The next watch starts after this resource version.
     Resume(String),
     /// A watch is running, and has delivered everything up to this version.
@@ -316,14 +316,12 @@ impl<T: SlimObject> ListWatcher<T> {
                 let nothing = Vec::new().into_iter();
                 (
                     Some(ListWatchEvent::ListStarted),
-                    ListWatchState::ObjectListPage { items: nothing, then: NextPage::First },
+                    ListWatchState::Paging { items: nothing, then: NextPage::First },
                 )
             }
             ListWatchState::Streaming(events) => self.stream(events).await,
-            ListWatchState::ObjectListPage { mut items, then } => match (items.next(), then) {
-                (Some(object), then) => {
-                    (Some(object_event(object)), ListWatchState::ObjectListPage { items, then })
-                }
+            ListWatchState::Paging { mut items, then } => match (items.next(), then) {
+                (Some(object), then) => (Some(object_event(object)), ListWatchState::Paging { items, then }),
                 (None, NextPage::Done(version)) => {
                     self.backoffs = ListWatchBackoffs::default();
                     (Some(ListWatchEvent::Listed), ListWatchState::Resume(version))
@@ -393,7 +391,7 @@ impl<T: SlimObject> ListWatcher<T> {
                 return self.failed(ListWatchPhase::Paging, failure, None);
             }
         };
-        (None, ListWatchState::ObjectListPage { items: page.items.into_iter(), then })
+        (None, ListWatchState::Paging { items: page.items.into_iter(), then })
     }
 
     async fn poll_watch(

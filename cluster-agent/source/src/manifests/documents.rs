@@ -192,7 +192,7 @@ fn parse_document(text: &str, is_json: bool) -> ParsedDocument {
     let header: DocumentHeader = match yaml(text) {
         Ok(header) => header,
         Err(flaw) => {
-            let damage = || if is_json { damaged_json(text) } else { None };
+            let damage = || if is_json { json_syntax_error(text) } else { None };
             let flaw = template_error(text).or_else(damage).unwrap_or(flaw);
             return recover_header(text).unwrap_or_default().invalid_document(flaw);
         }
@@ -282,7 +282,7 @@ fn unrendered_template_error(text: &str) -> Option<FieldError> {
 }
 
 /// The JSON syntax error in a text, if any.
-fn damaged_json(text: &str) -> Option<FieldError> {
+fn json_syntax_error(text: &str) -> Option<FieldError> {
     let mut objects = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     let error = objects.find_map(Result::err)?;
     let (line, column, message) = (error.line(), error.column(), error.to_string());

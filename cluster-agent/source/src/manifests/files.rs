@@ -223,7 +223,7 @@ impl ManifestDirectory {
 
     /// Restarts the deletion grace period of missing files: a directory that just reappeared may still be receiving its
     /// files.
-    pub(super) fn directory_is_back(&mut self) {
+    pub(super) fn restart_grace_periods(&mut self) {
         for file in self.files.values_mut() {
             file.missing_since = file.missing_since.map(|_| Instant::now());
         }

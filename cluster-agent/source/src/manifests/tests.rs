@@ -254,7 +254,7 @@ fn restored_empty_directory_gets_a_grace_period() {
     files.mark_missing(&path);
     std::thread::sleep(files.deletion_grace_period);
     assert_eq!(files.deleted(), BTreeSet::from([path]));
-    files.directory_is_back();
+    files.restart_grace_periods();
     assert_eq!(files.deleted(), BTreeSet::new());
 }
 

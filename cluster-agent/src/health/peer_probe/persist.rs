@@ -29,7 +29,7 @@ impl From<ProbeHistoryFile> for ProbeHistory {
 ///
 /// # Errors
 /// Fails if the file exists but cannot be read.
-pub(super) fn answered(state: &StateDir) -> Result<Option<ProbeHistories>, StateError> {
+pub(super) fn load_histories(state: &StateDir) -> Result<Option<ProbeHistories>, StateError> {
     let path = state.probe_history_path();
     let Some(file) = read_json::<BTreeMap<String, ProbeHistoryFile>>(&path)? else { return Ok(None) };
     let named =
@@ -42,7 +42,7 @@ pub(super) fn answered(state: &StateDir) -> Result<Option<ProbeHistories>, State
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub(super) fn set_answered(state: &StateDir, histories: &ProbeHistories) -> Result<(), StateError> {
+pub(super) fn store_histories(state: &StateDir, histories: &ProbeHistories) -> Result<(), StateError> {
     let file: BTreeMap<&str, &ProbeHistory> =
         histories.iter().map(|(name, histories)| (name.as_str(), histories)).collect();
     write_json(&state.probe_history_path(), &file)
@@ -56,14 +56,14 @@ mod tests {
     fn probe_history_is_read_in_current_and_legacy_format() {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
-        assert_eq!(answered(&state).unwrap(), None);
+        assert_eq!(load_histories(&state).unwrap(), None);
         std::fs::write(state.probe_history_path(), r#"{"west": ["10.0.0.1:3306"], "edge": []}"#).unwrap();
         let histories = ProbeHistories::from([
             ("west".parse().unwrap(), ProbeHistory::of_addresses(&["10.0.0.1:3306".parse().unwrap()])),
             ("edge".parse().unwrap(), ProbeHistory::default()),
         ]);
-        assert_eq!(answered(&state).unwrap().as_ref(), Some(&histories));
-        set_answered(&state, &histories).unwrap();
-        assert_eq!(answered(&state).unwrap(), Some(histories));
+        assert_eq!(load_histories(&state).unwrap().as_ref(), Some(&histories));
+        store_histories(&state, &histories).unwrap();
+        assert_eq!(load_histories(&state).unwrap(), Some(histories));
     }
 }

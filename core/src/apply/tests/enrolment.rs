@@ -20,7 +20,7 @@ fn create(world: &mut TestFederation, scope: TokenScope, expires: u64) -> Reply 
 
 fn joined(id: u64, cluster: &str) -> Reply {
     let (name, trust_domain) = (name(cluster), domain(cluster));
-    Reply::JoinOutcome(JoinOutcome::Cluster { id: ClusterId(id), name, trust_domain, generation: 0 })
+    Reply::Joined(JoinOutcome::Cluster { id: ClusterId(id), name, trust_domain, generation: 0 })
 }
 
 #[test]
@@ -123,10 +123,10 @@ fn removed_cluster_cannot_rejoin_with_leftover_token() {
     let mut world = TestFederation::of(&["west"]);
     let [first, second, other] = ["east", "east", "edge"].map(|to| world.token(scope(to)));
     let join = |token| Action::Join { token, key: [1; 32], not_after: Millis(1 << 40) };
-    assert!(matches!(world.run(None, join(first)).reply, Reply::JoinOutcome(_)));
+    assert!(matches!(world.run(None, join(first)).reply, Reply::Joined(_)));
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.run(None, join(second)).reply), RefusalCode::NotFound);
-    assert!(matches!(world.run(None, join(other)).reply, Reply::JoinOutcome(_)));
+    assert!(matches!(world.run(None, join(other)).reply, Reply::Joined(_)));
     // Removal also revokes unused tokens.
     let unused = world.token(scope("east"));
     assert_eq!(world.remove("east"), Reply::Done);
@@ -149,7 +149,7 @@ fn a_certificate_is_renewed_by_its_own_cluster() {
 fn server_id_is_never_reused() {
     let mut world = TestFederation::new();
     let later = world.at + 10_000;
-    let server = |id| TokenScope::ServerRecord { id: ServerId(id) };
+    let server = |id| TokenScope::Server { id: ServerId(id) };
     let created = |id| Reply::TokenCreated { server: Some(ServerId(id)) };
     assert_eq!(create(&mut world, server(0), later), created(1));
     assert_eq!(create(&mut world, server(0), later), created(2));
@@ -157,8 +157,8 @@ fn server_id_is_never_reused() {
     assert_eq!(code(&create(&mut world, server(3), later)), RefusalCode::Exists);
     assert_eq!(create(&mut world, server(0), later), created(8));
     let token = world.state.tokens.values().next().unwrap().hash;
-    assert_eq!(join(&mut world, token, 1), Reply::JoinOutcome(JoinOutcome::Server { id: ServerId(1) }));
-    assert_eq!(join(&mut world, token, 1), Reply::JoinOutcome(JoinOutcome::Server { id: ServerId(1) }));
+    assert_eq!(join(&mut world, token, 1), Reply::Joined(JoinOutcome::Server { id: ServerId(1) }));
+    assert_eq!(join(&mut world, token, 1), Reply::Joined(JoinOutcome::Server { id: ServerId(1) }));
     assert_eq!(code(&join(&mut world, token, 2)), RefusalCode::Consumed);
 }
 
@@ -166,8 +166,8 @@ fn server_id_is_never_reused() {
 fn removing_server_that_never_ran_revokes_its_token() {
     for joins in [true, false] {
         let mut world = TestFederation::new();
-        let token = world.token(TokenScope::ServerRecord { id: ServerId(0) });
-        let admitted = Reply::JoinOutcome(JoinOutcome::Server { id: ServerId(1) });
+        let token = world.token(TokenScope::Server { id: ServerId(0) });
+        let admitted = Reply::Joined(JoinOutcome::Server { id: ServerId(1) });
         assert!(!joins || join(&mut world, token, 1) == admitted);
         let remove = || Action::RemoveServer { id: ServerId(1) };
         assert_eq!(world.run(admin(), remove()).reply, Reply::Done);

@@ -40,7 +40,7 @@ fn enter(world: &mut TestFederation, token: Hash, key: u8) -> Reply {
 
 fn joined(id: u64) -> Reply {
     let (name, trust_domain) = (name("east"), domain("east"));
-    Reply::JoinOutcome(JoinOutcome::Cluster { id: ClusterId(id), name, trust_domain, generation: 0 })
+    Reply::Joined(JoinOutcome::Cluster { id: ClusterId(id), name, trust_domain, generation: 0 })
 }
 
 fn uid(n: u8) -> ClusterUid {
@@ -217,7 +217,7 @@ fn a_second_cluster_under_the_same_name_is_refused() {
         "{:?}",
         applied.reply
     );
-    assert_eq!(applied.dirty, BTreeSet::from([RecordKey::FederationMeta]));
+    assert_eq!(applied.dirty, BTreeSet::from([RecordKey::Meta]));
     assert_eq!((&world.state.clusters, &world.state.admissions), (&before.clusters, &before.admissions));
     // An agent that states no UID is not treated as another cluster.
     assert_eq!(enter(&mut world, OTHER, 3), joined(1));

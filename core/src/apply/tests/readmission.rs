@@ -16,12 +16,7 @@ fn readmit(token: Hash, (cluster, generation): (ClusterId, u32), key: u8) -> Act
 }
 
 fn readmitted(id: ClusterId, generation: u32) -> Reply {
-    Reply::JoinOutcome(JoinOutcome::Cluster {
-        id,
-        name: name("east"),
-        trust_domain: domain("east"),
-        generation,
-    })
+    Reply::Joined(JoinOutcome::Cluster { id, name: name("east"), trust_domain: domain("east"), generation })
 }
 
 fn east(world: &TestFederation) -> Cluster {

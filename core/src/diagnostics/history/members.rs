@@ -30,7 +30,7 @@ pub(super) fn describe_action(
         Action::RemoveServer { id } if before.servers.contains_key(id) && !after.servers.contains_key(id) => {
             described.push(
                 Kind::ServerRemoved,
-                AffectedObject::ServerObservation(*id),
+                AffectedObject::Server(*id),
                 format!("server {id} was removed"),
             );
         }
@@ -56,7 +56,7 @@ pub(super) fn describe_action(
 
 fn server(described: &mut CommandChanges, before: &State, id: ServerId, after: &State) {
     let Some(now) = after.servers.get(&id) else { return };
-    let subject = AffectedObject::ServerObservation(id);
+    let subject = AffectedObject::Server(id);
     match before.servers.get(&id) {
         None => {
             described.push(Kind::ServerAdded, subject, format!("server {id} was added, at {}", now.address));
@@ -98,7 +98,7 @@ fn token_created(described: &mut CommandChanges, scope: &TokenScope, after: &Sta
         TokenScope::Cluster { name, .. } => {
             (AffectedObject::Cluster(name.clone()), format!("cluster {name}"))
         }
-        TokenScope::ServerRecord { id } => (AffectedObject::ServerObservation(*id), format!("server {id}")),
+        TokenScope::Server { id } => (AffectedObject::Server(*id), format!("server {id}")),
         TokenScope::Member { id } => {
             let Some(member) = after.clusters.get(id) else { return };
             (

@@ -273,7 +273,7 @@ fn servers(context: &DiagnosisContext<'_>) -> Vec<Problem> {
         problems.extend(own.into_iter().chain(issuer).map(|(end, message, next_step)| Problem {
             code: Code::CertificateExpiring,
             severity: severity(context, end),
-            subject: AffectedObject::ServerObservation(*id),
+            subject: AffectedObject::Server(*id),
             since: None,
             affects: "clients of this server".to_owned(),
             message,
@@ -290,7 +290,7 @@ fn tokens(context: &DiagnosisContext<'_>) -> Vec<Problem> {
     for token in state.tokens.values().map(|token| &**token) {
         let subject = match &token.scope {
             TokenScope::Cluster { name, .. } => AffectedObject::Cluster(name.clone()),
-            TokenScope::ServerRecord { id } => AffectedObject::ServerObservation(*id),
+            TokenScope::Server { id } => AffectedObject::Server(*id),
             TokenScope::Member { id } => match state.clusters.get(id) {
                 Some(cluster) => AffectedObject::Cluster(cluster.name.clone()),
                 None => continue,
@@ -305,7 +305,7 @@ fn tokens(context: &DiagnosisContext<'_>) -> Vec<Problem> {
         AffectedObject::Cluster(name) => {
             state.cluster_named(name).is_none_or(|c| matches!(c.lease, Lease::Lapsed { .. }))
         }
-        AffectedObject::ServerObservation(id) => !state.servers.contains_key(id),
+        AffectedObject::Server(id) => !state.servers.contains_key(id),
         _ => false,
     };
     let ended = latest

@@ -99,7 +99,7 @@ fn unreachable(context: &DiagnosisContext<'_>, id: ServerId, spare: bool) -> Pro
     Problem {
         code: Code::ServerUnreachable,
         severity: severity(facts),
-        subject: AffectedObject::ServerObservation(id),
+        subject: AffectedObject::Server(id),
         since,
         affects,
         message: format!("{} does not answer", describe_server(facts, id)),
@@ -200,7 +200,7 @@ fn disk(facts: &DiagnosisInput<'_>, id: ServerId, health: &ServerHealthReport) -
     };
     let severity = if code == Code::ServerDiskFull { severity(facts) } else { ProblemSeverity::Warning };
     let (subject, affects, next_step) =
-        (AffectedObject::ServerObservation(id), affects.to_owned(), next_step.to_owned());
+        (AffectedObject::Server(id), affects.to_owned(), next_step.to_owned());
     Some(Problem { code, severity, subject, since: None, affects, message, next_step })
 }
 
@@ -223,7 +223,7 @@ fn clock(facts: &DiagnosisInput<'_>, id: ServerId, clock_ms: Option<i64>) -> Opt
     Some(Problem {
         code: Code::ServerClockWrong,
         severity: severity(facts),
-        subject: AffectedObject::ServerObservation(id),
+        subject: AffectedObject::Server(id),
         since: None,
         affects: "clients of this server: it may refuse valid certificates".to_owned(),
         message: format!("the clock of {} is {off} the clocks of most servers", describe_server(facts, id)),
@@ -235,7 +235,7 @@ fn ui_unavailable(facts: &DiagnosisInput<'_>, id: ServerId, why: &str) -> Proble
     Problem {
         code: Code::PagesUnavailable,
         severity: ProblemSeverity::Warning,
-        subject: AffectedObject::ServerObservation(id),
+        subject: AffectedObject::Server(id),
         since: None,
         affects: "users of the web UI on this server; clusters and calls do not need it".to_owned(),
         message: format!(
@@ -263,10 +263,9 @@ fn common_clock(context: &DiagnosisContext<'_>) -> Option<Problem> {
     let off = describe_skew(common_offset(context).map(i64::saturating_neg))?;
     let mut servers = context.facts.servers.keys();
     let (subject, name) = match (servers.next(), servers.next()) {
-        (Some(only), None) => (
-            AffectedObject::ServerObservation(*only),
-            format!("clock of {} is", describe_server(context.facts, *only)),
-        ),
+        (Some(only), None) => {
+            (AffectedObject::Server(*only), format!("clock of {} is", describe_server(context.facts, *only)))
+        }
         _ => (AffectedObject::Federation, "clocks of the servers are".to_owned()),
     };
     Some(Problem {

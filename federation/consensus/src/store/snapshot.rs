@@ -106,7 +106,7 @@ pub enum SnapshotError {
     },
     /// The header cannot be decoded.
     #[error("the header of a snapshot cannot be read")]
-    SnapshotFileHeader(#[from] RaftWireError),
+    Header(#[from] RaftWireError),
 }
 
 pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SnapshotError {

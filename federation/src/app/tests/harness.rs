@@ -80,18 +80,15 @@ pub(super) struct TestServers {
 async fn listeners() -> ServerListeners {
     let bind = || TcpListener::bind("127.0.0.1:0");
     ServerListeners {
-        grpc_acceptor: bind().await.unwrap(),
-        status_acceptor: bind().await.unwrap(),
+        grpc: bind().await.unwrap(),
+        status: bind().await.unwrap(),
         metrics: bind().await.unwrap(),
     }
 }
 
 fn addresses(listeners: &ServerListeners) -> AdvertisedAddresses {
     let text = |l: &TcpListener| l.local_addr().unwrap().to_string();
-    AdvertisedAddresses {
-        address: text(&listeners.grpc_acceptor),
-        status_address: text(&listeners.status_acceptor),
-    }
+    AdvertisedAddresses { address: text(&listeners.grpc), status_address: text(&listeners.status) }
 }
 
 impl TestServers {
@@ -163,8 +160,8 @@ impl TestServers {
             eventually("the port is free", || async { TcpListener::bind(&address).await.ok() }).await
         };
         let listeners = ServerListeners {
-            grpc_acceptor: bind(&directory.identity.address).await,
-            status_acceptor: bind(&directory.identity.status_address).await,
+            grpc: bind(&directory.identity.address).await,
+            status: bind(&directory.identity.status_address).await,
             metrics: bind("127.0.0.1:0").await,
         };
         self.servers.insert(id, start(directory, listeners).await.unwrap());

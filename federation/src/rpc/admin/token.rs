@@ -57,7 +57,7 @@ impl AdminService {
     async fn scope(&self, stated: Option<pb::create_token_request::Scope>) -> Result<TokenScope, Status> {
         use pb::create_token_request::Scope;
         let stated = match stated.ok_or_else(|| Status::invalid_argument("scope: is missing"))? {
-            Scope::Server(_) => return Ok(TokenScope::ServerRecord { id: ServerId(0) }),
+            Scope::Server(_) => return Ok(TokenScope::Server { id: ServerId(0) }),
             Scope::Cluster(stated) => stated,
         };
         let name: ClusterName = field::name(&stated.name, "cluster.name").map_err(|e| invalid(&e))?;

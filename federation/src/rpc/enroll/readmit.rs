@@ -38,7 +38,7 @@ impl EnrollService {
         let written = self.serving.writer.write(None, action).await?;
         let _ = self.serving.replica.wait_applied(written.index, Instant::now() + LOCAL_APPLY_TIMEOUT).await;
         match written.reply {
-            Reply::JoinOutcome(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
+            Reply::Joined(JoinOutcome::Cluster { id, name, trust_domain, generation }) => {
                 tracing::info!(
                     cluster = %name, %id, %source, generation,
                     "readmitted a cluster with a join token and revoked its previous keys"

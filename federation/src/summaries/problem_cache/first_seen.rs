@@ -189,7 +189,7 @@ mod tests {
         Problem {
             code: Code::ServerUnreachable,
             severity: ProblemSeverity::Warning,
-            subject: AffectedObject::ServerObservation(ServerId(server)),
+            subject: AffectedObject::Server(ServerId(server)),
             since,
             affects: String::new(),
             message: String::new(),

@@ -176,7 +176,7 @@ fn explained(it: &Explanation) -> Markup {
         @if let Some(why) = &it.not_imported { p { (status_badge(HealthLevel::Bad, "not imported")) " " (why) } }
         @match it.ready {
             Some(true) if it.causes.is_empty() => { p { (status_badge(HealthLevel::Good, "reached")) " Clients of " (cluster(&it.from)) " can connect." } }
-            Some(true) if it.others_serve() => { p { (status_badge(HealthLevel::Warning, "partly reachable")) " Some calls from " (cluster(&it.from)) " may fail." } }
+            Some(true) if it.has_unaffected_endpoint() => { p { (status_badge(HealthLevel::Warning, "partly reachable")) " Some calls from " (cluster(&it.from)) " may fail." } }
             Some(true) => { p { (status_badge(HealthLevel::Bad, "unreachable")) " Calls from " (cluster(&it.from)) " fail." } }
             Some(false) => { p { (status_badge(HealthLevel::Bad, "unreachable")) " No client of " (cluster(&it.from)) " can connect." } }
             None => {}

@@ -40,7 +40,7 @@ pub(crate) struct AppProbe {
 enum ProbeAction {
     Http(HttpGet),
     Tcp(TcpSocket),
-    GrpcProbe(GrpcProbe),
+    Grpc(GrpcProbe),
 }
 
 /// The fields of a Kubernetes probe that define its action. Scheduling is left to the kubelet.
@@ -130,7 +130,7 @@ impl FromStr for AppProbe {
                 ProbeAction::Http(get)
             }
             (None, Some(socket), None) => ProbeAction::Tcp(socket),
-            (None, None, Some(grpc)) => ProbeAction::GrpcProbe(grpc),
+            (None, None, Some(grpc)) => ProbeAction::Grpc(grpc),
             _ => {
                 return Err(format!("the probe {name} must have exactly one of httpGet, tcpSocket and grpc"));
             }
@@ -160,7 +160,7 @@ impl AppProbe {
             match &self.action {
                 ProbeAction::Http(get) => get.run(pod).await,
                 ProbeAction::Tcp(socket) => connect_to_app(pod, socket.port).await.map(drop),
-                ProbeAction::GrpcProbe(grpc) => grpc.run(pod).await,
+                ProbeAction::Grpc(grpc) => grpc.run(pod).await,
             }
         };
         let timed_out = |_| format!("the application did not respond within {} s", self.timeout.as_secs());

@@ -24,7 +24,7 @@ mod abuse;
 mod migration;
 mod transparency;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An inbound service with sessions enabled.
 fn session_service(app: SocketAddr, importers: &[&str]) -> ConfigItem {
@@ -57,7 +57,7 @@ async fn eventually(what: &str, holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("{what}"));
+    timeout(WAIT_TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ async fn data_in_flight_arrives_intact_while_windows_shrink_and_grow() {
     });
     let client = tokio::spawn(exchange(TcpStream::connect(chain.entry).await.unwrap(), up.clone()));
     let (server, _) = listener.accept().await.unwrap();
-    assert!(timeout(PATIENCE, exchange(server, down.clone())).await.expect("it goes on") == up);
+    assert!(timeout(WAIT_TIMEOUT, exchange(server, down.clone())).await.expect("it goes on") == up);
     assert!(client.await.unwrap() == down);
     changing.abort();
 }
@@ -225,7 +225,7 @@ async fn stalled_reader_blocks_no_other_stream() {
         slow.push(stream);
     }
     for _ in 0..10 {
-        timeout(PATIENCE, assert_round_trip(chain.entry)).await.expect("an answer in time");
+        timeout(WAIT_TIMEOUT, assert_round_trip(chain.entry)).await.expect("an answer in time");
     }
 }
 
@@ -361,7 +361,9 @@ async fn a_proxy_that_drains_sends_its_callers_elsewhere_without_a_failure() {
     for _ in 0..3 {
         assert_round_trip(chain.entry).await;
     }
-    timeout(PATIENCE, drain.finish(Duration::from_secs(60), Duration::ZERO)).await.expect("nothing is open");
+    timeout(WAIT_TIMEOUT, drain.finish(Duration::from_secs(60), Duration::ZERO))
+        .await
+        .expect("nothing is open");
     assert_eq!(chain.client.context.metrics.ejections.get(), 0);
 }
 
@@ -536,7 +538,7 @@ async fn call_on_a_silent_session_can_still_fail_over() {
     assert_round_trip(chain.entry).await;
     trigger.cancel();
     tokio::time::sleep(SILENCE_TIMEOUT).await;
-    timeout(PATIENCE, assert_round_trip(chain.entry)).await.expect("an answer by another session");
+    timeout(WAIT_TIMEOUT, assert_round_trip(chain.entry)).await.expect("an answer by another session");
 }
 
 /// Connects to a proxy of west as a proxy of east, offering these ALPN protocols.
@@ -625,7 +627,7 @@ async fn data_buffered_while_dialling_application_is_counted_and_can_be_evicted(
     for open in server.connections.open() {
         open.revoked.revoke(MEMORY_EXCEEDED);
     }
-    let refused = timeout(PATIENCE, refused).await.expect("an answer").unwrap();
+    let refused = timeout(WAIT_TIMEOUT, refused).await.expect("an answer").unwrap();
     assert_eq!(refused.headers()["proxy-status"], "sealane; error=connection_limit_reached");
     eventually("it is let go", || server.memory_budget.bytes() == 0).await;
 }
@@ -690,7 +692,7 @@ async fn rapid_reset_ends_only_its_own_session() {
             tokio::task::yield_now().await;
         }
     };
-    let ended = timeout(PATIENCE, flood).await.expect("the session ends");
+    let ended = timeout(WAIT_TIMEOUT, flood).await.expect("the session ends");
     assert!(ended.is_remote() || ended.is_io(), "{ended}");
     assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
 }

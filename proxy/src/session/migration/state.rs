@@ -47,7 +47,7 @@ mod tests {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum ModelFrame {
         Byte(u8),
-        ModelEnd { is_continued: bool },
+        End { is_continued: bool },
     }
 
     /// One end of a connection, with the data that it has sent on its two paths.
@@ -80,7 +80,7 @@ mod tests {
 
         fn end(&mut self) {
             if self.write_path != DirectionPath::Closed {
-                self.put(ModelFrame::ModelEnd { is_continued: false });
+                self.put(ModelFrame::End { is_continued: false });
                 self.write_path.end(false);
             }
         }
@@ -88,7 +88,7 @@ mod tests {
         fn get_dedicated(&mut self) {
             self.has_dedicated = true;
             if self.write_path.migrate() {
-                self.stream.push_back(ModelFrame::ModelEnd { is_continued: true });
+                self.stream.push_back(ModelFrame::End { is_continued: true });
             }
         }
 
@@ -100,7 +100,7 @@ mod tests {
             };
             match piece {
                 Some(ModelFrame::Byte(byte)) => self.received.push(byte),
-                Some(ModelFrame::ModelEnd { is_continued }) => self.read_path.end(is_continued),
+                Some(ModelFrame::End { is_continued }) => self.read_path.end(is_continued),
                 None => return false,
             }
             true

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use congestion::CONGESTION_CONTROL;
 use deploy::{BenchClusters, BenchDeployment};
 use sealane_tests::clusters::layout::{Plan, Topology};
-use sealane_tests::clusters::{Environment, Place};
+use sealane_tests::clusters::{Environment, EnvironmentDir};
 use std::path::Path;
 
 /// The measured routes, in the same order as in the deployment.
@@ -33,7 +33,7 @@ pub(super) async fn run(args: DatapathArgs, folder: &Path) -> Result<BenchReport
     ensure!(!cfg!(debug_assertions), "this is a debug build: run it with cargo run --release");
     ensure!(rustix::process::geteuid().is_root(), "run this as root, who alone enters the networks of pods");
     super::raise_descriptor_limit()?;
-    let environment = Environment::running(Place::at(folder)?)?;
+    let environment = Environment::running(EnvironmentDir::at(folder)?)?;
     let plans: Vec<&Plan> = environment.plans().filter(|plan| plan.topology == Topology::Networks).collect();
     let [caller, called, ..] = plans[..] else {
         bail!(

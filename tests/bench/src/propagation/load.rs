@@ -30,7 +30,7 @@ pub(super) enum BackgroundChanges {
     /// Background services of `west` change through their manifests.
     West(u32),
     /// Services of simulated clusters change, with one write per change.
-    Elsewhere(u32),
+    OtherClusters(u32),
 }
 
 impl fmt::Display for BackgroundChanges {
@@ -38,7 +38,7 @@ impl fmt::Display for BackgroundChanges {
         match self {
             BackgroundChanges::Idle => f.write_str("at rest"),
             BackgroundChanges::West(rate) => write!(f, "{rate}/s in west"),
-            BackgroundChanges::Elsewhere(rate) => write!(f, "{rate}/s in {CLUSTERS} other clusters"),
+            BackgroundChanges::OtherClusters(rate) => write!(f, "{rate}/s in {CLUSTERS} other clusters"),
         }
     }
 }
@@ -48,7 +48,7 @@ impl BackgroundChanges {
     pub(super) fn all(rates: &[u32]) -> Vec<BackgroundChanges> {
         let rates: Vec<u32> = rates.iter().copied().filter(|rate| *rate > 0).collect();
         let west = rates.iter().copied().map(BackgroundChanges::West);
-        let elsewhere = rates.iter().copied().max().map(BackgroundChanges::Elsewhere);
+        let elsewhere = rates.iter().copied().max().map(BackgroundChanges::OtherClusters);
         std::iter::once(BackgroundChanges::Idle).chain(west).chain(elsewhere).collect()
     }
 }
@@ -85,7 +85,7 @@ impl LoadGenerator {
                 let act = async move || manifests.next_background_change().write_at(&root);
                 tasks.spawn(run_on_schedule(pace, self.made.clone(), stopped, act));
             }
-            BackgroundChanges::Elsewhere(rate) => {
+            BackgroundChanges::OtherClusters(rate) => {
                 let between = Duration::from_secs(1) / rate;
                 for (number, other) in (0..).zip(&self.others) {
                     // Stagger the clusters, so that their changes are evenly spaced overall.

@@ -49,16 +49,16 @@ fn holds(server: u64, state: &State, client: &SimClient) -> Result<(), String> {
         return Ok(());
     }
     match &client.role {
-        ClientRole::SimAgent(agent) => {
+        ClientRole::Agent(agent) => {
             let found = catalog_of(state, agent);
-            let mut services = found.keys().chain(agent.wants.keys());
-            match services.find(|service| found.get(*service) != agent.wants.get(*service)) {
+            let mut services = found.keys().chain(agent.desired.keys());
+            match services.find(|service| found.get(*service) != agent.desired.get(*service)) {
                 None => Ok(()),
                 Some(service) => Err(format!(
                     "{service} of cluster {} is {} on server {server}, and {} was acknowledged",
                     agent.cluster,
                     brief(found.get(service)),
-                    brief(agent.wants.get(service))
+                    brief(agent.desired.get(service))
                 )),
             }
         }

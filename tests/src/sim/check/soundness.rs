@@ -9,7 +9,7 @@ use sealane_core::state::State;
 #[derive(Debug)]
 pub(super) struct StateIsSound;
 
-fn flaw(state: &State) -> Option<String> {
+fn first_violation(state: &State) -> Option<String> {
     let views = state.clusters.keys().flat_map(|cluster| {
         let (view, report) = compute(state, *cluster);
         check_view(state, *cluster, &view, &report)
@@ -25,7 +25,7 @@ impl Property for StateIsSound {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
         let flaw = match seen {
             Observation::Applied { noted, .. } => noted.violations.first().cloned(),
-            Observation::End { finals, .. } => finals.iter().find_map(|f| flaw(f.state.1.state())),
+            Observation::End { finals, .. } => finals.iter().find_map(|f| first_violation(f.state.1.state())),
             _ => None,
         };
         flaw.map_or(Ok(()), Err)

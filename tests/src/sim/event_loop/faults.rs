@@ -52,7 +52,7 @@ impl Simulation {
             NemesisFault::PowerCut => SERVERS.into_iter().for_each(|id| self.crash(id, "in a power cut")),
             NemesisFault::Crash(id) => self.crash(id, "between rounds"),
             NemesisFault::CrashMidRound(id, effects) => {
-                if let Some(server) = self.servers.get(&id).filter(|s| s.station.is_some()) {
+                if let Some(server) = self.servers.get(&id).filter(|s| s.replica.is_some()) {
                     server.disk.crash_after(effects);
                 }
             }
@@ -61,7 +61,7 @@ impl Simulation {
             NemesisFault::DropInbound(id) => self.partition(|_, to| to == id),
             NemesisFault::Pause(id, time) => {
                 let until = self.now + time;
-                if let Some(server) = self.servers.get_mut(&id).filter(|s| s.station.is_some()) {
+                if let Some(server) = self.servers.get_mut(&id).filter(|s| s.replica.is_some()) {
                     server.paused_until = until;
                 }
             }
@@ -85,15 +85,15 @@ impl Simulation {
     }
 
     fn transfer(&mut self, to: u64) {
-        let leader = self.servers.values().find(|s| s.last_status.0 && s.station.is_some());
-        let Some((id, station)) = leader.and_then(|s| Some((s.id, s.station.as_ref()?))) else { return };
+        let leader = self.servers.values().find(|s| s.last_status.0 && s.replica.is_some());
+        let Some((id, station)) = leader.and_then(|s| Some((s.id, s.replica.as_ref()?))) else { return };
         station.transfer(ServerId(to));
         self.schedule_round(id);
     }
 
     /// Crashes a process and schedules its restart.
     pub(super) fn crash(&mut self, id: u64, when: &str) {
-        let Some(server) = self.servers.get_mut(&id).filter(|s| s.station.is_some()) else { return };
+        let Some(server) = self.servers.get_mut(&id).filter(|s| s.replica.is_some()) else { return };
         self.trace.log(self.now, format_args!("server {id} crashes {when}"));
         self.counts.crashes += 1;
         server.crash(&mut self.random);

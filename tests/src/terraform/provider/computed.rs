@@ -60,7 +60,7 @@ pub(super) fn fill(block: &SchemaBlock, input: &[u8], stage: ComputedStage) -> R
 fn fake_value(attribute: &SchemaAttribute) -> Vec<u8> {
     match &attribute.shape {
         AttributeType::Plain(kind) => fake_value_of_type(kind, &attribute.name),
-        AttributeType::NestedSchemaBlock(_, _) => NULL.to_vec(),
+        AttributeType::Nested(_, _) => NULL.to_vec(),
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) struct FieldInput {
 
 /// The section that the parser is in.
 enum ParserSection {
-    Elsewhere,
+    Other,
     Class(String),
     Inputs(String),
 }
@@ -57,7 +57,7 @@ impl SchemaSource {
     /// Fails if no class is a Terraform type.
     pub(super) fn read(text: &str) -> Result<Self> {
         let mut source = SchemaSource::default();
-        let mut section = ParserSection::Elsewhere;
+        let mut section = ParserSection::Other;
         for line in text.lines() {
             match source.enter(line) {
                 Some(entered) => section = entered,
@@ -82,7 +82,7 @@ impl SchemaSource {
         if let Some(function) = line.strip_prefix("function ") {
             let structure = function.split_once("ToHclTerraform(").map(|(structure, _)| structure);
             return Some(
-                structure.map_or(ParserSection::Elsewhere, |name| ParserSection::Inputs(name.to_owned())),
+                structure.map_or(ParserSection::Other, |name| ParserSection::Inputs(name.to_owned())),
             );
         }
         line.starts_with("    synthesizeHclAttributes()").then(|| ParserSection::Inputs(String::new()))
@@ -91,7 +91,7 @@ impl SchemaSource {
     fn line(&mut self, section: &ParserSection, line: &str) {
         let bare = line.trim_start();
         match section {
-            ParserSection::Elsewhere => {}
+            ParserSection::Other => {}
             ParserSection::Class(class) => {
                 if let Some((name, _)) = bare.split_once(": this.markWriteOnlyAttribute(") {
                     self.write_only.insert(name.to_owned());

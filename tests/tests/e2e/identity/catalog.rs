@@ -25,7 +25,7 @@ async fn of_west(federation: &LocalFederation) -> Result<(Cluster, Option<Export
 }
 
 /// The data that west publishes, without observed fields, which change constantly.
-async fn said_by_west(federation: &LocalFederation) -> Result<impl PartialEq + std::fmt::Debug + use<>> {
+async fn published_by_west(federation: &LocalFederation) -> Result<impl PartialEq + std::fmt::Debug + use<>> {
     let (c, export) = of_west(federation).await?;
     let export = export.context("west does not export shop/echo")?;
     let gateways = c.gateways.into_iter();
@@ -79,7 +79,7 @@ async fn session_of(agent: std::net::SocketAddr) -> Result<[u8; 16]> {
 fn a_cluster_can_not_write_anothers_catalog() {
     in_lab(async |lab| {
         let mut pair = ClusterPair::new(lab, 1).await?;
-        let before = said_by_west(&pair.federation).await?;
+        let before = published_by_west(&pair.federation).await?;
         // Act as east's operator, who has the agent's certificate. First stop east's agent, which holds the catalog session.
         pair.east.kill_agent();
         let identity = forge::agent(&pair.east)?;
@@ -123,20 +123,20 @@ fn a_cluster_can_not_write_anothers_catalog() {
         };
         ensure!(refused.len() == told.len() && refused.iter().zip(&told).all(as_told), "{refused:?}");
         uplink.write(&[CatalogChange::Synced { services: BTreeSet::new() }]).await?;
-        let after = said_by_west(&pair.federation).await?;
+        let after = published_by_west(&pair.federation).await?;
         ensure!(after == before, "west's catalog was {before:?} and is {after:?}");
         ensure!(
             session_of(pair.west.agent_admin()).await? == session,
             "west was shut out of its own session"
         );
-        only_ever_itself(&pair, &roots).await?;
+        check_no_other_identity(&pair, &roots).await?;
         pair.wait_for_answer("west/echo-1").await?;
         Ok(())
     });
 }
 
 /// Checks that east's agent cannot obtain another identity.
-async fn only_ever_itself(pair: &ClusterPair, roots: &Bundle) -> Result<()> {
+async fn check_no_other_identity(pair: &ClusterPair, roots: &Bundle) -> Result<()> {
     let server = pair.federation.servers[0].grpc;
     let west = "spiffe://sealane.local/agent/west";
     // A CSR for another name yields a certificate for the requester's own.

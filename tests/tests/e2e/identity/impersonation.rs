@@ -124,7 +124,7 @@ async fn calls_are_refused(three: &ThreeClusters, service: &str, case: &Impostor
 }
 
 /// Runs all impostor cases at one address, and then the legitimate identity.
-async fn stand_in(
+async fn run_impostor_cases(
     three: &ThreeClusters,
     address: SocketAddr,
     service: &str,
@@ -164,8 +164,8 @@ fn impostor_server_receives_no_data() {
         three.west.gateway_tap = None;
         three.edge.pod_mut("stock-1")?.tap = None;
         tokio::try_join!(
-            stand_in(&three, gateway, "echo", &at_gateway, &three.west),
-            stand_in(&three, inbound, "stock", &at_endpoint, &three.edge)
+            run_impostor_cases(&three, gateway, "echo", &at_gateway, &three.west),
+            run_impostor_cases(&three, inbound, "stock", &at_endpoint, &three.edge)
         )?;
         // With the real servers back, calls work again.
         let listen = three.west.gateway_listen();

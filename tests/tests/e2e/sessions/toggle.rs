@@ -27,7 +27,7 @@ struct SessionCaller {
     open: KeepAliveConnection,
 }
 
-pub(super) async fn and_on_again(world: &SessionFixture) -> Result<()> {
+pub(super) async fn toggle_off_and_on(world: &SessionFixture) -> Result<()> {
     let route = CallRoute::of(&world.east, ProxyVersion::New, &world.north, "new")?;
     let called = [world.north.pod("new-1")?.admin, world.north.pod("new-2")?.admin];
     let mut caller = SessionCaller { open: KeepAliveConnection::open(route.entry).await?, route, called };

@@ -25,13 +25,14 @@ pub(super) async fn work_together(world: &SessionFixture, gateways: &TestGateway
                         keeps_slots(&route, gateways).await?
                     }
                     (ProxyVersion::New, ProxyVersion::New, ProxyVersion::Released) => {
-                        asked_again(&route, &sidecars(site, &route)?).await?;
+                        check_retry_with_plain_sni(&route, &sidecars(site, &route)?).await?;
                     }
                     (ProxyVersion::New, ProxyVersion::Released, _) => {
-                        asked_again(&route, &gateways.each_ref().map(|gateway| gateway.admin)).await?;
+                        check_retry_with_plain_sni(&route, &gateways.each_ref().map(|gateway| gateway.admin))
+                            .await?;
                     }
                 }
-                blames_nobody(&route).await?;
+                check_no_failures_recorded(&route).await?;
             }
         }
         for gateway in gateways {
@@ -70,7 +71,7 @@ async fn keeps_slots(route: &CallRoute, gateways: &[TestGateway; 2]) -> Result<(
 }
 
 /// Checks that one of these proxies rejected a slot SNI, and that the calls still succeeded with the plain SNI.
-async fn asked_again(route: &CallRoute, released: &[SocketAddr]) -> Result<()> {
+async fn check_retry_with_plain_sni(route: &CallRoute, released: &[SocketAddr]) -> Result<()> {
     let plain = format!("p80.{}.shop.svc.clusterset.local", route.service.trim_start_matches("shop/"));
     let numbered = SLOTS.map(|slot| Some(format!("{slot}.{plain}")));
     eventually(&format!("a released proxy has refused a slot of {route}"), async || {
@@ -89,7 +90,7 @@ async fn asked_again(route: &CallRoute, released: &[SocketAddr]) -> Result<()> {
     Ok(())
 }
 
-async fn blames_nobody(route: &CallRoute) -> Result<()> {
+async fn check_no_failures_recorded(route: &CallRoute) -> Result<()> {
     let candidates = route.candidates().await?;
     let standings: Vec<_> = candidates.iter().map(|c| json!([c["state"], c["failures"]])).collect();
     ensure!(standings == [json!(["healthy", 0]), json!(["healthy", 0])], "{route}: {standings:?}");

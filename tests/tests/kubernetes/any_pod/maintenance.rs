@@ -16,7 +16,7 @@ const STORE_OUTAGE_PERIOD: Duration = Duration::from_secs(60);
 
 /// A cluster starts a root rotation. All new proxy certificates are signed by the new root, and each proxy gets one within
 /// ten seconds. The previous root stays trusted for the maximum certificate lifetime.
-pub(super) async fn a_root_is_exchanged(environment: &Environment, cluster: &str) -> Result<()> {
+pub(super) async fn rotate_root(environment: &Environment, cluster: &str) -> Result<()> {
     let rotate = ["exec", "--namespace", NAMESPACE, "sealane-agent-0", "--", "/sealane", "agent"];
     let rotate = [&rotate[..], &["rotate-root", "--dir", "/var/lib/sealane"]].concat();
     let output = environment.kubectl(cluster, &rotate).await?;

@@ -126,7 +126,7 @@ async fn traffic_is_encrypted(environment: &Environment) -> Result<()> {
             .await
             .map(drop)
         };
-        environment.overheard(&texts, wait_for_reply).await
+        environment.capture_plaintext(&texts, wait_for_reply).await
     };
     let response =
         read(&format!("{ISOLATION_NAMESPACE}.{ISOLATION_NAMESPACE}.svc.clusterset.local."), 42).await?;

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 /// The names of the application container, and of one container per kind of probe.
 const ALL: [&str; 5] = ["app", "exec", "grpc", "http", "tcp"];
 
-pub(super) async fn probes_tell_the_living_from_the_dead(environment: &Environment) -> Result<()> {
+pub(super) async fn probes_detect_a_dead_application(environment: &Environment) -> Result<()> {
     let policy = json!({
         "apiVersion": "sealane.dev/v1alpha1", "kind": "AccessPolicy",
         "metadata": {"name": "strict", "namespace": "shop"},

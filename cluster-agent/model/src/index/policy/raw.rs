@@ -64,7 +64,7 @@ impl IndexedPolicy {
         spec.fields.retain(|name, value| name != "mode" || !value.is_null());
         let selector = spec.selector(&meta);
         let misplaced = misplaced_labels(&meta, spec.fields.contains_key("mtls"));
-        let mode = spec.choice(
+        let mode = spec.take_enum(
             "mode",
             [("Enforce", AccessPolicyMode::Enforce), ("Audit", AccessPolicyMode::Audit)],
             AccessPolicyMode::Enforce,
@@ -74,7 +74,7 @@ impl IndexedPolicy {
             ("Audit", PodMtlsMode::Audit),
             ("Strict", PodMtlsMode::Strict),
         ];
-        let mut mtls = spec.choice("mtls", mtls_modes, PodMtlsMode::Strict);
+        let mut mtls = spec.take_enum("mtls", mtls_modes, PodMtlsMode::Strict);
         let mut rules = spec.rules();
         let found = [object.header_flaws, misplaced, spec.finish()].concat();
         if !found.is_empty() {
@@ -179,7 +179,7 @@ impl PolicySpecParser {
     }
 
     /// Removes and parses an optional enum field of the spec. An unknown value is an error and yields `strictest`.
-    fn choice<T: Copy, const N: usize>(
+    fn take_enum<T: Copy, const N: usize>(
         &mut self,
         name: &str,
         choices: [(&str, T); N],

@@ -49,7 +49,7 @@ fn export_with_invalid_service_name_is_marked_invalid_once() {
     assert_eq!(exports.due(&setting(), now, 0), [], "there is no room");
     let due = exports.due(&setting(), now, 1);
     let [(key, effects)] = &due[..] else { panic!("{due:?}") };
-    let [SinkEffect::ApplyRequest(apply), SinkEffect::RecordEvent(note)] = &effects[..] else {
+    let [SinkEffect::Apply(apply), SinkEffect::RecordEvent(note)] = &effects[..] else {
         panic!("{effects:?}")
     };
     assert_eq!((key, apply.part, apply.resource_version.as_deref()), (&one(), ObjectPart::Status, Some("7")));

@@ -17,7 +17,7 @@ pub struct WriteFeedback {
     /// Conflicting unmanaged objects, with their field managers.
     pub foreign: BTreeMap<ObjectKey, Vec<String>>,
     /// Rejected writes, with the reason.
-    pub refusal_message: BTreeMap<WriteTarget, String>,
+    pub refused_writes: BTreeMap<WriteTarget, String>,
     /// The objects and statuses that did not stay as written, even after a rewrite.
     pub altered: BTreeMap<WriteTarget, DriftReport>,
     /// The objects that keep being changed after each write, and whose next write is in backoff.
@@ -40,12 +40,12 @@ impl WriteFeedback {
     /// Why the ServiceImport does not exist, if the API server rejects it.
     pub(crate) fn import_refusal(&self, service: &ServiceKey) -> Option<String> {
         let target = (ObjectKey::of_service(SinkKind::Import, service), ObjectPart::Main);
-        self.refusal_message.get(&target).map(|why| refusal_message(&target, why))
+        self.refused_writes.get(&target).map(|why| refusal_message(&target, why))
     }
 
     /// A rejection or severe drift that affects the import's clients.
     pub(super) fn blocking_error(&self) -> Option<String> {
-        let found = self.refusal_message.iter().find(|(target, _)| affects_clients(target));
+        let found = self.refused_writes.iter().find(|(target, _)| affects_clients(target));
         let mut altered =
             self.altered.iter().filter(|(target, altered)| affects_clients(target) && altered.severe);
         found
@@ -70,7 +70,7 @@ impl WriteFeedback {
     /// Why a status could not be written as desired.
     pub(crate) fn status_error(&self) -> Option<String> {
         let is_status = |(_, part): &WriteTarget| *part == ObjectPart::Status;
-        let found = self.refusal_message.iter().find(|(target, _)| is_status(target));
+        let found = self.refused_writes.iter().find(|(target, _)| is_status(target));
         let mut altered = self.altered.iter().filter(|(target, _)| is_status(target));
         found
             .map(|(target, why)| refusal_message(target, why))
@@ -79,12 +79,12 @@ impl WriteFeedback {
 
     /// Whether an object's main part cannot be written now, in which case its status does not wait for it.
     pub(super) fn is_deferred(&self, key: &ObjectKey) -> bool {
-        self.contested.contains(key) || self.refusal_message.contains_key(&(key.clone(), ObjectPart::Main))
+        self.contested.contains(key) || self.refused_writes.contains_key(&(key.clone(), ObjectPart::Main))
     }
 
     /// Records a successful write. Returns whether the target had an error, which may now be resolved.
     pub(crate) fn on_written(&mut self, target: &WriteTarget) -> bool {
         let altered = self.altered.get_mut(target).map(|altered| altered.stale = true).is_some();
-        self.refusal_message.remove(target).is_some() || altered
+        self.refused_writes.remove(target).is_some() || altered
     }
 }

@@ -124,7 +124,7 @@ fn settle(
 
 fn short(effect: &SinkEffect) -> String {
     match effect {
-        SinkEffect::ApplyRequest(apply) => {
+        SinkEffect::Apply(apply) => {
             let verb = if apply.resource_version.is_none() { "make" } else { "apply" };
             let kind = apply.key.kind.as_str();
             if apply.part == ObjectPart::Status {

@@ -108,7 +108,7 @@ impl WriteBackoffs {
 
     /// Until when an effect is deferred because its target keeps being changed.
     fn contested_until(&self, service: &ServiceKey, effect: &SinkEffect, now: Instant) -> Option<Instant> {
-        let SinkEffect::ApplyRequest(apply) = effect else { return None };
+        let SinkEffect::Apply(apply) = effect else { return None };
         let target = apply.target();
         let altered = self.altered.until(service, &target, apply.content, now);
         altered.max(self.contests.until(&target, apply.content, now))
@@ -140,9 +140,7 @@ impl WriteBackoffs {
         let is_deferred =
             |e: &mut SinkEffect| e.waits_for(&deferred) || e.target().is_some_and(|t| deferred.contains(&t));
         let contested = effects.extract_if(.., is_deferred).filter_map(|effect| match effect {
-            SinkEffect::ApplyRequest(apply) if self.contests.is_contested(&apply.target(), now) => {
-                Some(apply)
-            }
+            SinkEffect::Apply(apply) if self.contests.is_contested(&apply.target(), now) => Some(apply),
             _ => None,
         });
         contested.collect()

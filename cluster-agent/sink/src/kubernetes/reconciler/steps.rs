@@ -70,13 +70,13 @@ impl SinkReconciler {
         }
         let planned: BTreeSet<WriteTarget> = effects.iter().filter_map(SinkEffect::target).collect();
         self.write_backoffs.retain_planned(service, &planned);
-        let count_before = feedback.refusal_message.len() + feedback.altered.len();
-        feedback.refusal_message.retain(|target, _| planned.contains(target));
+        let count_before = feedback.refused_writes.len() + feedback.altered.len();
+        feedback.refused_writes.retain(|target, _| planned.contains(target));
         // Keep drift reports while another writer may change the object again.
         let unsettled = |target: &WriteTarget| self.write_backoffs.unsettled_until(target, now);
         feedback.altered.retain(|target, _| planned.contains(target) || unsettled(target).is_some());
         let recheck_at = feedback.altered.keys().filter_map(unsettled).min();
-        if feedback.refusal_message.len() + feedback.altered.len() < count_before {
+        if feedback.refused_writes.len() + feedback.altered.len() < count_before {
             effects = plan(sources, setting, service, &observed, feedback);
         }
         // Forget unmanaged objects that no longer conflict.

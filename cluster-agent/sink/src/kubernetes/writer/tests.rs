@@ -62,7 +62,7 @@ fn apply(key: ObjectKey, part: ObjectPart, resource_version: Option<&str>) -> Si
     let body = json!({ "metadata": { "name": key.name, "namespace": "shop" } });
     let digest = OwnedFieldsDigest::of(key.kind, part, &body);
     let (content, resource_version, force) = (digest, resource_version.map(str::to_owned), false);
-    SinkEffect::ApplyRequest(ApplyRequest {
+    SinkEffect::Apply(ApplyRequest {
         key,
         part,
         body,

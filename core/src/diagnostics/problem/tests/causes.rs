@@ -80,7 +80,7 @@ fn isolated_server_with_clock_skew_reports_only_its_clock() {
     bench.stop(2, 9_000);
     bench.stop(3, 9_000);
     bench.health(1).clock_ms = Some(86_400_000);
-    assert_eq!(bench.codes(), [(Code::ServerClockWrong, AffectedObject::ServerObservation(ServerId(1)))]);
+    assert_eq!(bench.codes(), [(Code::ServerClockWrong, AffectedObject::Server(ServerId(1)))]);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn full_disks_are_reported_instead_of_lost_majority() {
     }
     let found = bench.problems();
     assert!(found.iter().all(|problem| problem.severity == ProblemSeverity::Error), "{found:?}");
-    let full = |server| (Code::ServerDiskFull, AffectedObject::ServerObservation(ServerId(server)));
+    let full = |server| (Code::ServerDiskFull, AffectedObject::Server(ServerId(server)));
     assert_eq!(bench.codes(), [full(1), full(2)]);
 }
 
@@ -102,7 +102,7 @@ fn low_disk_depends_on_ratio_and_free_bytes() {
     let mut is_low = |free: u64, size: u64| {
         let health = bench.health(1);
         (health.disk_free, health.disk_size) = (free << 30, size << 30);
-        bench.codes() == [(Code::ServerDiskLow, AffectedObject::ServerObservation(ServerId(1)))]
+        bench.codes() == [(Code::ServerDiskLow, AffectedObject::Server(ServerId(1)))]
     };
     assert_eq!(
         [is_low(9, 1_000), is_low(10, 1_000), is_low(9, 80), is_low(1, 20)],
@@ -177,7 +177,7 @@ fn certificates_are_named_once_they_should_have_been_renewed() {
     let west = bench.world.id("west");
     bench.certificates.clusters.insert(west, NOW.plus(1_000));
     let described = [
-        (Code::CertificateExpiring, AffectedObject::ServerObservation(ServerId(2))),
+        (Code::CertificateExpiring, AffectedObject::Server(ServerId(2))),
         (Code::CertificateExpiring, cluster("west")),
     ];
     assert_eq!(bench.codes(), described);

@@ -113,7 +113,7 @@ fn a_server_that_is_gone_is_named_with_its_address() {
     let since = Some(Millis(NOW.0 - 9_000));
     let expected = problem(
         (Code::ServerUnreachable, Warning),
-        AffectedObject::ServerObservation(ServerId(2)),
+        AffectedObject::Server(ServerId(2)),
         since,
         [
             "nobody now; if one more server fails, no changes are possible",
@@ -274,7 +274,7 @@ fn full_server_disk_reports_what_is_blocked() {
     bench.health(2).disk_full = Some("No space left on device".to_owned());
     let expected = problem(
         (Code::ServerDiskFull, Warning),
-        AffectedObject::ServerObservation(ServerId(2)),
+        AffectedObject::Server(ServerId(2)),
         None,
         [
             "nobody now: the other servers continue without this one",
@@ -308,7 +308,7 @@ fn a_servers_wrong_clock_is_named_whichever_server_answers() {
     bench.health(3).clock_ms = Some(86_400_000);
     let expected = problem(
         (Code::ServerClockWrong, Warning),
-        AffectedObject::ServerObservation(ServerId(3)),
+        AffectedObject::Server(ServerId(3)),
         None,
         [
             "clients of this server: it may refuse valid certificates",

@@ -26,7 +26,7 @@ async fn raw(chain: &ProxyChain) -> ClientStream {
 async fn assert_session_ends(stream: &mut ClientStream, what: &str) {
     let mut nowhere = tokio::io::sink();
     // The connection may be reset instead of closed.
-    let ended = timeout(PATIENCE, tokio::io::copy(stream, &mut nowhere)).await;
+    let ended = timeout(WAIT_TIMEOUT, tokio::io::copy(stream, &mut nowhere)).await;
     assert!(ended.is_ok(), "the session goes on after {what}");
 }
 
@@ -65,7 +65,7 @@ async fn a_caller_that_goes_on_after_many_refusals_loses_its_session() {
             && answer.await.is_ok()
         {}
     };
-    timeout(PATIENCE, refused).await.expect("the session takes no more");
+    timeout(WAIT_TIMEOUT, refused).await.expect("the session takes no more");
     assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"));
 }
 

@@ -123,7 +123,7 @@ async fn stalled_migrated_transfer_does_not_block_its_session() {
     let _other = connected(&chain, &listener).await;
     assert_eq!(outbound_session_counts(&chain.client).0, 1);
     drop(client);
-    timeout(PATIENCE, talking).await.expect("the server hears that nobody reads").unwrap();
+    timeout(WAIT_TIMEOUT, talking).await.expect("the server hears that nobody reads").unwrap();
 }
 
 /// The fault injected into connections whose SNI names an endpoint.
@@ -209,7 +209,7 @@ async fn broken_dedicated_connection_fails_both_applications() {
     carry(&mut client, &mut server, b"x").await;
     trigger.cancel();
     for end in [&mut client, &mut server] {
-        let broken = timeout(PATIENCE, end.read(&mut [0u8; 1])).await.expect("it is known");
+        let broken = timeout(WAIT_TIMEOUT, end.read(&mut [0u8; 1])).await.expect("it is known");
         assert_eq!(broken.unwrap_err().kind(), ErrorKind::ConnectionReset);
     }
 }
@@ -225,7 +225,7 @@ async fn migrated_transfer_ends_on_revocation() {
     let open = chain.server.context.connections.open();
     assert_eq!(open.len(), 1, "the connection by which it goes on is not another one");
     open[0].revoked.revoke(crate::telemetry::connections::EXPORT_REVOKED);
-    let broken = timeout(PATIENCE, client.read(&mut [0u8; 1])).await.expect("it is known");
+    let broken = timeout(WAIT_TIMEOUT, client.read(&mut [0u8; 1])).await.expect("it is known");
     assert_eq!(broken.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 

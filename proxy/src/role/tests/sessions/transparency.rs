@@ -360,7 +360,7 @@ async fn a_connection_outside_a_session_sends_as_many_pings_as_its_peer_accepts(
             transfer(&mut server, &mut client, 100).await;
             let before = reads.load(Ordering::Relaxed);
             let pings = || reads.load(Ordering::Relaxed) - before;
-            let deadline = std::time::Instant::now() + PATIENCE;
+            let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
             while pings() < MAX_PINGS.into() {
                 assert!(std::time::Instant::now() < deadline, "{via:?}: {} pings", pings());
                 skip(PING_INTERVAL / 2).await;

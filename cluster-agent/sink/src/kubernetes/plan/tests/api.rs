@@ -74,7 +74,7 @@ impl InMemoryApiServer {
                 self.objects.remove(&key);
                 self.owned.retain(|(owned, _), _| *owned != key);
             }
-            SinkEffect::ApplyRequest(apply) => return self.apply(apply),
+            SinkEffect::Apply(apply) => return self.apply(apply),
         }
         Ok(())
     }

@@ -135,6 +135,6 @@ fn foreign_fields_of_derived_service_are_claimed_before_overwrite() {
     let entry = json!({ "manager": "kubectl", "operation": "Update", "fieldsV1": fields });
     service["metadata"]["managedFields"].as_array_mut().unwrap().push(entry);
     let effects = plan_of(&api, &sources, &setting(), &WriteFeedback::default());
-    let [SinkEffect::ApplyRequest(apply)] = &effects[..] else { panic!("{effects:?}") };
+    let [SinkEffect::Apply(apply)] = &effects[..] else { panic!("{effects:?}") };
     assert_eq!((&apply.key, apply.claims_fields), (&derived_service(), true));
 }

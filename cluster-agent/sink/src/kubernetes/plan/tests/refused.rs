@@ -58,7 +58,7 @@ pub(super) fn round(
             outcomes.extend(compared(apply, api.object(&apply.key)));
             continue;
         }
-        let written = if let SinkEffect::ApplyRequest(apply) = &effect { Some(apply.clone()) } else { None };
+        let written = if let SinkEffect::Apply(apply) = &effect { Some(apply.clone()) } else { None };
         if let Err(addresses) = api.execute(effect) {
             outcomes.push(EffectOutcome::AddressDenied(addresses));
             unwritten.extend(target);
@@ -84,7 +84,7 @@ pub(super) fn round(
 fn conflicting_object(api: &InMemoryApiServer, effect: &SinkEffect) -> Option<ObjectKey> {
     match effect {
         SinkEffect::CheckForeign(key) => Some(key.clone()),
-        SinkEffect::ApplyRequest(apply)
+        SinkEffect::Apply(apply)
             if apply.resource_version.is_none() && api.objects.contains_key(&apply.key) =>
         {
             Some(apply.key.clone())
