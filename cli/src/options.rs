@@ -15,13 +15,12 @@ const LEGACY_CREDENTIALS_ENV: &str = "SEALANE_CONTEXT";
 /// The options of every operator command.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct GlobalArgs {
-    /// The administrator's context: a directory with a client certificate, its key and the server addresses [default:
-    /// ~/.sealane].
+    /// The directory with your client certificate, its key and the server addresses [default: ~/.sealane].
     // `--context` is a legacy alias of `--credentials`. Charts and scripts still use it.
     #[arg(long = "credentials", alias = "context", global = true, env = CREDENTIALS_ENV, value_name = "DIR")]
     pub context: Option<PathBuf>,
     /// Query the federation whose servers run in the Kubernetes cluster of this kubeconfig context. The command runs in a
-    /// server's pod, so it needs `kubectl`, and no administrator's context.
+    /// server's pod, so it needs `kubectl`, and no --credentials.
     #[arg(long, global = true, value_name = "CONTEXT")]
     pub federation_context: Option<String>,
     /// The output format.

@@ -126,7 +126,7 @@ impl Deref for ServerContext {
 
 impl std::fmt::Debug for ServerContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Serving").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("ServerContext").field("id", &self.id).finish_non_exhaustive()
     }
 }
 

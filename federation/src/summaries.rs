@@ -98,7 +98,7 @@ struct SummaryServiceInner {
 
 impl fmt::Debug for SummaryService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Summaries").field("server", &self.0.parts.replica.id()).finish_non_exhaustive()
+        f.debug_struct("SummaryService").field("server", &self.0.parts.replica.id()).finish_non_exhaustive()
     }
 }
 

@@ -25,7 +25,7 @@ const MUTED_TARGETS: &str = "kube_client=off,h2::proto::ping_pong=off";
 /// Command-line options for logging.
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
-    /// What to log: a level (off, error, warn, info, debug or trace), or a list of levels for parts of the program,
+    /// The log filter: a level (off, error, warn, info, debug or trace), or a list of levels for parts of the program,
     /// such as `info,sealane_proxy=debug`.
     #[arg(long = "log", global = true, env = LOG_ENV_VAR, default_value = DEFAULT_FILTER, value_name = "FILTER")]
     filter: LogFilter,

@@ -16,12 +16,12 @@ from email.utils import formatdate
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-PATIENCE = 60
+READY_TIMEOUT = 60
 
 
 def put(url, headers):
     """Sends an empty PUT, again and again while nobody listens."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + READY_TIMEOUT
     while True:
         try:
             request = urllib.request.Request(url, method="PUT", headers=headers())

@@ -26,7 +26,7 @@ pub struct RestoreDetector {
     /// The Lease's last version.
     version: Option<String>,
     /// When the API server last answered.
-    observe: Option<Instant>,
+    last_response: Option<Instant>,
 }
 
 /// Why everything must be relisted.
@@ -41,7 +41,7 @@ pub enum RelistReason {
 impl RestoreDetector {
     /// Records a response, with the Lease's version if it had one. Returns the reason if a relist is needed.
     pub fn observe(&mut self, now: Instant, version: Option<&str>) -> Option<RelistReason> {
-        let before = self.observe.replace(now);
+        let before = self.last_response.replace(now);
         let earlier = match (version, &self.version) {
             (Some(now), Some(before)) => is_lower(now, before),
             _ => false,

@@ -248,7 +248,7 @@ struct KubernetesSink {
     write_guard: SinkWriteGuard,
     /// Tracks the period after this replica becomes leader during which gateways already listed in EndpointSlices are
     /// trusted.
-    update_trust: SliceTrustWindow,
+    trust_window: SliceTrustWindow,
     /// The preflight check in flight.
     preflights: JoinSet<Result<(), SinkPreflightError>>,
     /// The API discovery in flight.
@@ -307,7 +307,7 @@ impl KubernetesSink {
             leadership,
             inputs,
             write_guard: SinkWriteGuard::new(PREFLIGHT_BACKOFF),
-            update_trust: SliceTrustWindow::default(),
+            trust_window: SliceTrustWindow::default(),
             preflights: JoinSet::new(),
             discoveries: JoinSet::new(),
             last_discovery: Instant::now(),
@@ -328,7 +328,8 @@ impl KubernetesSink {
             let (is_leader, now) = (self.leadership.may_write(), Instant::now());
             self.reconciler.requeue_due(now);
             let term = self.leadership.term().filter(|_| is_leader);
-            self.write_guard.scope(term.map(|term| PreflightScope { term, removed: self.inputs.removed }));
+            self.write_guard
+                .set_scope(term.map(|term| PreflightScope { term, removed: self.inputs.removed }));
             // Start the period of trusting the gateways listed in EndpointSlices only once this replica can write, because
             // syncing a large cluster takes a while.
             self.update_trust(term.filter(|_| self.reconciler.is_synced()), now);
@@ -429,7 +430,7 @@ impl KubernetesSink {
     /// Updates whether the gateways already listed in EndpointSlices are trusted, which they are for a while after this
     /// replica begins to write. Requeues the affected services on a change.
     fn update_trust(&mut self, term: Option<u32>, now: Instant) {
-        let trusting = self.update_trust.is_active(term, now);
+        let trusting = self.trust_window.is_active(term, now);
         if std::mem::replace(&mut self.setting.gateways.trusting, trusting) != trusting {
             self.reconciler.requeue_all_gateway_ports();
         }

@@ -129,7 +129,7 @@ impl StatsWindow {
         let lost = self.lost.iter().map(|(since, tracked)| (tracked, Some(now.saturating_sub(*since))));
         let lost = lost.filter(|(_, ms)| ms.is_some_and(|ms| ms >= PROXY_GRACE_PERIOD_MS));
         let here = self.proxies.values().map(|tracked| (tracked, None));
-        lost.chain(here).map(|(tracked, lost_ms)| tracked.reported(lost_ms, now)).collect()
+        lost.chain(here).map(|(tracked, lost_ms)| tracked.summary(lost_ms, now)).collect()
     }
 
     fn expire(&mut self, now: u64) {
@@ -138,7 +138,7 @@ impl StatsWindow {
 }
 
 impl TrackedProxy {
-    fn reported(&self, disconnected_ms: Option<u64>, now: u64) -> ProxySummary {
+    fn summary(&self, disconnected_ms: Option<u64>, now: u64) -> ProxySummary {
         let TrackedProxy { status, reported: (version, not_after), pending_version } = self;
         let more = [&status.unreached, &status.uncaptured, &status.bypassed].into_iter().flatten();
         let errors: Vec<&str> = std::iter::once(&status.error).chain(more).map(String::as_str).collect();

@@ -101,7 +101,7 @@ struct LeaseManagerState {
 
 impl fmt::Debug for LeaseManager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Leasing").field("server", &self.0.parts.replica.id()).finish_non_exhaustive()
+        f.debug_struct("LeaseManager").field("server", &self.0.parts.replica.id()).finish_non_exhaustive()
     }
 }
 

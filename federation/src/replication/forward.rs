@@ -93,7 +93,7 @@ impl LeaderForwarder {
 
 impl fmt::Debug for LeaderForwarder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Forwarder").finish_non_exhaustive()
+        f.debug_struct("LeaderForwarder").finish_non_exhaustive()
     }
 }
 

@@ -97,6 +97,6 @@ impl PeerChannels {
 
 impl fmt::Debug for PeerChannels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Peers").field("known", &self.known).finish_non_exhaustive()
+        f.debug_struct("PeerChannels").field("known", &self.known).finish_non_exhaustive()
     }
 }

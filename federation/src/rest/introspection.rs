@@ -19,7 +19,7 @@ pub(super) struct LogLinesQuery {
 }
 
 /// The last lines that this server logged. Only for administrators.
-#[utoipa::path(get, path = "/api/v1/log", params(LogLinesQuery),
+#[utoipa::path(get, path = "/api/v1/log", tag = "own", params(LogLinesQuery),
     responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = api::ApiError)))]
 pub(super) async fn log(
     Administrator(by): Administrator,
@@ -33,7 +33,7 @@ pub(super) async fn log(
 }
 
 /// This server's metrics, in the Prometheus format.
-#[utoipa::path(get, path = "/api/v1/metrics",
+#[utoipa::path(get, path = "/api/v1/metrics", tag = "own",
     responses((status = 200, body = String, content_type = "text/plain"), (status = "4XX", body = api::ApiError)))]
 pub(super) async fn metrics(State(serving): State<ServerContext>) -> String {
     scrape(&serving)

@@ -97,3 +97,19 @@ fn add_examples(document: &mut Document) {
 pub(super) async fn openapi() -> ApiJson<Document> {
     ApiJson(document())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// Generated clients name their classes by tag, and a route's default tag is the name of its module.
+    #[test]
+    fn tags_keep_their_released_names() {
+        let paths = document().paths.paths;
+        let operations = paths.into_values().flat_map(|item| [item.get, item.post]).flatten();
+        let tags: BTreeSet<String> = operations.flat_map(|operation| operation.tags).flatten().collect();
+        let released = "ask backup cluster events explain history own probes problems service status traffic trust what_if";
+        assert_eq!(tags, released.split(' ').map(str::to_owned).collect());
+    }
+}

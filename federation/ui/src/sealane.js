@@ -1,9 +1,9 @@
 // Fetches the page again when the federation changed, and offers to copy commands. Without this script everything works, too.
 "use strict";
 (() => {
-  const PAUSE = 5000; // minimum interval between fetches
-  const SETTLE = 1200; // servers cache a response for a second
-  const BLIND = 30000; // poll interval without an event stream
+  const MIN_FETCH_INTERVAL = 5000; // minimum interval between fetches
+  const CACHE_DELAY = 1200; // servers cache a response for a second
+  const POLL_INTERVAL = 30000; // poll interval without an event stream
   const live = document.getElementById("live");
   const main = document.getElementById("main");
   const showsTraffic = /^\/ui\/($|clusters\/|services\/)/.test(location.pathname); // the map, one cluster, one service
@@ -52,13 +52,13 @@
 
   const later = (wait) => {
     if (due) return;
-    due = setTimeout(refresh, Math.max(wait, fetched + PAUSE - Date.now()));
+    due = setTimeout(refresh, Math.max(wait, fetched + MIN_FETCH_INTERVAL - Date.now()));
   };
 
   const refresh = async () => {
     due = 0;
     if (document.hidden) return;
-    if (isInUse()) return later(PAUSE);
+    if (isInUse()) return later(MIN_FETCH_INTERVAL);
     fetched = Date.now();
     try {
       const answer = await fetch(location.href, { cache: "no-store", signal: AbortSignal.timeout(15000) });
@@ -66,10 +66,10 @@
       if (!answer.ok || !fresh) throw new Error(answer.status);
       if (!isInUse()) replace(fresh);
       say(source ? "Live" : "Fetched every 30 s");
-      if (!source) later(BLIND);
+      if (!source) later(POLL_INTERVAL);
     } catch {
       say("Not up to date: no server answers");
-      later(2 * PAUSE);
+      later(2 * MIN_FETCH_INTERVAL);
     }
   };
 
@@ -79,15 +79,15 @@
     for (const kind of ["message", "problems", "revision", ...(showsTraffic ? ["traffic"] : [])]) {
       source.addEventListener(kind, (told) => {
         event = told.lastEventId || event;
-        later(SETTLE);
+        later(CACHE_DELAY);
       });
     }
     source.addEventListener("open", () => say("Live"));
     source.addEventListener("error", () => {
       if (source.readyState !== EventSource.CLOSED) return say("Connecting again");
       source = null;
-      later(BLIND);
-      setTimeout(follow, BLIND);
+      later(POLL_INTERVAL);
+      setTimeout(follow, POLL_INTERVAL);
     });
   };
 

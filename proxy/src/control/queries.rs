@@ -36,7 +36,7 @@ pub(crate) struct ProxyQueryHandler {
 
 impl fmt::Debug for ProxyQueryHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Answers").finish_non_exhaustive()
+        f.debug_struct("ProxyQueryHandler").finish_non_exhaustive()
     }
 }
 

@@ -85,7 +85,7 @@ pub(crate) struct ProxyToken {
 
 impl fmt::Debug for ProxyToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Token").field("agent", &self.agent).finish_non_exhaustive()
+        f.debug_struct("ProxyToken").field("agent", &self.agent).finish_non_exhaustive()
     }
 }
 

@@ -265,7 +265,7 @@ impl Drop for ConnectionPermit {
 
 impl fmt::Debug for ConnectionPermit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pass")
+        f.debug_struct("ConnectionPermit")
             .field("source", &self.source)
             .field("number", &self.number)
             .finish_non_exhaustive()

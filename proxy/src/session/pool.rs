@@ -87,7 +87,7 @@ impl PartialEq for PoolKey {
 
 impl fmt::Debug for PoolKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Whose").field("origin", &self.origin).finish_non_exhaustive()
+        f.debug_struct("PoolKey").field("origin", &self.origin).finish_non_exhaustive()
     }
 }
 

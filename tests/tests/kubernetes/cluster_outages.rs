@@ -39,8 +39,14 @@ fn run(name: &str) -> Option<Results> {
             }
             result
         };
+        let power = log_failure(power::scenario(&losing).await).await;
+        if power.is_err()
+            && let Err(error) = power::recover(&losing).await
+        {
+            eprintln!("west did not recover from the failed scenario: {error:#}");
+        }
         results = Some(Results {
-            power: log_failure(power::scenario(&losing).await).await,
+            power,
             silent_nodes: log_failure(silent_nodes::scenario(&losing).await).await,
             final_loss: log_failure(final_loss(&losing).await).await,
         });

@@ -20,18 +20,27 @@ fn flat_cluster_is_withdrawn_on_hang_or_power_loss_but_not_on_agent_loss() {
 
 /// Stops the agent of `west`, then freezes all of `west`. Both run again at the end.
 pub(crate) async fn scenario(losing: &ClusterLossFixture) -> Result<()> {
-    let agents = async |replicas: &str| {
-        let scale = ["scale", "statefulset/sealane-agent", replicas, "--namespace", NAMESPACE];
-        losing.environment().kubectl("west", &scale).await
-    };
-    agents("--replicas=0").await?;
+    scale_agent(losing, 0).await?;
     losing.wait_for_standing("suspect").await?;
     losing.stays_unchanged().await?;
-    agents("--replicas=1").await?;
+    scale_agent(losing, 1).await?;
     losing.wait_for_standing("live").await?;
 
     let hung = losing.measure_withdrawal(Signal::STOP).await?;
     let back = losing.resume().await?;
     println!("back after {back:?}");
     benchmark::check_duration("withdrawal of a frozen cluster", hung, WITHDRAWAL_TIMEOUT)
+}
+
+/// Restarts what a failed [`scenario`] left stopped, so that the next scenario starts on healthy clusters.
+pub(crate) async fn recover(losing: &ClusterLossFixture) -> Result<()> {
+    losing.environment().signal("west", Signal::CONT)?;
+    scale_agent(losing, 1).await?;
+    losing.resume().await.map(drop)
+}
+
+async fn scale_agent(losing: &ClusterLossFixture, replicas: u32) -> Result<()> {
+    let replicas = format!("--replicas={replicas}");
+    let scale = ["scale", "statefulset/sealane-agent", &replicas, "--namespace", NAMESPACE];
+    losing.environment().kubectl("west", &scale).await.map(drop)
 }

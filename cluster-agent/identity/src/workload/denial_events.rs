@@ -60,7 +60,7 @@ impl RefusalReporter {
 
 impl fmt::Debug for RefusalReporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Refusals").field("lately", &self.recent).finish_non_exhaustive()
+        f.debug_struct("RefusalReporter").field("recent", &self.recent).finish_non_exhaustive()
     }
 }
 

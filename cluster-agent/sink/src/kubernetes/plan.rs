@@ -120,7 +120,7 @@ pub fn plan(
         listening,
     };
     let import_error = match sources.import(service) {
-        Some(outbound) => planner.import_digest(outbound),
+        Some(outbound) => planner.plan_import(outbound),
         None => None,
     };
     planner.export(import_error);
@@ -135,7 +135,7 @@ impl ServicePlanner<'_> {
 
     /// Plans the import and its dependents. Returns why it cannot be created, if an unmanaged object or the API server
     /// prevents that.
-    fn import_digest(&mut self, outbound: &OutboundService) -> Option<String> {
+    fn plan_import(&mut self, outbound: &OutboundService) -> Option<String> {
         let key = self.key(SinkKind::Import, self.service.name.as_str());
         let observed = self.observed;
         let current = observed.import();
@@ -148,7 +148,7 @@ impl ServicePlanner<'_> {
         let derived = self.key(SinkKind::Service, &derived::name(self.service));
         let readiness = self.readiness(outbound, &derived);
         let body = self.import_body(outbound, &readiness, &derived.name);
-        self.main(&key, current, body);
+        self.plan_apply(&key, current, body);
         let Some(current) = current else {
             // The ServiceImport does not exist now. Keep its derived Service and slices, so that its address stays.
             self.desired_objects.extend(observed.objects.keys().cloned());
@@ -257,7 +257,7 @@ impl ServicePlanner<'_> {
         }
         let owner = self.reference(SinkKind::Import, self.service.name.as_str(), &import.uid);
         let body = derived::body(outbound, &readiness.families, &pinned, owner, &self.context.extra_metadata);
-        self.main(key, current, body);
+        self.plan_apply(key, current, body);
         current.map(|current| current.uid.clone())
     }
 
@@ -331,7 +331,7 @@ impl ServicePlanner<'_> {
             "endpoints": slice.endpoints,
             "ports": slice.ports,
         });
-        self.main(&key, current, body);
+        self.plan_apply(&key, current, body);
     }
 
     fn import_status(
@@ -429,7 +429,7 @@ impl ServicePlanner<'_> {
     }
 
     /// Plans a server-side apply of an object, without its status, if it differs from the desired state.
-    fn main(&mut self, key: &ObjectKey, current: Option<&ObservedObject>, mut body: Value) {
+    fn plan_apply(&mut self, key: &ObjectKey, current: Option<&ObservedObject>, mut body: Value) {
         self.desired_objects.insert(key.clone());
         if key.kind == SinkKind::Import {
             self.context.missing.prune(&mut body);

@@ -53,7 +53,7 @@ impl SinkWriteGuard {
     }
 
     /// Sets the current leader term and membership state. A change invalidates the last preflight result.
-    pub(super) fn scope(&mut self, scope: Option<PreflightScope>) {
+    pub(super) fn set_scope(&mut self, scope: Option<PreflightScope>) {
         if self.scope != scope {
             (self.scope, self.cleared, self.next_check) = (scope, false, None);
         }
@@ -125,20 +125,20 @@ mod tests {
     fn no_write_before_preflight_passes_in_this_term() {
         let (mut write_guard, now) = (SinkWriteGuard::new(WAITS), Instant::now());
         assert!(!write_guard.begin_check(now), "another replica writes");
-        write_guard.scope(in_term(1));
+        write_guard.set_scope(in_term(1));
         assert!(
             write_guard.begin_check(now) && !write_guard.begin_check(now) && !write_guard.may_write(),
             "one at a time"
         );
-        write_guard.scope(None);
-        write_guard.scope(in_term(2));
+        write_guard.set_scope(None);
+        write_guard.set_scope(in_term(2));
         assert!(!write_guard.begin_check(now), "the former one is not over");
         assert!(matches!(write_guard.finish_check(Ok(()), now), PreflightVerdict::Unchanged));
         assert!(!write_guard.may_write(), "it began in another term");
         assert!(write_guard.begin_check(now));
         assert!(matches!(write_guard.finish_check(Ok(()), now), PreflightVerdict::Cleared));
         assert!(write_guard.may_write());
-        write_guard.scope(Some(PreflightScope { term: 2, removed: true }));
+        write_guard.set_scope(Some(PreflightScope { term: 2, removed: true }));
         assert!(
             !write_guard.may_write() && write_guard.begin_check(now),
             "the cluster belongs to nobody now"
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn writes_continue_during_recheck_until_other_controller_is_found() {
         let (mut write_guard, mut now) = (SinkWriteGuard::new(WAITS), Instant::now());
-        write_guard.scope(in_term(1));
+        write_guard.set_scope(in_term(1));
         assert!(write_guard.begin_check(now));
         write_guard.finish_check(Ok(()), now);
         for found in [Ok(()), Err(SinkPreflightError::NotLeader)] {

@@ -306,7 +306,7 @@ impl ManifestDirectory {
             file = self.load_backup(&name).map_or(file, after);
         }
         match text {
-            Ok(text) if file.problems.is_empty() => self.pending_backups(name.clone(), Some(text)),
+            Ok(text) if file.problems.is_empty() => self.queue_backup(name.clone(), Some(text)),
             Ok(text) if !file.is_refused => self.queue_partial_backup(&name, &text, &file.parts),
             _ => {}
         }
@@ -320,7 +320,7 @@ impl ManifestDirectory {
         Some(updated(name, Ok(&copy), ManifestFileState::default(), usize::MAX))
     }
 
-    fn pending_backups(&mut self, name: String, text: Option<String>) {
+    fn queue_backup(&mut self, name: String, text: Option<String>) {
         if self.backups.is_some() {
             self.pending_backups.insert(name, text);
         }
@@ -339,7 +339,7 @@ impl ManifestDirectory {
         };
         let before = self.pending_backups.get(name).cloned().unwrap_or_else(written).unwrap_or_default();
         if let Some(text) = effective_text(text, &before, parts) {
-            self.pending_backups(name.to_owned(), Some(text));
+            self.queue_backup(name.to_owned(), Some(text));
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct MigrationRegistry(Mutex<BTreeMap<u128, MigrationEntry>>);
 impl fmt::Debug for MigrationRegistry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Never print the tokens.
-        f.debug_struct("Expected").field("streams", &self.streams().len()).finish()
+        f.debug_struct("MigrationRegistry").field("streams", &self.streams().len()).finish()
     }
 }
 

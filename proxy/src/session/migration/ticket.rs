@@ -20,7 +20,7 @@ pub(crate) struct MigrationTicket {
 
 impl fmt::Debug for MigrationTicket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ticket").field("endpoint", &self.endpoint).finish_non_exhaustive()
+        f.debug_struct("MigrationTicket").field("endpoint", &self.endpoint).finish_non_exhaustive()
     }
 }
 

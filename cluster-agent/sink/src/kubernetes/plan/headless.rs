@@ -99,7 +99,7 @@ impl ServicePlanner<'_> {
                 owner.clone(),
                 &self.context.extra_metadata,
             );
-            self.main(&route.service, service, body);
+            self.plan_apply(&route.service, service, body);
         }
         backends
     }

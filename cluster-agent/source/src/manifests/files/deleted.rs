@@ -19,7 +19,7 @@ impl ManifestDirectory {
     ) {
         parts.retain(|key, _| matches!(key, IndexedObjectKey::Policy(_)));
         if parts.is_empty() {
-            return self.pending_backups(name, None);
+            return self.queue_backup(name, None);
         }
         let problems = vec![file_problem(&name, RETAINED_POLICIES_REASON.to_owned())];
         let missing_since = missing_since.or_else(|| Some(Instant::now()));
@@ -44,7 +44,7 @@ impl ManifestDirectory {
                 && self.files.get(&name).is_some_and(|file| file.parts.keys().any(is_only_owner)))
             {
                 self.remove_file(&name);
-                self.pending_backups(name, None);
+                self.queue_backup(name, None);
             }
         }
     }
