@@ -113,7 +113,11 @@ mod tests {
         let mut lines = LogRingBuffer::new(2, MAX_BUFFER_BYTES);
         lines.add(&"ü".repeat(MAX_LINE_BYTES));
         let max_lines = &lines.last(1)[0];
-        assert!(max_lines.len() <= MAX_LINE_BYTES && max_lines.ends_with("ü… (cut)"), "{}", max_lines.len());
+        assert!(
+            max_lines.len() <= MAX_LINE_BYTES && max_lines.ends_with("ü… (truncated)"),
+            "{}",
+            max_lines.len()
+        );
     }
 
     #[test]

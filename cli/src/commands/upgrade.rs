@@ -164,7 +164,7 @@ mod tests {
         let expected = "\
 PROGRAM  NAME  VERSION
 server   1     0.1.0
-server   2     not known
+server   2     unknown
 
 to upgrade to 0.2.0, in this order:
   1. the servers, one after the other: 1

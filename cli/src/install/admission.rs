@@ -317,7 +317,7 @@ mod tests {
         assert!(removed.contains("`removed: true`") && removed.ends_with(way_out), "{removed}");
         let unsupported_option = check(json!({"jwks": "a"}), Some("--oidc-ca")).unwrap_err();
         assert!(
-            unsupported_option.contains("what --oidc-ca does") && unsupported_option.ends_with(way_out),
+            unsupported_option.contains("cannot express --oidc-ca") && unsupported_option.ends_with(way_out),
             "{unsupported_option}"
         );
     }

@@ -227,7 +227,8 @@ mod tests {
         let starting =
             "error: Internal error occurred: unable to upgrade connection: container not found (\"server\")";
         assert!(
-            no_servers_message(starting, "west").is_some_and(|output| output.contains("west still start"))
+            no_servers_message(starting, "west")
+                .is_some_and(|output| output.contains("west are still starting"))
         );
         assert_eq!(no_servers_message("no cluster \"sealane-federation\" not found", "west"), None);
     }

@@ -324,7 +324,7 @@ mod tests {
             invalid_objects: vec![unread(1); 1_001],
             ..ClusterHealthSummary::default()
         };
-        assert_eq!(refused(&many), "unread: holds 1001, more than 1000");
+        assert_eq!(refused(&many), "unread: has 1001 entries, more than 1000");
         let cut = truncate_text(&"é".repeat(300));
         assert_eq!((cut.len(), cut.chars().count()), (500, 250));
         assert_eq!(truncate_text(&format!("x{}", "é".repeat(300))).len(), 499, "no character is halved");
@@ -385,7 +385,7 @@ mod tests {
         let short = wire::Traffic { waited: vec![0; 3], ..traffic.to_wire() };
         assert_eq!(
             TrafficStats::from_wire(short).unwrap_err().to_string(),
-            "waited: must be 18 counts, not 3"
+            "waited: must have 18 counts, not 3"
         );
         assert_eq!(TrafficStats::decode(&traffic.encode()), Ok(traffic));
     }

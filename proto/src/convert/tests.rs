@@ -133,7 +133,10 @@ fn validation_error_names_the_full_field_path() {
 #[test]
 fn sizes_and_numbers_are_checked() {
     let (field, rule) = refused::<CatalogChange>(put(vec![endpoint(); MAX_ENDPOINTS + 1]));
-    assert_eq!((field.as_str(), rule.as_str()), ("put_endpoints.endpoints", "holds 101, more than 100"));
+    assert_eq!(
+        (field.as_str(), rule.as_str()),
+        ("put_endpoints.endpoints", "has 101 entries, more than 100")
+    );
 
     let zero = types::v1::Endpoint { inbound_port: Some(0), ..endpoint() };
     let (field, rule) = refused::<CatalogChange>(put(vec![zero]));
@@ -155,7 +158,7 @@ fn sizes_and_numbers_are_checked() {
     assert_eq!(field, "put_endpoints.endpoints[0].ports[0].port");
 
     let roots = types::v1::Bundle { trust_domain: "a".into(), roots: vec![vec![1]; 9], ..Default::default() };
-    assert_eq!(refused::<sealane_core::model::trust_bundle::Bundle>(roots).1, "holds 9, more than 8");
+    assert_eq!(refused::<sealane_core::model::trust_bundle::Bundle>(roots).1, "has 9 entries, more than 8");
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn data_from_a_newer_version_asks_for_an_upgrade() {
     let lanes = types::v1::catalog_change::Kind::PutLanes(types::v1::Lanes { lanes: vec![lane] });
     let (field, rule) = refused::<CatalogChange>(types::v1::CatalogChange { kind: Some(lanes) });
     assert_eq!(field, "put_lanes.lanes[0].verdict");
-    assert!(rule.contains("is 7") && rule.contains("too old"), "{rule}");
+    assert!(rule.contains("has the unknown value 7") && rule.contains("too old"), "{rule}");
 
     assert_eq!(refused::<Record>(store::v1::Record::default()).0, "min_version");
     assert_eq!(refused::<Record>(store::v1::Record { min_version: 1, kind: None }).0, "kind");

@@ -355,7 +355,7 @@ mod tests {
         let launcher = ProcessLauncher::new("/bin/sh".into(), logs.path().into(), "info");
         let mut process = launcher.start("sh", &["-c", "echo trouble; exit 3"]).unwrap();
         let error = process.ready().await.unwrap_err().to_string();
-        assert!(error.starts_with("sh ended (exit status: 3)") && error.ends_with("trouble"), "{error}");
+        assert!(error.starts_with("sh exited (exit status: 3)") && error.ends_with("trouble"), "{error}");
         assert_eq!(launcher.run(&["-c", "echo fine"]).await.unwrap(), "fine\n");
     }
 

@@ -156,7 +156,7 @@ pub(crate) mod tests {
         assert_eq!(claimed(json!([AUDIENCE]), &of_pod), Ok(cart()));
         assert_eq!(claimed(json!(AUDIENCE), &of_pod), Ok(cart()));
         let refused = [
-            (claimed(json!(["https://kubernetes.default.svc"]), &of_pod), "state \"sealane.dev/east.fed\""),
+            (claimed(json!(["https://kubernetes.default.svc"]), &of_pod), "set \"sealane.dev/east.fed\""),
             (claimed(json!([AUDIENCE]), &of_none), "belongs to no pod"),
             (
                 PodBinding::from_unverified_token(&unsigned(&json!({"aud": AUDIENCE})), AUDIENCE),

@@ -95,7 +95,7 @@ mod tests {
             (
                 "metadata:\n  labels:\n    a: b\n    a: c\n",
                 "metadata.labels.a",
-                "has `a` twice (line 4, column 5)",
+                "has the duplicate key `a` (line 4, column 5)",
             ),
             (
                 "spec:\n  publishNotReadyAddresses: maybe\n",

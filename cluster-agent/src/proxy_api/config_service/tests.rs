@@ -226,7 +226,7 @@ fn sidecar_port_mismatch_is_reported() {
     let unreached = |annotated, address| unreached(&pod("cart-0"), annotated, address);
     assert_eq!(unreached(Some(15008), "10.0.0.1:15008"), None);
     let message = unreached(Some(15008), "[::1]:15009").unwrap();
-    let expected = "the annotation sealane.dev/inbound-port of Pod shop/cart-0 says port 15008, but the sidecar listens on port 15009";
+    let expected = "the annotation sealane.dev/inbound-port of Pod shop/cart-0 specifies port 15008, but the sidecar listens on port 15009";
     assert_eq!(message, expected);
     assert_eq!(unreached(None, "10.0.0.1:15008"), None);
 }

@@ -84,7 +84,7 @@ fn a_broken_view_is_noticed() {
                 CandidateRoute::Direct { .. } => panic!("not by a gateway"),
             });
         }),
-        ("no bundle of west", &|v| drop(v.items.remove(&ViewKey::Peer(name("west"))))),
+        ("no trust bundle of west", &|v| drop(v.items.remove(&ViewKey::Peer(name("west"))))),
         ("does not export it", &|v| import(v, |i| i.candidates[1].cluster = name("idle"))),
         ("not of cluster west", &|v| {
             import(v, |i| match &mut i.candidates[1].path {

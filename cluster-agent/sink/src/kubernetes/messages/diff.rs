@@ -247,7 +247,7 @@ mod tests {
         let ports = |ports: Value| diff_after(|service| service["spec"]["ports"] = ports);
         let (one, other) = (port(80).to_string(), port(81).to_string());
         assert_eq!(ports(json!([port(81)])), is(&format!("spec.ports has {other} instead of {one}"), true));
-        assert_eq!(ports(json!([port(81), port(80)])), is(&format!("spec.ports has {other} as well"), true));
+        assert_eq!(ports(json!([port(81), port(80)])), is(&format!("spec.ports also has {other}"), true));
         assert_eq!(ports(json!([])), is("spec.ports is missing", true));
     }
 
@@ -264,7 +264,7 @@ mod tests {
         let clusters = json!([{ "cluster": "west" }]);
         assert_eq!(message(json!({ "conditions": conditions, "clusters": clusters })), None);
         let added = json!([{ "cluster": "west" }, { "cluster": "north" }]);
-        let expected = r#"status.clusters has {"cluster":"north"} as well"#;
+        let expected = r#"status.clusters also has {"cluster":"north"}"#;
         assert_eq!(
             message(json!({ "conditions": conditions, "clusters": added })).as_deref(),
             Some(expected)

@@ -73,7 +73,7 @@ fn a_cluster_that_is_gone_is_one_problem() {
         Some(since),
         [
             "3 calls from east failed in the last minute; no other cluster has shop/cart",
-            "west is unreachable: neither the servers nor east and north can reach it, so other clusters \
+            "west is gone: neither the servers nor east and north can reach it, so other clusters \
              no longer use it",
             "start the machines, the network and the agent of west: the cluster then recovers \
              automatically. If it is permanently gone, run `sealane cluster remove west`",

@@ -83,7 +83,7 @@ fn policy_lists_some_pods_that_can_be_bypassed() {
     let message = "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies and \
          gateways: shop/bare-0, shop/bare-1, shop/bare-2, shop/bare-3, shop/bare-4 and 2 more. Add a \
          sidecar, or block callers with a NetworkPolicy; plaintext callers bypass the sidecars of these \
-         pods:";
+         pods: shop/open. Set spec.mtls to Strict";
     let expected =
         ConditionDraft::new("Enforced", "False", "PodsWithoutProxy,Unencrypted", message.to_owned());
     assert_eq!(wanted.drafts[1], expected);
