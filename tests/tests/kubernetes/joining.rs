@@ -89,7 +89,8 @@ fn a_cluster_of_another_clusterset_does_not_join_and_keeps_its_token() {
             "metadata": {"name": "clusterset.k8s.io"}, "spec": {"value": "another"}});
         east.plane.apply(&property.to_string()).await?;
         east.start("a", None)?;
-        wait_for_log(&east, "a", "ClusterProperty clusterset.k8s.io says \"another\"").await?;
+        wait_for_log(&east, "a", "ClusterProperty clusterset.k8s.io is \"another\", but Sealane expects")
+            .await?;
         let none = clusters(&east).await?;
         ensure!(none["clusters"] == serde_json::json!([]), "{none}");
 

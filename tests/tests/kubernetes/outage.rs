@@ -106,7 +106,9 @@ fn changes_are_detected_after_watch_compaction() {
             })
             .await?;
             let log = member.agent("a")?.log_text();
-            ensure!(log.contains("anew"), "nothing was listed anew:\n{log}");
+            let relisted =
+                log.contains("relisting everything") || log.contains("the watch expired, relisting");
+            ensure!(relisted, "the agent did not relist:\n{log}");
         }
         Ok(())
     });

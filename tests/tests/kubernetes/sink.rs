@@ -602,7 +602,7 @@ fn conflicting_cluster_name_or_controller_stops_the_sink() {
         let patch = r#"{"spec": {"value": "another"}}"#;
         let args = ["patch", "clusterproperty/clusterset.k8s.io", "--type=merge", "--patch", patch];
         fixture.plane.kubectl(&args).await?;
-        says("ClusterProperty clusterset.k8s.io says \"another\"").await?;
+        says("ClusterProperty clusterset.k8s.io is \"another\", but Sealane expects").await?;
         fixture.plane.kubectl(&["delete", "clusterproperty/clusterset.k8s.io"]).await?;
         until_true("the property is made again", WAIT_TIMEOUT, async || {
             Ok(fixture.plane.kubectl(&get).await? == ours)

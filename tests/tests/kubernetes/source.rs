@@ -102,7 +102,8 @@ fn api_server_outage_deletes_nothing() {
         east.replica("a")?.signal(Signal::CONT)?;
         east.until("what differs is found", "a", |s| endpoints(s) == Some(3)).await?;
         let log = east.replica("a")?.log_text();
-        ensure!(log.contains("anew"), "nothing was listed anew:\n{log}");
+        let relisted = log.contains("relisting everything") || log.contains("the watch expired, relisting");
+        ensure!(relisted, "the agent did not relist:\n{log}");
         Ok(())
     });
 }
