@@ -90,8 +90,11 @@ fn invalid_field_is_skipped_and_reported_everywhere() {
         let export = west.out().join("serviceexports/legacy.ledger.yaml");
         wait::until_true("the export's condition tells all", WAIT_TIMEOUT, async || {
             let text = std::fs::read_to_string(&export).context("no export is written yet")?;
-            let more =
-                ["build has a value", "helm.sh/chart marks", "Pod store/ledger-0: metadata.annotations"];
+            let more = [
+                "build has a value",
+                "helm.sh/chart is an ownership marker",
+                "Pod store/ledger-0: metadata.annotations",
+            ];
             Ok(wrong.iter().chain(&more).all(|expected| text.contains(expected)))
         })
         .await?;
