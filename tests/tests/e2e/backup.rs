@@ -145,7 +145,6 @@ fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
         let mut north =
             LabCluster::enrol(&pair.federation, lab, LabClusterSpec::new("north", 5).without_gateway())
                 .await?;
-        north.start_agent().await?;
         let members = async |pair: &ClusterPair| -> Result<Vec<String>> {
             Ok(pair.federation.client()?.clusters().await?.clusters.into_iter().map(|c| c.name).collect())
         };

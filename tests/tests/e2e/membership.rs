@@ -67,7 +67,7 @@ async fn stays_out(pair: &mut ClusterPair, caller: &DirectCaller) -> Result<()> 
     );
     wait::until_true("west's agent says why it was sent away", WAIT_TIMEOUT, async || {
         let log = pair.west.agent.as_ref().context("no agent")?.log_text();
-        let lines: Vec<&str> = log.lines().filter(|l| l.contains("uplink")).collect();
+        let lines: Vec<&str> = log.lines().filter(|l| l.contains("::removal:")).collect();
         let is_advice =
             |l: &&str| l.contains("ERROR") && l.contains("start with an empty --dir and a new join token");
         ensure!(lines.iter().any(is_advice), "{}", lines.join("\n"));
