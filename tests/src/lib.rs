@@ -3,33 +3,22 @@
 //! Invariant: a test sees the product as an operator does, through its commands, ports and files. Every wait has a timeout.
 //! A test that cannot run here is skipped with a warning, and fails with `CI=true`.
 
-pub mod applications;
 pub mod benchmark;
 pub mod binary;
-pub mod browser;
-pub mod buckets;
 pub mod charts;
 pub mod clusters;
 pub mod control_plane;
-pub mod debian;
-pub mod flood;
-pub mod forge;
+pub mod faults;
 pub mod forward_proxy;
-pub mod haproxy;
-pub mod impostor;
 pub mod interfaces;
 pub mod kubernetes;
 pub mod namespace;
-pub mod nslookup;
 pub mod oci;
-pub mod power;
 pub mod previous_release;
-pub mod prometheus;
 pub mod released;
-pub mod shell;
-pub mod shim;
 pub mod sim;
 pub mod terraform;
+pub mod third_party;
 pub mod tools;
 pub mod traffic;
 pub mod uplink;

@@ -7,7 +7,7 @@ use super::slices::sliced;
 use super::traffic::request;
 use super::wait::{SLICE_TIMEOUT, consistently_during, eventually, in_a_row};
 use anyhow::{Context, Result, ensure};
-use sealane_tests::nslookup::{self, SrvRecord};
+use sealane_tests::third_party::nslookup::{self, SrvRecord};
 use serde_json::Value;
 use std::collections::BTreeSet;
 

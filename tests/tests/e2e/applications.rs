@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use data_encoding::HEXLOWER;
 use sealane_demo::harness::{LocalPod, LocalPodSpec, inspect, wait};
-use sealane_tests::applications::{
+use sealane_tests::third_party::applications::{
     ApplicationPrograms, InteractiveClient, SERVICES, end_database, run_client,
 };
-use sealane_tests::debian::DebianProgram;
+use sealane_tests::third_party::debian::DebianProgram;
 use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab, skip};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};

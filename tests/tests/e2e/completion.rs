@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, wait};
 use sealane_runtime::egress;
-use sealane_tests::debian::{self, DebianProgram};
+use sealane_tests::third_party::debian::{self, DebianProgram};
 use sealane_tests::{WAIT_TIMEOUT, binary, in_lab, skip};
 use std::path::Path;
 use tokio::process::Command;

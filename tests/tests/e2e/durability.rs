@@ -7,8 +7,8 @@ use crate::export_stream::{
 use anyhow::{Context, Result, ensure};
 use sealane_api::LeaseState;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
-use sealane_tests::power::{self, BrokenFsync, UnsyncedDataLoss, environment};
-use sealane_tests::shim::in_lab_with;
+use sealane_tests::faults::power::{self, BrokenFsync, UnsyncedDataLoss, environment};
+use sealane_tests::faults::shim::in_lab_with;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::path::{Path, PathBuf};
 

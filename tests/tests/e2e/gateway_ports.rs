@@ -17,8 +17,9 @@ use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::types::v1 as types;
-use sealane_tests::flood::{self, ConnectionOutcome};
-use sealane_tests::{ClusterPair, WAIT_TIMEOUT, forge, in_lab};
+use sealane_tests::faults::flood::{self, ConnectionOutcome};
+use sealane_tests::faults::forge;
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use sealane::args::Args;
 use sealane_tests::charts::root;
-use sealane_tests::shell::{ConsoleEntry, commands, entries};
+use sealane_tests::third_party::shell::{ConsoleEntry, commands, entries};
 use sealane_tests::{beside_others, binary, skip, tools};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

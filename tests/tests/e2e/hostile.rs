@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use sealane_demo::harness::{ChildProcess, LocalLab, TrafficGenerator};
-use sealane_tests::flood::{self, ConnectionOutcome};
+use sealane_tests::faults::flood::{self, ConnectionOutcome};
 use sealane_tests::{ClusterPair, in_lab};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

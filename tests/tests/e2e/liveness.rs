@@ -24,7 +24,7 @@ use sealane_demo::console::DemoConsole;
 use sealane_demo::harness::{ChildProcess, LabCluster, LocalLab, wait};
 use sealane_demo::steps::{enrollment, liveness};
 use sealane_demo::topology::DemoEnvironment;
-use sealane_tests::shim::in_lab_with;
+use sealane_tests::faults::shim::in_lab_with;
 use sealane_tests::{ClusterPair, LEASE_TTL, WAIT_TIMEOUT, beside_others, call, in_lab, namespace};
 use std::path::Path;
 use std::time::{Duration, Instant};

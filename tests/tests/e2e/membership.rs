@@ -10,7 +10,7 @@ use sealane_demo::harness::{
     wait,
 };
 use sealane_proto::federation::v1::RemoveClusterRequest;
-use sealane_tests::shim::in_lab_with;
+use sealane_tests::faults::shim::in_lab_with;
 use sealane_tests::{ClusterPair, LEASE_TTL, WAIT_TIMEOUT, call, in_lab};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -67,7 +67,7 @@ async fn stays_out(pair: &mut ClusterPair, caller: &DirectCaller) -> Result<()> 
     );
     wait::until_true("west's agent says why it was sent away", WAIT_TIMEOUT, async || {
         let log = pair.west.agent.as_ref().context("no agent")?.log_text();
-        let lines: Vec<&str> = log.lines().filter(|l| l.contains("uplink")).collect();
+        let lines: Vec<&str> = log.lines().filter(|l| l.contains("::removal:")).collect();
         let is_advice =
             |l: &&str| l.contains("ERROR") && l.contains("start with an empty --dir and a new join token");
         ensure!(lines.iter().any(is_advice), "{}", lines.join("\n"));

@@ -6,7 +6,7 @@ use sealane_demo::harness::wait;
 use sealane_demo::steps::enrollment;
 use sealane_demo::topology::DemoEnvironment;
 use sealane_tests::charts::root;
-use sealane_tests::prometheus::{CHARTS, PrometheusServer, alerts, dashboards, promtool, rules};
+use sealane_tests::third_party::prometheus::{CHARTS, PrometheusServer, alerts, dashboards, promtool, rules};
 use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
 use serde_json::Value;
 use std::collections::BTreeSet;

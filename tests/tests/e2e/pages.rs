@@ -6,7 +6,7 @@ use sealane_demo::console::DemoConsole;
 use sealane_demo::harness::{ChildProcess, manifests, wait};
 use sealane_demo::steps::enrollment;
 use sealane_demo::topology::DemoEnvironment;
-use sealane_tests::browser::{HeadlessBrowser, chromium};
+use sealane_tests::third_party::browser::{HeadlessBrowser, chromium};
 use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
 use std::path::Path;
 use std::time::Duration;

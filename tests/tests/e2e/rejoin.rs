@@ -10,7 +10,7 @@ use sealane_demo::harness::{
     ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, http, inspect, wait,
 };
 use sealane_runtime::file::{self, FileAccess};
-use sealane_tests::shim::in_lab_with;
+use sealane_tests::faults::shim::in_lab_with;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use sealane_trust::clock;
 use serde_json::{Value, json};

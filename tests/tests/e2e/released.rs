@@ -3,9 +3,10 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
+use sealane_tests::faults::shim::in_lab_with;
 use sealane_tests::interfaces::{self, Interfaces};
 use sealane_tests::released::{self, ReleaseFixture};
-use sealane_tests::{WAIT_TIMEOUT, binary, call, charts, in_lab, shim::in_lab_with};
+use sealane_tests::{WAIT_TIMEOUT, binary, call, charts, in_lab};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;

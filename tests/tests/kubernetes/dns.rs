@@ -5,9 +5,10 @@ use crate::rendered::{restart_dns, run};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::LocalLab;
 use sealane_demo::harness::wait::until_true;
+use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::clusters::Environment;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
-use sealane_tests::{WAIT_TIMEOUT, nslookup};
+use sealane_tests::third_party::nslookup;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -4,7 +4,8 @@
 use anyhow::{Context, Result, ensure};
 use sealane_tests::charts::root;
 use sealane_tests::clusters::{Product, in_clusters};
-use sealane_tests::{binary, shell, skip, tools};
+use sealane_tests::third_party::shell;
+use sealane_tests::{binary, skip, tools};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

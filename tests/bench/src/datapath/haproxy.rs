@@ -4,7 +4,7 @@
 use super::identities::{CALLED, CALLER, ROOT_CERT_FILE, SERVER_NAME};
 use super::peer::{ChainAddresses, PeerProduct};
 use anyhow::{Context, Result};
-use sealane_tests::debian::{self, DebianProgram};
+use sealane_tests::third_party::debian::{self, DebianProgram};
 use std::path::Path;
 use std::process::Command;
 

@@ -3,7 +3,8 @@
 use crate::hostile::{plain_ports, ports, source_address};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{ChildProcess, TrafficGenerator, wait};
-use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, flood, in_lab_alone};
+use sealane_tests::faults::flood;
+use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, in_lab_alone};
 use std::time::Duration;
 
 /// The number of idle connections opened to each port in turn.

@@ -6,7 +6,7 @@ use sealane_core::command::CatalogChange;
 use sealane_core::name::ServiceKey;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, TrafficGenerator, wait};
 use sealane_proto::federation::v1 as pb;
-use sealane_tests::forge;
+use sealane_tests::faults::forge;
 use sealane_tests::uplink::{RawCatalogSession, dial};
 use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab_alone};
 use sealane_trust::bundle::Bundle;

@@ -10,8 +10,9 @@ use sealane_demo::harness::{
     LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, RecordingRelay, http, manifests,
     wait,
 };
-use sealane_tests::prometheus::{PrometheusServer, promtool};
-use sealane_tests::{shim, skip};
+use sealane_tests::faults::shim;
+use sealane_tests::skip;
+use sealane_tests::third_party::prometheus::{PrometheusServer, promtool};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -10,7 +10,7 @@ use sealane_proto::agent::v1::proxy_reply::Kind;
 use sealane_proto::hello;
 use sealane_runtime::acceptor::revocation::Revocations;
 use sealane_runtime::acceptor::{AcceptorLimits, BoundedAcceptor};
-use sealane_tests::forge;
+use sealane_tests::faults::forge;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::clock;
 use sealane_trust::csr::Csr;

@@ -6,8 +6,9 @@ use sealane_demo::harness::mtls_client::{ALPN, DialRefusal, DirectCaller};
 use sealane_demo::harness::{
     LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, RecordingRelay, http, inspect, wait,
 };
-use sealane_tests::impostor::ImpostorServer;
-use sealane_tests::{WAIT_TIMEOUT, forge, in_lab};
+use sealane_tests::faults::forge;
+use sealane_tests::faults::impostor::ImpostorServer;
+use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use sealane_trust::tls::TlsIdentity;
 use std::net::SocketAddr;
 use std::time::Duration;

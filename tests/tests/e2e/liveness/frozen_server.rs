@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_client::rest::is_live;
 use sealane_demo::harness::{LocalFederation, inspect, wait};
-use sealane_tests::shim::in_lab_with;
+use sealane_tests::faults::shim::in_lab_with;
 use sealane_tests::{LEASE_TTL, WAIT_TIMEOUT};
 use std::time::Instant;
 

@@ -1,0 +1,7 @@
+//! Fault injection: connection floods, forged certificates, impostors, power loss and preloaded shims.
+
+pub mod flood;
+pub mod forge;
+pub mod impostor;
+pub mod power;
+pub mod shim;
