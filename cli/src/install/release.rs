@@ -56,7 +56,7 @@ impl ChartRelease<'_> {
         if self.chart == crds::CHART {
             // Skip schema validation: the user's values files belong to another chart, and would fail the CRD chart's
             // schema.
-            words.push("--skip-schema-validation");
+            args.push("--skip-schema-validation");
         }
         args.extend(files.iter().map(String::as_str));
         self.cluster.helm(&args).await

@@ -465,7 +465,7 @@ impl ClusterIndex {
         let pods = self.pods_at.get(&address)?.iter().filter_map(|key| self.pods.get_key_value(key));
         // Several pods may share the address until the old ones are seen to end. Prefer a ready one, then one in
         // `namespace`, then the newest.
-        known.max_by_key(|(key, pod)| (pod.ready, key.namespace == *namespace, pod.started))
+        pods.max_by_key(|(key, pod)| (pod.ready, key.namespace == *namespace, pod.started))
     }
 }
 

@@ -265,7 +265,7 @@ mod tests {
         let later = start + Duration::from_secs(3600);
         origins.apply(OriginsUpdate::default(), false, later);
         // The agent restarts twice, and has seen one pod so far.
-        known.apply(update(false, &[], &[]), true, later + STALE_ORIGIN_TTL / 2);
+        origins.apply(update(false, &[], &[]), true, later + STALE_ORIGIN_TTL / 2);
         origins.apply(update(false, &[(1, "web")], &[]), true, later + STALE_ORIGIN_TTL);
         let web = || Ok("web".to_owned());
         assert_eq!(accounts(&origins, later + STALE_ORIGIN_TTL)[..2], [web(), web()]);
