@@ -476,7 +476,7 @@ pub struct Service {
     /// The service type: `ClusterSetIP` or `Headless`; `null` while no export is valid.
     #[serde(rename = "type")]
     pub service_type: Option<String>,
-    /// The union of the ports of all exports.
+    /// The union of the ports of all valid exports.
     pub ports: Vec<Port>,
     /// The exports, oldest first.
     pub exports: Vec<Export>,

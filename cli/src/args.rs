@@ -179,7 +179,7 @@ pub enum Command {
     /// Create join tokens for clusters and servers.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Create contexts for read-only users.
+    /// Create read-only credentials.
     #[command(subcommand)]
     Reader(ReaderCommand),
     /// Add and remove clusters.

@@ -31,7 +31,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
     if let Some(context) = &global.federation_context {
         ensure!(
             !has_context_flag(&global),
-            "--credentials and --federation-context each say which federation is asked: give only one of them"
+            "--credentials and --federation-context both select the federation: give only one of them"
         );
         if !runs_locally(&command) {
             let hub = HubCluster::new(context);

@@ -53,7 +53,7 @@ pub struct Import {
     pub service: ServiceKey,
     /// Whether the import is headless, from the oldest export.
     pub service_type: ServiceType,
-    /// The union of all exports' ports.
+    /// The union of the ports of all valid exports.
     pub ports: Vec<Port>,
     /// The session affinity of the oldest export.
     pub session_affinity: SessionAffinity,

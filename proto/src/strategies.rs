@@ -2,7 +2,7 @@
 
 mod summary;
 
-pub use summary::{experience, summary};
+pub use summary::{proxy_stats_report, summary};
 
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;

@@ -1,5 +1,6 @@
-//! The proxy's SVID. It is issued for a single-use workload token and renews itself at half-life, or it is issued and
-//! renewed with the pod's ServiceAccount token. Rotation does not affect open connections.
+//! The proxy's workload certificate (SVID) and its rotation. It is issued for a single-use workload token and renews
+//! itself at half-life, or it is issued and renewed with the pod's ServiceAccount token.
+//! Rotation does not affect open connections.
 //!
 //! The private key is generated in the proxy and never sent. With a state directory the key is saved there (0600), so that a
 //! restarted proxy needs neither token nor agent. The proxy verifies the agent by the roots in the token and by the agent's

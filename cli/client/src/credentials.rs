@@ -127,7 +127,7 @@ impl Context {
             || !file.try_exists().with_context(unreadable)?
         {
             bail!(
-                "there is no administrator's context in {}: give its directory with --credentials or SEALANE_CREDENTIALS \
+                "there are no credentials in {}: give their directory with --credentials or SEALANE_CREDENTIALS \
                  (`sealane federation init --admin-out DIR` creates the first one). If the servers run on Kubernetes, \
                  give the kubeconfig context of their cluster with --federation-context",
                 directory.display()
@@ -379,7 +379,7 @@ mod tests {
         for path in [directory.path().join("none"), directory.path().to_owned()] {
             let message = Context::load(&path).unwrap_err().to_string();
             assert!(
-                message.starts_with("there is no administrator's context in /")
+                message.starts_with("there are no credentials in /")
                     && message.contains("SEALANE_CREDENTIALS"),
                 "{message}"
             );

@@ -65,7 +65,7 @@ Examples:
   sealane what-if -f shop.yaml --cluster east   as if east had these Services and ServiceExports
   sealane what-if -f facts.yaml                 with other facts, as in the example below
 
-A file that says what is supposed of each cluster has any of these fields:
+A scenario file has any of these fields for each cluster:
 
   clusters:
     west: {down: true}

@@ -19,7 +19,7 @@ pub async fn all(client: &StatusClient, format: OutputFormat) -> Result<()> {
             "standing",
             "lease",
             "since",
-            "heard",
+            "last heartbeat",
             "network",
             "exports",
             "imports",

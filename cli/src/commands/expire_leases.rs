@@ -23,7 +23,7 @@ pub async fn expire(context: &AdminContext, format: OutputFormat) -> Result<()> 
     })
     .await?;
     output::print(format, &ConfirmLapsesOutput { lapsed: reply.lapsed }, |c| match c.lapsed {
-        0 => "nothing to confirm: no lease expiry is being held back".to_owned(),
+        0 => "no leases to expire: lease expiry is not suspended".to_owned(),
         1 => "1 lease expired".to_owned(),
         count => format!("{count} leases expired"),
     })

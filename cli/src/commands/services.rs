@@ -72,7 +72,7 @@ fn exports(exports: &[Export]) -> String {
             e.changed.clone(),
         ]
     });
-    output::table(["exported by", "valid", "ready", "age order", "changed at"], rows)
+    output::table(["exported by", "valid", "ready", "precedence", "changed at"], rows)
 }
 
 /// Lists the candidates for a cluster's connections to a service.

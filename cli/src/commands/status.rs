@@ -225,7 +225,7 @@ fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
         freshness(&status.freshness),
         if clusters.is_empty() { "none".to_owned() } else { clusters.join(", ") },
         status.services,
-        output::table(["server", "address", "role", "voter", "on disk", "reachable"], rows)
+        output::table(["server", "address", "role", "voter", "persisted index", "reachable"], rows)
     );
     for warning in &status.warnings {
         text.push_str("\nwarning: ");

@@ -85,9 +85,10 @@ fn read(path: &Path) -> Result<Bytes> {
 fn text(answer: &WhatIf) -> String {
     let mut text = match answer.changes.is_empty() {
         true => "nothing changes: all callers keep their current routes".to_owned(),
-        false => {
-            output::table(["service", "callers in", "go to", "would go to"], answer.changes.iter().map(row))
-        }
+        false => output::table(
+            ["service", "callers in", "current target", "new target"],
+            answer.changes.iter().map(row),
+        ),
     };
     if answer.left_out > 0 {
         text.push_str(&format!(
@@ -104,7 +105,7 @@ fn row(moved: &CallersMoved) -> [String; 4] {
         [] => "nowhere".to_owned(),
         clusters => clusters.join(", "),
     };
-    let after = if moved.loses { "nowhere: they lose it".to_owned() } else { destinations(&moved.after) };
+    let after = if moved.loses { "no endpoints".to_owned() } else { destinations(&moved.after) };
     [moved.service.clone(), moved.importer.clone(), destinations(&moved.before), after]
 }
 
@@ -124,9 +125,9 @@ mod tests {
         };
         let freshness = Freshness { revision: "1.9".to_owned(), age_ms: Some(0), leader: Some(1) };
         let mut answer = WhatIf { freshness, changes: vec![moved(&[]), moved(&["north"])], left_out: 0 };
-        let table = "SERVICE    CALLERS IN  GO TO  WOULD GO TO\n\
-                     shop/cart  east        west   nowhere: they lose it\n\
-                     shop/cart  east        west   north";
+        let table = "SERVICE    CALLERS IN  CURRENT TARGET  NEW TARGET\n\
+                     shop/cart  east        west            no endpoints\n\
+                     shop/cart  east        west            north";
         assert_eq!(text(&answer), table);
         answer.changes.clear();
         assert_eq!(text(&answer), "nothing changes: all callers keep their current routes");

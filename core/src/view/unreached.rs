@@ -104,7 +104,7 @@ impl UnreachableReason {
                 "add one of them (same protocol and number) to its Service, expose the target port on its \
                  pods, and use the same port name in the Service and its EndpointSlices"
             }
-            UnreachableReason::ClusterWithdrawn => "its endpoints are back when it is",
+            UnreachableReason::ClusterWithdrawn => "its endpoints return when the cluster recovers",
             UnreachableReason::NotTcp => {
                 "give the Service a TCP port, or, where both are Kubernetes clusters, give them one network"
             }

@@ -413,7 +413,7 @@ impl LeaseManager {
 fn log_suspicion_change(before: bool, after: bool) {
     match (before, after) {
         (false, true) => tracing::warn!(
-            "most clusters fell silent at once, so the cause may be this side: no lease expires until the clusters are \
+            "most clusters fell silent at once, so the cause may be the servers' network: no lease expires until the clusters are \
              heard again, or an administrator runs `sealane cluster expire-leases`"
         ),
         (true, false) => tracing::info!("enough clusters send heartbeats again: leases expire as usual"),

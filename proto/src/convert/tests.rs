@@ -44,7 +44,7 @@ proptest! {
     fn summary_round_trips(value in strategies::summary()) { assert_round_trip(&value); }
 
     #[test]
-    fn connection_stats_round_trip(value in strategies::experience()) { assert_round_trip(&value); }
+    fn connection_stats_round_trip(value in strategies::proxy_stats_report()) { assert_round_trip(&value); }
 
     #[test]
     fn arbitrary_bytes_are_rejected_or_decode(bytes in proptest::collection::vec(any::<u8>(), 0..256)) {

@@ -130,7 +130,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
 }
 
 /// A proxy's connection stats.
-pub fn experience() -> impl Strategy<Value = ProxyStatsReport> {
+pub fn proxy_stats_report() -> impl Strategy<Value = ProxyStatsReport> {
     (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text()).prop_map(
         |(failures, traffic, not_after, version)| ProxyStatsReport { failures, traffic, not_after, version },
     )

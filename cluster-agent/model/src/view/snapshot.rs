@@ -58,7 +58,7 @@ pub enum ViewFileError {
     Damaged {
         /// The path of the damaged view file.
         path: PathBuf,
-        /// The parse error.
+        /// Why the file is corrupt: unknown format, truncation, checksum mismatch or decode error.
         reason: String,
     },
     /// The view belongs to another federation.

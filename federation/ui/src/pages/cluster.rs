@@ -49,7 +49,7 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
         p {
             (status_badge(overview::standing_health(it.standing), overview::standing_label(it.standing)))
             @if let Some(since) = &it.lease.since {
-                @if it.lease.state == LeaseState::Lapsed { " no agent heartbeat since " } @else { " since " }
+                @if it.lease.state == LeaseState::Lapsed { " lease expired " } @else { " since " }
                 (instant(since, now))
             }
         }

@@ -77,7 +77,7 @@ fn table(found: &WhatIf) -> Markup {
         }
         @if changes.is_empty() { p.well { "No caller would be affected." } } @else {
             p {
-                @if losses > 0 { (status_badge(HealthLevel::Bad, &count(losses, "time"))) " a caller would lose a service." }
+                @if losses > 0 { (status_badge(HealthLevel::Bad, &count(losses, "import"))) " would have no endpoints." }
                 @else { (status_badge(HealthLevel::Good, "no service lost")) " Every caller would still reach its services, some in other clusters." }
             }
             .wide {
