@@ -8,8 +8,8 @@ use std::process::Command;
 /// The parts of a chart that Helm reads. The rest is documentation.
 const CHART_PARTS: [&str; 5] = ["Chart.yaml", "values.yaml", "values.schema.json", "templates", "files"];
 
-/// The variable with the default image of the built-in charts, such as `registry.example.org/sealane:0.1.0`.
-/// `./release --registry` sets it.
+/// The build-time environment variable with the default container image of the embedded Helm charts, such as
+/// `registry.example.org/sealane:0.1.0`. `./release --registry` sets it.
 const IMAGE_ENV_VAR: &str = "SEALANE_RELEASE_IMAGE";
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -66,7 +66,8 @@ fn list_charts() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Writes a copy of a Chart.yaml that names the image, as `packaging/charts` does, and returns its path.
+/// Writes a copy of a Chart.yaml with the container image added as an annotation, as `packaging/charts` does, and returns
+/// its path.
 fn write_chart_with_image(file: &Path, copy: &Path, image: &str) -> Result<PathBuf, Box<dyn Error>> {
     const ANNOTATIONS: &str = "\nannotations:\n";
     let text = std::fs::read_to_string(file)?;

@@ -51,7 +51,7 @@ pub enum AnswerPart {
     Hops(TestedCall),
     /// Lines of a log.
     Logs(LogPart),
-    /// Why the response is missing or incomplete.
+    /// Why the response to the diagnostic query is missing or incomplete.
     Refused(String),
 }
 
@@ -78,7 +78,7 @@ pub struct Hop {
     pub failed: Option<String>,
 }
 
-/// A part of a log.
+/// A part of one program's log, in the response to a diagnostic query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogPart {
     /// The program that wrote the log.

@@ -26,7 +26,7 @@ pub struct History {
 /// One entry of the change history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistoryEntry {
-    /// The revision that the change produced. If the entry is a server's observation of other servers, the observing
+    /// The revision that the change produced. If the entry is one server's report about other servers, the reporting
     /// server's revision at that time.
     pub revision: String,
     /// The time of the change. Endpoint changes are aggregated for a minute and carry the time of the last one.

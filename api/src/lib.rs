@@ -95,7 +95,7 @@ pub struct Status {
     pub suspected_self: bool,
     /// The number of servers.
     pub servers: u32,
-    /// The number of clusters per standing: `joining`, `live`, `suspect` or `withdrawn`.
+    /// The number of clusters in each liveness state (standing): `joining`, `live`, `suspect` or `withdrawn`.
     pub clusters: BTreeMap<String, u32>,
     /// The number of exported services.
     pub services: u32,
@@ -166,7 +166,8 @@ pub struct Clusters {
     pub freshness: Freshness,
     /// The clusters, by name.
     pub clusters: Vec<Cluster>,
-    /// The admissions: clusters that may join with tokens of their own issuers, members or not, by name.
+    /// The admissions, sorted by name: the clusters that may join with tokens from their own token issuer, whether or not
+    /// they have joined yet.
     pub added: Vec<Added>,
     /// The `continue` parameter for the next page. Absent on the last page, and without a `limit`.
     #[serde(rename = "continue", default, skip_serializing_if = "Option::is_none")]
@@ -182,9 +183,9 @@ pub struct Added {
     pub member: bool,
     /// The cluster's trust domain, or the one that it gets when it joins.
     pub trust_domain: String,
-    /// The export grant, as namespace patterns.
+    /// The export grant: patterns for the namespaces from which the cluster may export services.
     pub exports: Vec<String>,
-    /// The import grant, as namespace patterns.
+    /// The import grant: patterns for the namespaces into which the cluster may import services.
     pub imports: Vec<String>,
     /// The required `iss` claim of the cluster's tokens; `null` accepts any.
     pub issuer: Option<String>,
@@ -273,9 +274,11 @@ pub enum Standing {
     Joining,
     /// The cluster's lease is live.
     Live,
-    /// The cluster's lease expired, but the witnesses do not confirm that it is down. It stays in use.
+    /// The cluster's lease expired, but the witnesses (other clusters that probe it) do not confirm that it is down. It
+    /// stays in use.
     Suspect,
-    /// The cluster's lease expired and more witnesses report down than up. Other clusters stop using it.
+    /// The cluster's lease expired, and more witnesses (other clusters that probe it) report it down than up. Other clusters
+    /// stop using it.
     Withdrawn,
 }
 
@@ -309,24 +312,24 @@ pub struct Lease {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LeaseState {
-    /// The cluster never opened a session.
+    /// The cluster's agent has never opened a session with the servers.
     Never,
-    /// The agent renews the lease.
+    /// The lease is live: the agent renews it with heartbeats.
     Live,
     /// No heartbeat arrived for a whole TTL.
     Lapsed,
 }
 
-/// An agent's session.
+/// The session between a cluster's agent and the federation servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Session {
     /// The session's id.
     pub id: String,
     /// The agent's instance id, which is new at each process start.
     pub instance: String,
-    /// When the session was opened.
+    /// When the agent opened this session with the servers.
     pub opened: String,
-    /// Whether the session has synced its first full catalog.
+    /// Whether the agent has synced its cluster's full catalog of exports to the servers in this session.
     pub synced: bool,
     /// The sequence number of the last applied write.
     pub sequence: u64,
@@ -334,16 +337,18 @@ pub struct Session {
     pub fenced: Option<Fenced>,
     /// Whether the session's stream has ended, so that another agent instance may take over.
     pub closed: bool,
-    /// The last other agent instance that was rejected because this one holds the session, and since when.
+    /// The last other agent instance of the cluster that was rejected because the current instance holds the session, and
+    /// since when it has been rejected.
     pub refused: Option<Fenced>,
 }
 
-/// An agent instance that was fenced or refused.
+/// An agent instance that was fenced (another instance took over its session) or refused (another instance holds the
+/// session).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Fenced {
     /// The id of the fenced or refused agent instance.
     pub instance: String,
-    /// The time of the fencing or refusal.
+    /// When the agent instance was fenced by another instance's takeover, or was refused a session.
     pub at: String,
 }
 
@@ -367,8 +372,8 @@ pub struct Gateway {
     pub locality: Locality,
     /// The gateway's load-balancing weight.
     pub weight: u32,
-    /// Whether the gateway accepts new connections: its cluster reports it ready and is not withdrawn, and either another
-    /// cluster reaches it or fewer than two clusters fail to.
+    /// Whether the gateway accepts new connections. Its cluster must report it ready and must not be withdrawn (considered
+    /// down). Also, at least one other cluster must reach it, or fewer than two clusters must fail to reach it.
     pub ready: bool,
     /// Whether the gateway is shutting down. Callers then use it only as a last resort.
     #[serde(default)]
@@ -384,52 +389,52 @@ pub struct Gateway {
 /// A lane: the result of one cluster's reachability probes of another cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Lane {
-    /// The lane's destination cluster.
+    /// The peer cluster that the lane's reachability probes are sent to.
     pub to: String,
-    /// Whether the lane's probes succeed.
+    /// Whether the lane is up, that is, whether the reachability probes of the peer cluster succeed.
     pub verdict: LaneVerdict,
-    /// When the verdict last changed.
+    /// When the probe verdict (up or down) for the peer cluster last changed.
     pub since: String,
-    /// The round-trip time at the last report, in microseconds.
+    /// The round-trip time to the peer cluster in the last probe report, in microseconds.
     pub rtt_us: Option<u32>,
 }
 
-/// Whether a lane's probes succeed.
+/// Whether a lane is up, that is, whether one cluster's reachability probes of another cluster succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LaneVerdict {
-    /// Probes pass.
+    /// The reachability probes of the peer cluster succeed.
     Up,
-    /// Probes fail.
+    /// The reachability probes of the peer cluster fail.
     Down,
 }
 
 /// A cluster that could be a witness for another: it probes that cluster and reports whether it is up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Witness {
-    /// The witness's name.
+    /// The name of the witness, the cluster that sends the probes.
     pub cluster: String,
-    /// The witness's report.
+    /// What the witness (the probing cluster) reports: whether the probed cluster is up.
     pub says: WitnessSays,
-    /// Since when the witness has reported this result; `null` if its report does not count.
+    /// Since when the witness (the probing cluster) has reported this result; `null` if its report does not count.
     pub since: Option<String>,
 }
 
-/// A witness's report.
+/// A report by a witness (a cluster that probes another) on whether the probed cluster is up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WitnessSays {
-    /// The witness's probes of the cluster succeed.
+    /// The witness (the probing cluster) reports that its probes of this cluster succeed.
     Up,
-    /// The witness's probes of the cluster fail.
+    /// The witness (the probing cluster) reports that its probes of this cluster fail.
     Down,
-    /// The report does not count: the witness's own lease is not live.
+    /// The report of the witness (the probing cluster) does not count, because its own lease is not live.
     NoLease,
-    /// The witness has not reported since its agent started.
+    /// The witness (the probing cluster) has sent no probe result since its agent started.
     NoReport,
 }
 
-/// An agent's report on its view.
+/// An agent's report on the view (its cluster's imports and their endpoints) that it last applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppliedView {
     /// The last revision that the agent applied.
@@ -508,7 +513,7 @@ pub struct Export {
     pub valid: bool,
     /// The standard Multi-Cluster Services reason why the export is invalid; `null` if it is valid.
     pub reason: Option<String>,
-    /// The export's rank in the order of first observation: smaller is older.
+    /// The export's rank by when the federation first saw it: smaller is older.
     pub observed: u64,
     /// The number of endpoints.
     pub endpoints: u32,
@@ -518,10 +523,10 @@ pub struct Export {
     pub changed: String,
 }
 
-/// A disagreement between exports.
+/// A conflict between several clusters' exports of the same service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Conflict {
-    /// The standard reason of the condition, such as `PortConflict`.
+    /// The standard Multi-Cluster Services reason for the conflict, such as `PortConflict`.
     pub reason: String,
     /// A message that names the conflicting field, the export that wins, and how many exports conflict.
     pub message: String,
@@ -643,8 +648,8 @@ pub struct Explanation {
     /// denied or would deny, and the callers that the importer's own gateways refused.
     #[serde(default)]
     pub access: Vec<Trouble>,
-    /// The view that the importing cluster actually holds. While it is outdated, connections there do not follow this
-    /// explanation. Older servers omit it.
+    /// The view (imports and their endpoints) that the importing cluster has actually applied. While it is outdated,
+    /// connections there do not follow this explanation. Older servers omit it.
     #[serde(default)]
     pub held: Option<HeldView>,
     /// Recent failed calls to this service, as reported by the importing cluster and by the called clusters.
@@ -673,7 +678,7 @@ impl Explanation {
 pub struct Trouble {
     /// The cluster's name.
     pub cluster: String,
-    /// The message.
+    /// The text of the agent's message about the service.
     pub message: String,
 }
 
@@ -682,19 +687,19 @@ pub struct Trouble {
 pub struct ExplainedExport {
     /// The exporting cluster's name.
     pub cluster: String,
-    /// The export's rank in the order of first observation.
+    /// The export's rank by when the federation first saw it: smaller is older.
     pub observed: u64,
     /// Whether the importing cluster takes this export into account.
     pub counted: bool,
     /// Why the importing cluster ignores this export.
     pub reason: Option<String>,
-    /// The exporting cluster's standing.
+    /// The exporting cluster's standing: the servers' verdict on whether it is alive.
     pub standing: Standing,
-    /// The exporting cluster's lease.
+    /// The exporting cluster's liveness lease, which its agent renews with heartbeats.
     pub lease: Lease,
-    /// The witnesses' reports on whether the cluster is up.
+    /// The reports of the witnesses (other clusters that probe the exporting cluster) on whether it is up.
     pub witnesses: Vec<Witness>,
-    /// A sentence that states the cluster's standing and the evidence for it.
+    /// A sentence that states the exporting cluster's liveness state (standing) and the evidence for it.
     pub liveness: String,
 }
 
@@ -715,10 +720,11 @@ pub struct Decision {
     pub spiffe_id: Option<String>,
     /// Whether the endpoint or gateway was chosen for the importer's view.
     pub outcome: DecisionOutcome,
-    /// Whether no client can reach the endpoint or gateway although it was not rejected. `reason` says why.
+    /// Whether the endpoint or gateway is unreachable for all clients, although the routing decision did not reject it.
+    /// `reason` says why.
     #[serde(default)]
     pub unreached: bool,
-    /// The reason for the outcome.
+    /// Why the endpoint or gateway was chosen or rejected, or is reached through a gateway.
     pub reason: String,
     /// The resulting candidate, if the endpoint or gateway was chosen.
     pub candidate: Option<Candidate>,
@@ -734,7 +740,7 @@ pub enum SubjectKind {
     Gateway,
 }
 
-/// The outcome for an endpoint or gateway.
+/// The outcome of the routing decision for an endpoint or gateway: chosen, behind a gateway, or rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DecisionOutcome {

@@ -1,21 +1,23 @@
-//! The views that clusters actually hold, and the failures that their proxies saw.
+//! The views (imports and their endpoints) that clusters have actually applied, and the failed calls that their proxies saw.
 
 use sealane_core::diagnostics::problem::Code;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The view that a cluster holds.
+/// The state of the view (imports and their endpoints) that a cluster has actually applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HeldView {
     /// The last revision that the cluster's agent applied; `null` if no server knows.
     pub revision: Option<String>,
-    /// Whether the cluster's view matches this explanation; `null` if the servers cannot tell.
+    /// Whether the view (imports and their endpoints) that the cluster applied matches the servers' routing explanation;
+    /// `null` if the servers cannot tell.
     pub current: Option<bool>,
     /// A human-readable summary, with the reason if it is known.
     pub message: String,
 }
 
-/// A reason why calls from the importing cluster to an exporting cluster fail, regardless of the view.
+/// A reason why calls from the importing cluster to an exporting cluster fail, regardless of which endpoints the importer's
+/// view lists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cause {
     /// The exporting cluster.
@@ -35,7 +37,7 @@ impl Cause {
         self.code == Code::PodAddressesOverlap.as_str()
     }
 
-    /// The effect on calls to the exporter, as a phrase.
+    /// A phrase for what this cause does to calls to the exporting cluster: "fail", or "fail, or reach the wrong pod".
     #[must_use]
     pub fn effect(&self) -> &'static str {
         if self.can_misroute() { "fail, or reach the wrong pod" } else { "fail" }
@@ -69,9 +71,9 @@ pub struct SeenFailure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CallSide {
-    /// The caller's side.
+    /// The failure was seen by the caller's proxy.
     Calling,
-    /// The application's side.
+    /// The failure was seen on the called application's side.
     Called,
 }
 

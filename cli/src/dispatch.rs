@@ -148,7 +148,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
                 return commands::reader::create(servers, args, global.output).await;
             }
             Command::Ui(args) => return commands::ui::run_via_port_forward(&hub, *args, global.output).await,
-            // Other commands were already run in a server's pod.
+            // With `--federation-context`, all other commands were already run in a server's pod.
             _ => {}
         }
     }

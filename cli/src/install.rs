@@ -139,7 +139,8 @@ async fn print_plan(
     admission: Option<Value>,
     namespace_labels: MetadataMap,
 ) -> Result<()> {
-    // When Helm only renders, a Job installs the CRDs, with the image from the values files.
+    // A dry run only renders the charts, and then a Job installs the CRDs. That Job needs the image from the user's values
+    // files.
     let files: &[PathBuf] = if common.can_be_checked() { release.files } else { &[] };
     let crds = ChartRelease { files, ..crds::release_for(&release) };
     let admission_yaml = admission.as_ref().map(serde_saphyr::to_string).transpose();

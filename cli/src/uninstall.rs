@@ -252,7 +252,7 @@ async fn delete(api: &Api<LenientObject>, kind: &UninstallKind, object: &ObjectM
     let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
     match with_api_timeout(api.delete(object.name.as_deref().unwrap_or_default(), &params)).await? {
         Ok(_) => tracing::info!(kind = kind.kind, name, "deleted"),
-        // Already deleted.
+        // Ignore a 404: the object is already deleted.
         Err(kube::Error::Api(status)) if status.code == 404 => {}
         Err(error) => return Err(error).with_context(|| format!("cannot delete {} {name}", kind.kind)),
     }

@@ -129,7 +129,7 @@ async fn run_agent(args: RunArgs) -> anyhow::Result<()> {
     let resources = StartupResources::acquire(&args, source).await?;
     let enrollment = AgentEnrollment::load_or_join(&state, &args, &resources.platform, &waiting);
     let enrollment = shutdown.requested.run_until_cancelled(enrollment).await.transpose()?;
-    // No proxy is served yet, so there is nothing to drain.
+    // The agent stopped before it enrolled. It serves no proxy yet, so there is nothing to drain.
     let Some(enrollment) = enrollment else { return Ok(()) };
     let agent = Agent::new(args, state, enrollment, shutdown.requested)?;
     admin.set_running(admin::RunningAdminState {
@@ -193,7 +193,7 @@ struct Agent {
     channels: AgentChannels,
 }
 
-/// The inputs of the sink.
+/// The inputs of the sink, which writes the imports to the API server or the output directory.
 struct SinkParts {
     platform: AgentPlatform,
     /// Publishes the addresses that the API server assigned to imports.

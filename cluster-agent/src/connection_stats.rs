@@ -41,7 +41,7 @@ const URGENT_SUMMARY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default)]
 pub struct ProxyStatsCollector {
     window: Arc<Mutex<StatsWindow>>,
-    /// The totals since process start, for metrics.
+    /// The proxies' connection totals since the agent started, for metrics.
     totals: Arc<Mutex<ConnectionMetrics>>,
     /// Incremented when a new failure appears.
     new_failures: watch::Sender<u64>,
@@ -55,7 +55,7 @@ impl ProxyStatsCollector {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the pod of a proxy that does not report one.
+    /// Records which pod a proxy runs in, for a proxy that does not report its pod.
     pub(crate) fn set_pod(&self, proxy: u64, pod: String) {
         self.window().set_pod(proxy, pod);
     }
@@ -81,7 +81,7 @@ impl ProxyStatsCollector {
         self.sidecar_faults.send_replace(faults);
     }
 
-    /// The totals since process start.
+    /// The proxies' connection totals since the agent started.
     pub(crate) fn totals(&self) -> Arc<Mutex<ConnectionMetrics>> {
         Arc::clone(&self.totals)
     }
@@ -117,7 +117,7 @@ fn name_pods(failures: &mut [CallFailure], index: &ClusterIndex) {
     }
 }
 
-/// The inputs of a summary.
+/// The inputs of the cluster health summary that the agent sends to a federation server.
 #[derive(Debug, Clone)]
 pub struct SummarySources {
     /// The proxies' stats.
@@ -135,7 +135,8 @@ pub struct SummarySources {
 }
 
 impl SummarySources {
-    /// Builds the current health summary. Only the leader includes the source's errors, which all replicas see.
+    /// Builds the current health summary. Only the leader includes the errors from reading the cluster's objects, since all
+    /// replicas see the same ones.
     #[must_use]
     pub fn summary(&self, cached_view: &CachedView, is_leader: bool) -> ClusterHealthSummary {
         let now = now_ms();

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The inputs of the zone.
+/// The inputs from which the DNS zone `clusterset.local` is built.
 #[derive(Debug)]
 pub struct ZoneInputs {
     /// The shared proxy configuration, with the addresses of imports; `None` until the agent has loaded its view of the

@@ -65,7 +65,7 @@ pub struct AgentStatusReport {
     pub exports: BTreeMap<String, ExportReport>,
     /// Catalog changes that the federation servers rejected and that belong to no service.
     pub refused: Vec<String>,
-    /// The health of each lane, by target cluster.
+    /// The health of each lane (the path to a peer cluster), by target cluster.
     pub lanes: BTreeMap<String, LaneReport>,
     /// When the agent's certificates expire.
     pub certificates: BTreeMap<&'static str, CertificateReport>,
@@ -172,7 +172,7 @@ pub struct StatusReporter {
     pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     /// Exports that the servers rejected.
     pub refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
-    /// The health of this cluster's lanes.
+    /// The health of this cluster's lanes (its paths to peer clusters).
     pub lanes: watch::Receiver<Arc<LaneTracker>>,
     /// Service errors found in the cluster's objects.
     pub service_errors: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,

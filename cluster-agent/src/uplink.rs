@@ -64,10 +64,11 @@ pub enum UplinkError {
     Removed {
         /// The server's message.
         said: String,
-        /// The server's raw goodbye (the proof of removal); empty if it sent none.
+        /// The server's unparsed goodbye message, which proves that the cluster was removed from the federation; empty if it
+        /// sent none.
         goodbye: Vec<u8>,
     },
-    /// The view was rejected.
+    /// The agent rejected the view that the server sent.
     #[error(transparent)]
     View(#[from] sealane_agent_model::view::ViewError),
     /// A message failed validation.

@@ -170,7 +170,8 @@ fn dispatch_action(draft: &mut StateDraft, command: &Command) -> Result<Reply, R
             meta.federation = *federation;
             meta.trust_domain = trust_domain.clone();
             meta.limits = *limits;
-            // Take the version from the command, not from this build: every replica must reach the same version.
+            // Take the federation's command version from the command, not from this build: every replica must reach the same
+            // version.
             meta.cluster_version = command.min_version.max(1);
             // A new federation starts at generation 1, unless an earlier recovery already set a generation.
             meta.revision.generation += 1;

@@ -197,7 +197,8 @@ pub enum Action {
 pub struct IssuerTokenProof {
     /// The cluster that may join.
     pub cluster: ClusterName,
-    /// The version of the admission used for verification: [`crate::state::Admission::put`].
+    /// The version of the cluster's admission (the record that allows it to join) against which the token was verified:
+    /// [`crate::state::Admission::put`].
     pub admission: u64,
     /// The SHA-256 of the token's signed content.
     pub token: Hash,
@@ -213,7 +214,7 @@ pub struct IssuerTokenProof {
 pub struct PreviousKey {
     /// The cluster that owned the key.
     pub cluster: ClusterId,
-    /// The key's generation: [`crate::state::Cluster::generation`].
+    /// The key's generation, a counter that revokes older keys when it increases: [`crate::state::Cluster::generation`].
     pub generation: u32,
 }
 
@@ -322,7 +323,7 @@ pub enum AdminAction {
     CreateToken {
         /// The SHA-256 of the token's secret.
         hash: Hash,
-        /// The member that the token admits. `apply` assigns a server id if it is 0.
+        /// The cluster or server that the token lets join. For a server id of 0, `apply` assigns one.
         scope: TokenScope,
         /// The token's expiry.
         expires: Millis,
@@ -422,14 +423,15 @@ pub enum CatalogChange {
         /// The namespaces that the cluster imports into.
         namespaces: BTreeSet<Namespace>,
     },
-    /// Reports lane transitions, or the state of all lanes at the start of a session.
+    /// Reports changes in the health (up or down) of the cluster's lanes, its paths to other clusters. At the start of a
+    /// session it reports all lanes.
     PutLanes {
-        /// The lanes: probed cluster, verdict, round-trip time in microseconds.
+        /// The health check results, each as (probed cluster, up or down, round-trip time in microseconds).
         lanes: Vec<(ClusterName, LaneVerdict, Option<u32>)>,
     },
-    /// Removes the lanes to clusters that this cluster no longer probes.
+    /// Removes the lanes (health check results) for clusters that this cluster no longer probes.
     RemoveLanes {
-        /// The clusters that were probed.
+        /// The clusters that are no longer probed.
         targets: BTreeSet<ClusterName>,
     },
     /// Marks the session's catalog as complete. Exports that are not listed are removed.

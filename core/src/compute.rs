@@ -55,7 +55,7 @@ impl<'a> ViewComputation<'a> {
         ViewComputation { state, standings: RefCell::default(), relations: RefCell::default() }
     }
 
-    /// Creates a computation in which `standings` override the standings derived from the state.
+    /// Creates a view computation in which `standings` override whether clusters count as live, suspect or withdrawn.
     pub(crate) fn with_standings(state: &'a State, standings: BTreeMap<ClusterId, Standing>) -> Self {
         ViewComputation { standings: RefCell::new(standings), ..ViewComputation::new(state) }
     }
@@ -115,7 +115,7 @@ impl<'a> ViewComputation<'a> {
         Some(candidates::report(self, self.state.clusters.get(&importer)?, service))
     }
 
-    /// The reports on every exported service. Empty for a non-member.
+    /// The `explain` report of every exported service, for one importing cluster. Empty for a non-member.
     #[must_use]
     pub fn report(&self, importer: ClusterId) -> ViewExplanation {
         let services = self.state.services().into_iter();

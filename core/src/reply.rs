@@ -34,7 +34,7 @@ pub enum JoinOutcome {
         name: ClusterName,
         /// The cluster's trust domain.
         trust_domain: TrustDomain,
-        /// The key generation to put in the agent's certificate.
+        /// The key generation (the counter that revokes older keys) to put in the agent's certificate.
         generation: u32,
     },
     /// A federation server joined.

@@ -72,7 +72,8 @@ pub struct FederationMeta {
     pub federation: FederationId,
     /// The federation's trust domain, for servers, agents and administrators.
     pub trust_domain: TrustDomain,
-    /// The generation and the raft index of the last applied command.
+    /// The state's revision: the federation's generation, which a restore raises, and the raft index of the last applied
+    /// command.
     pub revision: Revision,
     /// The command version that the servers agreed on. Newer commands are not allowed; see
     /// [`crate::command::Command::min_version`].
@@ -140,11 +141,11 @@ pub struct ServerRecord {
 pub struct JoinTokenRecord {
     /// The SHA-256 hash of the token's secret.
     pub hash: Hash,
-    /// The member that the token admits.
+    /// The cluster or server that the token lets join.
     pub scope: TokenScope,
     /// The token's expiry.
     pub expires: Millis,
-    /// Set once the token is used. Holds the hash of the key that may retry.
+    /// Set once the join token is used. Holds the hash of the public key that used it; only that key may retry the join.
     pub consumed: Option<TokenConsumption>,
 }
 
@@ -229,7 +230,7 @@ pub struct Cluster {
     pub probes: Arc<Vec<crate::model::endpoint::GatewayAddress>>,
     /// The namespaces that exist in the cluster and that it imports into.
     pub interest: Arc<BTreeSet<Namespace>>,
-    /// The cluster's lane reports on the clusters it probes, since its agent started.
+    /// The cluster's lane reports since its agent started: its health check results for the clusters that it probes.
     pub lanes: BTreeMap<ClusterId, Lane>,
 }
 
@@ -285,20 +286,20 @@ pub enum Lease {
 /// A cluster's report on whether it reaches another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lane {
-    /// Whether the lane's probes succeed.
+    /// Whether the health probes on this lane (the path from one cluster to another) succeed.
     pub verdict: LaneVerdict,
-    /// The log time of the last verdict change.
+    /// When the lane (the path from one cluster to another) last went up or down, by the raft log's clock.
     pub since: Millis,
     /// The round-trip time of a probe at the last report, in microseconds.
     pub rtt_us: Option<u32>,
 }
 
-/// Whether a lane is up or down.
+/// Whether a lane (the health-checked path from one cluster to another) is up or down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LaneVerdict {
-    /// The lane's probes succeed.
+    /// The health probes to the other cluster succeed.
     Up,
-    /// The lane's probes fail (debounced: after 3 failures).
+    /// The health probes to the other cluster fail (debounced: after 3 failures).
     Down,
 }
 
@@ -312,7 +313,7 @@ pub struct Shard {
     pub observed: u64,
     /// The exporter's endpoints, by id.
     pub endpoints: OrdMap<EndpointId, Arc<Endpoint>>,
-    /// The revision of the last semantic change to this shard.
+    /// The revision at which the export or its endpoints last actually changed.
     pub changed: Revision,
     /// Whether gateways skip the export's stray endpoints (addresses that belong to no pod). False for exports created
     /// before command version 4.
@@ -367,7 +368,7 @@ pub enum Record {
     Token(Arc<JoinTokenRecord>),
     /// A member cluster's record.
     Cluster(Arc<Cluster>),
-    /// A shard, with its key.
+    /// A shard (one cluster's export of one service, with its endpoints), with its key.
     Shard(ServiceKey, ClusterId, Arc<Shard>),
     /// An admin command's result, with its key.
     AdminResult(AdminKey, Arc<AdminResult>),

@@ -184,7 +184,7 @@ impl TestFederation {
         world
     }
 
-    /// A federation of live members, each interested in `shop` and with a bundle.
+    /// A federation of live members, each with the namespace `shop` and a trust bundle.
     pub(crate) fn of(members: &[&str]) -> Self {
         let mut world = TestFederation::new();
         for member in members {
@@ -231,7 +231,8 @@ impl TestFederation {
         hash
     }
 
-    /// A proof for a token of the cluster's issuer, valid for one minute.
+    /// The claims of a verified token from the cluster's issuer, as a server would attest them. The token is valid for one
+    /// minute.
     pub(crate) fn proof(&self, cluster: &str, token: Hash) -> IssuerTokenProof {
         let admission = self.state.admissions.get(&name(cluster)).map_or(0, |a| a.put);
         IssuerTokenProof {

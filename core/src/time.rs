@@ -73,7 +73,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
 /// A restore begins a later generation, so revisions order as (generation, index).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision {
-    /// 1 for a new federation. After a restore, the Unix time of the restore in seconds.
+    /// The federation's generation: 1 for a new federation. After a restore, the Unix time of the restore in seconds.
     pub generation: u64,
     /// The raft index.
     pub index: u64,

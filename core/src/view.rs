@@ -65,9 +65,9 @@ pub struct Import {
     pub traffic_distribution: Option<String>,
     /// The IP families of the oldest export that has any, in its order.
     pub ip_families: Vec<IpFamily>,
-    /// The exported labels of the oldest export, as a whole.
+    /// The exported labels of the oldest export. Labels of different exports are not merged.
     pub labels: BTreeMap<String, String>,
-    /// The exported annotations of the oldest export, as a whole.
+    /// The exported annotations of the oldest export. Annotations of different exports are not merged.
     pub annotations: BTreeMap<String, String>,
     /// The clusters that export the service, including withdrawn ones.
     pub clusters: BTreeSet<ClusterName>,
@@ -79,7 +79,7 @@ pub struct Import {
 }
 
 impl Import {
-    /// The candidates currently in use. Draining ones are included only while no other is left.
+    /// The candidates (endpoints and gateways) currently in use. Draining ones are included only while no other is left.
     pub fn in_use(&self) -> impl Iterator<Item = &Candidate> {
         let ready = self.candidates.iter().any(|c| !c.draining && c.tier != Tier::Avoided);
         self.candidates.iter().filter(move |c| !(ready && c.draining))
@@ -94,7 +94,8 @@ pub const MILLI_WEIGHT: u32 = 1_000;
 pub struct Candidate {
     /// Whether the candidate's pods or gateway are terminating. It is used only if no other candidate is left.
     pub draining: bool,
-    /// The candidate's tier: local, remote, or avoided because its lane is down.
+    /// The candidate's failover tier: local, remote, or avoided because health checks report the path to its cluster as
+    /// down.
     pub tier: Tier,
     /// The candidate's cluster.
     pub cluster: ClusterName,
@@ -130,11 +131,11 @@ pub enum CandidateRoute {
         address: GatewayAddress,
         /// The gateway's region and zone.
         locality: Locality,
-        /// For each Service port name, this gateway's share of the ready or draining endpoints. It is at least 1, so that
-        /// callers can fail over to every gateway.
+        /// The gateway's load-balancing weight for each Service port name: its share of the ready or draining endpoints. It
+        /// is at least 1, so that callers can fail over to every gateway.
         weights: BTreeMap<PortName, u32>,
-        /// The exact shares, in units of 1/[`MILLI_WEIGHT`] endpoint, of the ports where some gateway's weight was rounded
-        /// up to 1. With them, a cluster gets no more traffic for having more gateways than endpoints.
+        /// The exact load-balancing weights, in units of 1/[`MILLI_WEIGHT`] endpoint, of the ports where some gateway's
+        /// weight was rounded up to 1. With them, a cluster gets no more traffic for having more gateways than endpoints.
         milli_weights: BTreeMap<PortName, u32>,
         /// The identities that may appear behind the gateway: those that its endpoints publish.
         identities: BTreeSet<SpiffeId>,

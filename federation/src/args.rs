@@ -200,7 +200,7 @@ pub struct WebArgs {
 }
 
 impl WebArgs {
-    /// The listener's configuration. `None` if it is off.
+    /// The configuration of the web UI listener. `None` if the listener is off.
     ///
     /// # Errors
     /// Fails if the issuer's CA file cannot be read.

@@ -31,12 +31,12 @@ const PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A lease command to propose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseAction {
-    /// The session sent no heartbeat for a full TTL.
+    /// Expire the lease: the agent's session sent no heartbeat for a full TTL.
     Lapse(ClusterId, SessionId),
     /// The session sent no heartbeat for a full TTL while lease expiry is suspended. Another agent instance may open a
     /// session, and nothing is withdrawn.
     Close(ClusterId, SessionId),
-    /// A lapsed session sent a heartbeat.
+    /// Make an expired lease live again, because its session sent a heartbeat.
     Revive(ClusterId, SessionId),
 }
 
@@ -47,7 +47,7 @@ pub type MonotonicTime = Duration;
 #[derive(Debug, Default)]
 struct StallDetector {
     last: MonotonicTime,
-    /// Heartbeats are ignored until this time, while the backlog is read.
+    /// After a process stall, heartbeats are ignored until this time, while the old ones queued in the sockets are read.
     ignore_until: MonotonicTime,
 }
 
@@ -92,14 +92,15 @@ struct LeaseEntry {
 }
 
 impl LeaseEntry {
-    /// Whether the lease has had no heartbeat for a full TTL and no recent proposal.
+    /// Whether a live lease has had no heartbeat for a full TTL, and no command for it was proposed within the retry delay.
     fn overdue(&self, now: MonotonicTime) -> bool {
         self.live
             && now >= self.renewed_at + LEASE_TTL
             && self.proposed.is_none_or(|at| now >= at + PROPOSAL_RETRY_DELAY)
     }
 
-    /// Whether the lease is due to be revived. If so, marks the revival as proposed.
+    /// Whether an expired lease has a recent heartbeat and should be proposed as live again. If so, records the time of that
+    /// proposal.
     fn revival(&mut self, now: MonotonicTime) -> bool {
         let is_recent = self.last_heartbeat.is_some_and(|at| now < at + LEASE_TTL);
         let due = !self.live && is_recent && self.proposed.is_none_or(|at| now >= at + PROPOSAL_RETRY_DELAY);
@@ -144,7 +145,7 @@ impl LeaseTable {
         self.suspected
     }
 
-    /// Records a heartbeat. One from a lapsed session revives it.
+    /// Records a heartbeat. If the session's lease has expired, returns the action that makes it live again.
     pub fn on_heartbeat(
         &mut self,
         now: MonotonicTime,
@@ -231,7 +232,8 @@ impl LeaseTable {
         };
     }
 
-    /// Revives sessions that sent a heartbeat while their lapse was being committed.
+    /// Returns the actions that make leases live again if their session sent a heartbeat while the expiry was being
+    /// committed.
     fn revivals(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
         let due = self.entries.iter_mut().filter_map(|(id, k)| k.revival(now).then_some((id, k)));
         due.map(|(id, entry)| LeaseAction::Revive(*id, entry.session)).collect()

@@ -62,8 +62,8 @@ struct PublisherShared {
     /// Serializes the blocking view computations. The lock is async so that waiters hold no thread, because hundreds may
     /// arrive at once.
     compute_permit: Arc<tokio::sync::Mutex<()>>,
-    /// The interned encodings of view items. Locked during a view computation, so that advances are serial and no channel
-    /// starts in the middle of one. Lock it before `inner`.
+    /// The interned encodings of view items. Locked during a view computation, so that view updates run one at a time and no
+    /// cluster's view is first computed in the middle of one. Lock it before `inner`.
     encodings: Mutex<EncodingInterner>,
     /// The published state. Locked only briefly, never during a view computation.
     inner: Mutex<PublisherState>,
@@ -109,7 +109,7 @@ impl PublishedRevisions {
 #[derive(Debug)]
 struct ViewChangeRevisions {
     touched: BTreeMap<ClusterId, Revision>,
-    /// The revision assumed for clusters that are not in `touched`.
+    /// The revision of the last view change that is assumed for clusters without an entry in `touched`.
     rest: Revision,
 }
 
@@ -134,7 +134,7 @@ impl ViewChangeRevisions {
 struct WatchedView {
     channel: ViewChannel,
     watchers: usize,
-    /// Since when the channel has had no watchers.
+    /// Since when this cluster's view has had no watchers.
     idle: Option<Instant>,
     changed: watch::Sender<()>,
 }
@@ -155,12 +155,13 @@ impl ViewPublisher {
         self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ignores poisoning: a panic under this lock is a bug in `compute`, and the next advance recomputes everything.
+    /// Ignores lock poisoning: a panic under this lock is a bug in `compute`, and the next view update recomputes
+    /// everything.
     fn lock_encodings(&self) -> MutexGuard<'_, EncodingInterner> {
         self.0.encodings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Advances to a newer state. CPU-heavy, so do not call it on an async thread.
+    /// Updates the watched views to a newer replicated state. CPU-heavy, so do not call it on an async thread.
     pub fn advance(&self, to: FederationMachine) {
         let mut encodings = self.lock_encodings();
         let (head, watched) = {
@@ -257,7 +258,7 @@ impl ViewPublisher {
         }
     }
 
-    /// Adds a watcher to an existing channel.
+    /// Adds a watcher to a cluster's view if that view is already computed.
     fn join(&self, cluster: ClusterId) -> Option<ViewSubscription> {
         let mut inner = self.lock();
         let entry = inner.channels.get_mut(&cluster)?;
@@ -282,13 +283,13 @@ impl ViewPublisher {
 
 /// The changes to the watched views for a newer state.
 enum ViewUpdate {
-    /// Only these items may have changed.
+    /// An incremental update: only the listed view items may have changed.
     Items {
-        /// The clusters with a possibly changed item, watched or not.
+        /// The clusters whose view may have changed, whether or not they have a watcher.
         touched: BTreeSet<ClusterId>,
         items: Vec<(ClusterId, ViewKey, Option<Arc<EncodedViewItem>>)>,
     },
-    /// Whole views to diff against the channels, because the intermediate changes are unknown.
+    /// Whole recomputed views to diff against the stored ones, because the intermediate changes are unknown.
     Views(Vec<(ClusterId, BTreeMap<ViewKey, Arc<EncodedViewItem>>)>),
 }
 
@@ -332,7 +333,7 @@ impl ViewUpdate {
 }
 
 impl PublisherState {
-    /// Drops the channels of removed members, and those without watchers for too long.
+    /// Drops the stored views of removed clusters, and those that have had no watchers for too long.
     fn drop_idle_channels(&mut self, to: &FederationMachine) {
         let now = Instant::now();
         self.channels.retain(|cluster, entry| {
@@ -379,7 +380,7 @@ impl PublisherState {
 }
 
 impl WatchedView {
-    /// Computes a cluster's view at the head. The view has been unchanged since `since`.
+    /// Computes a cluster's view from the latest published state. The view has been unchanged since revision `since`.
     fn compute(
         head: &FederationMachine,
         encodings: &mut EncodingInterner,
@@ -469,7 +470,7 @@ impl ViewSubscription {
         self.next(None)
     }
 
-    /// Like `pull`, but an idle watcher gets a progress message if `of` triggers one.
+    /// Like `pull`, but an idle watcher gets a progress message if there was a write of the kind that `of` selects.
     ///
     /// # Errors
     /// As [`ViewSubscription::pull`].

@@ -91,7 +91,7 @@ struct SummaryServiceInner {
     ui_error: Mutex<Option<String>>,
     /// The cached collection result, and when it started.
     gathered: tokio::sync::Mutex<Option<(Instant, Arc<CollectionResult>)>>,
-    /// When each server last answered, or when it was first missed.
+    /// For each server, when it last answered a request for its summaries and health, or when it first failed to.
     last_responses: Mutex<BTreeMap<ServerId, LastResponse>>,
     questions: Arc<Semaphore>,
 }
@@ -138,7 +138,8 @@ impl SummaryService {
         *self.0.lock_ui_error() = why;
     }
 
-    /// Collects the observations of all servers. Peers are asked at most once a second, with a timeout of half a second.
+    /// Collects the agent summaries and health reports of all servers. Peers are asked at most once a second, with a timeout
+    /// of half a second.
     pub async fn collect(&self) -> Arc<CollectedObservations> {
         self.gathered().await.collected.clone()
     }

@@ -12,7 +12,8 @@ pub fn refused(number: u64, why: impl Into<String>) -> Answer {
     Answer { number, more: false, kind: Some(Kind::Refused(why.into())) }
 }
 
-/// Splits log lines, oldest first, into parts. Returns at least one part, even without lines.
+/// Splits log lines, oldest first, into the parts of an answer to a diagnostic query. Returns at least one part, even
+/// without lines.
 #[must_use]
 pub fn log(number: u64, lines: Vec<String>) -> Vec<Answer> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);

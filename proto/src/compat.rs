@@ -75,7 +75,7 @@ pub fn downgrade_proxy_config(delta: &mut agent::ProxyDelta) {
     );
 }
 
-/// Downgrades a catalog write for a legacy server.
+/// Removes long cluster names from a catalog write, for a legacy server that rejects them.
 pub fn downgrade_catalog_write(write: &mut Write) {
     use wire::catalog_change::Kind;
     for change in &mut write.changes {
@@ -185,8 +185,8 @@ mod tests {
                 item(export(&["west"])),
                 item(peer("west")),
             ]),
-            // An import left without exporters becomes a delete, because the agent may still hold it from other clusters'
-            // earlier exports.
+            // An import whose exporters all have long names is sent to a legacy agent as a delete, because the agent may
+            // still hold the import from other clusters' earlier exports.
             deletes: vec![key(Key::Peer("east".to_owned())), key(Key::Import(service("one")))],
             ..Default::default()
         };

@@ -18,12 +18,13 @@ pub const MAX_REPORT_BYTES: usize = 4_000;
 /// `MIN_MESSAGE_BYTES`, because a short line for each error is more useful than one full message.
 const MAX_MESSAGE_BYTES: usize = 400;
 const MIN_MESSAGE_BYTES: usize = 100;
-/// How much all messages are shortened per step until the report fits.
+/// The step by which all error messages are shortened, repeatedly, until an agent's error report fits its size limit.
 const TRUNCATION_STEP: usize = 20;
 
 /// The prefix of a line about access decisions.
 const ACCESS_PREFIX: &str = "access ";
-/// The marker line that ends a report when not all access lines fit.
+/// The marker line that ends an agent's error report when not all lines about AccessPolicy decisions and refused callers
+/// fit.
 const ACCESS_TRUNCATED_LINE: &str = "access cut";
 /// The text shown to users in place of `ACCESS_TRUNCATED_LINE`.
 const ACCESS_TRUNCATED_NOTICE: &str = "the list is truncated: this cluster has more policies and refused callers than its agent can report \
@@ -81,34 +82,35 @@ pub fn append_access_lines(mut report: String, access: &[(ServiceKey, String)]) 
     report
 }
 
-/// The access messages about a service in an exporting agent's report.
+/// The messages about AccessPolicy decisions and refused callers for a service, from the error report of an exporting
+/// cluster's agent.
 pub fn access_messages<'a>(report: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
     refusal_messages(report, service)
         .chain(report.lines().any(|line| line == ACCESS_TRUNCATED_LINE).then_some(ACCESS_TRUNCATED_NOTICE))
 }
 
-/// The callers that an importing cluster's gateways refused, from its agent's report. These are the first access lines, so
-/// truncation of later ones does not matter.
+/// The messages about callers that an importing cluster's gateways refused, from its agent's error report. They precede the
+/// lines about AccessPolicy decisions, so truncation of those does not matter.
 pub fn refusal_messages<'a>(report: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
     let start = format!("{ACCESS_PREFIX}{service}: ");
     report.lines().filter_map(move |line| line.strip_prefix(start.as_str()))
 }
 
-/// The report's errors, without the lines about AccessPolicy decisions and refused callers.
+/// Returns an agent's error report without the lines about AccessPolicy decisions and refused callers.
 #[must_use]
 pub fn without_access(report: &str) -> String {
     let errors: Vec<&str> = report.lines().filter(|line| !line.starts_with(ACCESS_PREFIX)).collect();
     errors.join("\n")
 }
 
-/// The report's error about a service.
+/// Returns the error about a service from an agent's error report, if there is one.
 #[must_use]
 pub fn service_error<'a>(report: &'a str, service: &ServiceKey) -> Option<&'a str> {
     let start = format!("{service}: ");
     report.lines().find_map(|line| line.strip_prefix(start.as_str()))
 }
 
-/// The report's errors about unreadable manifests.
+/// Returns the errors about unreadable manifests from an agent's error report.
 pub fn manifest_errors(report: &str) -> impl Iterator<Item = &str> {
     report.lines().filter_map(|line| line.strip_prefix(MANIFEST_ERROR_PREFIX))
 }

@@ -212,7 +212,7 @@ pub fn export() -> impl Strategy<Value = Export> {
     })
 }
 
-/// Generates an arbitrary shard.
+/// Generates an arbitrary shard: one cluster's export of a service, with its endpoints.
 pub fn shard() -> impl Strategy<Value = Shard> {
     (export(), any::<u64>(), vec(endpoint(), 0..4), revision(), any::<bool>()).prop_map(
         |(export, observed, endpoints, changed, strict)| {
@@ -222,7 +222,7 @@ pub fn shard() -> impl Strategy<Value = Shard> {
     )
 }
 
-/// Generates an arbitrary refusal.
+/// Generates an arbitrary refusal: the error code and message of a rejected write.
 pub fn refusal() -> impl Strategy<Value = Refusal> {
     use RefusalCode::{Consumed, Exists, Expired, Forbidden, Forgotten, Invalid, NotFound};
     (select(vec![NotFound, Exists, Forbidden, Expired, Consumed, Invalid, Forgotten]), text())

@@ -32,7 +32,7 @@ pub(crate) struct ProxyContext {
     pub(crate) own_addresses: Vec<SocketAddr>,
     /// The memory budget of session streams.
     pub(crate) memory_budget: Arc<MemoryBudget>,
-    /// The streams that callers may migrate to a dedicated connection.
+    /// The streams that callers may migrate from their multiplexed session to a dedicated connection.
     pub(crate) pending_migrations: Arc<MigrationRegistry>,
     /// The limit on open connections from local applications. Connections to imports and passthrough connections each have
     /// this limit.

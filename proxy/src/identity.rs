@@ -126,7 +126,8 @@ pub(crate) struct IdentityManager {
     channel: Channel,
     mark: Option<u32>,
     directory: Option<PathBuf>,
-    /// The pod's files for renewal; `None` if the certificate renews itself.
+    /// The pod's ServiceAccount token and root certificate files, used for renewal. `None` if the proxy renews by presenting
+    /// its current certificate.
     pod: Option<PodFiles>,
 }
 
@@ -496,8 +497,8 @@ fn save(directory: &Path, chain: &[CertificateDer<'static>], key: &PrivateKey) -
     file::write(&directory.join(SVID_FILE), text.as_bytes(), FileAccess::Private)
 }
 
-/// Loads or creates the key that the token is bound to. Only the same key may retry after a crash, so the token is used only
-/// once the key is saved.
+/// Loads or creates the private key that the single-use workload token is bound to. After a crash, only the same key may
+/// retry the token, so the token is used only after the key is saved.
 fn key_for_token(directory: Option<&Path>) -> Result<PrivateKey, ProxyIdentityError> {
     let Some(path) = directory.map(|d| d.join(TOKEN_KEY_FILE)) else { return Ok(PrivateKey::generate()?) };
     if path.exists() {

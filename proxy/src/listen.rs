@@ -39,8 +39,8 @@ fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
         address.set_port(0);
         UdpSocket::bind(address).is_ok()
     };
-    // These are documentation addresses. If they can be bound, any address can (`ip_nonlocal_bind`), and the bind test
-    // proves nothing.
+    // These addresses are reserved for documentation, so no host has them. If they can be bound, any address can
+    // (`ip_nonlocal_bind`), and a successful bind does not prove that an address is local.
     let unassigned: IpAddr = match ip {
         IpAddr::V4(_) => Ipv4Addr::new(192, 0, 2, 1).into(),
         IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
@@ -121,7 +121,7 @@ mod tests {
         ] {
             assert_eq!(is_local(from.parse().unwrap(), to), expected, "{from}");
         }
-        // Both ends have the same address.
+        // A connection whose source address equals its destination address is local.
         let own: SocketAddr = "198.51.100.7:15001".parse().unwrap();
         assert!(is_local("198.51.100.7:1".parse().unwrap(), own));
     }

@@ -139,7 +139,7 @@ pub(crate) async fn serve(
         reset_on_drop(&client);
         let ImportPort { service, port } = &import;
         let why = format!("port {port} of {service} is not imported here");
-        // The connection record names only imported services, so count the failure separately.
+        // The connection log names the service only if it is imported, so count this failure for the service separately.
         let failure = ConnectFailure::new(CallFailureReason::NowhereToGo, &why);
         context.connections.failed(TrafficDirection::Outbound, service, failure);
         return connection.end(ConnectionResult::Refused, why);
@@ -313,7 +313,7 @@ struct ConnectAttempts<'a> {
     /// The TCP connect time of the successful attempt.
     connect_time: Duration,
     /// Whether a pooled session refused the stream. Other pooled sessions may be just as stale, so the next attempt opens a
-    /// new one.
+    /// new session.
     needs_new_session: bool,
 }
 
@@ -433,17 +433,20 @@ impl<'a> ConnectAttempts<'a> {
         first: (DialCandidate<'a>, PreparedAttempt),
     ) -> Option<(OpenedUpstream, DialCandidate<'a>)> {
         let (mut attempts, mut next) = (RunningAttempts::new(), Some(first));
-        // Hedge a stalled stream with a new connection to the same candidate and gateway slot. That shows whether the
-        // candidate itself or only an endpoint behind it is unresponsive, and lets a gateway eject that endpoint.
+        // Hedge a stalled stream with a new connection to the same candidate and gateway slot (the number in the SNI that
+        // selects an endpoint). That shows whether the candidate itself or only an endpoint behind it is unresponsive, and
+        // lets a gateway eject that endpoint.
         let (mut reconnect, mut has_stream) = (None, false);
-        // The candidate of a stream that failed after it was hedged. It is retried when no other attempt is running.
+        // The candidate whose pooled stream failed after a hedged attempt had started. It is retried when no other attempt
+        // is running.
         let mut deferred: Option<(DialCandidate<'a>, String)> = None;
         // When a gateway is slow and no other candidate is left, try another of its endpoint slots, once. Gateways of
         // earlier releases do not hedge by themselves.
         let (mut other_slot, mut has_changed_slot) = (None, false);
         loop {
             if let Some((candidate, prepared)) = next.take() {
-                // A new session replaces a waiting stream only once its own stream is accepted.
+                // When a new session hedges a pooled stream that is still waiting, it wins only once the peer has accepted
+                // its stream, not at the end of the handshake.
                 let must_confirm = std::mem::take(&mut has_stream) && !self.needs_new_session;
                 match &prepared {
                     PreparedAttempt::Ready(_) => {}
@@ -532,7 +535,8 @@ impl<'a> ConnectAttempts<'a> {
         self.deadline.min(Instant::now() + timeout)
     }
 
-    /// Handles an attempt that lost to another. Its candidate can be tried again if the winner fails after all.
+    /// Handles a hedged connect attempt that was cancelled because another one won. Its candidate can be tried again if the
+    /// winner fails after all.
     fn cancelled(
         &mut self,
         context: &ProxyContext,

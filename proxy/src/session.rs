@@ -37,8 +37,8 @@ pub(crate) const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a direct session to another proxy accepts new streams. It can be long, because that proxy can announce its own
 /// shutdown, which a gateway cannot.
 pub(crate) const MAX_SESSION_AGE: Duration = Duration::from_secs(600);
-/// The number of gateway slots, each mapped to one endpoint, that a caller keeps sessions with, unless its connections need
-/// more.
+/// The number of gateway slots (numbers in the SNI that each map to one endpoint) for which a caller keeps sessions, unless
+/// its connections need more.
 pub(crate) const DEFAULT_SLOTS: usize = 3;
 
 /// The flow control window of a stream: 10 MB/s at a round trip of 50 ms.
@@ -60,7 +60,7 @@ const MAX_HEADER_LIST_SIZE: u32 = 16 * 1024;
 /// is descheduled for a while.
 const DATA_FRAME_BUDGET: usize = 64 * transport::MAX_FRAMES_PER_TURN * 256;
 
-/// The number of reset streams whose late frames h2 still recognizes for a second.
+/// How many reset streams h2 remembers, each for a second, so that it can recognize frames that arrive after the reset.
 const MAX_RESET_STREAMS: usize = 512;
 /// The maximum number of resets that the HTTP/2 library sends for late frames in a session's lifetime before it ends the
 /// session. The limit bounds the memory for resets that a peer does not read. Peers of earlier releases have a limit of

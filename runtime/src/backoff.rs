@@ -7,11 +7,11 @@ use std::time::Duration;
 pub enum Jitter {
     /// The delay is exactly its upper bound.
     None,
-    /// 0 to 100 % of the bound.
+    /// The delay is 0 to 100 % of the exponential backoff value.
     Full,
-    /// 5 to 100 % of the bound, so that a retry is never immediate.
+    /// The delay is 5 to 100 % of the exponential backoff value, so that a retry is never immediate.
     FullWithFloor,
-    /// 50 to 100 % of the bound.
+    /// The delay is 50 to 100 % of the exponential backoff value.
     Equal,
 }
 

@@ -16,7 +16,7 @@ pub(crate) trait ReadGuard {
     ) -> Poll<io::Result<()>>;
 }
 
-/// A stream whose reads are checked by a guard.
+/// A stream whose reads go through a `ReadGuard`, which may fail them, for example at a deadline.
 pub(crate) struct GuardedStream<S, G> {
     stream: S,
     guard: G,

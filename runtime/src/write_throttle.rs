@@ -5,10 +5,10 @@ use tokio::time::{Instant, sleep_until};
 
 /// Throttled disk writes take at most the fraction 1/N of the time, where N is this value.
 const WRITE_DUTY_CYCLE_DIVISOR: u32 = 20;
-/// The longest that throttling delays a pending change.
+/// The longest that write throttling delays saving a pending change to disk.
 const MAX_THROTTLE_DELAY: Duration = Duration::from_secs(1);
 
-/// The pause after a write. It starts when the write ends, so a change after an idle period is not delayed.
+/// The pause between two writes to disk. It starts when a write ends, so a change after an idle period is not delayed.
 #[derive(Debug, Clone, Copy)]
 pub struct WriteThrottle {
     until: Instant,

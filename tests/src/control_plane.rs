@@ -30,7 +30,7 @@ use tokio::process::Command;
 pub use archive::UncachedApiServer;
 pub use sealane_demo::harness::ChildProcess;
 
-/// The number of the lab network for control planes.
+/// The number of the test lab's subnet for Kubernetes control planes.
 const NETWORK: u8 = 15;
 /// The Service CIDR. Its addresses are not routed.
 const SERVICES: &str = "10.96.0.0/16";
@@ -49,7 +49,7 @@ pub fn with_plane(name: &str, test: impl AsyncFnOnce(&LocalLab) -> Result<()>) {
     }
 }
 
-/// Like `with_plane`, but runs the test [`alone`](crate::alone).
+/// Like `with_plane`, but no other test runs at the same time (see [`alone`](crate::alone)).
 ///
 /// # Panics
 /// Panics if the test fails.
@@ -80,7 +80,8 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// etcd and an API server. `name` is the kubeconfig context. `place` (1 to 200) is the host number, unique within a lab.
+    /// The options for a control plane of etcd and an API server. `name` is the kubeconfig context. `host_number` (1 to 200)
+    /// must be unique within a test lab.
     #[must_use]
     pub fn new(name: &str, host_number: u8) -> Self {
         Shape {
@@ -341,10 +342,11 @@ fn certificates(folder: &Path, address: IpAddr) -> Result<ClusterPki> {
 }
 
 fn server_arguments(shape: &Shape, address: IpAddr, pki: &Path) -> Vec<String> {
-    // The Service `kubernetes` is unused here, and a loopback endpoint would be rejected.
+    // Turn off the endpoint reconciler: the Service `kubernetes` is unused here, and a loopback endpoint would be rejected.
     let mut more = vec!["--endpoint-reconciler-type=none".to_owned()];
     if !shape.controllers {
-        // Without the controller manager there is no ServiceAccount `default`, which this plugin requires for every pod.
+        // Without the controller manager there is no ServiceAccount `default`, which the ServiceAccount admission plugin
+        // requires for every pod.
         more.push("--disable-admission-plugins=ServiceAccount".to_owned());
     }
     more.extend_from_slice(&shape.arguments);

@@ -40,7 +40,7 @@ pub async fn write(program: PathBuf, source: &Path, folder: &Path) -> Result<()>
         let lab = LocalLab::new(program.clone(), &std::env::temp_dir(), "info")?;
         samples.push(running::InterfaceScenario::start(&lab).await?.settled().await?);
     }
-    // Keep only entries that both runs show. Others depend on timing or are generated names.
+    // Keep only the interface entries that both sampling runs found. Others depend on timing or are generated names.
     let mut all = &samples[0] & &samples[1];
     all.extend(command_line::collect(&program, &Interfaces::new())?);
     all.extend(sources::collect(source)?);
@@ -48,7 +48,7 @@ pub async fn write(program: PathBuf, source: &Path, folder: &Path) -> Result<()>
     Ok(std::fs::write(folder.join(INTERFACES_FILE), lines.join("\n") + "\n")?)
 }
 
-/// The entries of `released` that the lab's program and the source tree no longer have.
+/// The public interfaces of a released version (`released`) that the binary under test and the source tree no longer have.
 ///
 /// # Errors
 /// Fails in the same cases as [`write`].

@@ -66,7 +66,8 @@ pub fn beside_others(test: impl AsyncFnOnce() -> Result<()>) {
     run(test);
 }
 
-/// Runs one test in its own lab, [`beside_others`]. Prints the logs if the test fails.
+/// Runs one test in its own lab (a local test environment), concurrently with other tests (see [`beside_others`]). Prints
+/// the logs if the test fails.
 ///
 /// # Panics
 /// Panics if the test fails.
@@ -74,7 +75,7 @@ pub fn in_lab(test: impl AsyncFnOnce(&LocalLab) -> Result<()>) {
     beside_others(async || with_lab(test).await);
 }
 
-/// Runs a test in its own lab, [`alone`].
+/// Runs a test in its own lab (a local test environment), while no other test runs (see [`alone`]).
 ///
 /// # Panics
 /// Panics if the test fails.
@@ -130,7 +131,7 @@ pub struct ClusterPair {
 }
 
 impl ClusterPair {
-    /// Starts the pair with this many servers, and waits until `shop/echo` responds.
+    /// Starts the two test clusters and a federation of this many servers, and waits until `shop/echo` responds.
     ///
     /// # Errors
     /// Fails if a component does not start.
@@ -138,7 +139,7 @@ impl ClusterPair {
         Self::with(lab, servers, LabClusterSpec::new("east", 1), LabClusterSpec::new("west", 3)).await
     }
 
-    /// Starts the pair with custom cluster specs.
+    /// Starts the two test clusters with custom specs.
     ///
     /// # Errors
     /// Fails if a component does not start.
@@ -151,7 +152,7 @@ impl ClusterPair {
         Self::of(lab, LocalFederation::of(lab, servers).await?, east, west).await
     }
 
-    /// Starts the pair in a running federation.
+    /// Starts the two test clusters in a running federation.
     ///
     /// # Errors
     /// Fails if a component does not start.

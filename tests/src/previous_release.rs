@@ -23,7 +23,8 @@ const FIRST_COMMIT: &str = "0647be0a30983fd1eb7da3088e26aef6baa5c528";
 /// Which released version a test needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReleaseChoice {
-    /// The first release. It has no sessions, uses command version 3, and runs its gateway as a StatefulSet.
+    /// The first release. It has no multiplexed sessions, writes raft commands in format version 3, and runs its gateway as
+    /// a StatefulSet.
     First,
     /// The release that `tests/former-commit` names.
     Latest,

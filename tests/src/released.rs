@@ -25,7 +25,7 @@ const ADDRESS_BLOCK: (u8, u8) = (255, 0);
 const TIMESTAMP_FILE: &str = "written";
 /// The file with the released version's output for the CLI queries.
 const ANSWERS_FILE: &str = "answers.json";
-/// The file that lists answers that later versions corrected, with the reasons.
+/// The file that lists the recorded CLI outputs that later versions corrected, with the reasons.
 const CORRECTIONS_FILE: &str = "corrected.json";
 /// The file name of the backup, for versions that have the `backup` command.
 const BACKUP_FILE: &str = "federation.backup";
@@ -72,7 +72,7 @@ pub fn folder() -> PathBuf {
 /// The fixture of one released version.
 #[derive(Debug, Clone)]
 pub struct ReleaseFixture {
-    /// The folder, named after the commit.
+    /// The fixture's folder, named after the release's commit.
     pub folder: PathBuf,
     /// The Unix time at which the fixture was written, in seconds.
     pub written_at: i64,
@@ -129,7 +129,7 @@ impl ReleaseFixture {
         Some(self.folder.join(BACKUP_FILE)).filter(|path| path.exists())
     }
 
-    /// The fixture's history entries. Empty if the version kept no history.
+    /// The entries of `sealane history` that the fixture recorded. Empty if the version kept no history.
     ///
     /// # Errors
     /// Fails if the file is malformed.
@@ -138,7 +138,7 @@ impl ReleaseFixture {
         Ok(if path.exists() { serde_json::from_slice(&std::fs::read(path)?)? } else { Vec::new() })
     }
 
-    /// The recorded answers that later versions corrected, each with the reason.
+    /// The fixture's recorded CLI outputs that later versions corrected, each with the reason.
     ///
     /// # Errors
     /// Fails if the file is malformed.
@@ -209,7 +209,7 @@ pub async fn run_queries(federation: &LocalFederation) -> Result<BTreeMap<String
     Ok(answers)
 }
 
-/// The entries of the history, oldest first.
+/// The entries that `sealane history` prints, oldest first.
 ///
 /// # Errors
 /// Fails if the servers do not respond.
@@ -292,7 +292,7 @@ async fn run(lab: &LocalLab, folder: &Path) -> Result<()> {
     let mut answers = run_queries(&federation).await?;
     answers.extend(agent_output(&east)?.into_iter().chain(agent_output(&west)?));
     let mut parts = vec!["admin", "server-1", "east", "west", "late.token"];
-    // The first release has neither backups nor a history.
+    // The first release has neither `sealane backup` nor `sealane history`.
     if federation.sealane(&["backup", "--help"]).await.is_ok() {
         federation.sealane(&["backup", &lab.path().join(BACKUP_FILE).to_string_lossy()]).await?;
         let entries = serde_json::to_string_pretty(&history(&federation).await?)?;
@@ -313,7 +313,8 @@ async fn run(lab: &LocalLab, folder: &Path) -> Result<()> {
     Ok(std::fs::write(folder.join(TIMESTAMP_FILE), format!("{}\n", now()?))?)
 }
 
-/// Adds a cluster as an Admission object does, which needs command version 5 and record version 4. No CLI command does this.
+/// Declares a cluster through the admin API, as an Admission object does. That needs version 5 of the raft command format
+/// and version 4 of the stored record format. No CLI command does this.
 async fn declare_cluster(federation: &LocalFederation) -> Result<()> {
     let keys = GivenKeys { name: "https://issuer.example.org".to_owned(), jwks: JWKS.into() };
     let request = AddClusterRequest {

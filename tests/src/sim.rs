@@ -45,7 +45,7 @@ pub struct SimOutcome {
     pub tail: Vec<String>,
 }
 
-/// Event counts of a history. A simulation without faults and writes would prove nothing.
+/// Event counts of a simulation run. A run without faults and writes would prove nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SimCounts {
     /// The simulated time, in milliseconds.
@@ -58,7 +58,8 @@ pub struct SimCounts {
     pub reads: u64,
     /// The number of server crashes. A crash of a whole site counts once per server.
     pub crashes: u64,
-    /// Restarts that rebuilt the state from a snapshot, because the restart image was too old or unreadable.
+    /// Restarts that rebuilt the state from a snapshot, because the restart image (the on-disk copy of the applied state)
+    /// was too old or unreadable.
     pub snapshot_restarts: u64,
     /// The number of leader changes.
     pub leaders: u64,
@@ -124,13 +125,13 @@ impl SimOutcome {
     }
 }
 
-/// Looks up a defect by its command-line name.
+/// Looks up a defect that the simulation can inject, by its command-line name.
 #[must_use]
 pub fn fault(name: &str) -> Option<InjectedFault> {
     InjectedFault::ALL.iter().find(|(fault_name, ..)| *fault_name == name).map(|(_, fault, _)| *fault)
 }
 
-/// Runs the history of a seed. Any panic counts as a violation.
+/// Runs the simulation for one seed. Any panic counts as a property violation.
 #[must_use]
 pub fn run(seed: u64, fault: Option<InjectedFault>) -> SimOutcome {
     std::panic::catch_unwind(|| event_loop::Simulation::new(seed, fault).run()).unwrap_or_else(|panic| {

@@ -135,7 +135,7 @@ fn main() -> ExitCode {
     ended.fold(ExitCode::SUCCESS, |before, this| if before == ExitCode::SUCCESS { this } else { before })
 }
 
-/// Runs the specs for one kind of environment.
+/// Runs the conformance specs in one kind of cluster environment.
 fn run_specs(arguments: &Arguments, environment_kind: EnvironmentKind) -> ExitCode {
     let run = Arc::new(ConformanceRun { environment_kind, ..ConformanceRun::default() });
     let trials = rows(environment_kind).into_iter().map(|(name, act)| {

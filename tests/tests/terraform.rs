@@ -20,14 +20,14 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, OnceLock};
 use std::thread;
 
-/// The variable that lets the clusters of an example with servers join in the first apply.
+/// The Terraform variable that lets clusters join in the first apply, in examples that also install the federation servers.
 const FEDERATION_FILE_VAR: &str = "-var=federation_file=tests/federation.json";
 
 /// The path to which `tests/terraform/hubs` is copied, so that it is applied like an example.
 const HUBS: &str = "examples/hubs";
 
-/// Each example, the variable that lets all its clusters join in the first apply, and whether it may be reachable from the
-/// internet.
+/// Each Terraform example, the variable that lets all its clusters join in the first apply, and whether it may be reachable
+/// from the internet.
 const EXAMPLES: [(&str, &str, NetworkExposure); 4] = [
     (HUBS, "-var=federation_file=../two-clusters/tests/federation.json", NetworkExposure::Private),
     ("examples/one-more-cluster", "-var=shared=tests", NetworkExposure::Public),
@@ -35,7 +35,7 @@ const EXAMPLES: [(&str, &str, NetworkExposure); 4] = [
     ("examples/two-clusters", FEDERATION_FILE_VAR, NetworkExposure::Private),
 ];
 
-/// A variable of an example, and every resource that changes with it.
+/// For a Terraform example: a variable to change, and every resource that must change with it.
 const CHANGES: [(&str, &str, &[&str]); 2] = [
     ("examples/one-more-cluster", "-var=removed=true", &["module.join.helm_release.admission"]),
     (
@@ -81,7 +81,7 @@ fn for_each_parallel<T: Sync>(things: &[T], work: impl Fn(&T) -> Result<()> + Sy
 
 /// Validates a module, and runs its tests.
 fn validate_and_test(workspace: &TerraformWorkspace, module: &str) -> Result<()> {
-    // Only modules that call other modules have something to install.
+    // Only the examples call other modules, so only they need `terraform init`.
     if module.starts_with("examples/") {
         workspace.terraform(module, &["init", "-backend=false"])?.success()?;
     }
@@ -126,8 +126,8 @@ fn every_module_and_example_is_valid_and_passes_its_tests() -> Result<()> {
     for_each_parallel(&all()?, |module| validate_and_test(&workspace, module).with_context(|| module.clone()))
 }
 
-/// An example, whether it may be reachable from the internet, its state, and the plan after its [change](CHANGES), if it has
-/// one.
+/// An applied Terraform example: its path, whether it may be reachable from the internet, its state, and the plan after its
+/// variable [change](CHANGES), if it has one.
 type AppliedExample = (&'static str, NetworkExposure, Value, Value);
 
 /// The states of all examples after an apply with mock providers. Each is applied once and shared by all tests.

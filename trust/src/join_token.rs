@@ -20,10 +20,10 @@ use zeroize::{Zeroize, Zeroizing};
 
 const JOIN_TOKEN_PREFIX: &str = "sealane-join-v1.";
 
-/// The maximum number of endpoints in a token.
+/// The maximum number of server addresses in a join token.
 pub const MAX_ENDPOINTS: usize = 16;
 
-/// The maximum length of a token's text.
+/// The maximum length of a join token's text, in bytes.
 const MAX_TOKEN_BYTES: usize = 8 * 1024;
 
 /// The kind of member that a token admits.
@@ -38,7 +38,7 @@ pub enum TokenKind {
 /// Why a join token is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
-    /// The prefix is missing.
+    /// The text lacks the join token prefix `sealane-join-v1.`.
     #[error("this is not a join token: join tokens begin with sealane-join-v1.")]
     NotAToken,
     /// The token is mistyped, truncated or has trailing data.

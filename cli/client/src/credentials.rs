@@ -240,7 +240,7 @@ impl Context {
         Ok(())
     }
 
-    /// Replaces all servers with this one.
+    /// Replaces the context's list of server addresses with this one server.
     pub fn replace_servers(&mut self, reach: ServerAddress) {
         self.file.servers = vec![reach];
     }

@@ -28,7 +28,8 @@ use tokio::time::{Instant, timeout};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long busy servers are retried. Many scripts may start in the same minute.
+/// How long requests are retried while the servers respond that they are busy. Many scripts may run the CLI in the same
+/// minute.
 const BUSY_RETRY_WINDOW: Duration = Duration::from_secs(10);
 /// The delay before retrying busy servers. It is short because the servers queue requests themselves.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -103,7 +104,8 @@ impl StatusClient {
         self.last_responder.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Fetches the current members and saves them in the context. After a failure, the next command tries again.
+    /// Fetches the addresses of the federation's current servers, and saves them in the administrator's context. After a
+    /// failure, the next command tries again.
     pub async fn refresh_members(&mut self) {
         let client = self.clone().consistent(false);
         match timeout(REFRESH_TIMEOUT, client.servers()).await {
@@ -135,7 +137,7 @@ impl StatusClient {
         self.context.update_members(&MemberUpdate { members, has_leader, answered, stale });
     }
 
-    /// The context's addresses that are not in `members` and do not respond.
+    /// The server addresses in the administrator's context that are not in `members` and do not respond to a probe.
     async fn unreachable_except(&self, members: &[MemberAddress]) -> Vec<ServerAddress> {
         let others = self.context.servers().iter().filter(|server| !has_address(members, server));
         let probes = others.map(|server| async move {
@@ -269,7 +271,7 @@ impl StatusClient {
         {
             return consistent_backup.map(|(_, download)| download);
         }
-        // A partitioned server has no leader, and its state may be days old.
+        // Warn that the backup may be stale: a partitioned server has no leader, and its state may be days old.
         let (server, download) =
             first_success(sequential(order, |server| self.backup_from(server, false))).await?;
         tracing::warn!(
@@ -451,7 +453,7 @@ pub fn is_live(cluster: &Cluster) -> bool {
     cluster.lease.state == LeaseState::Live
 }
 
-/// Whether a cluster's lease is live and its catalog is synced.
+/// Whether a cluster's lease is live, and its agent has synced the cluster's catalog of exports to the servers.
 #[must_use]
 pub fn is_synced(cluster: &Cluster) -> bool {
     is_live(cluster) && cluster.session.as_ref().is_some_and(|s| s.synced)

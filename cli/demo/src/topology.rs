@@ -20,7 +20,7 @@ const EDGE: u8 = 5;
 const SHARED_PODS: u8 = 8;
 const EDGE_PODS: u8 = 9;
 
-/// The outbound ports of the `client` pods.
+/// The outbound listener ports of the `client` pods, one for each service that they call.
 const ECHO: u16 = 18_001;
 const CART: u16 = 18_002;
 const STOCK: u16 = 18_003;

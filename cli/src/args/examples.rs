@@ -151,7 +151,7 @@ mod tests {
         let whole = help.split("\\\n").map(str::trim_start).collect::<Vec<_>>().join(" ");
         let lines = whole.lines().filter_map(|line| {
             let line = line.trim_start();
-            // The text before the pipe belongs to another program.
+            // In an example with a pipe into `sealane`, skip the text before the pipe: it is another program's command.
             let own = line.find("sealane ").filter(|at| *at == 0 || line[..*at].ends_with("| "));
             match own {
                 Some(at) => Some(words(&line[at..])),

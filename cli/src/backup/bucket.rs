@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 
-/// The timeout of one request, which may transfer a lot of data.
+/// The timeout of one request to the object store, which may transfer a lot of data.
 const REQUEST_TIMEOUT: &str = "10 minutes";
 /// The size of an upload part, and the number of parts in flight. Their product is the memory use.
 const UPLOAD_PART_SIZE: usize = 8 << 20;
@@ -134,7 +134,7 @@ impl BucketFolder {
                     Err(error) => Err(io::Error::other(error)),
                 };
                 let last = chunk.is_err();
-                // The reader may have stopped early.
+                // Stop the download if the receiver was dropped: the backup's reader may have stopped early.
                 if to.send(chunk).await.is_err() || last {
                     return;
                 }
@@ -268,7 +268,7 @@ mod tests {
     async fn only_whole_backups_are_in_a_bucket_and_the_newest_is_read() {
         let folder = BucketFolder { store: Arc::new(InMemory::new()), path: "a/b".to_owned() };
         let names = [21, 22, 23, 24].map(|day| format!("sealane-07-202611{day}T000000Z.backup"));
-        // The second backup is larger than a part. So is the last, which is aborted.
+        // The second backup is larger than one multipart upload part. So is the last, whose upload is aborted.
         let contents = [
             b"one".to_vec(),
             vec![2; UPLOAD_PART_SIZE + 1],

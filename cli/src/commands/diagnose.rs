@@ -39,7 +39,7 @@ It has no secrets, but it names your clusters, services and addresses. This need
 
 /// The format identifier in the support bundle.
 const BUNDLE_FORMAT: &str = "sealane-diagnosis/1";
-/// The timeout for the whole collection.
+/// The timeout for collecting the whole support bundle.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(180);
 /// The timeout for one request to a server or cluster while the support bundle is collected.
 const STEP_TIMEOUT: Duration = Duration::from_secs(50);
@@ -96,7 +96,7 @@ struct Diagnosis {
     logs: BTreeMap<String, Vec<String>>,
 }
 
-/// A part that could not be collected, and why.
+/// A part of the support bundle that could not be collected, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct MissingPart {
     what: String,

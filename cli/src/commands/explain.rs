@@ -101,8 +101,8 @@ fn text(e: &Explanation) -> String {
     text
 }
 
-/// The title of the explanation. It says whether the calling cluster already has the explained view, or only the servers
-/// have computed it.
+/// The title of `sealane explain`'s output. It says whether the calling cluster has already applied the routing shown, or
+/// only the servers have computed it.
 fn title(e: &Explanation) -> String {
     let revision = super::status::freshness(&e.freshness);
     let service = format!("{}/{}", e.namespace, e.name);

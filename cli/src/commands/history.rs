@@ -88,7 +88,8 @@ pub async fn run(client: &StatusClient, args: &HistoryArgs, format: OutputFormat
     }
 }
 
-/// The servers' error for the requested cluster, if it does not exist. A removed cluster may still have a history.
+/// The servers' "not found" message for the requested cluster, if that cluster does not exist. A removed cluster may still
+/// have history entries.
 async fn unknown_cluster_message(client: &StatusClient, args: &HistoryArgs) -> Option<String> {
     let name = args.cluster.as_ref()?;
     match client.cluster(name.as_str()).await.err()?.downcast::<CommandFailure>() {
@@ -100,7 +101,7 @@ async fn unknown_cluster_message(client: &StatusClient, args: &HistoryArgs) -> O
 /// The entries that `--watch` has printed and a later response could repeat.
 #[derive(Default)]
 struct HistoryDedup {
-    /// The start time of the next query.
+    /// The `since` time of the next history query.
     since: Option<Timestamp>,
     keys: BTreeSet<(String, String)>,
     /// The printed server events (the loss or return of a server), each with its time in seconds.
@@ -116,8 +117,8 @@ impl HistoryDedup {
             let late = last.and_then(|at| Timestamp::from_second(at.as_second() - MAX_ENTRY_DELAY_SECS).ok());
             self.since = self.since.max(late);
             self.keys = entries.iter().map(key).collect();
-            // Remember server events across responses: an event that only one server recorded is missing from the history
-            // while that server is down, and then reappears.
+            // Remember server events (the loss or return of a server) across responses: an event that only one server
+            // recorded is missing from the history while that server is down, and then reappears.
             self.server_events.extend(entries.iter().filter_map(server_event));
             self.server_events.retain(|(_, at)| {
                 self.since.is_none_or(|since| at + SERVER_EVENT_WINDOW_SECS >= since.as_second())
@@ -296,7 +297,7 @@ mod tests {
         let (late, new) = (entry("1.8", "2026-11-21T02:58:00Z"), entry("1.9", "2026-11-21T03:00:00Z"));
         let mut dedup = HistoryDedup::default();
         assert_eq!(dedup.take_new(&[old, new.clone()]).len(), 2);
-        // However long the servers are down, printed entries are not requested again.
+        // However long the servers are down, `--watch` does not request history entries again that it has already printed.
         assert_eq!(dedup.since, Some(at("2026-11-21T02:57:00Z")));
         assert!(dedup.take_new(&[]).is_empty());
         let again = [late.clone(), new];

@@ -12,7 +12,8 @@ struct RaiseVersionOutput {
     version: u32,
 }
 
-/// Raises the federation's command version once every server is upgraded. This cannot be undone.
+/// Raises the federation's command version (the version of the raft command format) once every server is upgraded. This
+/// cannot be undone.
 ///
 /// # Errors
 /// Fails if a server does not support the newest version, or does not respond.

@@ -74,7 +74,7 @@ pub async fn cluster(context: &AdminContext, name: &ClusterName, format: OutputF
 #[derive(Debug, Serialize)]
 struct RemoveServerOutput {
     removed: String,
-    /// Whether the server was still running.
+    /// Whether the server was still running when it was removed.
     ran: bool,
 }
 
@@ -111,7 +111,7 @@ async fn is_running(context: &AdminContext, id: u64) -> Result<bool> {
     Ok(client.at(ServerAddress { grpc, status }).status().await.is_ok_and(|status| status.server == id))
 }
 
-/// The reminder not to lose the root key with a server.
+/// The reminder to keep the root CA key, which may be in a removed server's directory.
 const ROOT_KEY_WARNING: &str =
     "Keep the file pki/root.key if its directory has one: without it no server can join any more.";
 

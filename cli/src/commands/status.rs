@@ -66,7 +66,7 @@ impl From<FailOn> for Severity {
 struct StatusOverview {
     status: Status,
     servers: Vec<Server>,
-    /// Absent if the servers did not report problems.
+    /// The federation's problems; absent if the servers did not report them.
     #[serde(flatten)]
     found: Option<ProblemReport>,
 }
@@ -175,7 +175,7 @@ impl StatusOverview {
     }
 }
 
-/// The leader with its id, unless it is the server that responded.
+/// The raft leader's id and address; `None` if no leader is known, or the leader is the server that responded.
 fn leader_elsewhere(servers: &[Server], responder: Option<&ServerAddress>) -> Option<(u64, ServerAddress)> {
     let leader = servers.iter().find(|s| s.role == ServerRole::Leader)?;
     Some((leader.id, ServerAddress::of(leader).filter(|reach| Some(reach) != responder)?))

@@ -158,7 +158,8 @@ async fn create(context: &AdminContext, args: &CreateTokenArgs) -> Result<Create
     Ok(CreatedToken { token, expires_ms: reply.expires_ms, member: reply.member })
 }
 
-/// Copies the servers and the root hash from the reply into the token. Rejects a root that the context does not trust.
+/// Copies the server addresses and the root certificate's hash from the server's reply into the join token. Rejects a root
+/// certificate that the administrator's context does not trust.
 fn apply_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateTokenReply) -> Result<()> {
     let hash: [u8; 32] =
         reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?;
@@ -180,7 +181,7 @@ fn scope(args: &CreateTokenArgs) -> Scope {
         Some(name) => Scope::Cluster(ClusterScope {
             name: name.to_string(),
             trust_domain: args.trust_domain.as_ref().map(ToString::to_string).unwrap_or_default(),
-            // Empty lists select the server's default namespace patterns.
+            // Empty export and import lists select the server's default namespace patterns.
             exports: args.exports.clone(),
             imports: args.imports.clone(),
         }),

@@ -225,7 +225,8 @@ impl Bootstrapper {
         app::restore(RestoreArgs { dir, addresses, root_key, admin_out, new_identity: false }, backup).await
     }
 
-    /// Removes the member that this server was before it lost its disk, which would count as a voter forever.
+    /// Removes the raft member that this server was before it lost its disk. That member would otherwise count as a voter
+    /// forever.
     async fn remove_previous_member(&self, context: &AdminContext) -> Result<()> {
         let servers = StatusClient::new(context.clone()).consistent(true).servers().await?.servers;
         let mine = |address: &Option<String>| address.as_ref() == Some(&self.me.address);

@@ -13,36 +13,37 @@ pub(super) enum ServerDiskState {
     Server(FederationId),
 }
 
-/// Whether this is the first server.
+/// Whether this pod is the first federation server, which creates the federation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServerOrdinal {
     /// The first server, which creates the federation.
     First,
-    /// Any other server.
+    /// Any server other than the first; it never creates the federation.
     Other,
 }
 
-/// How the federation starts if no server has a disk.
+/// How the federation starts if no server has state on its disk: as a new one, or from a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BootstrapSource {
-    /// As a new federation.
+    /// Start as a new federation.
     New,
-    /// From the backup of `--restore`.
+    /// Start from the backup that `--restore` names.
     Backup,
 }
 
 /// The next bootstrap action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BootstrapAction {
-    /// Create a federation, then decide again.
+    /// Create a federation on this server's disk, then decide the next bootstrap action.
     Create,
-    /// Write the disk's federation into the Secret, then decide again.
+    /// Record the id and root CA of the federation on this server's disk in the Secret, then decide the next bootstrap
+    /// action.
     Record,
-    /// Wait until the Secret records a federation.
+    /// Wait until another server has recorded a federation in the Secret.
     Wait,
-    /// Join this federation, then decide again.
+    /// Join the federation with this id, then decide the next bootstrap action.
     Join(FederationId),
-    /// Restore this federation from the backup, then decide again.
+    /// Restore the federation with this id from the backup, then decide the next bootstrap action.
     Restore(FederationId),
     /// Nothing to do: the disk belongs to a server of the recorded federation.
     Ready,
@@ -53,11 +54,12 @@ pub(super) enum BootstrapAction {
 pub(super) enum SecretState {
     /// The Secret records this federation.
     Federation(FederationId),
-    /// The Secret's annotation names this federation, but the record in its data is gone.
+    /// The Secret's annotation names this federation, but the federation record (id and root CA) is gone from the Secret's
+    /// data.
     Lost(FederationId),
-    /// The Secret is marked as never used.
+    /// The Secret has the `sealane.dev/unused` annotation, and has never recorded a federation.
     Unused,
-    /// The Secret is empty, and not marked as never used.
+    /// The Secret records no federation, but also lacks the `sealane.dev/unused` annotation that marks a new Secret.
     Unmarked,
 }
 
@@ -71,12 +73,12 @@ pub(super) enum BootstrapError {
          the Secret was replaced: restore it from your copy"
     )]
     OtherFederation {
-        /// The disk's federation.
+        /// The id of the federation that the server's disk belongs to.
         disk: FederationId,
-        /// The Secret's federation.
+        /// The id of the federation that the Secret records.
         recorded: FederationId,
     },
-    /// The Secret has lost its record.
+    /// The Secret has lost its federation record (id and root CA), and this server's disk is empty.
     #[error(
         "the Secret has lost its record of the federation {0}, and this disk is empty. No new federation \
          is created, because that one may still exist. Restore the Secret from your copy, or delete the \
@@ -84,7 +86,8 @@ pub(super) enum BootstrapError {
          federation is permanently gone, delete the Secret and reinstall the chart"
     )]
     Lost(FederationId),
-    /// It is unknown whether a federation exists.
+    /// It is unknown whether a federation exists: the disk and the Secret are both empty, and the Secret is not marked as
+    /// new.
     #[error(
         "the Secret is empty but not marked as new, and this disk is empty. No federation is created, \
          because one may already exist. If so, restore the Secret from your copy, or delete the pod of a \

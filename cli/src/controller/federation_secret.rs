@@ -16,7 +16,7 @@ use sealane_core::text::encoding::decode_value;
 use sealane_trust::issue::CertificateAuthority;
 use std::collections::BTreeMap;
 
-/// The annotation on a Secret that never had a record.
+/// The annotation that marks a new Secret, in which no federation was ever recorded.
 pub(super) const UNUSED_ANNOTATION: &str = "sealane.dev/unused";
 /// The annotation with the recorded federation's id.
 const FEDERATION_ANNOTATION: &str = "sealane.dev/federation";
@@ -42,7 +42,8 @@ pub(super) struct RecordSecret {
 }
 
 impl RecordSecret {
-    /// Whether the Secret records a federation, has lost its record, is marked as unused, or is empty and unmarked.
+    /// The Secret's state: it records a federation (id and root CA), has lost that record, is marked as never used, or is
+    /// empty and unmarked.
     ///
     /// # Errors
     /// Fails if the annotation is invalid, or names another federation.
@@ -214,7 +215,8 @@ mod tests {
         let (unused, mark) = ((UNUSED_ANNOTATION, "true"), (FEDERATION_ANNOTATION, text.as_str()));
         assert_eq!(recorded(&[], None), (Ok(SecretState::Unmarked), false));
         assert_eq!(recorded(&[unused], None), (Ok(SecretState::Unused), false));
-        // The chart's unused annotation stays in rendered manifests, and returns with a rollback.
+        // The chart's `sealane.dev/unused` annotation stays in rendered manifests, so a rollback puts it back on a Secret
+        // that is in use.
         assert_eq!(recorded(&[unused, mark], None), (Ok(SecretState::Lost(id)), true));
         assert_eq!(recorded(&[unused, mark], Some(id)), (Ok(SecretState::Federation(id)), true));
         assert_eq!(recorded(&[mark], Some(id)), (Ok(SecretState::Federation(id)), true));

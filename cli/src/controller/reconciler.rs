@@ -67,8 +67,8 @@ pub async fn attend(args: AttendArgs) -> Result<()> {
     }
 }
 
-/// The administrator's context and the command version, if this pod's server is the leader. A server that does not respond
-/// counts as not leading.
+/// The administrator's context and the active raft command format version, if this pod's server is the leader. A server that
+/// does not respond counts as not leading.
 async fn context_if_leader(args: &AttendArgs, me: &ServerPod) -> Option<(AdminContext, u32)> {
     let context = AdminContext::load(&args.admin).ok()?.without_proxy();
     let here = ServerAddress { grpc: me.address.clone(), status: me.status_address.clone() };

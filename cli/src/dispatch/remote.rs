@@ -71,7 +71,7 @@ fn pod_arguments(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString>
     args
 }
 
-/// Replaces the name of a renamed command by its released name, because the pod may run an older version.
+/// Replaces `expire-leases` with its older name `confirm-lapses`, because the server's pod may run an older version.
 fn released_spelling(command: &Command, mut args: Vec<OsString>) -> Vec<OsString> {
     if matches!(command, Command::Cluster(ClusterCommand::ExpireLeases))
         && let Some(name) = args.iter_mut().find(|arg| *arg == "expire-leases")

@@ -156,7 +156,7 @@ impl DnsCluster {
         Ok(observed)
     }
 
-    /// Any one node, optionally with a label.
+    /// Fetches any one Kubernetes node, optionally one that matches a label selector.
     async fn node(&self, label: Option<&str>) -> Result<Option<DnsNodeInfo>> {
         let nodes: Api<LenientObject> = Api::all_with(self.client.clone(), &kind("", "Node", "nodes"));
         let one = ListParams { label_selector: label.map(str::to_owned), ..ListParams::default().limit(1) };

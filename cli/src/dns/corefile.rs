@@ -25,7 +25,7 @@ pub(super) enum CorefileError {
 pub(super) struct Corefile {
     /// The Corefile's server blocks and snippets. A snippet's only key is in parentheses.
     pub(super) blocks: Vec<ServerBlock>,
-    /// The top-level imports.
+    /// The Corefile's top-level `import` directives.
     imports: Vec<String>,
 }
 
@@ -105,7 +105,7 @@ impl ServerBlock {
         })
     }
 
-    /// The first-line arguments of each directive of a plugin.
+    /// For each directive of this plugin in the server block, the arguments on the directive's first line.
     pub(super) fn directive<'a>(&'a self, plugin: &'a str) -> impl Iterator<Item = &'a [String]> {
         self.directives.iter().filter_map(move |directive| match &directive.tokens[..] {
             [name, rest @ ..] if name == plugin => Some(rest),
@@ -113,7 +113,8 @@ impl ServerBlock {
         })
     }
 
-    /// Copies the block with another key and without one plugin. `text` is the source that it was parsed from.
+    /// Copies the Corefile server block with another key (zone and port) and without one plugin. `text` is the source that
+    /// it was parsed from.
     pub(super) fn copy(&self, text: &str, key: &str, without: &str) -> String {
         let mut copy = format!("{key} {{\n");
         for directive in &self.directives {
@@ -206,7 +207,7 @@ fn block(tokens: &[CorefileToken], first: usize) -> Result<(ServerBlock, usize),
     let mut keys: Vec<String> = Vec::new();
     let (mut at, mut more) = (first, true);
     while tokens.get(at).is_some_and(|token| token.text != "{") {
-        // After a comma the keys continue on the next line.
+        // A server block's keys (its zones) continue on the next line only after a comma.
         if !more && begins_line(tokens, at) {
             return Err(CorefileError::NoBraces(tokens[first].lines.0));
         }
@@ -251,7 +252,7 @@ fn directive_end(tokens: &[CorefileToken], first: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// The keys of each block, and the first lines of its directives.
+    /// Parses a Corefile into each server block's keys (its zones), and the first line of each of its directives.
     fn read(text: &str) -> Vec<(String, Vec<String>)> {
         let file = Corefile::read(text).unwrap();
         let lines = |block: &ServerBlock| block.directives.iter().map(|d| d.tokens.join(" ")).collect();

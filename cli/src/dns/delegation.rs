@@ -40,7 +40,7 @@ pub(super) enum TextEdit {
 }
 
 impl CorefileListener {
-    /// The listener of the block that answers for a zone. The root zone's name is empty.
+    /// The port and bind addresses of the Corefile server block that answers for a zone. The root zone's name is empty.
     pub(super) fn for_zone(file: &Corefile, zone: &str) -> Option<Self> {
         file.blocks.iter().find_map(|block| CorefileListener::of(block, zone))
     }
@@ -190,7 +190,8 @@ mod tests {
         assert_eq!(applied(KUBEADM, ZoneDelegation::Plugin), expected);
         let stub = applied(KUBEADM, stub());
         assert!(stub.ends_with("clusterset.local:53 {\n    errors\n    forward . 10.96.0.53\n}\n"), "{stub}");
-        // Applying the plugin delegation replaces the existing forwarding block.
+        // Switching to the CoreDNS plugin, which resolves the zone itself, replaces the existing server block that forwards
+        // the zone.
         assert_eq!(applied(&stub, ZoneDelegation::Plugin), expected);
     }
 

@@ -47,7 +47,7 @@ pub struct DnsPlan {
     pub changes: Vec<DnsChange>,
     /// The settings that the user must make manually.
     pub by_hand: Vec<ManualSetting>,
-    /// Further notes.
+    /// Further notes for the user about the DNS plan.
     pub notes: Vec<String>,
 }
 
@@ -75,7 +75,7 @@ pub struct ConfigMapWrite {
     pub key: &'static str,
     /// The new value; `None` removes the key.
     pub value: Option<String>,
-    /// The part that is added or removed.
+    /// The part of the ConfigMap key's value that this write adds or removes.
     #[serde(skip)]
     pub(super) part: ValueDiff,
     #[serde(skip)]
@@ -102,7 +102,7 @@ pub(super) enum ValueDiff {
 pub struct ManualSetting {
     /// Where the user must make the setting, and why in that place.
     pub place: String,
-    /// The text to set.
+    /// The configuration text that the user must set manually.
     pub text: String,
 }
 

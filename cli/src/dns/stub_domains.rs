@@ -68,7 +68,7 @@ mod tests {
         let alone = r#"{"clusterset.local":["10.0.0.53"]}"#;
         assert_eq!(apply(" \n", None, SEALANE_SERVERS).unwrap(), text(alone));
         assert_eq!(undo(alone, SEALANE_SERVERS).unwrap(), text(""));
-        // The Service was recreated with another address.
+        // The agents' DNS Service was recreated with another address, so Sealane's stub domain entry is updated.
         assert_eq!(
             apply(alone, Some(SEALANE_SERVERS), r#"["10.0.0.54"]"#).unwrap(),
             text(&alone.replace("53", "54"))

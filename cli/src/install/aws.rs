@@ -32,7 +32,7 @@ const IP_ADDRESS_TYPE: &str = "service.beta.kubernetes.io/aws-load-balancer-ip-a
 const CONTROLLER_GATE_LABEL: &str = "elbv2.k8s.aws/pod-readiness-gate-inject";
 const AUTO_MODE_GATE_LABEL: &str = "eks.amazonaws.com/pod-readiness-gate-inject";
 
-/// Annotations or labels.
+/// A map of Kubernetes annotations or labels.
 pub(super) type MetadataMap = Map<String, Value>;
 
 /// The load balancer capabilities of a cluster on AWS.
@@ -51,7 +51,8 @@ impl AwsPlatform {
         self.auto_mode || self.controller
     }
 
-    /// The annotations to add to these values for the release's load balancers; `None` if it has none.
+    /// The AWS annotations that these chart values need for the Helm release's load balancers; `None` if the release has no
+    /// load balancer.
     pub(super) async fn annotations(
         self,
         release: &ChartRelease<'_>,
@@ -89,7 +90,7 @@ impl AwsPlatform {
             has_nlb && stated.get(TYPE_ANNOTATION).is_none_or(|kind| kind == "external" || kind == "nlb-ip");
         let defaults = [
             (SCHEME, "internet-facing", !stated.contains_key(INTERNAL_ANNOTATION)),
-            // Readiness gates need pods as targets.
+            // Use the target type `ip`: readiness gates need pods as the load balancer's targets.
             (TARGET_TYPE, "ip", true),
             // Set the type explicitly: the Service webhook of the AWS Load Balancer Controller may be turned off.
             (TYPE_ANNOTATION, "external", self.controller),

@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(of(service("ClusterIP", Some(" ")), &bare), Some(NotCallableReason::NoAddress));
         assert_eq!(of(service("ClusterIP", Some("gw.example.org")), &bare), None);
         assert_eq!(of(service("ClusterIP", None), &with_gateway), None);
-        // A pending load balancer address counts as callable.
+        // A cluster whose gateways still wait for their load balancer address counts as callable by other clusters.
         assert_eq!(of(service("LoadBalancer", None), &bare), None);
         assert_eq!(of(service("NodePort", None), &bare), None);
 

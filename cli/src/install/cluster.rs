@@ -60,7 +60,7 @@ pub async fn run(
     let current_values = current_values.unwrap_or_else(|| json!({}));
     let membership = MembershipState::of(servers, &cluster);
     let membership = step("check whether the cluster is already a member", membership).await?;
-    // Check outside `step`, which would prefix the error with a misleading step name.
+    // Run this check outside the `step` helper, which would prefix the error with a misleading installation step name.
     membership.ensure_can_join(&cluster, &args.name)?;
     let issuer = step("read the cluster's token signing keys", issuer(&cluster, args, &platform)).await?;
     admission::ensure_no_conflict(servers, args, &issuer).await?;

@@ -320,7 +320,7 @@ mod tests {
         let subject = "--subject=system:serviceaccount:sealane-system:sealane-agent";
         let expected = ["--output=json", "cluster", "add", "east", subject, "--trust-domain=a.test"];
         assert_eq!(command, [&expected[..], &["--exports=!kube-*", "--jwks=-"]].concat());
-        // The pod's command line parses.
+        // The command line that is built for the server's pod must be accepted by the CLI's own parser.
         let line = std::iter::once("sealane").chain(command.iter().map(String::as_str));
         assert!(crate::args::Args::try_parse_from(line).is_ok());
 
@@ -331,7 +331,7 @@ mod tests {
         assert!(input.starts_with(b"-----BEGIN CERTIFICATE-----\nAQID\n"));
         assert!(pod_command(&args, &keys, true).0.contains(&"--dry-run".to_owned()));
 
-        // An issuer that was detected in the cluster.
+        // An OIDC issuer that was detected in the cluster is passed to the server's pod as `--oidc-issuer`.
         let detected = Discovery { url: "https://b.example".to_owned(), authorities: Vec::new() };
         let (command, _) =
             pod_command(&parse(&["--kube-context", "east"]), &Issuer::Discovery(detected), false);

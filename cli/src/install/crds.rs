@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// The CRD chart.
 pub(super) const CHART: &str = "sealane-crds";
 
-/// The CRD release in the same cluster as another release.
+/// The Helm release of the CRD chart, in the same cluster as the release `other`.
 pub(super) fn release_for<'a>(other: &ChartRelease<'a>) -> ChartRelease<'a> {
     ChartRelease { chart: CHART, files: &[], ..*other }
 }

@@ -29,25 +29,27 @@ pub(super) const FIELD_MANAGER: &str = "sealane";
 enum LaneCheck {
     /// No other live cluster has gateways.
     NoPeers,
-    /// Probes pass between the new cluster and these clusters, in every possible direction.
+    /// Gateway probes pass between the new cluster and these clusters: outbound, and also inbound if the new cluster is
+    /// callable.
     Up(Vec<String>),
-    /// Probes pass with no other cluster. `why` describes each direction, and `probes` says whether waiting can help.
+    /// No gateway probe passes between the new cluster and any other. `why` describes each direction, and `probes` says
+    /// whether waiting can help.
     NotUp { why: Vec<String>, probes: ProbeProgress },
 }
 
-/// Whether probes have run, or still can.
+/// Whether gateway probes between the new cluster and the others have run, or can still be expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ProbeProgress {
-    /// At least one probe has run.
+    /// At least one gateway probe between the new cluster and another has run.
     Ran,
-    /// No probe has run yet.
+    /// No gateway probe between the new cluster and another has run yet.
     Pending,
     /// No probe will run: the clusters share no service, and the new one may export none.
     NotExpected,
 }
 
-/// Returns the clusters with which probes pass, in both directions if this one is callable. Empty if no other cluster has a
-/// gateway.
+/// Waits for gateway probes between the new cluster and the others. Returns the clusters with which they pass, in both
+/// directions if the new cluster is callable. Empty if no other cluster has a gateway.
 pub(super) async fn verify_lanes(
     servers: ServerAccess<'_>,
     cluster: &KubectlCluster,
@@ -238,7 +240,8 @@ fn describe_direction(from: &Member, to: &Member) -> String {
     format!("{} to {}: {verdict}", from.name, to.name)
 }
 
-/// The state of the lane from one cluster to another.
+/// The state of the lane from one cluster to another: up or down, according to the first cluster's probes; `None` if it has
+/// no result.
 fn lane(from: &Member, to: &Member) -> Option<LaneVerdict> {
     from.lanes.iter().find(|lane| lane.to == to.name).map(|lane| lane.verdict)
 }
@@ -247,7 +250,7 @@ fn lane(from: &Member, to: &Member) -> Option<LaneVerdict> {
 pub(super) mod tests {
     use super::*;
 
-    /// A live member with a gateway, and these lanes.
+    /// Builds a live member cluster with a gateway. `lanes` holds its probe verdict (up or down) for each peer cluster.
     pub(in crate::install) fn member(name: &str, lanes: &[(&str, &str)]) -> Member {
         let lane =
             |(to, verdict): &(&str, &str)| json!({"to": to, "verdict": verdict, "since": "", "rtt_us": null});
@@ -330,7 +333,8 @@ pub(super) mod tests {
         let expected = not_up(&["west to east: fails"], ProbeProgress::Ran);
         assert_eq!(evaluate_lanes(&down, "west", Some(NotCallableReason::NoAddress)), expected);
 
-        // Clusters that share nothing are not probed, and a cluster without exports cannot change that.
+        // Clusters that share no service do not probe each other, and a cluster that may export nothing cannot start the
+        // probes with a test export.
         let session = json!({
             "id": "1", "instance": "1", "opened": "", "synced": true, "sequence": 1, "fenced": null, "closed": false,
             "refused": null,

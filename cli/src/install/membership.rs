@@ -43,7 +43,7 @@ pub(super) struct MembershipState {
 }
 
 impl MembershipState {
-    /// Reads the state from the cluster and the servers.
+    /// Reads the cluster's own identity from its API server, and the federation's id and members from the servers.
     pub(super) async fn of(servers: ServerAccess<'_>, cluster: &KubectlCluster) -> Result<Self> {
         let uid = cluster.uid().await?;
         let name = property(cluster, NAME_PROPERTY).await?;
@@ -68,7 +68,8 @@ impl MembershipState {
         })
     }
 
-    /// Rejects a member of another federation, a member under another name, and a name that another cluster has.
+    /// Rejects a cluster that belongs to another federation or is already a member under another name. Also rejects a name
+    /// that another cluster has.
     pub(super) fn ensure_can_join(&self, cluster: &KubectlCluster, name: &ClusterName) -> Result<()> {
         ensure_same_federation(cluster.name(), &self.own, &self.federation)?;
         check_name(name.as_ref(), cluster.name(), &self.own, &self.members)
@@ -196,7 +197,8 @@ mod tests {
         {
             assert_eq!(add(name, uid, stderr), Ok(()));
         }
-        // Another tool named the cluster, or the property was left over from an earlier federation.
+        // The ClusterProperty holds a different cluster name: another tool set it, or it was left over from an earlier
+        // federation.
         assert!(
             add("north", "u-new", Some("south"))
                 .unwrap_err()

@@ -11,7 +11,8 @@ use serde_json::Value;
 /// The ConfigMap with the roots by which proxies verify their agent.
 const ROOTS_CONFIG_MAP: &str = "sealane-roots";
 
-/// The names of the orphaned gateway pods. Call it before the agent is installed.
+/// The names of the orphaned gateway pods, which `sealane uninstall` left running with the old root CA. Call it before the
+/// agent is installed.
 pub(super) async fn find(cluster: &KubectlCluster) -> Result<Vec<String>> {
     if get_optional(cluster, &["statefulset", AGENT_STATEFULSET]).await?.is_some() {
         return Ok(Vec::new());
@@ -22,15 +23,16 @@ pub(super) async fn find(cluster: &KubectlCluster) -> Result<Vec<String>> {
     ))
 }
 
-/// Deletes the orphaned gateway pods once the new agent is ready. They carry no calls by then, so they get no time to drain.
+/// Deletes the orphaned gateway pods (left running by `sealane uninstall`) once the new agent is ready. They carry no calls
+/// by then, so they get no time to drain.
 pub(super) async fn replace(cluster: &KubectlCluster, pods: &[String]) -> Result<()> {
     let mut args = vec!["delete", "pods", "--ignore-not-found", "--grace-period=1", "--wait=false"];
     args.extend(pods.iter().map(String::as_str));
     cluster.kubectl(&args, b"").await.map(drop)
 }
 
-/// Selects the orphans among the gateway pods of a cluster without an agent. If the roots ConfigMap still exists, only the
-/// agent was deleted, and the next one has the same root.
+/// Selects the orphans (pods that trust a deleted root CA) among the gateway pods of a cluster without an agent. If the
+/// roots ConfigMap still exists, only the agent was deleted, and the next agent has the same root.
 fn of(pods: &Value, roots: Option<&Value>) -> Vec<String> {
     let pods = pods["items"].as_array().into_iter().flatten().filter(|_| roots.is_none());
     pods.filter_map(|pod| pod["metadata"]["name"].as_str()).map(str::to_owned).collect()

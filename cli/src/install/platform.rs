@@ -262,7 +262,8 @@ fn fargate_limitation(responses: &ApiResponses, aws: Option<AwsPlatform>) -> Opt
 fn aks_limitation(responses: &ApiResponses) -> Option<PlatformLimitation> {
     let is_automatic = !responses.get(AKS_AUTOMATIC_POLICY).is_null();
     let constraints = responses.items(UNIQUE_SELECTOR_CONSTRAINTS);
-    // AKS Automatic enforces the constraint even if the user cannot read it.
+    // AKS Automatic enforces the Gatekeeper constraint against Services with equal selectors, even if the user cannot read
+    // that constraint.
     if constraints.iter().any(denies_our_namespace) || (is_automatic && constraints.is_empty()) {
         return Some(PlatformLimitation::AksSafeguards);
     }

@@ -50,7 +50,8 @@ async fn delete_pods_without_image(cluster: &KubectlCluster, selector: &str) -> 
     Ok(())
 }
 
-/// The workloads of a component that are not being replaced, as `KIND/NAME`.
+/// The Deployments and StatefulSets of a component, as `KIND/NAME`. Omits a legacy StatefulSet that a Deployment of the same
+/// name replaces.
 pub(super) async fn workloads(cluster: &KubectlCluster, selector: &str) -> Result<Vec<String>> {
     let args = ["get", "statefulsets,deployments", selector, "--output=name"];
     Ok(without_replaced(&cluster.kubectl(&args, b"").await?))

@@ -27,7 +27,7 @@ pub(crate) const OTHER_VERSION_MESSAGE: &str =
 /// How the servers of a federation are reached.
 #[derive(Debug, Clone, Copy)]
 pub enum ServerAccess<'a> {
-    /// Directly, with a local administrator's context.
+    /// Reach the servers directly, with a local administrator's context.
     Direct(&'a AdminContext),
     /// By `kubectl exec` in the servers' pods.
     Kubernetes(&'a HubCluster),

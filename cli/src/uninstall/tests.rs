@@ -27,7 +27,7 @@ fn import(name: &str) -> Value {
         "metadata": {"name": name, "namespace": "shop", "uid": name, "labels": labels, "managedFields": [entry]}})
 }
 
-/// Four ServiceImports in two pages. The second page's continue token expires once.
+/// A mock API server that lists four ServiceImports in two pages. The second page's continue token expires once.
 fn imports(request: &http::Request<Body>, requests: &RequestLog) -> (u16, Value) {
     let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
     let mut requests = requests.lock().unwrap();

@@ -60,7 +60,7 @@ pub enum CaError {
     Damaged {
         /// The path of the certificate file.
         path: PathBuf,
-        /// The cause.
+        /// Why the CA could not be loaded from this certificate file and its key.
         source: IssueError,
     },
     /// The CA's key is missing, but proxies hold certificates that it signed.
@@ -385,7 +385,7 @@ mod tests {
         assert_eq!(verified.unwrap().spiffe_id, SpiffeId::cluster_agent(&east));
     }
 
-    /// Whether a peer that trusts `published` accepts the agent's current certificate.
+    /// Whether a peer that trusts only the `published` trust bundle accepts the agent's current certificate.
     fn verifies(published: &BundleRecord, now: &ClusterCa) -> bool {
         let roots = published.roots.iter().cloned().map(CertificateDer::from).collect();
         let bundle = Bundle::new(published.trust_domain.clone(), roots).unwrap();

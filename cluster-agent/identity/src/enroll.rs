@@ -59,7 +59,7 @@ pub enum EnrollError {
     TokenFile {
         /// The path of the token file.
         path: PathBuf,
-        /// The cause.
+        /// Why the join token in the file is invalid.
         error: Box<EnrollError>,
     },
     /// The token belongs to a different federation than this cluster.
@@ -68,12 +68,12 @@ pub enum EnrollError {
          a token from its own federation"
     )]
     OtherFederation {
-        /// The token's federation.
+        /// The id of the federation that the join token is for.
         token: FederationId,
-        /// The cluster's federation.
+        /// The id of the federation that this cluster belongs to.
         own: FederationId,
     },
-    /// The servers do not support readmission.
+    /// The servers are too old to support readmission, in which an existing member rejoins with a join token.
     #[error(
         "the federation's servers are too old to readmit a cluster: upgrade them, and run `sealane server \
          raise-version`"

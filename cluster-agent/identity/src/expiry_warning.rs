@@ -25,7 +25,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The monitored certificates and the Event recorder.
 pub struct ExpiryMonitor {
-    /// Holds the agent's identity towards the servers.
+    /// The federation client, which holds the certificate that the agent presents to the servers.
     pub store: Arc<FederationClient>,
     /// The agent's identity towards its proxies.
     pub serving: TlsIdentity,

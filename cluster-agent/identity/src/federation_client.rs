@@ -73,7 +73,7 @@ impl FederationClient {
         svid.is_expired(clock::now()).then_some(svid.not_after)
     }
 
-    /// The membership, with the current server list.
+    /// The cluster's membership record (its identity and federation), with the current list of server addresses.
     #[must_use]
     pub fn membership(&self) -> ClusterMembership {
         self.lock().membership.clone()

@@ -24,7 +24,7 @@ const MAX_REPLICA_PROPAGATION_DELAY: Duration = Duration::from_secs(600);
 /// The credentials from joining or renewing.
 #[derive(Clone)]
 pub struct AgentCredentials {
-    /// This cluster's membership.
+    /// This cluster's membership record: its identity, its federation, and the servers' addresses.
     pub membership: ClusterMembership,
     /// The agent's federation key and certificate in one PEM, so that they change atomically.
     pub identity: Zeroizing<Vec<u8>>,
@@ -161,13 +161,14 @@ impl AgentKeyStore {
         svid_ttl: Duration,
     ) -> Result<ClusterCa, AgentKeyStoreError> {
         match self {
-            // A state directory has only one agent, so the rotation loop can record the certificate lifetime later.
+            // `svid_ttl` is not recorded here: a state directory has only one agent, so its root rotation loop can record
+            // the certificate lifetime later.
             AgentKeyStore::Directory(state) => Ok(ClusterCa::open(state, domain, external_ca)?),
             AgentKeyStore::Secrets(secrets) => secrets.ca(domain, external_ca, svid_ttl).await,
         }
     }
 
-    /// The CA as stored by an agent that has served proxies.
+    /// Loads the cluster's CA from the key store of an agent that has already served proxies.
     ///
     /// # Errors
     /// Fails if the root is missing, unreadable, or belongs to another cluster.

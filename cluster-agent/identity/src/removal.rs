@@ -10,7 +10,7 @@ use tokio::sync::watch;
 pub struct RemovalSignal(watch::Sender<Option<String>>);
 
 impl RemovalSignal {
-    /// Starts with the value that the previous run stored.
+    /// Creates the signal with the removal advice that the previous agent run stored; `None` if the cluster was not removed.
     #[must_use]
     pub fn new(stored: Option<String>) -> Self {
         RemovalSignal(watch::Sender::new(stored))
@@ -38,7 +38,7 @@ impl RemovalSignal {
         }
     }
 
-    /// Clears the removal, because a server opened a session.
+    /// Marks the cluster as no longer removed from the federation, because a server opened a session with the agent.
     pub fn clear(&self) {
         if sealane_runtime::watch_ext::send_if_changed(&self.0, None) {
             tracing::info!("this cluster is a member of the federation again");

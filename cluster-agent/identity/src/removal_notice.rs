@@ -24,7 +24,7 @@ pub(crate) enum GoodbyeError {
     /// The notice's signature does not verify against the federation's roots.
     #[error(transparent)]
     Statement(#[from] StatementError),
-    /// The signer is not a server.
+    /// The removal notice was not signed by a federation server.
     #[error("{0} signed it, and that is not a federation server")]
     NotSignedByServer(String),
     /// The removal notice is for another federation or another cluster ID, such as an earlier member with this name.
@@ -37,7 +37,8 @@ pub(crate) enum GoodbyeError {
         /// The federation in the removal notice.
         federation: String,
     },
-    /// The removal notice is older than the agent's current view.
+    /// The notice of the cluster's removal has an older revision than the view (imports and peers) that the agent already
+    /// has.
     #[error("it is from revision {found}, and the agent has a view from {held}")]
     Stale {
         /// The revision of the removal notice.
@@ -53,8 +54,8 @@ impl From<InvalidMessage> for GoodbyeError {
     }
 }
 
-/// Clears the view if the goodbye (the signed removal notice) is valid. The empty view is saved like any other, so that a
-/// restart without the servers does not bring the old view back.
+/// Clears the agent's view (its imports and peers) if the goodbye (the signed removal notice) is valid. The empty view is
+/// saved like any other, so that a restart without the servers does not bring the old view back.
 pub fn apply_goodbye(bytes: &[u8], store: &FederationClient, view: &watch::Sender<Arc<CachedView>>) {
     let cached = view.borrow().clone();
     if bytes.is_empty() || cached.is_removed() {

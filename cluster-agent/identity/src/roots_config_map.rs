@@ -76,14 +76,14 @@ pub async fn run_roots_map_reconciler(
     }
 }
 
-/// Reconciles all ConfigMaps as far as possible, and returns the problems.
+/// Reconciles as many of the `sealane-roots` ConfigMaps as possible, and returns the error messages.
 async fn update(
     client: &Client,
     wanted: &BTreeSet<Namespace>,
     text: &str,
     (leadership, stop): (&Leadership, &CancellationToken),
 ) -> BTreeSet<String> {
-    // A cached list is enough, because a write with a stale version is rejected.
+    // A list from the API server's cache is enough, because a write with a stale resource version is rejected.
     let named = ListParams::default().fields(&format!("metadata.name={ROOTS_CONFIG_MAP}")).match_any();
     let all: Api<ConfigMap> = Api::all(client.clone());
     let found =
@@ -129,7 +129,7 @@ async fn execute(client: &Client, step: RootsMapAction, text: &str) -> Result<()
     }
 }
 
-/// Plans the actions, given all existing ConfigMaps of this name. Pure.
+/// Plans the writes and deletions, given all existing `sealane-roots` ConfigMaps. Pure.
 fn plan(found: &[ConfigMap], wanted: &BTreeSet<Namespace>, text: &str) -> Vec<RootsMapAction> {
     let mut missing: BTreeSet<&str> = wanted.iter().map(Namespace::as_str).collect();
     let mut steps = Vec::new();

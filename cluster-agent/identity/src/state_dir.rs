@@ -24,9 +24,9 @@ pub enum StateError {
     /// The directory could not be created or locked.
     #[error("cannot {what} {path}: {}", describe_io_error(.source), path = .path.display())]
     Io {
-        /// The operation.
+        /// The operation on the state directory that failed.
         what: &'static str,
-        /// The path.
+        /// The path on which the operation failed.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -223,8 +223,8 @@ impl StateDir {
         self.0.join("ca/roots.json")
     }
 
-    /// Mirrors the signing root into the two files that every version reads, if it changed. The key is written first,
-    /// because a certificate without its key could sign nothing.
+    /// Copies the signing root into `ca/root.key` and `ca/root.pem`, which every agent version reads, if it changed. The key
+    /// is written first, because a certificate without its key could sign nothing.
     ///
     /// # Errors
     /// Fails if the files cannot be read or written.
@@ -318,7 +318,8 @@ impl StateDir {
         self.0.join("member.json")
     }
 
-    /// Reads the running agent's serving information; `None` if the agent has never run.
+    /// Reads the running agent's serving information: its address for proxies, its trust domain and its root. `None` if the
+    /// agent has never run.
     ///
     /// # Errors
     /// Fails if the file exists but cannot be read.

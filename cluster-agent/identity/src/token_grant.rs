@@ -26,7 +26,7 @@ pub enum TokenSubject {
 }
 
 impl TokenSubject {
-    /// The subject for a workload.
+    /// Creates the subject of a workload token for this namespace and ServiceAccount.
     #[must_use]
     pub fn workload(namespace: &Namespace, account: &ServiceAccount) -> Self {
         TokenSubject::Workload { namespace: namespace.to_string(), service_account: account.to_string() }
@@ -113,7 +113,8 @@ impl WorkloadTokenRecord {
         self.expires_ms < now.0
     }
 
-    /// Redeems the token for a key. Also returns the updated record, if any, which must be stored before replying.
+    /// Redeems the workload token for a proxy's key. Also returns the token's updated record, if any, which must be stored
+    /// before replying.
     pub(crate) fn redeem(
         &self,
         key: [u8; 32],

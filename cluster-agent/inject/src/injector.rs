@@ -31,7 +31,7 @@ const CACHE_TTL: Duration = Duration::from_secs(3_600);
 /// The maximum number of entries in each check cache. The oldest is evicted first.
 const MAX_CACHE_ENTRIES: usize = 1_024;
 
-/// An error that leaves an admission review without a verdict.
+/// An error that keeps the webhook from deciding which sidecar, if any, a pod gets.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReviewError {
     /// The pod's namespace has an invalid name.
@@ -52,7 +52,8 @@ pub(super) enum ReviewError {
     PodRefused(String),
 }
 
-/// The cache key for pods that share a verdict: namespace, ServiceAccount, and whether they request capture.
+/// The cache key for pods that share a dry-run verdict (the sidecar variant that the cluster admits): namespace,
+/// ServiceAccount, and whether they request traffic capture.
 type VerdictKey = (Namespace, String, bool);
 
 /// A bounded map whose entries expire.
@@ -77,8 +78,8 @@ impl<K: Ord + Clone, V: Clone> TtlCache<K, V> {
 /// The cached results of earlier dry-run checks.
 struct CheckCache {
     namespaces: TtlCache<Namespace, NamespaceState>,
-    /// Cached verdicts, each with the namespace's labels at the time of the dry run, because the labels select admission
-    /// rules.
+    /// Cached dry-run verdicts (the sidecar variant that the cluster admits), each with the namespace's labels at the time
+    /// of the dry run, because the labels select admission rules.
     verdicts: TtlCache<VerdictKey, (BTreeMap<String, String>, InjectionVerdict)>,
 }
 

@@ -104,7 +104,7 @@ pub struct InjectionWebhook {
     pub client: kube::Client,
     /// The Event recorder.
     pub recorder: Option<AgentEventRecorder>,
-    /// The index, with the policies that apply to new pods.
+    /// The agent's index of the cluster's objects, with the AccessPolicies that apply to new pods.
     pub index: Arc<RwLock<ClusterIndex>>,
     /// The agents' namespace.
     pub namespace: Namespace,

@@ -36,7 +36,7 @@ const TOKEN_TTL_S: u32 = 3600;
 /// Which traffic is redirected to the sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CapturePlan<'a> {
-    /// Outbound traffic to these ranges, and inbound traffic if a policy requires it.
+    /// Redirect outbound traffic for these address ranges to the sidecar, and inbound traffic too if a policy requires it.
     Redirect(&'a [Cidr], Option<&'a InboundCapturePlan>),
     /// No traffic is redirected.
     Explicit,

@@ -25,7 +25,8 @@ pub(super) fn is_fargate(pod: &Value) -> bool {
         || pod["metadata"]["labels"]["eks.amazonaws.com/fargate-profile"].is_string()
 }
 
-/// The sidecar variant that the cluster admits. Each text is the API server's reason for rejecting a better variant.
+/// The sidecar variant that the cluster admits, according to dry runs. The string in each case is the API server's reason
+/// for rejecting a more complete variant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum InjectionVerdict {
     /// Inject the sidecar that the pod requests.
@@ -47,8 +48,8 @@ impl InjectionVerdict {
             (None, _, _) => InjectionVerdict::Explicit(requested),
             (_, None, _) => InjectionVerdict::PodUid(requested),
             (Some(reason), _, None) => InjectionVerdict::NoSidecar(reason),
-            // The pod is refused for the same reason without a sidecar, so keep the sidecar: the admission rule may apply
-            // only to the agent's dry runs, or a quota may free up.
+            // The dry run refuses the pod for the same reason with and without a sidecar, so keep the sidecar: the admission
+            // rule may apply only to the agent's dry runs, or a quota may free up.
             (_, _, Some(bare)) if is_same_cause(&requested, &bare) => InjectionVerdict::Requested,
             (Some(explicit), _, Some(bare)) if is_same_cause(&explicit, &bare) => {
                 InjectionVerdict::Explicit(requested)
@@ -91,7 +92,8 @@ pub(super) struct PodReview {
     pub(super) settings: Arc<SidecarSettings>,
 }
 
-/// The fingerprint of the configuration that a sidecar was injected for.
+/// A hash of the settings that a sidecar is injected with: image, agent address, token audience, namespace and Service
+/// ranges.
 pub(super) fn fingerprint(settings: &SidecarSettings, namespace: &Namespace, ranges: &[Cidr]) -> String {
     let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
     let inputs = json!([settings.image, settings.agent, settings.audience, namespace.as_str(), ranges]);
@@ -130,7 +132,7 @@ impl PodReview {
         options.mode == SidecarCaptureMode::Redirect && !is_fargate(&self.pod)
     }
 
-    /// Builds the admission outcome for a verdict.
+    /// Builds the admission response's patch and warning for a verdict (the sidecar variant that the cluster admits).
     pub(super) fn outcome(&self, options: &InjectOptions, verdict: &InjectionVerdict) -> AdmissionOutcome {
         let AdmissionOutcome { changes, warning } = self.patch(options, verdict);
         AdmissionOutcome { changes: [self.removal.clone(), changes].concat(), warning }
@@ -141,7 +143,7 @@ impl PodReview {
         self.outcome(&InjectOptions::default(), &InjectionVerdict::NoSidecar(reason.to_owned()))
     }
 
-    /// The changes to [`PodReview::pod`] for a verdict.
+    /// The JSON patch and warning for [`PodReview::pod`], given a verdict (the sidecar variant that the cluster admits).
     pub(super) fn patch(&self, options: &InjectOptions, verdict: &InjectionVerdict) -> AdmissionOutcome {
         match verdict {
             InjectionVerdict::Requested => {
@@ -154,8 +156,8 @@ impl PodReview {
                 changes: patch::refuse(&self.pod, reason),
                 warning: Some(format!("the pod gets no sidecar: {reason}")),
             },
-            // The API server reports the refusal to the creator itself. The status annotation matters only if the pod is
-            // admitted after all.
+            // No warning is needed: the API server itself tells the pod's creator why it refuses the pod. The status
+            // annotation matters only if the pod is admitted after all.
             InjectionVerdict::PodRefused(reason) => AdmissionOutcome {
                 changes: patch::refuse(
                     &self.pod,

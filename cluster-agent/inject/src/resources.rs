@@ -80,9 +80,9 @@ fn thousandths(amount: &str) -> Option<u128> {
 /// A container's resource requests and limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SidecarResources {
-    /// The requests.
+    /// The container's resource requests.
     pub requests: ResourceAmounts,
-    /// The limits.
+    /// The container's resource limits.
     pub limits: ResourceAmounts,
 }
 

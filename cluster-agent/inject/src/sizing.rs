@@ -71,7 +71,8 @@ struct ResourceBounds {
     min: u128,
     max_request: Option<u128>,
     max_limit: Option<u128>,
-    /// Each entry means: limit <= request * ratio / 1000 + slack.
+    /// Constraints from LimitRange limit-to-request ratios, as (ratio, slack) pairs. Each means:
+    /// `limit <= request * ratio / 1000 + slack`.
     ratios: Vec<(u128, u128)>,
     /// The defaults that a LimitRange would fill in. Setting them explicitly keeps the request below the limit.
     defaults: RequestLimitPair,
@@ -155,7 +156,7 @@ impl ResourceBounds {
             self.needs_request |= field("min").is_some() || ratio.is_some();
             self.needs_limit |= max.is_some() || ratio.is_some();
         } else if item["type"] == "Pod" {
-            // A pod-level amount replaces the containers' total, so the sidecar does not change it.
+            // A pod-level request or limit replaces the sum over the containers, so adding the sidecar does not change it.
             if pod_level.request.is_none() {
                 lower(&mut self.max_request, remaining(max, total.request));
             }
@@ -244,8 +245,8 @@ fn lower(bound: &mut Option<u128>, to: Option<u128>) {
     *bound = bound.iter().copied().chain(to).min();
 }
 
-/// The remainder of a resource budget. A pod that exceeds the budget by itself sets no bound: the API server refuses that
-/// pod anyway.
+/// The part of a resource budget that the pod leaves for the sidecar. `None` (no bound) if the pod exceeds the budget by
+/// itself: the API server refuses that pod anyway.
 fn remaining(budget: Option<u128>, used: Option<u128>) -> Option<u128> {
     budget?.checked_sub(used.unwrap_or(0))
 }

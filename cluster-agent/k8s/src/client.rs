@@ -53,7 +53,7 @@ pub enum KubeClientError {
     Kubeconfig {
         /// The path of the kubeconfig file.
         path: PathBuf,
-        /// The cause.
+        /// Why the kubeconfig cannot be used.
         source: KubeconfigError,
     },
     /// The kubeconfig's proxy cannot be used.

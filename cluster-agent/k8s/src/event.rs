@@ -25,7 +25,7 @@ pub struct EventSpec<'a> {
     pub reason: &'a str,
     /// A human-readable message.
     pub message: String,
-    /// The reporting replica.
+    /// The name of the agent replica that reports the Event.
     pub replica: &'a str,
 }
 

@@ -48,12 +48,12 @@ pub async fn leader_request<T>(
     }
 }
 
-/// The identity of this process and of its dead predecessors.
+/// The Lease holder name of this process, and those of earlier agent processes that are known to be dead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HolderIdentity {
     /// This process's name. It is unique, even among processes of the same pod.
     pub own: String,
-    /// The names of processes that are known to be dead.
+    /// The Lease holder names of earlier agent processes that are known to be dead.
     pub dead_predecessors: Vec<String>,
 }
 
@@ -64,7 +64,7 @@ pub enum ReplicaRole {
     Follower,
     /// This replica is the leader.
     Leader {
-        /// Increases each time the Lease is acquired.
+        /// The leadership term: a number that increases each time the Lease is acquired.
         term: u32,
         /// The deadline for starting a write, unless the Lease is renewed; `None` for no deadline.
         until: Option<Instant>,
@@ -85,7 +85,7 @@ impl Leadership {
         Leadership(role)
     }
 
-    /// The leadership of an agent without replicas: a single, endless term.
+    /// The leadership handle of an agent without replicas, which is always the leader.
     #[must_use]
     pub fn single_replica() -> Self {
         // A watch receiver keeps the last value after the sender is dropped.
@@ -101,7 +101,8 @@ impl Leadership {
         }
     }
 
-    /// The current term, until another holder is seen.
+    /// This replica's leadership term (the number of its current hold on the Lease), until it sees another Lease holder;
+    /// `None` for a follower.
     #[must_use]
     pub fn term(&self) -> Option<u32> {
         match *self.0.borrow() {
@@ -129,7 +130,7 @@ impl Leadership {
         }
     }
 
-    /// Waits for a term. Never returns if the election has stopped.
+    /// Waits until this replica is the leader, and returns its leadership term. Never returns if the election has stopped.
     pub async fn wait_for_term(&mut self) -> u32 {
         loop {
             self.0.borrow_and_update();
@@ -142,12 +143,14 @@ impl Leadership {
         }
     }
 
-    /// Waits until this term ends. Never returns if the election has stopped.
+    /// Waits until this replica no longer holds the Lease in this leadership term. Never returns if the election has
+    /// stopped.
     pub async fn wait_term_ended(&mut self, term: u32) {
         self.wait_term_changed(Some(term)).await;
     }
 
-    /// Waits until the term differs from `term`. Never returns if the election has stopped.
+    /// Waits until this replica's leadership term (`None` for a follower) differs from `term`. Never returns if the election
+    /// has stopped.
     pub async fn wait_term_changed(&mut self, term: Option<u32>) {
         loop {
             self.0.borrow_and_update();
@@ -166,30 +169,30 @@ impl Leadership {
 pub struct KubeLeaseRecord {
     /// The Lease's UID. A recreated Lease has a new one.
     pub uid: String,
-    /// The holder; `None` after a release.
+    /// The Lease's holder; `None` after the Lease was released.
     pub holder: Option<String>,
     /// The Lease's duration, as its holder wrote it.
     pub duration: Duration,
     /// The number of leader changes.
     pub transitions: u32,
-    /// When the holder acquired it, by the holder's clock. For display only.
+    /// When the holder acquired the Lease, by the holder's clock. For display only.
     pub acquired: Option<Timestamp>,
     /// The resource version. An update with a stale one is rejected.
     pub version: String,
 }
 
-/// The election's next request.
+/// The next API server request of the leader election: a read or a write of the Lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ElectionStep {
     /// Read the Lease.
     Read,
-    /// Write the Lease as its holder in this term.
+    /// Write the Lease with this replica as its holder, to acquire or renew it.
     Write {
-        /// The term that the write starts or renews.
+        /// The number of the leadership term that this Lease write starts or renews.
         term: u32,
         /// The resource version to replace; `None` to create the Lease.
         over: Option<String>,
-        /// The start of the leader's term; `None` if the term starts with this write.
+        /// When this replica acquired the Lease; `None` if this write acquires it.
         acquired: Option<Timestamp>,
     },
 }
@@ -209,7 +212,7 @@ pub struct LeaderElection {
     term: Option<HeldTerm>,
 }
 
-/// A term that this replica holds.
+/// A leadership term: one period in which this replica holds the Lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct HeldTerm {
     number: u32,
@@ -272,7 +275,7 @@ impl LeaderElection {
         self.observed == LeaseObservation::Unknown
     }
 
-    /// The next request.
+    /// Decides the leader election's next request: a read or a write of the Lease.
     #[must_use]
     pub fn step(&self, now: Instant) -> ElectionStep {
         let (record, since) = match &self.observed {
@@ -295,15 +298,16 @@ impl LeaderElection {
         }
     }
 
-    /// Starts a term one higher than any known, so that a deleted Lease cannot repeat a term. The first term is 0, as
-    /// `leaseTransitions` is counted.
+    /// Acquires the Lease with a leadership term number one higher than any known, so that a number is not reused after the
+    /// Lease is deleted. The first term is 0, as `leaseTransitions` is counted.
     fn begin_term(&self, over: Option<&KubeLeaseRecord>) -> ElectionStep {
         let last_term = over.map(|record| record.transitions).max(self.term.as_ref().map(|held| held.number));
         let term = last_term.map_or(0, |last_term| last_term.saturating_add(1));
         ElectionStep::Write { term, over: over.map(|record| record.version.clone()), acquired: None }
     }
 
-    /// Whether `record` confirms this replica's current term.
+    /// Whether the Lease `record` shows that this replica still holds it: the holder, the leadership term and the Lease's
+    /// UID all match.
     fn holds(&self, record: &KubeLeaseRecord) -> bool {
         record.holder.as_deref() == Some(self.me.own.as_str())
             && self.term.as_ref().is_some_and(|h| h.number == record.transitions && h.lease == record.uid)

@@ -23,7 +23,7 @@ pub type RelistSignal = watch::Sender<u64>;
 /// Tracks an API server's responses to detect a restore.
 #[derive(Debug, Default)]
 pub struct RestoreDetector {
-    /// The Lease's last version.
+    /// The last `resourceVersion` seen on the leader election Lease.
     version: Option<String>,
     /// When the API server last answered.
     last_response: Option<Instant>,
@@ -39,7 +39,8 @@ pub enum RelistReason {
 }
 
 impl RestoreDetector {
-    /// Records a response, with the Lease's version if it had one. Returns the reason if a relist is needed.
+    /// Records an API server response, with the Lease's `resourceVersion` if it had one. Returns the reason if all watched
+    /// objects must be relisted.
     pub fn observe(&mut self, now: Instant, version: Option<&str>) -> Option<RelistReason> {
         let before = self.last_response.replace(now);
         let earlier = match (version, &self.version) {
@@ -96,7 +97,7 @@ mod tests {
             (4, None, None),
             (6, Some("61"), Some(RelistReason::VersionWentBack)),
             (8, Some("63"), None),
-            // An outage, after which the version is higher than before.
+            // An API server outage triggers a relist, although the Lease's resource version is higher than before.
             (18, Some("190"), Some(RelistReason::Outage)),
             (27, None, None),
             (36, Some("191"), None),

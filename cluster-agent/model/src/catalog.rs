@@ -62,7 +62,7 @@ impl LocalCluster {
         !address.to_canonical().is_loopback() && self.allowed.iter().any(|range| range.contains(address))
     }
 
-    /// A copy with these roots.
+    /// A copy of the cluster's settings with this trust bundle.
     #[must_use]
     pub fn with_roots(self: &Arc<Self>, bundle: &Bundle) -> Arc<Self> {
         if self.bundle == *bundle {
@@ -71,7 +71,7 @@ impl LocalCluster {
         Arc::new(LocalCluster { bundle: bundle.clone(), ..LocalCluster::clone(self) })
     }
 
-    /// A copy with these gateway addresses.
+    /// A copy of the cluster's settings with these gateway addresses.
     #[must_use]
     pub fn with_gateways(self: &Arc<Self>, gateways: &[GatewayAddress]) -> Arc<Self> {
         if self.gateways == gateways {
@@ -120,7 +120,7 @@ impl ExportShard {
         self.backends.values().map(|b| &b.endpoint)
     }
 
-    /// The `/status` entry, with the servers' rejection if any.
+    /// The export's entry in `/status`, with the servers' reason if they rejected the export.
     #[must_use]
     pub fn report(&self, refused: Option<&Refusal>) -> ExportReport {
         let refused = refused.map(|refusal| refusal.message.clone());
@@ -135,7 +135,7 @@ pub struct ExportReport {
     pub endpoints: usize,
     /// Why the servers rejected the export.
     pub refused: Option<String>,
-    /// Notes about what was omitted or assumed.
+    /// Notes for the export's author about what the agent omitted or assumed.
     pub notes: Vec<String>,
 }
 
@@ -155,7 +155,8 @@ pub struct LocalCatalog {
 }
 
 impl LocalCatalog {
-    /// Applies a change of the index. Returns whether the catalog changed.
+    /// Updates the catalog (this cluster's exported services) after a change in the index of the cluster's objects. Returns
+    /// whether the catalog changed.
     pub fn update(&mut self, index: &ClusterIndex, own: &LocalCluster, touched: &AffectedKeys) -> bool {
         let mut changed = false;
         for key in &touched.services {
@@ -198,13 +199,13 @@ impl LocalCatalog {
 /// Messages about an export for its author.
 #[derive(Debug, Default)]
 struct ExportDiagnostics {
-    /// Errors. They are also reported to the servers for diagnostics.
+    /// Errors in the export's objects. They are also reported to the servers for diagnostics.
     errors: Vec<String>,
     /// Notes about situations that may be intended or transient, and so are not errors.
     notes: Vec<String>,
 }
 
-/// Builds a service's shard. Also returns the errors in its objects.
+/// Builds a service's shard: its export with its endpoints. Also returns the errors in the service's Kubernetes objects.
 fn build_shard(
     index: &ClusterIndex,
     own: &LocalCluster,

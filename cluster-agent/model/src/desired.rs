@@ -26,7 +26,7 @@ use sealane_core::view::{ViewItem, ViewKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The inputs of the desired objects.
+/// The inputs from which the desired ServiceImports, EndpointSlices and ServiceExport conditions are built.
 #[derive(Debug, Clone, Default)]
 pub struct DesiredInputs {
     /// The shared proxy configuration: the imports with their addresses and the paths that they avoid, and the catalog.
@@ -35,7 +35,7 @@ pub struct DesiredInputs {
     pub exports: OrdMap<ViewKey, ViewItem>,
     /// Exports that the servers rejected.
     pub refused: Arc<BTreeMap<ServiceKey, Refusal>>,
-    /// The version of each export that the status in the servers' view refers to.
+    /// For each export, the ServiceExport generation that its status from the servers refers to.
     pub confirmed: ExportVersions,
 }
 
@@ -67,14 +67,14 @@ impl DesiredInputs {
         self.common.outbound.get(service).filter(|_| here)
     }
 
-    /// Whether the export's status in the view refers to the export version in `shard`. Always true for an export without a
-    /// generation.
+    /// Whether the export's status from the servers refers to the ServiceExport generation in `shard` (the local copy of the
+    /// export). Always true for an export without a generation.
     #[must_use]
     pub fn confirms(&self, service: &ServiceKey, shard: &ExportShard) -> bool {
         shard.generation.is_none() || self.confirmed.get(service) == Some(&ExportVersion::of(shard))
     }
 
-    /// The keys whose objects may differ from those built from `before`.
+    /// The imports and exports whose desired objects may differ from those built from the earlier inputs `before`.
     #[must_use]
     pub fn changed_since(&self, before: &DesiredInputs) -> BTreeSet<ReconcileKey> {
         let imports = shared_map::changed(&before.common.outbound, &self.common.outbound);

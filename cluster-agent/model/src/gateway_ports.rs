@@ -33,11 +33,13 @@ pub struct GatewayPortKey {
 /// The gateway ports, as the cluster's EndpointSlices record them.
 pub type GatewayPortMap = BTreeMap<GatewayPortKey, u16>;
 
-/// The ready gateways of this cluster, each with the gateway ports that were probed open.
+/// The ready gateways of this cluster, each with the gateway ports (listen ports for calls to imports) that probes found
+/// open on it.
 pub type OpenGatewayPorts = BTreeMap<IpAddr, BTreeSet<u16>>;
 
 impl GatewayPortKey {
-    /// Where the search for a free port starts. It is a hash, so most ports come back unchanged if all slices are lost.
+    /// Where the search for a free gateway port starts. It is a hash of the destination, so most destinations get the same
+    /// port again if all EndpointSlices are lost.
     fn search_offset(&self) -> u16 {
         let endpoint = self.endpoint.as_ref().map_or("", EndpointId::as_str);
         let hash = sealane_trust::sha256(format!("{}/{endpoint}/{}", self.service, self.port).as_bytes());
@@ -49,7 +51,7 @@ fn port_count() -> u16 {
     GATEWAY_PORT_RANGE.end() - GATEWAY_PORT_RANGE.start() + 1
 }
 
-/// The first free port from the key's search offset; `None` if all are taken.
+/// The first free gateway port for the destination `key`, searching from an offset hashed from it; `None` if all are taken.
 #[must_use]
 pub fn allocate_port(key: &GatewayPortKey, is_free: impl Fn(u16) -> bool) -> Option<u16> {
     let start = key.search_offset();
@@ -62,7 +64,7 @@ pub fn allocate_port(key: &GatewayPortKey, is_free: impl Fn(u16) -> bool) -> Opt
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct QuarantinedPort {
     key: GatewayPortKey,
-    /// The end of the quarantine; set by the next `expire_quarantine`.
+    /// When the released gateway port may be reassigned; `None` until the next `expire_quarantine` call sets it.
     until: Option<Instant>,
 }
 
@@ -71,17 +73,19 @@ struct QuarantinedPort {
 pub struct GatewayPortAllocator {
     /// The gateway port assignments that the EndpointSlices record.
     recorded: GatewayPortMap,
-    /// The keys that claim each port. There are several if a slice was tampered with or written by a stale replica.
+    /// The destinations (keys) that EndpointSlices assign to each gateway port. There are several if a slice was tampered
+    /// with or written by a stale replica.
     claims: BTreeMap<u16, BTreeSet<GatewayPortKey>>,
-    /// The recorded assignments after conflict resolution: each gateway port has only one key.
+    /// The gateway port assignments in the EndpointSlices after conflict resolution: each gateway port has only one
+    /// destination (key).
     resolved: Arc<GatewayPortMap>,
-    /// Allocations that no slice records yet, for services that are being reconciled or await a retry.
+    /// Gateway port allocations that no EndpointSlice records yet, for services that are being reconciled or await a retry.
     granted: GatewayPortMap,
     quarantined: BTreeMap<u16, QuarantinedPort>,
 }
 
 impl GatewayPortAllocator {
-    /// The recorded gateway ports, each with exactly one key.
+    /// The gateway port assignments that the EndpointSlices record, with exactly one destination (key) for each port.
     #[must_use]
     pub fn gateway_ports(&self) -> &Arc<GatewayPortMap> {
         &self.resolved
@@ -98,7 +102,7 @@ impl GatewayPortAllocator {
         next(&self.recorded) || next(&self.granted)
     }
 
-    /// The keys that claim a port in the slices.
+    /// The destinations (keys) that the EndpointSlices assign to this gateway port.
     pub fn owners(&self, gateway_port: u16) -> impl Iterator<Item = &GatewayPortKey> {
         self.claims.get(&gateway_port).into_iter().flatten()
     }
@@ -141,7 +145,8 @@ impl GatewayPortAllocator {
         touched.into_iter().for_each(|gateway_port| self.resolve_conflict(gateway_port));
     }
 
-    /// Resolves conflicting claims to a port. The smallest key wins, so all replicas agree.
+    /// Resolves a gateway port that is assigned to several destinations (keys). The smallest key wins, so all agent replicas
+    /// agree.
     fn resolve_conflict(&mut self, gateway_port: u16) {
         let settled = Arc::make_mut(&mut self.resolved);
         for (number, key) in self.claims.get(&gateway_port).into_iter().flatten().enumerate() {
@@ -197,7 +202,8 @@ impl GatewayPortAllocator {
         granted
     }
 
-    /// The gateway port that `key` released recently, if it is still quarantined.
+    /// The gateway port that the destination `key` released recently, if it is still quarantined (not yet free for other
+    /// destinations).
     fn previous_port(&self, key: &GatewayPortKey) -> Option<u16> {
         let mut resting = self.quarantined.iter();
         resting
@@ -205,7 +211,8 @@ impl GatewayPortAllocator {
             .map(|(gateway_port, _)| *gateway_port)
     }
 
-    /// Whether `key` may use the port. Recorded assignments take precedence over pending allocations.
+    /// Whether the destination `key` may use this gateway port. Assignments recorded in EndpointSlices take precedence over
+    /// pending allocations.
     fn is_free(&self, gateway_port: u16, key: &GatewayPortKey) -> bool {
         if let Some(first) = self.claims.get(&gateway_port).and_then(BTreeSet::first) {
             return first == key;
@@ -236,7 +243,7 @@ mod tests {
         allocator.grant(&key.service, &[key.clone()].into(), 0).get(key).copied()
     }
 
-    /// Records this port, or none, for the key's service.
+    /// Simulates that the EndpointSlices of the key's service record this gateway port, or no port.
     fn record(allocator: &mut GatewayPortAllocator, key: &GatewayPortKey, gateway_port: Option<u16>) {
         let gateway_ports =
             gateway_port.map(|gateway_port| (key.clone(), gateway_port)).into_iter().collect();

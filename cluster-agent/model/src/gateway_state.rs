@@ -45,7 +45,8 @@ impl GatewayLiveness {
         behind.map(|(_, state)| *state).max().unwrap_or(unseen)
     }
 
-    /// Reports draining gateways as ready, for servers that would drop them from views while they still accept connections.
+    /// Reports draining gateways as ready. This is for federation servers that would otherwise stop sending these gateways
+    /// to other clusters while they still accept connections.
     #[must_use]
     pub fn with_draining_as_ready(&self) -> Self {
         let gateways = self.gateways.keys().map(|address| (*address, GatewayState::Ready)).collect();

@@ -16,14 +16,14 @@ use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Consecutive bad rounds that mark a lane down.
+/// The number of consecutive probe rounds without a success that mark a lane (the path to a peer cluster) down.
 const FAILURE_THRESHOLD: u32 = 3;
-/// Consecutive good rounds that mark a lane up again.
+/// The number of consecutive successful probe rounds that mark a lane (the path to a peer cluster) up again.
 const SUCCESS_THRESHOLD: u32 = 2;
-/// How long a lane probe round waits for gateways that have not reported.
+/// How long a round of probes of a peer cluster waits for this cluster's gateways that have not reported their result yet.
 pub const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a lane's up or down verdict lasts without a probe report: three rounds at their longest, each a probe's interval
-/// plus its timeout.
+/// How long the health check verdict (up or down) for a lane to a peer cluster lasts without a probe report: three probe
+/// rounds at their longest, each a probe's interval plus its timeout.
 pub const VERDICT_TTL: Duration = ROUND_TIMEOUT.saturating_mul(3 * 2);
 
 /// A point in time, on the monotonic clock and on the wall clock.
@@ -40,7 +40,8 @@ pub struct ProbeTime {
 pub struct ProbeReporterId(pub u64);
 
 impl ProbeReporterId {
-    /// The agent itself; gateway IDs start at 1. It reports on clusters that no gateway probes.
+    /// The reporter ID of the agent itself; gateway IDs start at 1. The agent reports probe results for clusters that no
+    /// gateway probes.
     pub const AGENT: ProbeReporterId = ProbeReporterId(0);
 }
 
@@ -53,14 +54,14 @@ pub struct LaneProbeResult {
     pub result: Result<u32, String>,
 }
 
-/// The state of one lane.
+/// The health check state of one lane (the path from this cluster to a peer cluster).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LaneHealth {
-    /// Whether the lane is up; `None` until enough is known.
+    /// Whether the lane to the peer cluster is up or down; `None` until there are enough probe results.
     pub verdict: Option<LaneVerdict>,
     /// The smoothed round-trip time in microseconds.
     pub rtt_us: Option<u32>,
-    /// The time when the lane's verdict last changed.
+    /// When the health check verdict (up or down) for the lane to the peer cluster last changed.
     pub since: Millis,
     /// The error of the last failed probe.
     pub error: Option<String>,
@@ -77,21 +78,22 @@ struct LaneProbeRound {
     good: bool,
 }
 
-/// A change of a lane's verdict.
+/// A change of the health check verdict (up or down) for a lane to a peer cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LaneTransition {
-    /// The lane's target cluster.
+    /// The peer cluster whose reachability changed.
     pub cluster: ClusterName,
-    /// The new verdict; `None` if reports have stopped.
+    /// The new health check verdict (up or down); `None` if probe reports have stopped.
     pub verdict: Option<LaneVerdict>,
-    /// The lane's round-trip time in microseconds.
+    /// The round-trip time of probes to the peer cluster, in microseconds.
     pub rtt_us: Option<u32>,
 }
 
-/// The lane verdicts by target cluster, each with the round-trip time at its last transition.
+/// The health check verdict (up or down) for the lane to each peer cluster, with the round-trip time at the verdict's last
+/// change.
 pub type LaneVerdicts = BTreeMap<ClusterName, (LaneVerdict, Option<u32>)>;
 
-/// Tracks the health of every lane from this cluster.
+/// Tracks the health of every lane (the probed path from this cluster to a peer cluster).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LaneTracker {
     lanes: BTreeMap<ClusterName, LaneHealth>,
@@ -104,7 +106,8 @@ impl LaneTracker {
         self.reporters.insert(reporter);
     }
 
-    /// A gateway disconnected. Its last result counts until others report, or for [`VERDICT_TTL`].
+    /// Records that a gateway disconnected from the agent. Its last probe result counts until other gateways report, or for
+    /// [`VERDICT_TTL`].
     pub fn leave(&mut self, reporter: ProbeReporterId) {
         self.reporters.remove(&reporter);
     }
@@ -119,7 +122,7 @@ impl LaneTracker {
         let first = || LaneHealth { since: now.wall, ..LaneHealth::default() };
         let lane = self.lanes.entry(probe.cluster.clone()).or_insert_with(first);
         let mut out = Vec::new();
-        // A second report from the same gateway starts a new probe round.
+        // A probe round collects one result from each gateway, so a second result from the same gateway starts a new round.
         if lane.round.reporters.contains(&reporter) {
             out.extend(lane.close(&probe.cluster, now));
         }
@@ -141,7 +144,8 @@ impl LaneTracker {
         out
     }
 
-    /// Closes timed-out rounds, and forgets lanes without recent reports.
+    /// Ends the probe rounds that timed out waiting for gateways, and drops the verdict (up or down) of peer clusters
+    /// without recent probe reports.
     pub fn tick(&mut self, now: ProbeTime) -> Vec<LaneTransition> {
         let advance = |(cluster, lane): (&ClusterName, &mut LaneHealth)| {
             if !lane.round.reporters.is_empty() && now.monotonic >= lane.round.began + ROUND_TIMEOUT {
@@ -158,13 +162,13 @@ impl LaneTracker {
         self.lanes.retain(|cluster, _| peers.contains(cluster));
     }
 
-    /// The health of every lane, for `/status`.
+    /// The health of the lane (probed path) to every peer cluster, for `/status`.
     #[must_use]
     pub fn all(&self) -> &BTreeMap<ClusterName, LaneHealth> {
         &self.lanes
     }
 
-    /// The verdict of every lane that has one.
+    /// The health check verdict (up or down) for every peer cluster that has one.
     #[must_use]
     pub fn verdicts(&self) -> LaneVerdicts {
         let decided = |(cluster, lane): (&ClusterName, &LaneHealth)| {

@@ -45,7 +45,7 @@ pub struct OutboundService {
     pub addresses: Vec<IpAddr>,
     /// The IP families for which the import still awaits an address; empty once its addresses are final.
     pub pending_families: Vec<IpFamily>,
-    /// The traffic policy.
+    /// The import's traffic policy (`local`, `spread` or `zone`), which selects the endpoints that callers prefer.
     pub traffic: TrafficPolicy,
     /// The local addresses of a headless import's endpoints in other networks.
     pub instances: BTreeMap<EndpointId, IpAddr>,
@@ -63,7 +63,7 @@ pub struct AssignedAddresses {
 }
 
 impl AssignedAddresses {
-    /// Wraps `addresses`; an empty list counts as pending.
+    /// Wraps an import's `addresses`. An empty list means that its addresses are still to be assigned.
     #[must_use]
     pub fn provisional(addresses: Vec<IpAddr>) -> Self {
         let settled = !addresses.is_empty();
@@ -188,7 +188,7 @@ pub struct ProxyConfigInputs<'a> {
     pub verdicts: &'a Arc<LaneVerdicts>,
 }
 
-/// The keys that may differ in the next [`SharedProxyConfig`].
+/// The imports, exports and peer clusters whose entries may differ in the next [`SharedProxyConfig`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyConfigChanges {
     outbound: BTreeSet<ServiceKey>,
@@ -197,7 +197,7 @@ pub struct ProxyConfigChanges {
 }
 
 impl ProxyConfigChanges {
-    /// Computes the keys that may have changed since `before`.
+    /// Computes the imports, exports and peer clusters that may have changed since the configuration `before`.
     #[must_use]
     pub fn since(before: &SharedProxyConfig, inputs: &ProxyConfigInputs<'_>) -> ProxyConfigChanges {
         let ProxyConfigInputs { own, cached_view, catalog, verdicts } = inputs;

@@ -34,7 +34,7 @@ const MAX_DIGEST_BYTES: usize = 3 * 1024 * 1024;
 /// from a wrong clock, and the servers let a lower one replace it.
 const MAX_SEQUENCE_SKEW_MS: u64 = 86_400_000;
 
-/// The origin of the cached view.
+/// Where the agent's cached view came from: the disk, a server, or nowhere yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ViewOrigin {
@@ -49,17 +49,19 @@ pub enum ViewOrigin {
 /// A view at one revision. Cheap to clone.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CachedView {
-    /// The origin of the view.
+    /// Where the view came from: the disk, a server, or nowhere yet.
     pub origin: ViewOrigin,
     /// The view's revision.
     pub revision: Revision,
     /// The last known revision at which the view's content changed. It is the same on all replicas with the same view.
     pub changed: Revision,
-    /// The view's scope, as the server stated it; part of the resume token.
+    /// The view's scope: opaque bytes from the server, which the agent sends back in its resume token to continue the view
+    /// stream.
     pub scope: Vec<u8>,
     /// The view's items, by key.
     pub items: OrdMap<ViewKey, ViewItem>,
-    /// The latest membership checkpoint. Restored servers learn from it what was revoked after their backup.
+    /// The latest membership checkpoint: a signed record of the federation's members. Servers that were restored from a
+    /// backup learn from it what was revoked after that backup.
     pub checkpoint: Option<Arc<wire::SignedCheckpoint>>,
 }
 
@@ -78,7 +80,8 @@ impl CachedView {
         }
     }
 
-    /// The view of a cluster that was removed at this revision. It is empty, and has no scope, so no stream resumes from it.
+    /// The view of a cluster that was removed from the federation at this revision. It is empty and has no scope (a part of
+    /// the resume token), so no view stream resumes from it.
     #[must_use]
     pub fn after_removal(revision: Revision) -> Self {
         CachedView { origin: ViewOrigin::Store, revision, changed: revision, ..CachedView::empty() }
@@ -148,12 +151,12 @@ pub enum ViewError {
     /// The server sent another cluster's view.
     #[error("the server sent the view of another cluster, {0:?}")]
     WrongCluster(String),
-    /// The server is behind the cached view.
+    /// The server's revision is older than that of the agent's cached view.
     #[error("the server is behind: it is at revision {found}, and this agent has {held} already")]
     Backwards {
         /// The server's revision.
         found: Revision,
-        /// The cached revision.
+        /// The revision of the agent's cached view.
         held: Revision,
     },
     /// A message violated the view stream protocol.
@@ -174,9 +177,11 @@ pub enum ViewReceiverStep {
     Wait,
     /// Publish the new view.
     Publish(Arc<CachedView>),
-    /// Subscribe again, with digests of the cached view.
+    /// Subscribe to the view stream again, with digests of the cached view's items, so that the server resends only the
+    /// differences.
     Resubscribe(String),
-    /// Send this checkpoint report to a server that was restored from a backup.
+    /// Send this report, with the stored checkpoint (a signed record of the federation's members), to a server that was
+    /// restored from a backup.
     Report(wire::CheckpointReport),
 }
 
@@ -192,7 +197,7 @@ pub struct ViewReceiver {
     resync: bool,
     /// Whether the server resends the whole view, because no digests were sent.
     full_resync: bool,
-    /// A received checkpoint, to be stored with the next view.
+    /// A received checkpoint (a signed record of the federation's members), to be stored with the next view.
     checkpoint: Option<Arc<wire::SignedCheckpoint>>,
     /// The start time of the view stream.
     started: Millis,
@@ -281,7 +286,8 @@ impl ViewReceiver {
         }
     }
 
-    /// The stored checkpoint, with as many of the peers' bundles as fit into one message.
+    /// Builds the report for a restored server: the stored checkpoint (a signed record of the federation's members), with as
+    /// many of the peer clusters' trust bundles as fit into one message.
     fn checkpoint_report(&self) -> wire::CheckpointReport {
         let checkpoint = self.cached_view.checkpoint.as_deref().cloned();
         let mut bytes = checkpoint.as_ref().map_or(0, Message::encoded_len);

@@ -168,7 +168,8 @@ fn service_import(
     stamps: ConditionStamper<'_>,
 ) -> ServiceImportFile {
     let import = &outbound.import;
-    // Proxies accept connections on these addresses regardless of the endpoints' IP family.
+    // Take the ServiceImport's IP families from its virtual addresses: proxies accept connections on them regardless of the
+    // endpoints' IP family.
     let families: Vec<IpFamily> = match import.service_type {
         ServiceType::Headless => import.ip_families.clone(),
         ServiceType::ClusterSetIp => outbound.addresses.iter().map(|a| family_of(*a)).collect(),

@@ -73,7 +73,7 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// How many watch events are applied before planning.
 const MAX_EVENTS_PER_BATCH: usize = 256;
-/// Limit on concurrent writes that belong to no service.
+/// Limit on concurrent cleanup writes. They belong to no service, because they are for ServiceExports with invalid names.
 const MAX_CONCURRENT_CLEANUPS: usize = 4;
 /// How long writes in flight may take to finish when the sink stops.
 const SHUTDOWN_TIMEOUT: Duration = sealane_agent_k8s::leader_election::LEADER_WRITE_TIMEOUT;
@@ -81,7 +81,7 @@ const SHUTDOWN_TIMEOUT: Duration = sealane_agent_k8s::leader_election::LEADER_WR
 /// The clusterset addresses of imports.
 pub type ImportAddresses = SharedMap<ServiceKey, AssignedAddresses>;
 
-/// The inputs and outputs of the Kubernetes sink.
+/// The inputs and outputs of the Kubernetes sink, the reconciler that writes imports to the API server.
 #[derive(Debug)]
 pub struct KubernetesSinkInputs {
     /// The name of this cluster.
@@ -100,9 +100,9 @@ pub struct KubernetesSinkInputs {
     pub common: channel::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// Exports that the servers rejected.
     pub refused: channel::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
-    /// The export versions that the servers acknowledged.
+    /// The ServiceExport generations that the federation servers acknowledged.
     pub acknowledged: channel::Receiver<AcknowledgedExports>,
-    /// The export versions that the view reflects.
+    /// The ServiceExport generations that the export statuses in the servers' view refer to.
     pub confirmed: ConfirmedExports,
     /// Publishes the addresses that the API server assigned to imports, after the initial sync. Every replica does this.
     pub assigned: channel::Sender<ImportAddresses>,
@@ -116,7 +116,7 @@ pub struct KubernetesSinkInputs {
     pub outcome: channel::Sender<SinkStatus>,
     /// Publishes the service errors found in the cluster's objects. Every replica does this.
     pub service_errors: channel::Sender<Arc<BTreeMap<ServiceKey, String>>>,
-    /// The sink's metrics.
+    /// The metrics of the sink, the reconciler that writes imports to the API server.
     pub metrics: Arc<SinkMetrics>,
     /// Changes when the API server may have been restored from a backup, which triggers a relist.
     pub restored: channel::Receiver<u64>,
@@ -124,7 +124,7 @@ pub struct KubernetesSinkInputs {
     pub removed: bool,
 }
 
-/// The rejection that all exports of a removed cluster show.
+/// The rejection reason that every ServiceExport shows after its cluster was removed from the federation.
 fn removal() -> Refusal {
     let message = "this cluster was removed from the federation".to_owned();
     Refusal { code: RefusalCode::Forbidden, message }
@@ -246,8 +246,8 @@ struct KubernetesSink {
     plan_context: PlanContext,
     writer: SinkEffectExecutor,
     write_guard: SinkWriteGuard,
-    /// Tracks the period after this replica becomes leader during which gateways already listed in EndpointSlices are
-    /// trusted.
+    /// Tracks the grace period after this replica becomes leader. During it, ready gateways that are already listed in
+    /// EndpointSlices stay listed.
     trust_window: SliceTrustWindow,
     /// The preflight check in flight.
     preflights: JoinSet<Result<(), SinkPreflightError>>,
@@ -256,7 +256,7 @@ struct KubernetesSink {
     /// When the last discovery began.
     last_discovery: Instant,
     workers: JoinSet<ReconcileResult>,
-    /// The writes in flight that belong to no service.
+    /// The cleanup writes in flight. They belong to no service, because they are for ServiceExports with invalid names.
     cleanups: JoinSet<ReconcileResult>,
 }
 
@@ -330,8 +330,8 @@ impl KubernetesSink {
             let term = self.leadership.term().filter(|_| is_leader);
             self.write_guard
                 .set_scope(term.map(|term| PreflightScope { term, removed: self.inputs.removed }));
-            // Start the period of trusting the gateways listed in EndpointSlices only once this replica can write, because
-            // syncing a large cluster takes a while.
+            // Start the grace period, in which gateways already listed in EndpointSlices stay listed, only once this replica
+            // has synced and can write, because syncing a large cluster takes a while.
             self.update_trust(term.filter(|_| self.reconciler.is_synced()), now);
             if self.reconciler.is_synced() && self.write_guard.begin_check(now) {
                 self.start_preflight();
@@ -355,7 +355,7 @@ impl KubernetesSink {
                 self.discoveries
                     .spawn(async move { discover_capabilities(&client, &namespace, &marks).await });
             }
-            // The status interval also wakes the loop often enough for discovery.
+            // API discovery needs no timer of its own: the status update interval wakes the loop often enough.
             let wakes = [self.write_guard.next_wakeup(), self.reconciler.next_wakeup(), Some(next_status)];
             let wakes = wakes.into_iter().flatten().min().unwrap_or(next_status);
             match self.wake(&mut events, wakes, is_leader, stop).await {
@@ -427,8 +427,8 @@ impl KubernetesSink {
         }
     }
 
-    /// Updates whether the gateways already listed in EndpointSlices are trusted, which they are for a while after this
-    /// replica begins to write. Requeues the affected services on a change.
+    /// Updates whether the grace period is active in which gateways already listed in EndpointSlices stay listed. It lasts
+    /// for a while after this replica begins to write. Requeues the affected services on a change.
     fn update_trust(&mut self, term: Option<u32>, now: Instant) {
         let trusting = self.trust_window.is_active(term, now);
         if std::mem::replace(&mut self.plan_context.gateways.trusting, trusting) != trusting {
@@ -508,7 +508,8 @@ impl KubernetesSink {
 
     fn dispatch(&mut self) {
         self.plan_context.now = clock::now();
-        // A changed address budget needs no requeue: services that wait for an address are retried periodically.
+        // A changed address budget (how many Service addresses remote endpoints may use) needs no requeue: services that
+        // wait for an address are retried periodically.
         self.plan_context.address_budget =
             service_cidrs::remote_endpoint_budget(&self.inputs.ranges.borrow());
         while let Some((service, effects)) = self.reconciler.next(&self.plan_context, Instant::now()) {

@@ -44,7 +44,8 @@ impl SinkStatus {
         self.error.as_deref()
     }
 
-    /// Whether addresses and gateway ports are still being read. If reading fails, the agent goes on without them.
+    /// Whether the import addresses and gateway ports are still being read from the API server. If reading fails, the agent
+    /// goes on without them.
     #[must_use]
     pub fn is_pending(&self) -> bool {
         self.addresses_pending && self.error.is_none()

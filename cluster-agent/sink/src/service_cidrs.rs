@@ -148,7 +148,7 @@ mod tests {
             (&["10.96.0.0/12"], GATEWAY_PORT_RANGE.len()),
             (&["fd00::/112"], 8_192),
             (&["::/0"], GATEWAY_PORT_RANGE.len()),
-            // The smaller family counts, in either order.
+            // The IP family with fewer addresses sets the limit, in whichever order the ranges are listed.
             (&["fd00::/108", "10.96.0.0/22"], 128),
             // Several ranges add up, and overlaps count once.
             (&["10.96.0.0/22", "10.97.0.0/22"], 256),

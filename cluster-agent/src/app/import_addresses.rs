@@ -13,9 +13,10 @@ use tokio::sync::watch;
 
 /// The source of the virtual IP addresses of imports.
 pub(super) enum AddressSource {
-    /// The agent's own range, and a channel that reports which imports have no address and why.
+    /// Import addresses come from the agent's own IP range. The channel reports which imports have no address, and why.
     LocalRange(AddressAllocator, watch::Sender<Arc<BTreeMap<ServiceKey, String>>>),
-    /// The API server's assignments as the sink sees them, and the last snapshot of them.
+    /// Import addresses come from the API server. Holds the channel on which the sink publishes them, and the last values
+    /// read from it.
     ApiServer(watch::Receiver<ImportAddresses>, ImportAddresses),
 }
 
@@ -63,14 +64,16 @@ impl AddressSource {
         matches!(self, AddressSource::LocalRange(addresses, _) if addresses.is_unsaved())
     }
 
-    /// Waits until addresses may have changed independently of the imports.
+    /// Waits until the API server's address assignments for imports may have changed. Never returns if the agent assigns
+    /// addresses from its own range.
     pub(super) async fn changed(&mut self) {
         let changed = match self {
             AddressSource::ApiServer(receiver, _) => receiver.changed().await.is_ok(),
             AddressSource::LocalRange(..) => false,
         };
         if !changed {
-            // Local addresses change only with the imports, and a stopped sink changes none.
+            // Wait forever: addresses from the agent's own range change only when the imports do, and a stopped sink
+            // publishes no more addresses.
             std::future::pending::<()>().await;
         }
     }

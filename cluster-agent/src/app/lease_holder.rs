@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The kernel's ID of the current boot.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
-/// How many earlier processes are remembered. One of them holds the Lease, unless all of them died before acquiring it.
+/// How many earlier agent processes of this state directory are remembered. One of them holds the leader election Lease,
+/// unless all of them died before acquiring it.
 const MAX_PREDECESSORS: usize = 16;
 
 /// The processes that used a state directory since boot, as stored in it.

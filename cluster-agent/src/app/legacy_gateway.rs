@@ -148,7 +148,7 @@ fn is_complete(gateways: &LenientObject) -> bool {
 /// Whether all agent replicas are updated and ready.
 fn is_rolled_out(agents: &LenientObject) -> bool {
     let (wanted, status) = (replicas(agents), &agents.data["status"]);
-    // The API omits zero counts.
+    // The Kubernetes API omits replica counts that are zero.
     let has_all = |count: &&str| status[count].as_i64().unwrap_or_default() == wanted;
     is_observed(agents) && ["updatedReplicas", "readyReplicas"].iter().all(has_all)
 }
@@ -198,7 +198,8 @@ mod tests {
         }
     }
 
-    /// `helm --wait` waits for every rendered object.
+    /// The legacy gateway must outlast the agents' rollout, because `helm --wait` waits for every rendered object to be
+    /// ready.
     #[tokio::test(start_paused = true)]
     async fn legacy_gateway_stays_until_agents_are_ready_for_a_while() {
         static READY: AtomicBool = AtomicBool::new(false);

@@ -37,14 +37,14 @@ const OUTPUT_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 const OUTPUT_DEBOUNCE_DELAY: Duration = Duration::from_millis(20);
 /// `status.json` is written at most this often.
 const STATUS_WRITE_INTERVAL: Duration = Duration::from_millis(250);
-/// How often to close finished probe rounds.
+/// How often the lane tracker closes finished rounds of health probes to peer clusters.
 const PROBE_ROUND_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to check whether the agent's own certificate needs renewal.
 const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Expired workload tokens are removed once per this many certificate checks.
 const CHECKS_PER_TOKEN_SWEEP: u32 = 60;
 
-/// The inputs of the shared proxy configuration.
+/// The inputs of the configuration that is common to all of this cluster's proxies.
 pub(super) struct SharedConfigInputs {
     pub(super) own: Arc<LocalCluster>,
     pub(super) roots: watch::Receiver<PublishedRoots>,
@@ -68,7 +68,8 @@ pub(super) async fn run_shared_config_builder(
 ) {
     loop {
         let before = published.borrow().clone();
-        // Read the sink's status first: the addresses and gateway ports that it reports as known are published before it.
+        // Read the sink's status before the other inputs. The sink publishes import addresses and gateway ports before it
+        // reports them as known.
         let is_awaited = before.is_none() && inputs.outcome.borrow_and_update().is_pending();
         if !is_awaited && let Some(common) = inputs.build(&mut addresses, &before.unwrap_or_default()) {
             published.send_replace(Some(Arc::new(common)));
@@ -93,7 +94,7 @@ pub(super) async fn run_shared_config_builder(
 }
 
 impl SharedConfigInputs {
-    /// Returns `None` if nothing changed or an input is still unknown.
+    /// Builds the next shared proxy configuration; `None` if nothing changed or an input is still unknown.
     fn build(
         &mut self,
         addresses: &mut AddressSource,
@@ -124,7 +125,7 @@ impl SharedConfigInputs {
     }
 }
 
-/// The inputs of the output directory.
+/// The inputs of the loop that writes the output directory.
 pub(super) struct OutputInputs {
     pub(super) cached_view: watch::Receiver<Arc<CachedView>>,
     pub(super) common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
@@ -269,7 +270,8 @@ pub(super) async fn persist_removal(
     mut removal: watch::Receiver<Option<String>>,
     stop: CancellationToken,
 ) {
-    // Treat an unreadable removal file as absent, so that it gets rewritten.
+    // If the file that records the cluster's removal from the federation is unreadable, treat it as absent, so that it gets
+    // rewritten.
     let mut persisted = state.removed().ok().flatten();
     loop {
         let now = removal.borrow_and_update().clone();

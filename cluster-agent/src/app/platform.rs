@@ -124,7 +124,8 @@ impl AgentPlatform {
         }
     }
 
-    /// How other processes reach the key store's Secrets; `None` if the key store is a directory.
+    /// The API server settings with which other processes reach the Secrets that hold the agent's keys; `None` if the keys
+    /// are in a directory.
     pub(super) fn api_server(&self) -> anyhow::Result<Option<ApiServerAccess>> {
         let AgentPlatform::Kubernetes { args, .. } = self else { return Ok(None) };
         let kubeconfig = args.kubeconfig.as_ref().map(std::path::absolute).transpose();

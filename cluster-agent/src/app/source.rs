@@ -95,7 +95,7 @@ mod tests {
     use sealane_core::time::Millis;
     use std::time::Duration;
 
-    /// An exporter of `shop/web`, whose only pod is on the node of the agent.
+    /// A test cluster that exports `shop/web`. The service's only pod runs on the agent's node.
     struct CatalogFixture {
         source: mpsc::Sender<SourceEvent>,
         catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
@@ -153,7 +153,7 @@ mod tests {
         fixture.send(SourceEvent::EndpointWatchDown(true)).await;
         tokio::time::sleep(Duration::from_secs(300)).await;
         fixture.send(SourceEvent::EndpointWatchDown(false)).await;
-        // The order of events does not matter.
+        // The endpoint stays ready even if its not-ready event arrives before the node's unreachable event.
         fixture.put(served(false)).await;
         assert!(fixture.is_ready());
         fixture.put(node(true)).await;

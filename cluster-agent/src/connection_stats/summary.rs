@@ -20,16 +20,16 @@ const MAX_UNREAD_BYTES: usize = 8 * 1024;
 const MAX_UNKNOWN_BYTES: usize = 4 * 1024;
 const MAX_SIDECAR_FAULTS_BYTES: usize = 5 * 1024;
 const MAX_DISCONNECTED_SIDECARS_BYTES: usize = 3 * 1024;
-/// Bytes that the traffic section leaves for healthy proxies.
+/// Bytes of a health summary that its traffic stats must leave free for the list of healthy proxies.
 const HEALTHY_PROXIES_RESERVED_BYTES: usize = 6 * 1024;
 /// The maximum number of pod CIDRs in a summary. Every cluster keeps its lowest ranges, so identical ranges in two clusters
 /// are still detected.
 const MAX_POD_RANGES: usize = 64;
 const MAX_SECTION_ENTRIES: usize = 400;
-/// The protobuf tag and length before each entry.
+/// The bytes for the protobuf tag and length before each entry of a health summary.
 const ENTRY_OVERHEAD_BYTES: usize = 4;
 
-/// The parts of a summary that do not come from proxies.
+/// The parts of a cluster health summary that do not come from proxy stats.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SummaryExtras {
     /// The current time on the agent's clock.
@@ -73,8 +73,8 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let (failures, _) = take_within_budget(&mut left, MAX_FAILURES_BYTES, failures);
     let (invalid_objects, _) = take_within_budget(&mut left, MAX_UNREAD_BYTES, invalid_objects);
     let (unknown_services, _) = take_within_budget(&mut left, MAX_UNKNOWN_BYTES, unknown_services);
-    // With several agent replicas, most sidecars are not connected to this replica. Those entries get their own budget, so
-    // that they do not displace other sidecar faults.
+    // With several agent replicas, most sidecars are connected to another replica and look disconnected here. Their entries
+    // get a separate byte budget in the summary, so that they do not displace other sidecar faults.
     let (disconnected, others): (Vec<_>, Vec<_>) =
         sidecar_faults.into_iter().partition(|fault| fault.kind == SidecarFaultKind::Disconnected);
     let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);

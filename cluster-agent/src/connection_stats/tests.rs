@@ -96,7 +96,7 @@ fn proxy_is_lost_unless_it_reconnects_or_its_pod_is_deleted() {
     window.sync_proxies(&all, ended, 0);
     window.record(1, &stats(vec![], vec![]), 0);
     window.sync_proxies(&all, ended, SECOND);
-    // No summary is built for a while.
+    // Three proxies disconnect, and the next summary is built only seconds later.
     (1..4).for_each(|id| window.disconnected(id, 10 * SECOND));
     let back = BTreeMap::from([(9, proxy("shop/back", 3, 3))]);
     let mut proxies_at = |now: u64| -> Vec<(String, Option<u64>, String)> {

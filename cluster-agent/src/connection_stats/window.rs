@@ -29,7 +29,7 @@ pub struct StatsWindow {
     pub(super) failures: RecentFailures,
     /// The version and certificate expiry that each proxy reported.
     reported: BTreeMap<u64, (String, Millis)>,
-    /// The pods of proxies that do not report one.
+    /// The pod of each proxy that does not report its pod, by connection ID.
     pods: BTreeMap<u64, String>,
     proxies: BTreeMap<u64, TrackedProxy>,
     lost: Vec<(u64, TrackedProxy)>,
@@ -39,12 +39,12 @@ pub struct StatsWindow {
 struct TrackedProxy {
     status: ProxyStatus,
     reported: (String, Millis),
-    /// The configuration version that is not applied yet, and when it was first seen as sent.
+    /// The configuration version that the proxy has not applied yet, and when the agent first noticed that it was sent.
     pending_version: Option<(u64, u64)>,
 }
 
 impl StatsWindow {
-    /// Records the pod of a proxy that does not report one.
+    /// Records which pod a proxy runs in, for a proxy that does not report its pod.
     pub fn set_pod(&mut self, proxy: u64, pod: String) {
         self.pods.insert(proxy, pod);
     }

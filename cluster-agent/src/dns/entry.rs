@@ -15,7 +15,7 @@ use std::net::IpAddr;
 pub struct ZoneEntry {
     /// The service's named ports. Unnamed ports have no SRV record.
     pub ports: Vec<NamedPort>,
-    /// The target of the import's names.
+    /// What the import's DNS names resolve to: its virtual addresses, or its endpoints if it is headless.
     pub targets: DnsTargets,
 }
 
@@ -30,7 +30,7 @@ pub struct NamedPort {
     pub port: u16,
 }
 
-/// The target that the names of an import resolve to.
+/// What an import's DNS names resolve to: its virtual addresses, or its endpoints if it is headless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DnsTargets {
     /// The import's virtual addresses; empty until assigned.

@@ -39,7 +39,7 @@ pub(super) fn direct(cluster: &str, hostname: Option<&str>, address: &str) -> Ca
     Candidate { draining: false, cluster: name(cluster), tier: Tier::Remote, path }
 }
 
-/// Builds a gateway candidate with the given endpoints behind it.
+/// Builds a routing candidate (a possible upstream of an import): a remote gateway with the given endpoints behind it.
 pub(super) fn gateway(cluster: &str, host: u8, endpoints: &[(&str, Option<&str>)]) -> Candidate {
     let path = CandidateRoute::Gateway {
         address: GatewayAddress { host: GatewayHost::Ip(IpAddr::from([10, 9, 0, host])), port: 15443 },
@@ -88,7 +88,7 @@ fn zone(outbound: Vec<(ServiceKey, Arc<OutboundService>)>) -> DnsZone {
     DnsZone::new(common(&["shop", "empty"], outbound), &["10.0.0.53".parse().unwrap()])
 }
 
-/// A zone with a ClusterSetIP service, a headless one, and imports without names.
+/// A DNS zone with a ClusterSetIP service, a headless one, and imports that get no DNS names.
 fn shop() -> DnsZone {
     let pets = vec![
         direct("east", Some("pet-0"), "10.1.0.1"),

@@ -46,7 +46,7 @@ pub enum GatewayLivenessSource {
 }
 
 impl GatewayLivenessSource {
-    /// Uses the proxy connections of an agent without replicas.
+    /// Takes gateway liveness from the gateways' connections to this agent. For an agent that runs as a single replica.
     #[must_use]
     pub fn of(proxies: &ProxyRegistry) -> Self {
         GatewayLivenessSource::Connections(proxies.subscribe())
@@ -162,9 +162,9 @@ mod tests {
             (&[], &all[0], false),
             (&["10.0.0.1:15443"], &all[0], true),
             (&["10.0.0.1:15443"], &all[1], false),
-            // The port in --gateway is wrong.
+            // The port in --gateway is not the one that the gateway listens on, so the address is down.
             (&["10.0.0.1:15444"], &all[0], false),
-            // Behind a load balancer or NAT.
+            // The gateway reports a wildcard or a different address, as behind a load balancer or NAT.
             (&["0.0.0.0:15443"], &all[0], true),
             (&["10.0.0.9:15443"], &outside, true),
             (&["10.0.0.1:15443"], &outside, false),

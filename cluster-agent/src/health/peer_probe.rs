@@ -33,17 +33,17 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// The interval between probe rounds.
+/// The interval at which the agent probes each peer cluster's endpoints.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT_PROBES: usize = 64;
 
 /// The persisted probe history of each cluster.
 pub type ProbeHistories = BTreeMap<ClusterName, ProbeHistory>;
 
-/// A finished probe round.
+/// The results of one round of health probes to a peer cluster's endpoints.
 struct EndpointProbeRound {
     cluster: ClusterName,
-    /// The cluster's lease state when the round began.
+    /// Whether the probed cluster's lease was live or expired when this round of probes began.
     lease: PeerLeaseState,
     answers: Vec<(EndpointProbe, ProbeResponse)>,
 }
@@ -64,7 +64,8 @@ impl ProbedClusters {
         ProbedClusters { witnesses, ..ProbedClusters::default() }
     }
 
-    /// Sets the eligible endpoints, and drops clusters that are no longer probed.
+    /// Sets the endpoints that may be probed in each peer cluster, and drops the probe state of clusters that are no longer
+    /// probed.
     fn set_targets(&mut self, offers: ProbeEndpointsByCluster) {
         self.witnesses.retain(|cluster, _| offers.contains_key(cluster));
         self.targets = offers;
@@ -88,7 +89,8 @@ impl ProbedClusters {
         self.leases.iter().filter(lapsed).map(|(cluster, _)| cluster.clone()).collect()
     }
 
-    /// The probes for a cluster's next round; `None` if there are none or a round is in flight.
+    /// Starts a peer cluster's next round of health probes and returns them; `None` if there are none or a round is still in
+    /// flight.
     fn begin_round(&mut self, cluster: &ClusterName) -> Option<(PeerLeaseState, Vec<EndpointProbe>)> {
         let offered = self.targets.get(cluster).filter(|_| !self.in_flight.contains(cluster))?;
         let lease = *self.leases.get(cluster)?;
@@ -100,8 +102,8 @@ impl ProbedClusters {
         Some((lease, probes))
     }
 
-    /// Finishes a probe round and returns its result for the lane tracker. A result that counts as several rounds is
-    /// repeated that many times.
+    /// Finishes a round of health probes to a peer cluster, and returns its result for the lane tracker, which decides
+    /// whether that cluster is up or down. A result that counts as several rounds is repeated that many times.
     fn end_round(&mut self, round: &EndpointProbeRound) -> Vec<LaneProbeResult> {
         self.in_flight.remove(&round.cluster);
         let witness = self.witnesses.get_mut(&round.cluster);

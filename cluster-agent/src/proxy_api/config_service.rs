@@ -65,7 +65,7 @@ pub struct ConfigService {
     pub drain: watch::Receiver<Option<u32>>,
     /// The index of the cluster's objects.
     pub index: Arc<RwLock<ClusterIndex>>,
-    /// The channel for the proxies' lane probe results.
+    /// The channel for the results of the gateways' health probes of lanes (paths to peer clusters).
     pub probes: mpsc::Sender<LaneEvent>,
     /// The connected proxies, for `/status`.
     pub proxies: ProxyRegistry,
@@ -249,7 +249,7 @@ impl ConfigService {
         let is_gateway = matches!(proxy.role, ProxyConfigRole::Gateway);
         tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, role = ?proxy.role, "proxy connected");
         if is_gateway {
-            // The receiver is dropped only when the agent stops.
+            // Ignore a send error: the receiver is dropped only when the agent stops.
             let _ = self.probes.send(LaneEvent::Join(reporter)).await;
         }
         let ended = tokio::select! {
@@ -263,7 +263,7 @@ impl ConfigService {
                 reason = refusal.message(),
                 "closed a proxy's configuration stream"
             );
-            // The proxy may have disconnected already.
+            // Ignore a send error: the proxy may have disconnected already.
             let _ = sender.try_send(Err(refusal));
         }
         if is_gateway {
@@ -295,7 +295,7 @@ impl ConfigService {
             return Ok(());
         }
         if proxy.supports_queries {
-            // Enable queries only now: the welcome must be the first message.
+            // Enable diagnostic queries only now: `Welcome` must be the first message on the proxy's stream.
             self.proxies.enable_queries(proxy.id, sender);
         }
         let mut last_sent = if proxy.supports_gateway_ports {
@@ -494,7 +494,7 @@ impl ConfigService {
         let mut probes: Vec<LaneProbeResult> = Vec::new();
         for result in report.results {
             let Ok(cluster) = ClusterName::parse(&result.cluster) else { continue };
-            // Accept only lanes to peers in the view, and none to this cluster.
+            // Accept probe results only for peer clusters in the view, and none for this cluster.
             if !known(&cluster) || cluster == self.own.cluster {
                 continue;
             }
@@ -522,7 +522,8 @@ fn ignore_deleted_pod(refusal: Refusal) -> Result<(), Refusal> {
     if refusal.code() == tonic::Code::NotFound { Ok(()) } else { Err(refusal) }
 }
 
-/// Merges the results for several addresses of one cluster: one success makes the lane usable.
+/// Merges the probe results for several addresses of one peer cluster: one success makes the lane (the path to that cluster)
+/// usable.
 fn merge(probes: &mut Vec<LaneProbeResult>, probe: LaneProbeResult) {
     match probes.iter_mut().find(|p| p.cluster == probe.cluster) {
         None => probes.push(probe),

@@ -33,7 +33,7 @@ pub struct AdminState {
     running: Arc<OnceLock<RunningAdminState>>,
 }
 
-/// The admin state that exists once the agent has joined.
+/// The state of the admin HTTP endpoints that exists only once the agent has joined the federation.
 #[derive(Debug)]
 pub struct RunningAdminState {
     /// Builds the `/status` report.
@@ -106,7 +106,7 @@ impl AdminState {
 
     /// Marks the agent as running.
     pub fn set_running(&self, running: RunningAdminState) {
-        // Setting cannot fail: this is the only writer.
+        // Ignore the result: nothing else sets this value, so setting it cannot fail.
         let _ = self.running.set(running);
     }
 

@@ -19,9 +19,9 @@ pub struct AgentMetrics {
     registry: Registry,
     /// Certificates issued to proxies.
     pub issued: Counter,
-    /// The number of lane verdict changes.
+    /// How often the health check verdict (up or down) for a lane to a peer cluster changed.
     pub lane_transitions: Counter,
-    /// The number of lanes that are currently down.
+    /// The number of lanes (paths to peer clusters) that health checks currently report as down.
     pub lanes_down: Gauge,
     /// The number of connected proxies.
     pub proxies: Gauge,
@@ -54,7 +54,7 @@ pub struct AgentMetrics {
     lane_up: Family<ClusterLabel, Gauge>,
     lane_rtt: Family<ClusterLabel, Gauge<f64, AtomicU64>>,
     behind: Gauge,
-    /// Serializes scrapes, because each one clears and refills the families.
+    /// Serializes metrics scrapes, because each one clears and refills the labelled gauges.
     scrape_lock: Mutex<()>,
 }
 
@@ -214,7 +214,8 @@ impl AgentMetrics {
         Ok(out)
     }
 
-    /// Refills the per-lane gauges. A lane with an unknown verdict has no series.
+    /// Refills the up and round-trip time gauges of each lane (the path to a peer cluster). A lane whose health is unknown
+    /// has no series.
     fn update_lane_gauges(&self, report: &crate::status::AgentStatusReport) {
         self.lane_up.clear();
         self.lane_rtt.clear();

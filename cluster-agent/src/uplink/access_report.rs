@@ -171,7 +171,7 @@ fn lines(index: &ClusterIndex, catalog: &LocalCatalog, calls: &RecentDenials) ->
 
 /// The policies and denied callers of one service.
 struct ServiceAccessSummary<'a> {
-    /// The policies that apply to any of its endpoints, by `namespace/name`.
+    /// The AccessPolicies that apply to any of the service's endpoints, by `namespace/name`.
     applying: BTreeMap<&'a str, &'a IndexedPolicy>,
     callers: DeniedCallerMap,
 }

@@ -1,4 +1,5 @@
-//! The desired catalog on the servers, and the changes that lead to it. Pure.
+//! The catalog that this cluster wants the federation servers to store, and the changes that bring their copy up to date.
+//! Pure.
 
 use sealane_agent_model::catalog::{ExportShard, LocalCatalog, LocalCluster};
 use sealane_agent_model::lanes::LaneVerdicts;
@@ -24,7 +25,7 @@ pub struct CatalogUpload {
     pub own: Arc<LocalCluster>,
     /// The cluster's exports.
     pub catalog: Arc<LocalCatalog>,
-    /// The health verdict of each lane from this cluster.
+    /// The health check verdict (up or down) of each lane from this cluster to a peer cluster.
     pub lanes: Arc<LaneVerdicts>,
     /// The cluster's gateways.
     pub gateways: Vec<Gateway>,
@@ -48,13 +49,15 @@ impl CatalogUpload {
         }
     }
 
-    /// The changes that answer the server's `Want`: the lanes, each requested part, then `Synced`.
+    /// The first changes of a session, which answer the server's `Want` (the catalog parts that it requests): the health of
+    /// the lanes to peer clusters, each requested part, then `Synced`.
     ///
     /// # Errors
     /// Fails if the server requests an invalid service key.
     pub fn initial_changes(&self, want: wire::Want) -> Result<Vec<CatalogChange>, InvalidMessage> {
         let own = &self.own;
-        // Always send the lane verdicts first, even if there are none: this clears the verdicts of the last session.
+        // Always send the lane verdicts (whether each peer cluster is reachable) first, even if there are none: this clears
+        // those of the last session.
         let mut out = vec![put_lanes(self.lanes.iter())];
         if want.profile {
             out.push(self.put_profile());
@@ -89,8 +92,8 @@ impl CatalogUpload {
         CatalogChange::PutProfile { network, locality, probes }
     }
 
-    /// The changes from `before` to this state. A service in `refused` is incomplete on the servers, so it is sent whole
-    /// when it changes.
+    /// The catalog changes from `before` to this catalog. A service in `refused` is incomplete on the servers, so it is
+    /// resent in full when it changes.
     pub fn changes_since(
         &self,
         before: &CatalogUpload,
@@ -138,7 +141,7 @@ impl CatalogUpload {
         out
     }
 
-    /// The change that sets the cluster's namespaces.
+    /// The catalog change that sets the namespaces that the cluster imports into.
     pub(super) fn put_interest(&self) -> CatalogChange {
         CatalogChange::PutInterest { namespaces: BTreeSet::clone(&self.catalog.interest) }
     }
@@ -215,11 +218,11 @@ pub(super) fn removes_endpoints_of(change: &CatalogChange) -> Option<&ServiceKey
     }
 }
 
-/// The target of a catalog change.
+/// What a catalog change applies to: one service, or a cluster-wide part of the catalog.
 #[derive(Debug, Clone)]
 pub(super) enum ChangeSubject {
     Service(ServiceKey),
-    /// A cluster-wide part of the catalog.
+    /// A cluster-wide part of the catalog, such as the trust bundle or the gateways.
     Cluster(&'static str),
 }
 

@@ -27,11 +27,12 @@ const MAX_ROUNDS_BETWEEN_RETRIES: u32 = 16;
 /// The server's response to a write.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct CatalogWriteAck {
-    /// The servers' revision.
+    /// The revision of the servers' replicated state when they acknowledged the write.
     pub(super) revision: Revision,
     /// For each service whose changes were all sent: the refusal, or `None` if accepted.
     pub(super) services: BTreeMap<ServiceKey, Option<Refusal>>,
-    /// For each cluster-wide part: the refusal, or `None` if accepted.
+    /// For each cluster-wide catalog part in the write, such as the trust bundle: the server's refusal, or `None` if
+    /// accepted.
     pub(super) parts: BTreeMap<&'static str, Option<Refusal>>,
     /// Whether the servers now have the whole catalog.
     pub(super) synced: bool,
@@ -53,7 +54,7 @@ pub(super) struct CatalogUploadSession {
     sequence: u64,
     queue: VecDeque<CatalogChange>,
     in_flight: Option<InFlightWrite>,
-    /// The servers' catalog once the queue is empty and nothing is in flight.
+    /// The catalog that the servers will have once all queued and in-flight changes are written.
     sent: CatalogUpload,
     synced: bool,
     /// The servers' revision at the last acknowledged write.
@@ -63,18 +64,19 @@ pub(super) struct CatalogUploadSession {
     /// The services that the servers refused since they were last sent in full, each with the first reason. Later refusals
     /// are consequences of the first.
     refused: BTreeMap<ServiceKey, Refusal>,
-    /// Whether the last sent namespaces exceeded the quota.
+    /// Whether the servers refused the last sent list of this cluster's namespaces for exceeding a quota.
     interest_over_quota: bool,
     /// Whether changes that exceeded a quota should be resent.
     retry_due: bool,
     /// Whether the servers refused the last sent trust bundle.
     bundle_refused: bool,
-    /// The retry rounds since the last refusal, or since a removal freed quota.
+    /// The backoff counter for changes that exceeded a quota: the retry timer's ticks while any is outstanding. It resets
+    /// when a removal frees quota.
     rounds: u32,
 }
 
 impl CatalogUploadSession {
-    /// Starts the session by answering the server's `Want`.
+    /// Starts the catalog session by queueing the catalog parts that the server requested in `Want`.
     pub(super) fn begin(digested: CatalogUpload, want: wire::Want) -> Result<Self, InvalidMessage> {
         let queue = digested.initial_changes(want)?.into();
         Ok(CatalogUploadSession {
@@ -191,7 +193,7 @@ impl CatalogUploadSession {
                 }
             }
         }
-        // A service's remaining changes may be in the next write.
+        // Report no result yet for a service whose remaining changes are in the next write.
         let next = self.queue.front().map(ChangeSubject::of);
         let unfinished = next.as_ref().and_then(ChangeSubject::service);
         for service in

@@ -69,7 +69,7 @@ pub struct ExportLoop {
     pub uid: Option<ClusterUid>,
     /// The catalog; `None` until the initial sync.
     pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
-    /// The lane verdicts.
+    /// The health check verdicts (up or down) of the lanes to peer clusters.
     pub lanes: watch::Receiver<Arc<LaneVerdicts>>,
     /// The gateways' external addresses.
     pub external_addresses: watch::Receiver<ExternalGatewayAddresses>,
@@ -249,7 +249,8 @@ impl ExportLoop {
         let mut last_received = Instant::now();
         loop {
             let desired = self.desired_upload(&server);
-            // Publish the acknowledged exports both before and after the next write: a change may need no write at all.
+            // Publish which exports the servers have acknowledged both before and after building the next write: a catalog
+            // change may turn out to need no write at all.
             self.acknowledge(&mut session);
             stored.update(&session, &desired.own.bundle);
             if let Some(mut write) = session.next_write(&desired) {
@@ -413,8 +414,8 @@ mod tests {
             true,
             after(leader_election::LEASE_TTL + INITIAL_RECONNECT_BACKOFF)
         ));
-        // The term is not stale if this replica may not write (it may have been replaced), or if a different agent instance
-        // holds the session.
+        // The leader election term does not count as stale if this replica may not write (it may have been replaced), or if
+        // a different agent instance holds the catalog session.
         assert!(!stale_term.observe(&fenced(own), own, false, after(2 * leader_election::LEASE_TTL)));
         assert!(!stale_term.observe(&fenced(other), own, true, after(3 * leader_election::LEASE_TTL)));
         assert!(!stale_term.observe(&fenced(other), own, true, after(5 * leader_election::LEASE_TTL)));

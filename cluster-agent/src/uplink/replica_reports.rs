@@ -88,7 +88,7 @@ impl ReplicaReportExchange {
             let params =
                 PatchParams { field_manager: Some(MANAGER_NAME.to_owned()), ..PatchParams::default() };
             let patch = Patch::Merge(change);
-            // After a write conflict, the next round writes again.
+            // After a write conflict, the ConfigMap is written again at the next interval.
             leader_request(
                 &format!("write the ConfigMap {REPORTS_CONFIG_MAP}"),
                 maps.patch(REPORTS_CONFIG_MAP, &params, &patch),

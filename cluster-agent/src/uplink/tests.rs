@@ -395,7 +395,8 @@ async fn agent_fails_over_from_silent_server_before_lease_expires() {
     let last = tokio::time::Instant::now();
     script.export().await;
     assert_eq!(*script.answers.expiring().borrow(), ["its certificate expires"], "it stays as said last");
-    // The raft leader may know only the heartbeat before the last answered one.
+    // The lease TTL may count from one heartbeat earlier: the raft leader may have missed the last heartbeat that a server
+    // answered.
     let left = CLUSTER_LEASE_TTL.saturating_sub(Duration::from_secs(1)).checked_sub(last.elapsed());
     assert!(left.is_some(), "the lease lapsed: it took {:?}", last.elapsed());
 }

@@ -155,7 +155,7 @@ mod tests {
         let (mut disk_status, stop) = (on_disk.subscribe(), CancellationToken::new());
         let keeper =
             tokio::spawn(persist(path.to_owned(), FEDERATION, sender.subscribe(), on_disk, stop.clone()));
-        // Let the task start from the view found on disk.
+        // Yield, so that the persist task starts with the view loaded from disk before a new one is sent.
         tokio::task::yield_now().await;
         let mut whole = Vec::new();
         for view in views {

@@ -54,7 +54,7 @@ pub struct ViewWatchLoop {
     pub stream_state: watch::Sender<ViewStreamState>,
     /// Publishes whether this cluster was removed.
     pub removal: RemovalSignal,
-    /// The inputs of the summaries about this cluster's proxies.
+    /// The inputs of the health summaries about this cluster's proxies, which the agent sends to the server.
     pub summaries: SummarySources,
     /// Answers operators' diagnostic queries.
     pub queries: QueryHandler,

@@ -13,14 +13,15 @@ pub struct StateEvents {
     pub shards: BTreeMap<(ServiceKey, ClusterId), ShardEvent>,
     /// The cluster properties that changed, by cluster.
     pub clusters: BTreeMap<ClusterId, BTreeSet<ClusterFact>>,
-    /// Lanes whose verdict was added, changed or removed, as (reporter, target).
+    /// The lanes (paths between clusters) whose health check verdict was added, changed or removed, as (reporting cluster,
+    /// target cluster).
     pub lanes: BTreeSet<(ClusterId, ClusterId)>,
 }
 
-/// A change to a shard.
+/// A change to a shard: one cluster's export of one service, with its endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShardEvent {
-    /// Whether the shard existed before the change.
+    /// Whether the shard (one cluster's export of one service) existed before the change.
     pub existed: bool,
     /// Whether the export itself was added, changed or removed. If false, only its endpoints changed.
     pub export: bool,
@@ -54,7 +55,7 @@ impl StateEvents {
         self.shards.is_empty() && self.clusters.is_empty() && self.lanes.is_empty()
     }
 
-    /// Merges in the events of the next command, so that a batch is recomputed once.
+    /// Merges in the change events of the next command, so that views are recomputed once per batch of commands.
     pub fn merge(&mut self, next: StateEvents) {
         for ((service, cluster), event) in next.shards {
             self.shard(service, cluster, event);

@@ -196,7 +196,8 @@ fn record_token_use(
     Ok(())
 }
 
-/// Returns the admission for a proof, if it is still current and no other key has used the token.
+/// Returns the admission (the record that allows a cluster to join) for a verified token, if the admission is unchanged and
+/// no other key has used the token.
 fn check_admission(
     draft: &StateDraft,
     proof: &IssuerTokenProof,
@@ -224,7 +225,8 @@ fn check_admission(
     }
 }
 
-/// Checks that the stated cluster UID matches the member's. Passes if either UID is unknown.
+/// Checks that the Kubernetes cluster UID that an agent states matches the one recorded for the member. Passes if either is
+/// unknown.
 pub(super) fn check_same_cluster(
     member: &Cluster,
     stated: Option<&ClusterUid>,

@@ -88,7 +88,8 @@ fn retry(
             if current.as_ref().is_some_and(|cluster| cluster.certificate != certificate) {
                 draft.edit(id, None, |cluster| cluster.certificate = certificate);
             }
-            // A key that has since been replaced must not get the key generation of its replacement.
+            // If the key in this retried join has since been replaced, do not reply with the replacement's key generation
+            // (the counter that revokes older keys).
             let generation = current.map_or(0, |cluster| cluster.generation);
             let (name, trust_domain) = (name.clone(), trust_domain.clone());
             Ok(Reply::Joined(JoinOutcome::Cluster { id, name, trust_domain, generation }))
@@ -133,7 +134,7 @@ fn first_generation(state: &State) -> u32 {
     u32::try_from(generation).unwrap_or(u32::MAX)
 }
 
-/// Adds a new member. Returns its id and key generation.
+/// Adds a new member cluster. Returns its id and key generation (the counter that revokes older keys).
 pub(super) fn add_cluster(
     draft: &mut StateDraft,
     name: &ClusterName,

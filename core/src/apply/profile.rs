@@ -150,8 +150,9 @@ pub(super) fn put_interest(
     Ok(())
 }
 
-/// Stores a cluster's lane verdicts on other members. The first verdicts of a session replace all earlier ones. A lane to a
-/// non-member (often a cluster just removed) is named in the refusal, and the other lanes still apply.
+/// Stores a cluster's lane verdicts: whether its health checks reach other members. The first verdicts of a session replace
+/// all earlier ones. A lane to a non-member (often a cluster just removed) is named in the refusal, and the other lanes
+/// still apply.
 pub(super) fn put_lanes(
     draft: &mut StateDraft,
     id: ClusterId,
@@ -183,7 +184,8 @@ pub(super) fn put_lanes(
     Err(Refusal::new(RefusalCode::NotFound, rule))
 }
 
-/// Removes lanes. Unknown lanes and lanes to removed clusters are ignored.
+/// Removes a cluster's lanes (its health check verdicts on other clusters). Unknown lanes and lanes to removed clusters are
+/// ignored.
 pub(super) fn remove_lanes(draft: &mut StateDraft, id: ClusterId, targets: &BTreeSet<ClusterName>) {
     for name in targets {
         let target = draft.state.by_name.get(name).copied();

@@ -99,8 +99,8 @@ fn record_refused_instance(draft: &mut StateDraft, id: ClusterId, instance: Inst
 
 fn start(draft: &mut StateDraft, cluster: &Cluster, session: Session) {
     let id = cluster.id;
-    // Keep the lane reports of an agent that reconnects immediately, until it sends new ones. Otherwise a brief disconnect
-    // would put withdrawn clusters back into use.
+    // Keep the lane reports (health check verdicts on other clusters) of an agent that reconnects immediately, until it
+    // sends new ones. Otherwise a brief disconnect would put withdrawn clusters back into use.
     let same = cluster.session.as_ref().is_some_and(|previous| previous.instance == session.instance);
     let keep_lanes =
         same && matches!(cluster.lease, Lease::Live { .. }) && draft.state.meta.cluster_version >= 3;

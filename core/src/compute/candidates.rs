@@ -77,7 +77,8 @@ fn unreached(targets: &[endpoints::TargetOutcome<'_>]) -> BTreeMap<ClusterName, 
             }
             _ => continue,
         };
-        // Prefer `NoGateway`: an endpoint with the right port lacks only a gateway.
+        // Of several reasons why a cluster is unreachable, prefer `NoGateway`: it means that some endpoint has the right
+        // port and lacks only a gateway.
         unreached
             .entry(target.cluster().clone())
             .and_modify(|current| *current = why.min(*current))
@@ -103,7 +104,7 @@ fn chosen(targets: Vec<endpoints::TargetOutcome<'_>>) -> Vec<Candidate> {
     candidates
 }
 
-/// Computes the report on one service.
+/// Computes the `explain` report of one service for one importing cluster.
 pub(super) fn report(
     computation: &ViewComputation<'_>,
     importer: &Cluster,

@@ -111,7 +111,7 @@ impl TargetOutcome<'_> {
         &self.exporter.name
     }
 
-    /// Builds the report entry, including which clients can reach the target.
+    /// Builds the `explain` report entry for this endpoint or gateway, including which clients can reach it.
     pub(super) fn decision(self, access: Option<ClientAccess>) -> TargetDecision {
         let default = &self.exporter.locality;
         let subject = match self.target {
@@ -177,7 +177,8 @@ fn serving<'a>(importer: &Cluster, gateways: &'a [Gateway]) -> BTreeMap<&'a Netw
 struct ExposedPorts<'a> {
     /// The merged ports that the exporter has, keyed by its own port names.
     ports: BTreeMap<&'a PortName, &'a Port>,
-    /// Whether endpoints are candidates regardless of their ports, because a headless name stands for a host.
+    /// Whether the service is headless. Its endpoints are then selected regardless of their ports, because its DNS names
+    /// resolve to hosts.
     headless: bool,
     /// Whether session affinity applies. The remote gateway cannot see the client's address, so the calling proxy picks the
     /// endpoint by name.

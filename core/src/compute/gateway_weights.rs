@@ -5,9 +5,10 @@ use crate::view::MILLI_WEIGHT;
 /// One gateway's share of the endpoints of one port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GatewayShare {
-    /// The share in whole endpoints, at least 1.
+    /// The gateway's load-balancing weight, as its share of the endpoints in whole endpoints; at least 1.
     pub(super) weight: u32,
-    /// The share in thousandths of an endpoint. Set if the weight of this or another gateway was rounded up to 1.
+    /// The gateway's load-balancing weight in thousandths of an endpoint. Set if the whole-number weight of this or another
+    /// gateway was rounded up to 1.
     pub(super) milli: Option<u32>,
 }
 

@@ -72,7 +72,8 @@ impl<'a> AffectedItems<'a> {
                 self.pair(cluster.id, exporter);
             }
         }
-        // Conflicts affect every exporter, and a removed export leaves its exporter's view.
+        // Recompute the export status of every exporter, since conflicts affect them all. Also mark this exporter's own
+        // item, so that a removed export leaves its view.
         self.items.insert((exporter, ViewKey::Export(service.clone())));
         self.statuses(service);
         self.suspects.insert(exporter);
@@ -113,8 +114,8 @@ impl<'a> AffectedItems<'a> {
         self.lease(id);
     }
 
-    /// Marks the view items affected by a changed trust bundle. Imports depend only on whether a bundle exists. Peer items
-    /// carry the bundle's content.
+    /// Marks the view items affected by a changed trust bundle. Imports depend only on whether a bundle exists. The
+    /// cluster's entries in other clusters' views (peer items) carry the bundle's content.
     fn bundle(&mut self, id: ClusterId) {
         let had = |state: &State| state.clusters.get(&id).is_some_and(|cluster| cluster.bundle.is_some());
         let [before, after] = self.both();
@@ -149,8 +150,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Handles a changed lease, which may change the standing of its cluster and of the clusters whose lanes that cluster
-    /// reports on.
+    /// Handles a changed lease. It may change the standing (live, suspect or withdrawn) of its cluster, and of the clusters
+    /// whose reachability that cluster reports.
     fn lease(&mut self, id: ClusterId) {
         self.suspects.insert(id);
         let targets: Vec<ClusterId> =
@@ -158,8 +159,8 @@ impl<'a> AffectedItems<'a> {
         self.suspects.extend(targets);
     }
 
-    /// Handles a changed lane verdict, which affects the reporting cluster's imports from the probed cluster, and possibly
-    /// the probed cluster's standing.
+    /// Handles a changed lane verdict (whether one cluster's health checks reach another). It affects the reporting
+    /// cluster's imports from the probed cluster, and possibly whether the probed cluster is withdrawn.
     fn lane(&mut self, reporter: ClusterId, target: ClusterId) {
         let verdict = |state: &State| {
             let lane = state.clusters.get(&reporter)?.lanes.get(&target)?;
@@ -175,8 +176,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// For each cluster whose standing changed, marks the affected view items of every cluster that imports from or exports
-    /// to it.
+    /// For each cluster whose standing (live, suspect or withdrawn) changed, marks the affected view items of every cluster
+    /// that imports from or exports to it.
     fn verdicts(&mut self) {
         for id in std::mem::take(&mut self.suspects) {
             if self.standing_may_change(id) && self.before.standing(id) != self.after.standing(id) {
@@ -186,8 +187,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Whether a cluster's standing can differ between the two states. Other clusters' lane reports affect it only if its
-    /// lease is not live.
+    /// Whether a cluster's standing (live, suspect or withdrawn) can differ between the two states. Other clusters' health
+    /// check reports affect it only if its lease is not live.
     fn standing_may_change(&self, id: ClusterId) -> bool {
         let live =
             |state: &State| matches!(state.clusters.get(&id).map(|c| c.lease), Some(Lease::Live { .. }));
@@ -195,7 +196,7 @@ impl<'a> AffectedItems<'a> {
         !(live(before) && live(after))
     }
 
-    /// Marks all imports of this exporter's services, in every importer.
+    /// Marks for recomputation the imports of all services of this exporter, in every importer's view.
     fn exports_of(&mut self, exporter: ClusterId) {
         let services: Vec<ServiceKey> = self.after.state().services_of(exporter).cloned().collect();
         for service in &services {
@@ -203,7 +204,7 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Marks one import from this exporter, in every importer.
+    /// Marks for recomputation the import of one service of this exporter, in every importer's view.
     fn imports_of(&mut self, service: &ServiceKey, exporter: ClusterId) {
         let state = self.after.state();
         let Some(shard) = state.shard(service, exporter) else { return };
@@ -216,7 +217,7 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Marks all imports of a cluster.
+    /// Marks for recomputation all imports in a cluster's view.
     fn imports_by(&mut self, id: ClusterId) {
         let state = self.after.state();
         let Some(cluster) = state.clusters.get(&id) else { return };
@@ -226,7 +227,7 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Marks all imports of one cluster from another.
+    /// Marks for recomputation one cluster's imports of the services that another exports.
     fn imports_from(&mut self, importer: &Cluster, exporter: ClusterId) {
         let state = self.after.state();
         for service in
@@ -242,7 +243,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Marks the cluster's peer item in the view of every cluster that imports from or exports to it.
+    /// Marks for recomputation the entry about this cluster (its peer item) in the view of every cluster that imports from
+    /// or exports to it.
     fn mark_in_peer_views(&mut self, id: ClusterId) {
         for other in self.after.state().clusters.keys().copied().filter(|other| *other != id) {
             if related(&self.before, id, other) || related(&self.after, id, other) {
@@ -251,7 +253,8 @@ impl<'a> AffectedItems<'a> {
         }
     }
 
-    /// Marks the peer items of both clusters if their import relation changed.
+    /// If one cluster started or stopped importing from the other, marks for recomputation each one's entry (peer item) in
+    /// the other's view.
     fn pair(&mut self, importer: ClusterId, exporter: ClusterId) {
         if imports(&self.before, importer, exporter) != imports(&self.after, importer, exporter) {
             self.mark_peer(importer, exporter);

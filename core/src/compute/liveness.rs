@@ -8,18 +8,19 @@ use crate::state::{Cluster, LaneVerdict, Lease, State};
 use crate::time::Millis;
 use crate::view::Standing;
 
-/// A cluster's standing, with the evidence for it.
+/// A cluster's standing (live, suspect or withdrawn), with the lease and the other clusters' health check reports that
+/// decide it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Liveness {
-    /// The cluster's standing.
+    /// Whether the cluster is live, suspect or withdrawn.
     pub standing: Standing,
     /// The cluster's lease state.
     pub lease: Lease,
     /// Every potential witness (a cluster that imports from this one), and whether its lane report counts.
     pub witnesses: Vec<Witness>,
-    /// The number of witnesses that report their lane to this cluster as up.
+    /// The number of witnesses (importing clusters whose health checks count) that report this cluster as reachable.
     pub up: u32,
-    /// The number of witnesses that report their lane to this cluster as down.
+    /// The number of witnesses (importing clusters whose health checks count) that report this cluster as unreachable.
     pub down: u32,
 }
 
@@ -32,12 +33,13 @@ pub struct Witness {
     pub report: Result<(LaneVerdict, Millis), WitnessExclusion>,
 }
 
-/// The reason why a cluster does not count as a witness.
+/// Why an importing cluster does not count as a witness: its health check report is ignored when deciding whether to
+/// withdraw the exporter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WitnessExclusion {
-    /// The witness's own lease is not live.
+    /// The reporting cluster's own lease is not live.
     NoLease,
-    /// The witness has not reported on the cluster since its agent started.
+    /// The importing cluster has reported no health check result for this cluster since its agent started.
     NoReport,
 }
 
@@ -60,8 +62,8 @@ pub fn verdict(state: &State, cluster: ClusterId) -> Liveness {
     Liveness { standing: decide_standing(lease, up, down), lease, witnesses, up, down }
 }
 
-/// Computes a cluster's standing without the evidence. Consults the witnesses' lane reports only if the cluster's lease
-/// expired.
+/// Computes whether a cluster is live, suspect or withdrawn, without collecting the evidence. Consults other clusters'
+/// health check reports only if the cluster's lease expired.
 pub(crate) fn standing(state: &State, cluster: ClusterId) -> Standing {
     match state.clusters.get(&cluster).map(|cluster| cluster.lease) {
         Some(Lease::Live { .. }) => Standing::Live,

@@ -52,7 +52,7 @@ pub(super) fn union<'a>(lists: impl Iterator<Item = &'a [Port]>) -> Vec<Port> {
 /// Generates a unique port name. It has no protocol prefix, because meshes read such a prefix as the application protocol.
 fn generate_port_name(port: &Port, used_names: &mut BTreeSet<PortName>) -> Option<PortName> {
     let name = format!("port-{}-{}", port.port, port.protocol.as_str().to_ascii_lowercase());
-    // Another port may already have this name.
+    // Append a number if another port already has the generated name.
     let others = (2..).map(|n: u32| format!("{name}-{n}"));
     let mut names = std::iter::once(name.clone()).chain(others).filter_map(|n| PortName::parse(&n).ok());
     names.find(|name| used_names.insert(name.clone()))

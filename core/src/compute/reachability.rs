@@ -73,7 +73,7 @@ pub fn endpoint_ingress(inbound_port: Option<u16>, terminating_gateways: bool) -
         .or(terminating_gateways.then_some(EndpointIngress::TerminatingGateway))
 }
 
-/// Which clients can reach a candidate.
+/// Which clients, with or without a sidecar, can reach a candidate (an endpoint or gateway of an import).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientAccess {
     /// Whether clients with a sidecar can connect, or the reason why not.
@@ -131,7 +131,7 @@ impl ClientAccess {
     }
 }
 
-/// Access for a candidate that no client can reach.
+/// The result for an endpoint or gateway that no client can reach, with or without a sidecar.
 fn unreachable_for_all(why: UnreachableReason) -> ClientAccess {
     ClientAccess { with_sidecar: Err(why), without_sidecar: Err(why) }
 }
@@ -246,7 +246,8 @@ pub fn reach(import: &Import, context: &ReachContext) -> Result<ReachabilityGaps
     let mut clusters: BTreeMap<&ClusterName, ClientAccess> = unseen.collect();
     for candidate in &import.candidates {
         let access = match candidate.tier {
-            // A candidate whose lane is down (`Tier::Avoided`) is tried as a last resort, but does not count as reachable.
+            // An endpoint or gateway in a cluster that fails this cluster's health checks (`Tier::Avoided`) is tried as a
+            // last resort, but does not count as reachable.
             Tier::Avoided => unreachable_for_all(UnreachableReason::LaneDown),
             Tier::Local | Tier::Remote => access(import, candidate, context),
         };

@@ -115,7 +115,7 @@ pub enum DecisionSubject {
     reason = "most endpoints are selected, and boxing would cost an allocation for each"
 )]
 pub enum SelectionOutcome {
-    /// The endpoint or gateway is a candidate in the view.
+    /// The endpoint or gateway is a candidate: the importer's view lists it as a target for connections.
     Chosen(Candidate),
     /// An endpoint that is reached through the chosen gateways of its cluster.
     BehindGateway,

@@ -38,7 +38,7 @@ macro_rules! kinds {
             /// All change kinds.
             pub const ALL: &'static [Kind] = &[$(Kind::$name,)*];
 
-            /// The stable external name.
+            /// The stable external name of this kind of history entry.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Kind::$name => $text,)* }
@@ -68,9 +68,9 @@ kinds! {
     VersionRaised = "version-raised",
     /// A join token was created.
     TokenCreated = "token-created",
-    /// A cluster's admission was created or changed.
+    /// A cluster's admission (its permission to join with tokens of its issuer) was created or changed.
     ClusterAllowed = "cluster-allowed",
-    /// A cluster's admission was removed.
+    /// A cluster's admission (its permission to join with tokens of its issuer) was removed.
     ClusterNotAllowed = "cluster-not-allowed",
     /// A cluster became a member.
     ClusterJoined = "cluster-joined",
@@ -90,9 +90,9 @@ kinds! {
     ClusterWithdrawn = "cluster-withdrawn",
     /// A withdrawn cluster is in use again.
     ClusterReturned = "cluster-returned",
-    /// A cluster's lanes to other clusters went down.
+    /// A cluster's health checks report its lanes (paths to other clusters) as down.
     LaneDown = "lane-down",
-    /// A cluster's lanes to other clusters came back up.
+    /// A cluster's health checks report its lanes (paths to other clusters) as up again.
     LaneUp = "lane-up",
     /// A cluster started to export a service.
     ExportAdded = "export-added",
@@ -144,8 +144,8 @@ pub struct CommandChanges {
     pub changes: Vec<HistoryChange>,
     /// Endpoint changes, which are so frequent that they are aggregated.
     pub endpoints: Vec<EndpointChange>,
-    /// The clusters whose standing may have changed. [`WithdrawnClusters::update`] then recomputes their standing, which is
-    /// slower.
+    /// The clusters whose standing (live, suspect or withdrawn) may have changed. [`WithdrawnClusters::update`] then
+    /// recomputes their standing, which is slower.
     pub standings_to_recheck: BTreeSet<ClusterId>,
 }
 

@@ -16,7 +16,7 @@ use std::fmt;
 /// One finding of an invariant check.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InvariantViolation {
-    /// Warning or error.
+    /// Whether the finding is a warning or an error.
     pub severity: ViolationSeverity,
     /// The affected object, such as `cluster west` or `shop/cart`.
     pub subject: String,

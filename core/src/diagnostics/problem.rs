@@ -155,7 +155,7 @@ macro_rules! codes {
             /// All problem codes.
             pub const ALL: &'static [Code] = &[$(Code::$name,)*];
 
-            /// The stable external name.
+            /// The stable external name of the problem code.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Code::$name => $text,)* }

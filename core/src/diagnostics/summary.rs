@@ -113,20 +113,20 @@ pub struct ProxySummary {
 /// The role of a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProxyRole {
-    /// Serves one pod.
+    /// A sidecar, which serves one pod.
     Sidecar,
-    /// Serves a cluster.
+    /// A gateway, which serves a whole cluster.
     Gateway,
-    /// Serves a node.
+    /// A proxy that serves one node.
     Node,
 }
 
 /// Which side of a connection the reporting proxy is on: outbound (calling) or inbound (called).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConnectionSide {
-    /// The caller's end.
+    /// The outbound side: the caller's end of the connection.
     Calling,
-    /// The application's end.
+    /// The inbound side: the called application's end of the connection.
     Called,
 }
 
@@ -202,7 +202,7 @@ pub struct TrafficStats {
 pub struct InvalidObjectReport {
     /// The manifest or object.
     pub subject: String,
-    /// The cause and the fix.
+    /// Why the agent cannot use the object, and how to fix it.
     pub why: String,
 }
 

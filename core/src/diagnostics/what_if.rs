@@ -34,7 +34,7 @@ pub enum WhatIfError {
     /// A cluster does not export a service.
     #[error("cluster {cluster} does not export {service}; `sealane services` lists the exporters")]
     NotExported {
-        /// The cluster that the assumption names.
+        /// The cluster that the what-if assumption is about.
         cluster: ClusterName,
         /// The service that the cluster does not export.
         service: ServiceKey,
@@ -42,13 +42,13 @@ pub enum WhatIfError {
     /// A cluster has no such gateway or endpoint.
     #[error("cluster {cluster} has no {what} at {address}; known addresses: {known}")]
     UnknownAddress {
-        /// The cluster that the assumption names.
+        /// The cluster that the what-if assumption is about.
         cluster: ClusterName,
-        /// `gateway` or `endpoint`.
+        /// What was not found at the address: `gateway` or `endpoint`.
         what: &'static str,
-        /// The address that the assumption names.
+        /// The gateway or endpoint address that the what-if assumption names.
         address: String,
-        /// The existing addresses.
+        /// The gateway or endpoint addresses that the cluster does have.
         known: String,
     },
     /// The servers would refuse the change.
@@ -73,7 +73,7 @@ pub struct WhatIfState {
 }
 
 impl WhatIfState {
-    /// Starts from the real state.
+    /// Starts a what-if simulation from a copy of the real state.
     #[must_use]
     pub fn new(state: &State) -> Self {
         let standings =
@@ -135,8 +135,8 @@ impl WhatIfState {
         Ok(())
     }
 
-    /// The lane verdicts that a simulated write must repeat for a cluster, because the first verdicts of a session replace
-    /// all earlier ones.
+    /// The lane verdicts (health check results for other clusters) that a simulated write must repeat for a cluster, because
+    /// the first verdicts of a session replace all earlier ones.
     fn lanes_to_repeat(&self, cluster: &ClusterName) -> Vec<(ClusterName, LaneVerdict, Option<u32>)> {
         let is_first =
             |cluster: &&Arc<Cluster>| cluster.session.as_ref().is_some_and(|session| !session.synced);

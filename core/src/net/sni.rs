@@ -25,16 +25,17 @@ pub struct EndpointSlot {
 }
 
 impl EndpointSlot {
-    /// Maximum number of slots per service.
+    /// Maximum number of slots (SNI numbers that a gateway maps to endpoints) per service.
     pub const MAX_SLOTS: u16 = 256;
 
-    /// Slot `number` (from 0) of `of`. `None` if out of range.
+    /// Creates slot `number` (from 0) out of `of` slots, which a gateway maps to a service's endpoints. `None` if out of
+    /// range.
     #[must_use]
     pub fn new(number: u16, of: u16) -> Option<Self> {
         (number < of && of <= Self::MAX_SLOTS).then_some(EndpointSlot { number, of })
     }
 
-    /// The slot's number, starting at 0.
+    /// The number of this endpoint slot in the SNI name, starting at 0.
     #[must_use]
     pub fn number(self) -> u16 {
         self.number
@@ -57,18 +58,18 @@ impl fmt::Display for EndpointSlot {
 /// Selects the endpoints of a service that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EndpointSelector {
-    /// Any endpoint.
+    /// Any endpoint of the service.
     Any,
     /// Exactly this endpoint.
     Endpoint(EndpointId),
-    /// The endpoint that the gateway maps to this slot, or another if that one is not serving.
+    /// The endpoint that the gateway maps to this slot (a number in the SNI name), or another if that one is not serving.
     Slot(EndpointSlot),
 }
 
 /// The service, or single endpoint, that a client requests by SNI.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SniTarget {
-    /// Which endpoints of the service.
+    /// Which of the service's endpoints the client requests.
     pub selector: EndpointSelector,
     /// The Service port (not the endpoint's target port), never 0.
     pub port: u16,
@@ -81,7 +82,7 @@ pub struct SniTarget {
 pub enum ServerName {
     /// The name requests a service.
     Service(SniTarget),
-    /// The probe endpoint of a cluster.
+    /// The name requests a cluster's health probe endpoint.
     Probe(ClusterName),
 }
 
@@ -165,7 +166,7 @@ fn target(rest: &str) -> Option<SniTarget> {
     })
 }
 
-/// Parses the label before the port: a slot or an endpoint id.
+/// Parses the SNI label before the port: an endpoint id, or a slot (a number that the gateway maps to an endpoint).
 fn parse_selector(label: &str) -> Option<EndpointSelector> {
     let endpoint = || EndpointId::parse(label).ok().map(EndpointSelector::Endpoint);
     EndpointSlot::parse(label).map(EndpointSelector::Slot).or_else(endpoint)

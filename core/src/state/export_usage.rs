@@ -20,7 +20,7 @@ const ENDPOINT_OVERHEAD_BYTES: u64 = 384;
 const LIST_ENTRY_BYTES: u64 = 96;
 
 impl ExportTally {
-    /// Returns the tally after replacing one shard with another.
+    /// Returns a cluster's export count and size after replacing one shard (an export with its endpoints) with another.
     #[must_use]
     pub(crate) fn with(self, before: Option<&Shard>, after: Option<&Shard>) -> ExportTally {
         let one = |shard: Option<&Shard>| u64::from(shard.is_some());
@@ -29,7 +29,7 @@ impl ExportTally {
         let none = imbl::OrdMap::new();
         let endpoints =
             |shard: Option<&'_ Shard>| shard.map_or_else(|| none.clone(), |s| s.endpoints.clone());
-        // This is cheap: the `imbl` diff skips structure that both maps share.
+        // Comparing the endpoint maps is cheap: the `imbl` diff skips structure that both maps share.
         for change in endpoints(before).diff(&endpoints(after)) {
             use imbl::ordmap::DiffItem::{Add, Remove, Update};
             match change {

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Approximate size of a member without its exports and namespaces: roots, gateways and lanes.
+/// Approximate size of a member cluster's record without its exports and namespaces: root certificates, gateways and lanes
+/// (health check results).
 pub(crate) const MEMBER_OVERHEAD_BYTES: u64 = 16 * 1024;
 /// Approximate size of one namespace of a member, in its record and in the index.
 pub(crate) const NAMESPACE_OVERHEAD_BYTES: u64 = 256;
@@ -25,13 +26,13 @@ impl State {
         self.clusters.get(self.by_name.get(name)?)
     }
 
-    /// Looks up a cluster's shard of a service.
+    /// Looks up a cluster's shard of a service: its export and endpoints.
     #[must_use]
     pub fn shard(&self, service: &ServiceKey, cluster: ClusterId) -> Option<&Arc<Shard>> {
         self.shards.get(&(service.clone(), cluster))
     }
 
-    /// The shards of one service, by cluster id.
+    /// The shards of one service (each exporting cluster's export and endpoints), by cluster id.
     pub fn shards_of(&self, service: &ServiceKey) -> impl Iterator<Item = (ClusterId, &Arc<Shard>)> {
         let range = (service.clone(), ClusterId(0))..=(service.clone(), ClusterId(u64::MAX));
         self.shards.range(range).map(|((_, cluster), shard)| (*cluster, shard))
@@ -58,7 +59,7 @@ impl State {
         self.tallies.get(&cluster).copied().unwrap_or_default()
     }
 
-    /// Updates the size tallies after a shard was added, replaced or removed.
+    /// Updates the export counts and sizes after a shard (an export with its endpoints) was added, replaced or removed.
     pub(crate) fn update_tally(&mut self, cluster: ClusterId, before: Option<&Shard>, after: Option<&Shard>) {
         let current = self.tally(cluster);
         let tally = current.with(before, after);

@@ -26,10 +26,10 @@ pub enum RecordError {
     /// Two clusters share a trust domain.
     #[error("clusters {0} and {1} have the same trust domain")]
     SameTrustDomain(ClusterId, ClusterId),
-    /// A shard belongs to a cluster that is not a member.
+    /// A shard (an export with its endpoints) belongs to a cluster that is not a member.
     #[error("the shard of {service} belongs to cluster {cluster}, which is not a member")]
     Orphan {
-        /// The shard's service.
+        /// The exported service whose cluster is missing.
         service: ServiceKey,
         /// The ID of the missing cluster.
         cluster: ClusterId,

@@ -20,14 +20,15 @@ const SERVICES: [&str; 3] = ["shop/cart", "shop/till", "bank/vault"];
 const NAMESPACES: [&str; 3] = ["shop", "bank", "void"];
 const NETWORKS: [&str; 2] = ["north", "south"];
 
-/// One step. Numbers index the short lists above, so that steps often affect the same objects.
+/// One step of a generated command sequence. Its numbers index short lists of test clusters and services, so that steps
+/// often affect the same objects.
 #[derive(Debug, Clone)]
 pub(crate) enum HistoryStep {
     Join(usize),
     Remove(usize),
-    /// Joins with an issuer token, or creates the admission first.
+    /// Joins a cluster with a token of its issuer, or first creates its admission (its permission to join).
     JoinByIssuer(usize),
-    /// Readmits the member with a join token and a key of this generation.
+    /// Readmits a member cluster with a join token and a previous key of this key generation.
     Readmit(usize, u32),
     Open(usize, u8),
     Lapse(usize),

@@ -27,12 +27,12 @@ pub enum UnreachableReason {
     NoSidecar,
     /// The endpoints are in another cluster, and `internalTrafficPolicy` is `Local`.
     KeptLocal,
-    /// The lane from the importer to the exporter is down.
+    /// Health checks report the lane (the path from the importing to the exporting cluster) as down.
     LaneDown,
 }
 
 impl UnreachableReason {
-    /// All reasons.
+    /// All reasons why an exporter's endpoints can be unreachable.
     pub const ALL: [UnreachableReason; 11] = [
         UnreachableReason::NoGateway,
         UnreachableReason::NoPort,
@@ -65,7 +65,7 @@ impl UnreachableReason {
         }
     }
 
-    /// The cause, without the fix.
+    /// The text that says why the endpoints are unreachable, without the fix.
     #[must_use]
     pub fn cause(self) -> &'static str {
         match self {
@@ -94,7 +94,7 @@ impl UnreachableReason {
         }
     }
 
-    /// How to fix the cause.
+    /// The advice on how to make the endpoints reachable.
     fn remedy(self) -> &'static str {
         match self {
             UnreachableReason::NoGateway => {
@@ -128,7 +128,8 @@ impl UnreachableReason {
         }
     }
 
-    /// The text for when only some clients are affected. It includes the fix if that is in the importing cluster.
+    /// The message for when only some clients cannot reach the endpoints. It includes the fix if that is in the importing
+    /// cluster.
     pub(crate) fn partial_text(self) -> String {
         match self {
             UnreachableReason::NoSidecar => format!("{}; {}", self.cause(), self.remedy()),
@@ -136,7 +137,7 @@ impl UnreachableReason {
         }
     }
 
-    /// The full message for these clusters: cause and fix.
+    /// The full message on why these clusters are unreachable, and how to fix it.
     pub(crate) fn message(self, clusters: &str, ports: &[Port]) -> String {
         let (mut why, way_out) = (self.cause().to_owned(), self.remedy());
         if self == UnreachableReason::NoPort {

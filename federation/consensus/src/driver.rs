@@ -115,8 +115,8 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         self.last_tick + self.tick
     }
 
-    /// Runs one round with the queued work and the due ticks. `before` sees each effect before it is executed, and may stop
-    /// the replica there.
+    /// Runs one iteration of the raft loop with the queued work and the due ticks. `before` sees each effect before it is
+    /// executed, and may stop the replica there.
     pub(crate) fn step(
         &mut self,
         work: InboxBatch<M::Reply>,
@@ -148,7 +148,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
             Some(batch) => {
                 let log = self.node.log_mut();
                 match log.write(&batch).and_then(|()| log.sync()) {
-                    // Losing the commit index is harmless: the leader knows it.
+                    // Ignore a full disk at shutdown: losing the commit index is harmless, because the leader knows it.
                     Err(error) if error.is_disk_full() => Ok(()),
                     written => written.map_err(FatalReplicaError::new),
                 }
@@ -157,7 +157,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         }
     }
 
-    /// Returns the number of due ticks, and records a stall if there was one.
+    /// Returns the number of raft ticks that are due, and records a stall if the raft loop did not tick for too long.
     fn ticks(&mut self, now: Instant) -> u32 {
         let since = now.saturating_duration_since(self.last_tick);
         let due = u32::try_from(since.as_nanos() / self.tick.as_nanos().max(1)).unwrap_or(u32::MAX);

@@ -13,7 +13,7 @@ pub enum InjectedFault {
     PromisedBeforePersisted,
     /// A command is acknowledged before it is committed and applied.
     AnsweredBeforeApplied,
-    /// Raft's `LightReady` after a persisted batch is dropped.
+    /// The follow-up work that raft returns after a batch is persisted (`LightReady`) is dropped.
     LightReadyDropped,
     /// A read is served without quorum confirmation.
     ReadUnconfirmed,

@@ -10,13 +10,14 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::oneshot;
 
-/// Maximum queued proposals: far more than fit one round, but few enough that the last is answered in time.
+/// Maximum queued proposals: far more than one iteration of the raft loop handles, but few enough that the last is answered
+/// in time.
 const MAX_PROPOSALS: usize = 8192;
 /// Maximum total size of queued proposals.
 const MAX_PROPOSAL_BYTES: usize = 16 << 20;
 /// Maximum queued reads. Each is small.
 const MAX_READS: usize = 65_536;
-/// Maximum queued messages: several rounds of every peer's in-flight window.
+/// Maximum queued raft messages: several times the sum of all peers' in-flight windows.
 const MAX_MESSAGES: usize = 4096;
 /// Maximum total size of the entries in queued messages.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
@@ -32,11 +33,11 @@ pub(crate) struct QueuedProposal<R> {
     pub(crate) reply: ProposeReply<R>,
 }
 
-/// A request that is not a proposal, read or message.
+/// A request to the raft thread other than a proposal, a read or a peer's message, such as a membership change.
 pub(crate) enum ControlRequest {
     /// Change the membership.
     Change(ConfChangeType, u64, oneshot::Sender<Result<u64, MembershipChangeError>>),
-    /// An input passed to the node unchanged.
+    /// An input that is passed to the raft node unchanged.
     Input(NodeInput),
 }
 
@@ -55,7 +56,7 @@ struct InboxQueues<R> {
     message_bytes: usize,
     /// Whether the raft thread is asleep and has not been notified yet.
     asleep: bool,
-    /// Why the inbox was closed.
+    /// Why the raft thread's input queues were closed, if they are.
     closed: Option<Arc<str>>,
 }
 
@@ -197,7 +198,7 @@ impl<R> RaftInbox<R> {
         self.wake(queues);
     }
 
-    /// Closes the inbox and drops everything queued.
+    /// Closes the raft thread's input queues and drops everything queued.
     pub(crate) fn close(&self, reason: &str) {
         let mut queues = self.lock();
         queues.closed.get_or_insert_with(|| reason.into());

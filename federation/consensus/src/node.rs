@@ -64,7 +64,8 @@ impl Default for NodeConfig {
             snapshot_bytes: 32 << 20,
             tail_entries: 5_000,
             tail_bytes: 32 << 20,
-            // Eight minutes of 1,000 changes a second; each takes about 150 bytes of memory.
+            // Enough log entries for eight minutes at 1,000 changes a second. Each retained entry takes about 150 bytes of
+            // memory.
             catch_up_entries: 500_000,
             catch_up_bytes: 1 << 30,
         }
@@ -147,7 +148,7 @@ pub(crate) struct CommittedEntry {
     pub(crate) term: u64,
     /// `None` for raft's internal entries.
     pub(crate) command: Option<Bytes>,
-    /// The token of the proposal that waits for this entry.
+    /// The request token that identifies the caller who proposed this entry and waits for its result, if any.
     pub(crate) token: Option<RequestToken>,
 }
 
@@ -164,8 +165,8 @@ pub(crate) enum NodeEffect {
     Apply(Vec<CommittedEntry>, ConfState),
     /// Reply to a waiting caller.
     Answer(RequestToken, RequestOutcome),
-    /// Write the current state machine to a snapshot file, then step [`NodeInput::SnapshotBuilt`]. Files below this
-    /// truncation point of the log are obsolete.
+    /// Write the current state machine to a snapshot file, then step [`NodeInput::SnapshotBuilt`]. The position is the log's
+    /// truncation point; snapshot files older than it are obsolete.
     BuildSnapshot(LogPosition),
     /// Compact the log up to this index.
     Compact(u64),
@@ -236,7 +237,8 @@ fn execute_effects<L: RaftLog>(
         match effect {
             NodeEffect::Persist(batch) => match persist(node, &batch) {
                 Ok(()) => effects.extend(node.step(vec![NodeInput::Persisted])),
-                // `Persist` is the last effect of its list, so nothing else is pending.
+                // `Persist` is always the last effect in a list, so pausing on a full disk leaves no other effect
+                // unexecuted.
                 Err(error) if error.is_disk_full() => node.unwritten = Some((batch, error.to_string())),
                 Err(error) => return Err(FatalReplicaError::new(error)),
             },
@@ -247,7 +249,8 @@ fn execute_effects<L: RaftLog>(
     Ok(())
 }
 
-/// On a full disk, compacts the log that was kept for lagging followers. Another leader will serve them.
+/// On a full disk, compacts the log entries that were kept for lagging followers. Another leader will bring those followers
+/// up to date.
 pub(crate) fn compact_for_space<L: RaftLog>(node: &mut RaftNode<L>) -> Result<(), FatalReplicaError> {
     node.catching_up.clear();
     match node.compactable_index() {
@@ -422,7 +425,7 @@ impl<L: RaftLog> RaftNode<L> {
 
     /// Compacts the log that was kept for catching-up followers once they no longer need it.
     fn release_catch_up_log(&mut self) {
-        // A follower has caught up once the regular log tail covers what it lacks.
+        // A follower has caught up once all entries that it lacks are among the recent entries that the log keeps anyway.
         let enough = self.tail(self.config.tail_entries, self.config.tail_bytes);
         let raft = &self.raw.raft;
         let left = self.catching_up.update(self.ticks, enough, |server| {
@@ -550,7 +553,7 @@ impl<L: RaftLog> RaftNode<L> {
         }
     }
 
-    /// Turns everything raft has ready into effects, up to the first batch that must be durable.
+    /// Turns raft's pending `Ready` output into effects for the driver. Stops at the first log batch that must be persisted.
     fn advance(&mut self) {
         while self.in_flight.is_none() && self.raw.has_ready() {
             let mut ready = self.raw.ready();

@@ -127,9 +127,9 @@ pub enum OpenReplicaError {
     Foreign {
         /// The storage directory.
         path: PathBuf,
-        /// The server in the marker.
+        /// The server that the directory's marker file names as its owner.
         found_server: ServerId,
-        /// The federation in the marker.
+        /// The federation that the directory's marker file names.
         found_federation: FederationId,
         /// This server.
         server: ServerId,
@@ -152,7 +152,7 @@ pub enum OpenReplicaError {
          the last disk of the federation, run `sealane-federation recover --force-new-cluster`"
     )]
     LogTooShort {
-        /// The image's applied index.
+        /// The last log index applied in the restart image.
         applied: u64,
         /// The log's last index.
         last: u64,
@@ -165,9 +165,9 @@ pub enum OpenReplicaError {
          `sealane-federation recover --force-new-cluster`"
     )]
     LogReplaced {
-        /// The image's applied index.
+        /// The last log index applied in the restart image.
         applied: u64,
-        /// The term of the image's entry.
+        /// The raft term of the last entry applied in the restart image.
         term: u64,
     },
     /// No restart image or snapshot reaches the start of the log.
@@ -267,7 +267,7 @@ fn make_storage<M: StateMachine>(
 ) -> Result<(), OpenReplicaError> {
     let unfinished = StorageLayout { dir: layout.dir.join(STAGING_DIR) };
     if unfinished.dir.exists() {
-        // Leftovers of a crash during founding or joining. Nothing in them was ever acknowledged.
+        // Remove directories left by a crash while founding or joining a federation. Nothing in them was ever acknowledged.
         for dir in [unfinished.dir.clone(), layout.log(), layout.snapshots(), layout.state()] {
             if dir.exists() {
                 fs::remove_dir_all(&dir).map_err(io_error("remove", &dir))?;

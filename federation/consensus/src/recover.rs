@@ -66,8 +66,8 @@ pub fn force_new_cluster<M: StateMachine>(
     let new = StorageLayout { dir: config.dir.join(RECOVERY_STAGING_DIR) };
     let (damage, skipped) = (Vec::new(), Vec::new());
     let mut report = RecoveryReport { base_index: 0, last: 0, damage, skipped, kept_in: PathBuf::new() };
-    // Staging writes the marker file last, and the swap then writes the `number` file, so either file proves that staging is
-    // complete.
+    // Recovery writes the marker file last in the staging directory, and writes the `number` file before it swaps the files
+    // into place. So either file proves that staging is complete.
     let complete = StorageMarker::load(&new.dir).ok().flatten().is_some() || new.dir.join("number").exists();
     if !complete {
         if new.dir.exists() {
@@ -96,7 +96,8 @@ fn rebuild<M: StateMachine>(
     }
     let mut machine = M::restore(records.into_iter().map(Ok))?;
     report.skipped = apply_all(&mut machine, &entries, config.version)?;
-    // Start the new revision generation after the log replay, so that old entries give the same results as before.
+    // Start the new revision generation (which tells clients that a recovery happened) only after the log replay, so that
+    // old entries give the same results as before.
     machine.start_generation(clock::now());
     write_single_voter_storage(new, config, &machine, last, last.term.max(salvage.hard_state.term))
 }
@@ -223,7 +224,8 @@ fn swap(layout: &StorageLayout, new: &StorageLayout) -> Result<PathBuf, OpenRepl
     Ok(kept_in)
 }
 
-/// The `n` of this recovery's `before-recovery-<n>`. It is saved before anything moves, so that a rerun uses the same one.
+/// The number `n` in `before-recovery-<n>`, the directory that receives the old files. It is saved before anything moves, so
+/// that a rerun uses the same directory.
 fn swap_number(layout: &StorageLayout, new: &StorageLayout) -> Result<u32, OpenReplicaError> {
     let note = new.dir.join("number");
     if note.exists() {

@@ -32,11 +32,11 @@ const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The commands applied in one iteration of the raft loop.
 #[derive(Debug, Clone)]
 pub struct AppliedRound<M: StateMachine> {
-    /// The first index of the round.
+    /// The first log index applied in this round (one iteration of the raft loop).
     pub first: u64,
-    /// The last index of the round, and of `machine`.
+    /// The last log index applied in this round (one iteration of the raft loop). It is the applied index of `machine`.
     pub last: u64,
-    /// The state after the round.
+    /// The state machine after these entries were applied.
     pub machine: M,
     /// The commands' indexes and replies, in order. Raft's internal entries are not listed.
     pub replies: Vec<(u64, M::Reply)>,
@@ -114,7 +114,8 @@ impl<M: StateMachine> Replica<M> {
         self.shared.applied.subscribe()
     }
 
-    /// Subscribes to every round applied from now on. A slow subscriber gets a lag error and can resync from `state()`.
+    /// Subscribes to every round (the entries applied in one raft loop iteration) from now on. A slow subscriber gets a lag
+    /// error and can resync from `state()`.
     pub fn subscribe(&self) -> broadcast::Receiver<Arc<AppliedRound<M>>> {
         self.shared.rounds.subscribe()
     }
@@ -220,7 +221,7 @@ impl<M: StateMachine> Replica<M> {
         if now.voters.contains(&server) {
             return Ok(());
         }
-        // Refuse, because raft would add the removed server again.
+        // Refuse to promote a server that is no longer a learner: it was removed, and raft would add it again.
         if now.is_leader() && !now.learners.contains(&server) {
             return Err(MembershipChangeError::Refused(format!(
                 "server {server} was removed before it became a voter"

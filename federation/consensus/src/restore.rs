@@ -9,7 +9,7 @@ use crate::store::marker::StorageMarker;
 use crate::store::snapshot::SnapshotFileHeader;
 use raft::eraftpb::{HardState, SnapshotMetadata};
 
-/// The first term of the new log, which no other server shares.
+/// The first raft term of the restored server's new log. No other server shares that log.
 const INITIAL_TERM: u64 = 1;
 
 /// Writes the state machine into the empty `config.dir`, as if server `config.id` alone had committed everything up to

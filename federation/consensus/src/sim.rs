@@ -104,8 +104,8 @@ impl<M: StateMachine, L: RaftLog> SimReplica<M, L> {
         Ok(SimReplica { driver, replica })
     }
 
-    /// Runs one round. `before` sees each effect before it is executed, and may stop the replica there. Log effects fail
-    /// through the log itself.
+    /// Runs one iteration of the raft loop. `before` sees each effect before it is executed, and may stop the replica there.
+    /// Failures of log writes are injected through the log itself instead.
     pub fn step(
         &mut self,
         now: Instant,

@@ -64,7 +64,8 @@ pub struct AppliedCommand<R> {
 pub struct FatalReplicaError {
     /// The cause.
     pub(crate) what: String,
-    /// The fix, if `what` does not include it. Starts with the separating full stop.
+    /// Advice on how to fix the error, if `what` does not include it. It starts with the full stop that separates it from
+    /// `what` in the message.
     advice: &'static str,
 }
 

@@ -21,7 +21,7 @@ use std::path::Path;
 /// The largest `context.json` that is read.
 const MAX_CONTEXT_BYTES: u64 = 1024 * 1024;
 
-/// The warning about revocations made after the backup.
+/// The warning that a restored backup lacks the revocations made after it was taken.
 const UNKNOWN_REVOCATIONS_WARNING: &str = "the backup cannot know what was revoked after it was taken. Removed clusters, replaced \
     agent keys and dropped roots are revoked again when an agent that knows of them connects. If no such agent is left, they \
     count again: check `sealane clusters`, and repeat `sealane cluster remove`. No agent knows of later changes to which \

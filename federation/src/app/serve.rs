@@ -90,7 +90,8 @@ impl RunningServer {
         let refused = async {
             match self.refused.wait_for(Option::is_some).await {
                 Ok(why) => why.clone().unwrap_or_default(),
-                // The membership task ended without a refusal, so none will come.
+                // The membership task ended without reporting that the federation rejects this server, so no such report
+                // will come.
                 Err(_) => std::future::pending().await,
             }
         };
@@ -346,7 +347,8 @@ async fn renew_admin_loop(pki: Arc<ServerPki>, context: PathBuf) {
 /// Keeps the listeners' certificate revocation check in sync with the membership. The check closes the connections of
 /// removed clusters and servers.
 async fn update_revocations_loop(serving: ServerContext, revocations: Revocations) {
-    // Every membership change alters at least one of these numbers, because ids are never reused.
+    // Detect membership changes by these counts and next ids. Every change alters at least one of them, because ids are
+    // never reused.
     let shape = |s: &State| {
         let used = s.tokens.values().filter(|t| t.consumed.is_some()).count();
         let next = (s.meta.next_cluster, s.meta.next_server);

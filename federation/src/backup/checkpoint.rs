@@ -13,7 +13,8 @@ use sealane_proto::federation::v1::{Checkpoint, CheckpointMember};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A revocation that is in a checkpoint but not in the state.
+/// A revocation that a membership checkpoint (a signed member list that agents store) contains, but that the restored state
+/// lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MissingRevocation {
     /// The cluster was removed.
@@ -25,7 +26,7 @@ pub(crate) enum MissingRevocation {
     Roots { cluster: ClusterName, id: ClusterId, session: SessionId, sequence: u64, bundle: Bundle },
 }
 
-/// Builds the membership checkpoint of a state.
+/// Builds the membership checkpoint of a state: each member cluster's id, join time, key generation and trust bundle digest.
 pub(crate) fn checkpoint(state: &State) -> Checkpoint {
     let member = |cluster: &Arc<Cluster>| CheckpointMember {
         id: cluster.id.0,
@@ -42,7 +43,8 @@ pub(crate) fn checkpoint(state: &State) -> Checkpoint {
     }
 }
 
-/// The revocations of a verified checkpoint that the state lacks. `bundles` come from an agent and are not trusted.
+/// Returns the revocations in a verified membership checkpoint that the restored state lacks. The trust bundles in `bundles`
+/// come from an agent and are not trusted.
 pub(crate) fn missing_revocations(
     state: &State,
     checkpoint: &Checkpoint,

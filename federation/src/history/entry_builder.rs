@@ -50,7 +50,7 @@ pub struct HistoryLogEntry {
 pub(super) struct HistoryWatermark {
     /// Everything up to this revision is recorded.
     pub(super) revision: Revision,
-    /// The timestamp of that revision in the replicated log.
+    /// The timestamp that the replicated log has for `revision`.
     pub(super) at: Millis,
     /// The time since which the history has no gaps.
     pub(super) complete_since: Millis,
@@ -60,10 +60,11 @@ pub(super) struct HistoryWatermark {
 #[derive(Debug)]
 pub(super) struct HistoryLedger {
     server: ServerId,
-    /// How far changes are written or buffered in this ledger. `None` before the first state is known.
+    /// The revision and time up to which changes are in the history, either written or buffered here. `None` before the
+    /// first state is known.
     reached: Option<HistoryWatermark>,
-    /// Whether this ledger has already received a state machine's initial state. If so, the next one comes from a snapshot
-    /// install.
+    /// Whether the history has already received a state machine's initial state in this run. If so, the next initial state
+    /// comes from a snapshot install.
     follows: bool,
     withdrawn: WithdrawnClusters,
     pending_standings: PendingStandingChecks,
@@ -74,16 +75,18 @@ pub(super) struct HistoryLedger {
     marked: Option<HistoryWatermark>,
 }
 
-/// The clusters whose standing (withdrawn or not) may have changed. They are checked once per writer round, because in a
-/// mass failure every cluster that probes them sends its own commands.
+/// The clusters that may have been withdrawn or reinstated. They are checked once per history write instead of once per
+/// command, because in a mass failure every cluster that probes them sends its own commands.
 #[derive(Debug, Default)]
 struct PendingStandingChecks {
-    /// The clusters named by replayed commands, which are already in the history.
+    /// The clusters to check because of replayed commands. Those commands are already in the history, so these checks add no
+    /// entries.
     replayed: BTreeSet<ClusterId>,
     fresh: BTreeSet<ClusterId>,
-    /// The revision of the latest command that needs a standing check.
+    /// The revision of the latest command that may have changed whether a cluster is withdrawn.
     latest: Revision,
-    /// Whether notes of commands were dropped, so that the standing of every cluster must be recomputed.
+    /// Whether some commands' changes were dropped from the history queue, so that every cluster must be checked for whether
+    /// it is withdrawn.
     lost: bool,
 }
 
@@ -104,7 +107,7 @@ impl EndpointAggregate {
 }
 
 impl HistoryLedger {
-    /// Continues from the stored watermark.
+    /// Continues from the stored watermark, the revision up to which the history is already written.
     pub(super) fn new(server: ServerId, written: Option<HistoryWatermark>) -> Self {
         HistoryLedger {
             server,
@@ -119,7 +122,7 @@ impl HistoryLedger {
         }
     }
 
-    /// Turns the notes drained from the state machine's queue into history entries.
+    /// Turns notes (the changes that each applied command made) from the state machine's queue into history entries.
     pub(super) fn take(&mut self, drained: DrainedNotes) {
         if let Some(state) = &drained.begun {
             self.begin(state);
@@ -152,7 +155,7 @@ impl HistoryLedger {
             true => "this server was so far behind that it was sent the whole state",
         };
         match self.reached {
-            // Record a gap only if the watermark is of a non-empty state.
+            // Record a gap in the history only if it was last written for a non-empty state (generation above 0).
             Some(reached) if reached.revision.generation > 0 => self.gap(revision, at, why),
             _ => self.reached = Some(HistoryWatermark { revision, at, complete_since: at }),
         }
@@ -213,7 +216,7 @@ impl HistoryLedger {
         }
     }
 
-    /// Records a gap up to revision `to`.
+    /// Adds a history entry that says that the changes up to revision `to` are missing.
     fn gap(&mut self, to: Revision, at: Millis, why: &str) {
         let Some(reached) = self.reached.filter(|reached| reached.revision < to) else { return };
         self.reached = Some(HistoryWatermark { revision: to, at, complete_since: at });
@@ -234,10 +237,12 @@ impl HistoryLedger {
         });
     }
 
-    /// Advances the watermark to `state`. The notes of all commands up to that state must have been processed.
+    /// Marks the history as recorded up to the revision of `state`. The changes of all commands up to that state must have
+    /// been processed.
     pub(super) fn advance_to(&mut self, state: &State) {
         let (revision, at) = (state.meta.revision, state.meta.now);
-        // If the processed notes are newer than `state`, postpone the standing checks until the next state.
+        // If a command newer than `state` was already processed, wait for the next state before checking which clusters are
+        // withdrawn.
         if self.pending_standings.latest <= revision {
             let PendingStandingChecks { mut replayed, fresh, lost, .. } =
                 std::mem::take(&mut self.pending_standings);
@@ -260,7 +265,8 @@ impl HistoryLedger {
         self.sums.len().max(self.outage_entries.len())
     }
 
-    /// The entries to write now and their watermark. Includes the aggregates if `flush_aggregates` is set.
+    /// Returns the history entries to write now, and the watermark (the revision up to which the history is then written).
+    /// Includes the aggregated endpoint changes if `flush_aggregates` is set.
     pub(super) fn lines(
         &mut self,
         flush_aggregates: bool,
@@ -278,7 +284,8 @@ impl HistoryLedger {
         Some((std::mem::take(&mut self.ready), mark))
     }
 
-    /// The watermark, which stops before the oldest pending aggregate.
+    /// The watermark: the revision up to which the history is recorded. It stops before the oldest aggregated endpoint
+    /// change that is not written yet.
     fn mark(&self) -> Option<HistoryWatermark> {
         let mark = self.reached?;
         let waits = self.sums.values().map(|sum| sum.first).min();

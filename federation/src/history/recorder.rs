@@ -24,7 +24,7 @@ pub(super) struct HistoryWriter {
     server: ServerId,
     history: ChangeHistory,
     open: Option<(HistorySegments, HistoryLedger)>,
-    /// The note queue of the current state machine.
+    /// The queue in which the current state machine reports the changes of applied commands.
     notes: Option<Arc<NoteQueue>>,
     last_flush: Instant,
     /// The entries of a failed write.
@@ -40,7 +40,7 @@ impl HistoryWriter {
         HistoryWriter { server, history, open, notes, last_flush: Instant::now(), unwritten, last_failure }
     }
 
-    /// Writes the changes since the last round. Writes nothing while the server's disk is full.
+    /// Writes the changes since the last call to the history files. Writes nothing while the server's disk is full.
     pub(super) fn round(&mut self, machine: &FederationMachine, has_disk_space: bool, is_last: bool) {
         let is_early = self.last_failure.is_some_and(|at| at.elapsed() < WRITE_RETRY_DELAY) && !is_last;
         if is_early || !has_disk_space {

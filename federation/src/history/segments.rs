@@ -42,7 +42,7 @@ const MAX_AGGREGATE_DELAY_MS: u64 = 2 * 60_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct HistorySegment {
     number: u64,
-    /// The log time at which the file was started. 0 if unreadable.
+    /// The replicated log's timestamp when this history file was started. 0 if unreadable.
     begun: Millis,
     bytes: u64,
 }
@@ -71,7 +71,7 @@ impl HistorySegment {
 }
 
 impl HistorySegments {
-    /// Opens the files and returns their watermark.
+    /// Opens the history files and returns their watermark, the revision up to which they are written.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or read.
@@ -97,7 +97,8 @@ impl HistorySegments {
         Ok((segments, mark))
     }
 
-    /// Scans the files for their start times and the watermark, and truncates a damaged tail.
+    /// Scans the history files for their start times and the last recorded revision (the watermark), and truncates a damaged
+    /// tail.
     fn recover(&mut self) -> io::Result<Option<HistoryWatermark>> {
         let (mut mark, count) = (None, self.all.len());
         // The index of the first file after the last damaged one.
@@ -153,7 +154,7 @@ impl HistorySegments {
         }))
     }
 
-    /// Appends entries and their watermark, all or nothing.
+    /// Appends history entries and their watermark (the revision that they reach), all or nothing.
     ///
     /// # Errors
     /// Fails if the write fails.

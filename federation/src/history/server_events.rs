@@ -10,7 +10,8 @@ use sealane_core::diagnostics::history::Kind;
 use sealane_core::time::{Millis, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many recent observations a server keeps in memory. Older ones are only in its files.
+/// How many recent server events (starts, losses, elections) a server keeps in memory. Older ones are only in its history
+/// files.
 pub(super) const MAX_CACHED_OBSERVATIONS: usize = 1_000;
 /// The deduplication window: all running servers notice the same server event within this time.
 const DEDUP_WINDOW_MS: u64 = 60_000;
@@ -26,13 +27,13 @@ impl HistoryLogEntry {
     }
 }
 
-/// Starts a query earlier by the dedup window, so that an event seen by one server before `since` and by another after it is
-/// omitted.
+/// Moves a history query's start earlier by the deduplication window. A server event that one server saw before `since` and
+/// another saw after it is then recognized as a duplicate, and omitted.
 pub(crate) fn widened(query: &HistoryQuery) -> HistoryQuery {
     HistoryQuery { since: Millis(query.since.0.saturating_sub(DEDUP_WINDOW_MS)), ..query.clone() }
 }
 
-/// Merges one server's history with the observations of all servers.
+/// Merges one server's history with the server events (starts, losses, elections) that all servers observed.
 pub(crate) fn merge(
     memory: HistoryPage,
     observations: Vec<HistoryLogEntry>,
@@ -48,7 +49,7 @@ pub(crate) fn merge(
     HistoryPage { entries, more: memory.more || surplus > 0, ..memory }
 }
 
-/// Keeps the earliest observation of each event.
+/// Deduplicates server events that several servers observed, keeping the earliest entry of each.
 fn deduplicate(mut observations: Vec<HistoryLogEntry>) -> Vec<HistoryLogEntry> {
     observations.sort_by(|one, other| (one.at, &one.by, &one.code).cmp(&(other.at, &other.by, &other.code)));
     observations.dedup();

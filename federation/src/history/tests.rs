@@ -57,7 +57,8 @@ fn mark(n: u64) -> HistoryWatermark {
     HistoryWatermark { revision: at(1, n), at: Millis(1_000 + n), complete_since: Millis(1_001) }
 }
 
-/// Feeds all of a machine's notes to a ledger, and returns the entries and the watermark.
+/// Feeds all of a state machine's queued changes to a `HistoryLedger`. Returns the history entries and the watermark (the
+/// revision that they reach).
 fn ledger_output(
     ledger: &mut HistoryLedger,
     machine: &FederationMachine,
@@ -117,7 +118,8 @@ fn dropped_notes_are_counted() {
         Action::Found { federation: FederationId([1; 16]), trust_domain, limits: CatalogLimits::default() };
     let command = Command { min_version: 1, at: Millis(1), principal: None, action };
     before.meta.revision = at(1, 0);
-    // Each command has one change, and counts as two towards the note queue's limit.
+    // Each command makes one change, and so counts as two towards the history queue's limit: one for the command and one for
+    // the change.
     for index in 1..=20_000 {
         after.meta.revision = at(1, index);
         notes.note(&before, &command, &after, &sealane_core::apply::events::StateEvents::default());
@@ -205,7 +207,7 @@ fn a_damaged_end_is_cut_off_and_the_rest_stays() {
     drop(written(directory.path(), 1..=3));
     let file = fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path();
     let bytes = fs::read(&file).unwrap();
-    // Truncate the file in the middle of the last watermark.
+    // Truncate the history file in the middle of its last line, the watermark that records the revision reached.
     fs::write(&file, &bytes[..bytes.len() - 5]).unwrap();
     let (mut segments, last_mark) = HistorySegments::open(directory.path()).unwrap();
     assert_eq!(last_mark, Some(mark(2)));

@@ -140,7 +140,8 @@ fn expiry_text(end: Millis, now: Millis, left: Duration) -> Option<String> {
     }
 }
 
-/// Warns about an agent's certificate. `added` means that the cluster rejoins with tokens of its issuer.
+/// Warns about an agent's expiring or expired certificate. `added` means that the cluster can rejoin with a token from its
+/// own OIDC issuer.
 fn agent_warning(
     name: &ClusterName,
     (end, now, late): (Millis, Millis, Duration),

@@ -71,7 +71,8 @@ enum JwksCacheAction {
 }
 
 impl JwksCacheEntry {
-    /// Decides the next action. `has_key` checks whether a key set contains the token's key.
+    /// Decides whether to use the cached keys, wait for a running fetch, start a fetch or give up. `has_key` checks whether
+    /// a key set contains the token's key.
     fn step(&self, has_key: impl Fn(&[IssuerKey]) -> bool, now: Instant) -> JwksCacheAction {
         let within = |at: Instant, span| now.saturating_duration_since(at) < span;
         let cached = self.keys.as_ref();

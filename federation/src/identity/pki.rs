@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// How long the root of a federation is valid.
 pub const ROOT_CERT_TTL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// How long a server's issuer is valid.
+/// How long a server's issuer certificate (its intermediate CA) is valid.
 pub const ISSUER_CERT_TTL: Duration = Duration::from_secs(5 * 365 * 24 * 3600);
 /// The maximum lifetime of agent and server certificates. They are renewed after half of it.
 pub const MEMBER_CERT_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -70,7 +70,7 @@ pub enum PkiError {
     /// This server's own certificate is invalid.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The issuer was not signed by the root in the same directory.
+    /// The server's issuer certificate (its intermediate CA) was not signed by the root certificate in the same directory.
     #[error(
         "the issuer's certificate in {dir} was not signed by the root certificate in the same directory",
         dir = .0.display()

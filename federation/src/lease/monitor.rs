@@ -88,7 +88,7 @@ struct LeaseManagerState {
     /// Heartbeats and applied revisions to relay to the leader.
     pending_heartbeats: BTreeMap<ClusterId, SessionId>,
     pending_applied: BTreeSet<ClusterId>,
-    /// The raft term for whose leader all agent reports have been queued.
+    /// The raft term in which this follower last queued all agents' applied revisions for relaying to the leader.
     term: u64,
     ticks: u32,
     /// On the leader: when each server last reported, and the command version it supports.
@@ -197,7 +197,8 @@ impl LeaseManager {
             .map(|(last_seen, _)| *last_seen)
     }
 
-    /// On the leader: the highest command version that all these servers reported. 0 if one has not reported.
+    /// On the leader: the highest command version that all the given servers support, according to their reports. 0 if one
+    /// has not reported.
     pub(crate) fn common_command_version(&self, servers: impl Iterator<Item = ServerId>) -> u32 {
         let tracker = self.lock_state();
         servers
@@ -256,7 +257,8 @@ impl LeaseManager {
         for applied in beat.applied.into_iter().filter(|a| member(a.cluster)) {
             let cluster = ClusterId(applied.cluster);
             let Some(revision) = applied.revision.and_then(|r| Revision::from_wire(r).ok()) else { continue };
-            // An older server sends no age, and relays each report once on receipt.
+            // An older server does not send the age of an agent's report. It relays each report once on receipt, so assume
+            // an age of zero.
             let reported_at = instant.checked_sub(Duration::from_millis(applied.age_ms.unwrap_or(0)));
             let (version, applied) = (applied.version, Some((revision, applied.error)));
             let contact_report =
@@ -309,7 +311,8 @@ impl LeaseManager {
         }
     }
 
-    /// Runs one tick. The leader proposes lease actions; a follower returns its batch for the leader.
+    /// Runs one tick of the lease loop. The leader proposes lease changes; a follower returns the batch of heartbeats to
+    /// relay to the leader.
     fn tick(&self, report_in_flight: bool) -> Option<(ServerId, pb::BeatRequest)> {
         let status = self.0.parts.replica.status().borrow().clone();
         let state = self.0.parts.replica.state();
@@ -370,7 +373,7 @@ impl LeaseManager {
         match answer {
             Ok(Ok(reply)) => {
                 let reply = reply.into_inner();
-                // An older leader sends no agreed time.
+                // A leader of an older version does not send the servers' agreed time, so fall back to the local clock.
                 let time = reply.now_ms.map_or_else(clock::now, Millis);
                 self.0.parts.writer.clock().set_agreed_time(time);
                 tracker.apply_leader_reply(reply);

@@ -56,14 +56,14 @@ pub struct ViewChannel {
 }
 
 impl ViewChannel {
-    /// Creates an empty channel at a revision.
+    /// Creates an empty change log for a view, starting at a revision.
     #[must_use]
     pub fn new(at: Revision) -> Self {
         let (slots, order, tombstones) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         ViewChannel { slots, order, tombstones, floor: at, head: at }
     }
 
-    /// The revision up to which the channel is complete.
+    /// The revision up to which this change log has all of the view's changes.
     #[must_use]
     pub fn head(&self) -> Revision {
         self.head
@@ -74,7 +74,7 @@ impl ViewChannel {
         self.slots.iter().filter(|(_, slot)| slot.value.is_some()).map(|(key, _)| key)
     }
 
-    /// Marks the channel as complete up to this revision.
+    /// Records that this change log has all of the view's changes up to this revision.
     pub fn advance(&mut self, to: Revision) {
         self.head = self.head.max(to);
     }
@@ -145,7 +145,7 @@ pub enum ResumeError {
     },
 }
 
-/// One watcher's position in a channel.
+/// One watcher's position in a view's change log.
 #[derive(Debug)]
 pub struct ViewCursor {
     sent: ChangePosition,
@@ -263,7 +263,7 @@ impl ViewCursor {
                     bytes += value.bytes.len();
                     delta.upserts.push(value.bytes.clone());
                 }
-                // In a full sync, `deletes` already has the deletions that the watcher needs.
+                // Skip tombstones during a full sync: `deletes` already lists the items that the watcher must delete.
                 None if self.held.is_some() => {}
                 None => delta.deletes.push(key.to_wire()),
             }

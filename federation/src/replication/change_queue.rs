@@ -37,10 +37,10 @@ pub(crate) struct CommandNote {
     pub(crate) changes: CommandChanges,
 }
 
-/// Commands whose notes were dropped.
+/// Commands that are missing from the change history, because their changes could not be queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DroppedNotes {
-    /// The number of commands.
+    /// The number of commands whose changes were dropped.
     pub(crate) commands: u64,
     /// The revision after the last dropped command.
     pub(crate) to: Revision,
@@ -48,14 +48,14 @@ pub(crate) struct DroppedNotes {
     pub(crate) at: Millis,
 }
 
-/// The notes since the last drain.
+/// The notes (the changes that each applied command made) queued for the history since the last drain.
 #[derive(Debug, Default)]
 pub(crate) struct DrainedNotes {
     /// The state machine's initial state. Only the first drain returns it.
     pub(crate) begun: Option<State>,
-    /// The notes, in order.
+    /// The changes of each applied command, in order.
     pub(crate) notes: Vec<CommandNote>,
-    /// The commands after these notes that were dropped.
+    /// The commands after those in `notes` whose changes were dropped instead of queued.
     pub(crate) missed: Option<DroppedNotes>,
 }
 
@@ -88,8 +88,8 @@ impl NoteQueue {
                 queue.weight += 1 + changes.changes.len() + changes.endpoints.len();
                 queue.notes.push_back(CommandNote { revision, at, changes });
             }
-            // After one note is dropped, drop all notes until the next drain, so that the history has one gap instead of
-            // many.
+            // After one command's changes are dropped, drop all later ones until the queue is drained, so that the history
+            // has one gap instead of many.
             None => {
                 let commands = queue.missed.map_or(0, |missed| missed.commands) + 1;
                 queue.missed = Some(DroppedNotes { commands, to: revision, at });

@@ -138,7 +138,8 @@ async fn exchange(
                 let (Some(first), Some(permit)) = (first, permit.take()) else { return Ok(()) };
                 permit.send(pb::ForwardBatch { commands: sent.batch(first, commands) });
             }
-            // Writers that timed out free their slots even if no reply comes.
+            // Wake periodically, so that commands whose writers timed out stop counting towards the in-flight limit even if
+            // the leader never replies.
             _ = poll.tick(), if !sent.has_capacity() => {}
         }
     }

@@ -158,7 +158,7 @@ impl CommandWriter {
         command(self.clock.agreed_now().ok_or(WriteError::NoLeader)?, principal, action)
     }
 
-    /// Returns the revision of a log index in this server's generation.
+    /// Builds a revision from a raft log index and the revision generation of this server's state.
     #[must_use]
     pub fn revision(&self, index: u64) -> Revision {
         let generation = self.replica.0.state().1.revision().generation;

@@ -36,13 +36,13 @@ use tonic::Status;
 
 /// Timeout for a cluster's complete response to a diagnostic query. The agent's own timeout is shorter.
 const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(45);
-/// The program name that selects the logs of the agent and all its proxies.
+/// The wildcard in a log query that selects the logs of the agent and all its proxies.
 const ALL_PROGRAMS: &str = "*";
 /// Maximum number of proxies on other agent replicas whose logs are requested.
 const MAX_EXTRA_PROXY_LOGS: usize = 48;
 /// The number of response parts buffered for a slow client.
 const RESPONSE_BUFFER_PARTS: usize = 4;
-/// Points the sender of an invalid query to the valid kinds.
+/// The hint in the error for an invalid diagnostic query. It points to the OpenAPI document, which lists the valid kinds.
 const OPENAPI_HINT: &str = "see /api/v1/openapi.json";
 
 /// Sends a diagnostic query to a cluster: test a call from one of its proxies, or read logs. The response has one JSON

@@ -55,7 +55,7 @@ pub(super) async fn clusters(
             (fits && state.clusters.contains_key(id)).then(|| name.clone())
         };
         let part = page.select(state.by_name.iter().filter_map(listed));
-        // A cluster that was added but has not joined has no standing, so a standing filter excludes it.
+        // A cluster that was added but has not joined has no status (standing) yet, so any filter by standing excludes it.
         let is_added = |name: &ClusterName| {
             let fits = standings.is_all() || part.keys.binary_search(name).is_ok();
             fits && part.spans(name) && names.admits(|| name.clone())

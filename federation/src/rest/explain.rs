@@ -272,7 +272,8 @@ fn decisions(report: &ServiceReport) -> Vec<api::Decision> {
     report.decisions.iter().map(|d| decision(d, report, served, &gateways)).collect()
 }
 
-/// Converts a decision for the API. `gateways` has the client access of the gateways in use, by cluster.
+/// Converts the routing decision about one endpoint or gateway to its API form. `gateways` says, by cluster, which clients
+/// can reach the gateways in use.
 fn decision(
     decision: &TargetDecision,
     report: &ServiceReport,
@@ -354,8 +355,8 @@ fn is_unreached(access: Option<ClientAccess>, front: ImportDataplane) -> bool {
     matches!(access.and_then(|access| access.gap(front)), Some((ClientGroup::All, _)))
 }
 
-/// Whether clients with and without a sidecar can each reach a ready candidate. Clients that can do not use draining
-/// candidates.
+/// Whether clients with a sidecar, and clients without one, can reach a ready endpoint or gateway. Clients that can reach
+/// one do not use draining ones.
 #[derive(Debug, Clone, Copy)]
 struct ReadyAccess {
     with_sidecar: bool,
@@ -402,7 +403,8 @@ fn why_drained(
     Ok(format!("{what}, but no ready endpoint is left{clients}; {route}{}", access_gap_suffix(access, front)))
 }
 
-/// A suffix naming the clients that cannot reach a chosen candidate.
+/// The end of an explanation that names the clients that cannot reach a chosen endpoint or gateway, and why. Empty if all
+/// clients can.
 fn access_gap_suffix(access: Option<ClientAccess>, front: ImportDataplane) -> String {
     let gap = access.and_then(|access| access.gap(front));
     gap.map_or_else(String::new, |(clients, why)| {
@@ -466,7 +468,7 @@ mod tests {
         }
     }
 
-    /// An endpoint behind a gateway of its cluster, and that gateway.
+    /// Builds two routing decisions for a cluster: one for an endpoint behind a gateway, and one for that gateway.
     fn behind(
         cluster: &str,
         draining: bool,

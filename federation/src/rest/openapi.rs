@@ -21,7 +21,7 @@ const RESPONSE_EXAMPLES: &str = include_str!("openapi/examples.json");
 /// The query parameter that selects read consistency.
 #[derive(Debug, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[allow(dead_code)] // documented here, parsed by `ReadContext`
+#[allow(dead_code)] // This struct only documents the query parameter for OpenAPI; `ReadContext` parses it.
 pub(super) struct ConsistentParam {
     /// Confirm with the leader first, so that the response includes every write acknowledged before the request.
     consistent: Option<bool>,
@@ -103,7 +103,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Generated clients name their classes by tag, and a route's default tag is the name of its module.
+    /// The OpenAPI tags must not change, because generated clients name their classes by tag. A route's default tag is the
+    /// name of its Rust module, so renaming a module would change it.
     #[test]
     fn tags_keep_their_released_names() {
         let paths = document().paths.paths;

@@ -1,4 +1,5 @@
-//! `/problems`: the federation's current problems, from the state and all servers' observations.
+//! `/problems`: the federation's current problems, from the replicated state and the agent summaries and health reports of
+//! all servers.
 //!
 //! [`sealane_core::diagnostics::problem`] decides what is a problem. This module gathers its input and tracks when each
 //! problem began.
@@ -43,7 +44,7 @@ pub(crate) async fn all(
     problems_with_input(serving, administrator).await.0
 }
 
-/// The current problems, with the observations they came from.
+/// The current problems, with the agent summaries and server health reports that they were derived from.
 pub(super) async fn problems_with_input(
     serving: &ServerContext,
     administrator: Option<AdminCertificateInfo>,
@@ -99,7 +100,7 @@ fn diagnose(serving: &ServerContext, collected: &CollectedObservations) -> Vec<P
     problems
 }
 
-/// The problem with the caller's own certificate, shown only to that caller.
+/// The problem, if any, with the calling administrator's own certificate. It is shown only to that administrator.
 fn admin_certificate_problem(
     serving: &ServerContext,
     collected: &CollectedObservations,
@@ -143,8 +144,8 @@ pub(crate) async fn diagnosis_loop(serving: ServerContext) {
     loop {
         ticks.tick().await;
         let (problems, collected) = problems_with_input(&serving, None).await;
-        // Record other servers' losses only once the time is agreed. A server that has never seen a leader has no agreed
-        // time, and cannot tell whether it is the one that is cut off.
+        // Record unresponsive servers as lost in the history only once the servers have agreed on the time. A server that
+        // has never seen a leader has no agreed time, and cannot tell whether it is the one that is cut off.
         if serving.writer.clock().is_agreed() {
             serving.observe(server_health.record_poll(&collected.servers, &collected.unresponsive));
         }

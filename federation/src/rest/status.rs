@@ -183,7 +183,7 @@ fn not_live(standings: &BTreeMap<&'static str, Vec<String>>) -> Vec<String> {
         .collect()
 }
 
-/// Why a cluster has a standing that is not live, and what to do.
+/// Explains a cluster status other than live (joining, suspect or withdrawn), and what to do about it.
 fn cause(standing: &str) -> &'static str {
     match standing {
         "joining" => "joined, but no agent has opened a session yet: start the agent",
@@ -249,7 +249,7 @@ fn clock_warnings(me: ServerId, servers: &BTreeMap<ServerId, problem::ServerObse
     servers.iter().filter_map(clock).collect()
 }
 
-/// Warns if the only server's clock was set back, or was ahead earlier.
+/// Warns if the last change is dated ahead of the only server's clock: the clock was set back, or ran ahead earlier.
 fn clock_rollback_warning(reading: &ReadContext) -> Option<String> {
     let ahead = reading.state.meta.now.since(clock::now());
     (reading.raft.voters.len() == 1 && ahead > CLOCK_SKEW_WINDOW_MS).then(|| {

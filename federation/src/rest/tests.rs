@@ -1,5 +1,5 @@
-//! Tests of the OpenAPI document and of cluster standings. The whole-server tests validate real responses against the
-//! document.
+//! Tests of the OpenAPI document and of the cluster status (standing) that the API shows. The whole-server tests validate
+//! real responses against the document.
 
 use super::*;
 use sealane_core::compute::liveness::Liveness;
@@ -44,7 +44,7 @@ fn document_has_security_schemes() {
     assert_eq!(schemes["mutualTLS"]["type"], "mutualTLS");
     assert_eq!(schemes["bearer"]["scheme"], "bearer");
     assert_eq!(document["security"], serde_json::json!([{"mutualTLS": []}, {"bearer": []}]));
-    // Probes need no authentication.
+    // The liveness probe needs no authentication.
     assert_eq!(document["paths"]["/livez"]["get"]["security"], serde_json::json!([{}]));
 }
 

@@ -111,7 +111,7 @@ mod tests {
         let [warning] = &warned("/api/v1/services?namespce=bank&cluster=west")[..] else { panic!() };
         assert!(warning.starts_with("299 - \"the parameter namespce was ignored"), "{warning}");
         assert!(warning.contains(" cluster, consistent, continue, "), "{warning}");
-        // The route of one service has other parameters than the list.
+        // `namespace` is a parameter of the service list, but is unknown to the route for a single service.
         assert_eq!(warned("/services/shop/cart?namespace=bank").len(), 1);
         assert_eq!(warned("/nowhere?x=1"), Vec::<String>::new());
     }

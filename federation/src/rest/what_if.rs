@@ -98,7 +98,7 @@ impl WhatIfRequest {
         self.down.is_empty() && self.facts.is_empty() && self.objects.values().all(WhatIfObjects::is_empty)
     }
 
-    /// Applies the assumptions and compares the result with the real state.
+    /// Applies the what-if assumptions to a simulated state, and compares the result with the real state.
     fn compare(&self, state: &State) -> Result<WhatIfDiff, ApiErrorResponse> {
         let mut what_if = WhatIfState::new(state);
         for (cluster, fact) in &self.facts {

@@ -38,7 +38,8 @@ pub fn is_member_server(state: &State, id: ServerId) -> bool {
     let admitted = |scope: &TokenScope| *scope == TokenScope::Server { id };
     !state.is_founded()
         || state.servers.contains_key(&id)
-        // A server with a certificate has used its token, though a lagging state may not show that yet.
+        // Accept a server that has a join token: its certificate proves that it used the token, though a lagging state may
+        // not show that yet.
         || state.tokens.values().any(|t| admitted(&t.scope))
         // A lagging server does not know the newest members yet. Ids are never reused.
         || id.0 >= state.meta.next_server

@@ -29,12 +29,14 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum attempts to replay a checkpoint's revocations. A replay can lose a race with that of another agent's checkpoint,
 /// and is then retried.
 const MAX_REPLAY_ATTEMPTS: usize = 3;
-/// The lifetime of the token that a replayed readmission consumes. Its secret is never known to anyone.
+/// The lifetime of the join token that is used to replay a cluster's readmission after a restore. Its secret is never known
+/// to anyone.
 const REPLAY_TOKEN_TTL_MS: u64 = 600_000;
-/// The administrator's name under which the history shows replayed commands.
+/// The administrator name under which the history shows revocations that were replayed after a restore.
 const REPLAY_ADMIN: &str = "restore";
 
-/// The signed checkpoint of the current state, shared by all streams.
+/// Caches the signed membership checkpoint (the member list that agents store in case of a restore), shared by all agent
+/// streams.
 #[derive(Debug, Clone, Default)]
 pub(super) struct CheckpointCache(Arc<Mutex<Option<CacheEntry>>>);
 
@@ -47,7 +49,7 @@ struct CacheEntry {
 }
 
 impl CheckpointCache {
-    /// Returns the current signed checkpoint. Signs a new one only if the membership changed.
+    /// Returns the current signed membership checkpoint. Signs a new one only if the membership changed.
     fn current(&self, serving: &ServerContext) -> Option<Arc<pb::SignedCheckpoint>> {
         let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let machine = serving.replica.state();
@@ -76,7 +78,7 @@ fn sign(serving: &ServerContext, state: &State) -> Option<Arc<pb::SignedCheckpoi
     Some(Arc::new(pb::SignedCheckpoint { checkpoint: statement, signature, chain }))
 }
 
-/// Tracks which checkpoint one stream has sent.
+/// Tracks which membership checkpoint one stream has sent to its agent.
 pub(super) struct CheckpointSender {
     /// The shared checkpoint cache; `None` if the agent does not support checkpoints.
     cache: Option<CheckpointCache>,
@@ -92,7 +94,7 @@ impl CheckpointSender {
         self.unsent(serving).is_some()
     }
 
-    /// Returns the current checkpoint, unless this stream has already sent it.
+    /// Returns the current membership checkpoint, unless this stream has already sent it.
     pub(super) fn take_new(&mut self, serving: &ServerContext) -> Option<pb::SignedCheckpoint> {
         let unsent = self.unsent(serving)?;
         Some(pb::SignedCheckpoint::clone(self.sent.insert(unsent)))
@@ -105,7 +107,8 @@ impl CheckpointSender {
 }
 
 impl ServerContext {
-    /// Whether the agent stores checkpoints, and its view is from before a restore or a recovery.
+    /// Whether to ask the agent for its stored membership checkpoint: the agent supports checkpoints, and its view is from
+    /// before a restore or a recovery.
     pub(super) fn wants_checkpoint(&self, subscribe: &pb::Subscribe) -> bool {
         let revision = subscribe.resume.as_ref().and_then(|token| token.revision);
         subscribe.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, hello::FEATURE_CHECKPOINTS))
@@ -113,7 +116,8 @@ impl ServerContext {
                 .is_some_and(|revision| revision.generation < self.replica.state().1.revision().generation)
     }
 
-    /// Reads the agent's checkpoint, and applies the revocations that the state lacks.
+    /// Reads the membership checkpoint (signed member list) that the agent stored, and applies the revocations that the
+    /// restored state lacks.
     pub(super) async fn replay_revocations(
         &self,
         agent: &AuthenticatedAgent,
@@ -198,8 +202,8 @@ impl ServerContext {
                 let expires = self.writer.clock().now().plus(REPLAY_TOKEN_TTL_MS);
                 self.write_as_admin(AdminAction::CreateToken { hash, scope, expires }).await?;
                 let former = PreviousKey { cluster, generation: generation.saturating_sub(1) };
-                // Record a random key hash that matches no real key. Otherwise the holder of the revoked key could retry its
-                // join token and get a new certificate.
+                // Record a random key hash that matches no real key. Otherwise the holder of the revoked agent key could
+                // retry its join token and get a new certificate.
                 self.writer.write(None, Action::Readmit { token: hash, former, key: hash, not_after }).await?
             }
         };
@@ -214,7 +218,8 @@ impl ServerContext {
     }
 }
 
-/// Reads until the checkpoint report. Other messages are skipped, because the agent repeats them once it has a view.
+/// Reads until the agent returns its stored membership checkpoint. Other messages are skipped, because the agent repeats
+/// them once it has a view.
 async fn read_report(requests: &mut Streaming<pb::WatchRequest>) -> Result<pb::CheckpointReport, Status> {
     loop {
         let request =

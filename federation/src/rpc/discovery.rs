@@ -201,11 +201,11 @@ impl WatchStreamHandler {
                         permit.send(self.reply(ask));
                         continue;
                     }
-                    // Send the checkpoint before the delta, so that the agent stores both together.
+                    // Send the membership checkpoint before the view delta, so that the agent stores both together.
                     if let Some(checkpoint) = checkpoints.take_new(&self.serving) {
                         permit.send(self.reply(Kind::Checkpoint(checkpoint)));
-                        // Bring the next progress message forward: if no delta follows, that message makes the agent store
-                        // the checkpoint.
+                        // Send the next progress message early: if no view delta follows, that message makes the agent store
+                        // the membership checkpoint.
                         ticks = TICKS_PER_GLOBAL_PROGRESS - 1;
                         continue;
                     }
@@ -385,7 +385,7 @@ impl WatchStreamHandler {
     }
 }
 
-/// The revision that this message completes, if it is the last delta of a series.
+/// The view revision that the agent reaches with this message, if it is the last delta of an update.
 fn completed_revision(kind: &Kind) -> Option<Revision> {
     match kind {
         Kind::Delta(delta) if !delta.more => Revision::from_wire(delta.revision?).ok(),

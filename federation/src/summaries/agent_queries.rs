@@ -35,7 +35,7 @@ pub enum AgentQueryError {
     NoAgent,
 }
 
-/// The size of a response so far.
+/// The parts and bytes received so far of an agent's response to a diagnostic query, counted against the size limits.
 #[derive(Debug, Default)]
 pub(super) struct ResponseBudget {
     parts: usize,
@@ -60,7 +60,7 @@ impl ResponseBudget {
 #[derive(Debug)]
 struct OpenQuery {
     to: AgentConnectionKey,
-    /// The number that the caller gave the query. It is restored in each response part.
+    /// The number that the caller gave the diagnostic query. Each response part is returned to the caller with this number.
     number: u64,
     bounds: ResponseBudget,
     parts: mpsc::Sender<QueryResponsePart>,

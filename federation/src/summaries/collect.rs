@@ -28,10 +28,10 @@ use tonic::{Code, Status};
 /// Maximum summaries accepted from one server: 2,000 clusters with the maximum number of replicas.
 const MAX_SUMMARIES_PER_SERVER: usize = 16_000;
 
-/// The result of one collection, with its sources.
+/// The agent summaries and health reports collected from all servers, and which server supplied each summary.
 #[derive(Debug, Default)]
 pub(super) struct CollectionResult {
-    /// The merged observations.
+    /// The agent summaries and server health reports of all servers, merged.
     pub(super) collected: Arc<CollectedObservations>,
     /// For each cluster, the servers connected to its agent, with the summary received there.
     pub(super) holders: BTreeMap<ClusterId, Vec<(ServerId, Arc<ClusterHealthSummary>)>>,
@@ -39,7 +39,7 @@ pub(super) struct CollectionResult {
     cached: BTreeMap<ServerId, PeerSummaryCache>,
 }
 
-/// One server's reply to a collect request.
+/// One server's reply to a collect request, which asks for its health report and agent summaries.
 #[derive(Debug, Default)]
 struct ServerCollectReply {
     ended: CollectStatus,
@@ -51,7 +51,7 @@ struct ServerCollectReply {
     time: Option<Millis>,
     /// The summaries cached from the same peer server's earlier replies.
     before: PeerSummaryCache,
-    /// The summaries that this reply confirmed as current.
+    /// The agent summaries that the peer server's reply confirmed as current.
     known: PeerSummaryCache,
 }
 
@@ -67,8 +67,8 @@ enum CollectStatus {
     Unresponsive,
 }
 
-/// When a server last responded. Silence counts from the first miss, because one late reply does not mean that the server is
-/// gone.
+/// When a server last responded, or when it first failed to. Its silence counts from that first failure, because one late
+/// reply does not mean that the server is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LastResponse {
     at: Instant,
@@ -76,7 +76,8 @@ pub(super) struct LastResponse {
 }
 
 impl LastResponse {
-    /// Updates the record after a collect request, which the server answered if `is_alive` is set.
+    /// Updates a server's last response time after a request for its summaries and health. `is_alive` says whether it
+    /// answered.
     fn next(before: Option<LastResponse>, is_alive: bool, now: Instant) -> LastResponse {
         match before {
             Some(before) if before.missed && !is_alive => before,
@@ -363,7 +364,8 @@ fn age(at: Instant, now: Instant) -> u64 {
     clock::millis(now.saturating_duration_since(at))
 }
 
-/// Builds the observation of one cluster.
+/// Combines what is known about a cluster outside the replicated state: its agent's last heartbeat, applied revision, error
+/// and summary.
 fn cluster_observation(
     contact: Option<&LastAgentContact>,
     piece: Option<ReplicaSummary>,

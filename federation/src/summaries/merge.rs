@@ -93,7 +93,8 @@ impl SummaryMerger {
         };
         for proxy in summary.proxies.iter().filter(counts) {
             let disconnected_ms = proxy.disconnected_ms.map(|ms| ms.saturating_add(earlier));
-            // A connected entry wins over a disconnected one, and a recent disconnect over an older one.
+            // If several agent replicas report the same proxy, prefer a connected entry to a disconnected one, and a recent
+            // disconnect to an older one.
             if self.proxies.get(&proxy.pod).is_none_or(|existing| disconnected_ms < existing.disconnected_ms)
             {
                 self.proxies.insert(proxy.pod.clone(), ProxySummary { disconnected_ms, ..proxy.clone() });

@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub(super) struct PeerSummaryCache(BTreeMap<AgentConnectionKey, (u64, Arc<ClusterHealthSummary>)>);
 
 impl PeerSummaryCache {
-    /// The summaries that the peer need not resend.
+    /// Lists the cached agent summaries, so that the peer server need not resend them.
     pub(super) fn holds(&self) -> Vec<pb::Holding> {
         let holding = |(key, (number, _)): (&AgentConnectionKey, &(u64, _))| pb::Holding {
             cluster: key.0.0,
@@ -31,15 +31,15 @@ impl PeerSummaryCache {
         (*cached_number == number).then(|| summary.clone())
     }
 
-    /// Caches a summary. Older servers send no number, so theirs are not cached.
+    /// Caches an agent summary. Servers of older versions send no sequence number, so their summaries are not cached.
     pub(super) fn put(&mut self, key: AgentConnectionKey, number: u64, summary: Arc<ClusterHealthSummary>) {
         if number > 0 {
             self.0.insert(key, (number, summary));
         }
     }
 
-    /// Adds the entries of the previous cache after an incomplete reply, so that the peer need not resend them and its next
-    /// reply gets further.
+    /// After an incomplete reply from a peer server, keeps the summaries cached earlier. The peer then need not resend them,
+    /// and its next reply can deliver more of the rest.
     pub(super) fn with(mut self, before: PeerSummaryCache, max: usize) -> PeerSummaryCache {
         let free = max.saturating_sub(self.0.len());
         for (key, cached) in before.0.into_iter().take(free) {

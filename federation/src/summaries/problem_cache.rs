@@ -14,7 +14,7 @@ pub(crate) struct ProblemCache {
     pub(crate) latest: tokio::sync::Mutex<CachedProblems>,
 }
 
-/// The problems common to all callers, and the observations they came from.
+/// The problems common to all callers, and the agent summaries and server health reports that they were derived from.
 #[derive(Debug, Default)]
 pub(crate) struct CachedProblems {
     pub(crate) from: Arc<CollectedObservations>,

@@ -113,7 +113,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Ends a server-sent event stream when the token expires.
+/// Ends a server-sent event stream when the user's sign-in token expires.
 fn end_stream_at_expiry(response: Response, expires: Millis) -> Response {
     let kind = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if !kind.is_some_and(|kind| kind.starts_with("text/event-stream")) {

@@ -26,7 +26,7 @@ impl HealthLevel {
         }
     }
 
-    /// The symbol that shows the level without colour.
+    /// The symbol that shows the health level without colour.
     pub(super) const fn sign(self) -> &'static str {
         match self {
             HealthLevel::Bad => "×",

@@ -142,8 +142,8 @@ fn service_pages_escape_user_input() {
         traffic: Ok(traffic_of(&evil)),
         explanation: Some(Ok(answer(&fresh(explanation)))),
     };
-    // Use a harmless caller name: typed input does not pass through the API's escaping, and browsers ignore control
-    // characters in an input field.
+    // Pass a harmless name as the calling cluster. The user types this name, so the escaping of API responses does not apply
+    // to it, and browsers ignore control characters in an input field.
     assert_escaped("service", service::render(&answers, "east", NOW));
 }
 

@@ -160,8 +160,8 @@ fn unreached(m: &wire::UnreachedCluster) -> Result<(ClusterName, UnreachableReas
     Ok((name(&m.cluster, "cluster")?, UnreachableReason::from_number(m.exactly, "exactly").unwrap_or(legacy)))
 }
 
-/// The closest unreachable reason that the first release knows. Agents of that release reject a whole view that has an
-/// unknown reason.
+/// Maps the reason why a cluster is unreachable to the closest reason that the first release knows. Agents of that release
+/// reject a whole view that has an unknown reason.
 fn legacy_reason(why: UnreachableReason) -> UnreachableReason {
     match why {
         UnreachableReason::NoGateway | UnreachableReason::NoPort | UnreachableReason::ClusterWithdrawn => why,
@@ -175,7 +175,7 @@ fn legacy_reason(why: UnreachableReason) -> UnreachableReason {
     }
 }
 
-/// `draining` is not encoded here: the list that holds the candidate implies it.
+/// A candidate's `draining` flag is not encoded here: on the wire, it follows from the list that holds the candidate.
 impl Wire for Candidate {
     type Message = wire::Candidate;
 

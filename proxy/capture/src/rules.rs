@@ -189,7 +189,8 @@ impl CaptureRules<'_> {
         if let Some(port) = self.test_port {
             let is_sidecar = vec![meta(META_SOCKET_UID), compare(CMP_EQUAL, &self.user.to_ne_bytes())];
             let is_test = vec![field(TRANSPORT_HEADER, SOURCE_PORT), compare(CMP_EQUAL, &port.to_be_bytes())];
-            // Insert the capture test's rule before the rule that excludes the sidecar's other traffic.
+            // Redirect the connections with which the sidecar tests that capture works. This rule must precede the one that
+            // excludes the sidecar's other traffic.
             rules.insert(1, [is_sidecar, is_test, redirect(self.port)].concat());
         }
         let of_family = |ranges: &[Cidr]| -> Vec<(IpAddr, u8)> {

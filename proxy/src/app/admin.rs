@@ -157,8 +157,8 @@ async fn connection(
         let skipped =
             tokio::time::timeout(HEADER_READ_TIMEOUT, proxy_protocol::skip_header(&mut stream)).await;
         match skipped.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            // Treat the client as remote: a load balancer on this host forwards remote clients, and the address in a PROXY
-            // header can be forged.
+            // Treat a client that sent a PROXY protocol header as remote: a load balancer on this host may forward remote
+            // clients, and the address in the header can be forged.
             Ok(true) => origin = ClientOrigin::Remote,
             Ok(false) => {}
             Err(error) => return tracing::debug!(%error, "admin connection ended before its request"),

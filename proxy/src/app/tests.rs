@@ -538,7 +538,8 @@ async fn the_sidecar_of_a_pod_restarts_while_no_agent_answers() {
     let (args, admin, capture) = sidecar().await;
     let background = serve(args, Drain::default()).await.unwrap();
     assert_eq!(get(admin, "/readyz").await.0, 200);
-    // The connection was not redirected, so it has no destination. It must be closed, not left hanging.
+    // A direct connection to the capture port was not redirected, so it has no original destination. It must be closed, not
+    // left hanging.
     let captured = async { TcpStream::connect(capture).await?.read(&mut [0; 1]).await };
     assert!(captured.await.is_err());
     drop(background);

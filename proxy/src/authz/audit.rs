@@ -13,7 +13,7 @@ use tokio::sync::watch;
 /// The maximum number of caller and policy pairs that are counted, which is also the limit of one report to the agent.
 const MAX_ENTRIES: usize = 64;
 
-/// The outcome of an audited call.
+/// Whether a call that violated a policy was denied or allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AuditOutcome {
     /// The call was denied or terminated.
@@ -132,7 +132,7 @@ impl AuthzAudit {
         self.changes.subscribe()
     }
 
-    /// The report for the agent.
+    /// The counts of denied and audited calls, in the form that is reported to the agent.
     pub(crate) fn report(&self) -> Vec<wire::JudgedCalls> {
         let to_wire = |(key, count): (&AuditKey, &AuditEntry)| wire::JudgedCalls {
             service: key.service.as_ref().map(Wire::to_wire),

@@ -31,7 +31,7 @@ pub(crate) enum EjectionState {
 #[derive(Debug, Default)]
 pub(crate) struct EndpointHealth {
     failures: AtomicU32,
-    /// The end of the ejection or of the running trial; 0 = healthy.
+    /// When the ejection ends, or when the trial connection to a half-open endpoint times out. 0 means healthy.
     ejected_until: AtomicU64,
     /// When the last ejection ends. Failures of connections that began before this time are ignored.
     last_ejection_end: AtomicU64,
@@ -49,7 +49,8 @@ impl EndpointHealth {
         }
     }
 
-    /// Claims the trial of a half-open endpoint; false if another connection has it.
+    /// Claims the single trial connection that a half-open endpoint gets. Returns false if another connection has claimed
+    /// it.
     pub(crate) fn claim_trial(&self, now: u64) -> bool {
         let until = self.ejected_until.load(Ordering::Relaxed);
         until != 0

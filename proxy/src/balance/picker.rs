@@ -122,7 +122,7 @@ pub(crate) fn pick_backend(backends: &[BackendState], random: u64) -> Option<usi
         1 => return open.first().copied(),
         _ => {
             let first = random % n;
-            // The second choice always differs from the first.
+            // The second randomly picked backend always differs from the first.
             (first, (first + 1 + (random >> 32) % (n - 1)) % n)
         }
     };

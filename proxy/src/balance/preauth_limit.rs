@@ -53,7 +53,7 @@ impl PreauthCounts {
     }
 }
 
-/// How a connection looked to the application.
+/// How a connect to the application ended, as the application saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ConnectOutcome {
     /// The caller was authorized, or the application is not listening. Either resets the application's count of empty
@@ -120,7 +120,8 @@ impl PreauthLimiter {
     }
 }
 
-/// A permit for one connection to an application. Once connected, it counts as empty unless `mark_harmless` is called.
+/// A permit for one connection to an application. Once connected, it counts against the pre-authentication limit as an empty
+/// connection (closed without data), unless `mark_harmless` is called.
 #[derive(Debug)]
 pub(crate) struct PreauthPermit {
     limiter: Arc<PreauthLimiter>,

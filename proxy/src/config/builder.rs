@@ -369,8 +369,8 @@ impl SnapshotBuilder {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
                 let existing = self.affinity_choices(item, port, candidate);
-                // Add the gateway itself as a last resort, and let it pick the endpoint: it also knows pods that started
-                // while no federation server was reachable.
+                // Add the gateway as a last resort without naming an endpoint, so that it picks one itself: it also knows
+                // pods that started while no federation server was reachable.
                 let rest = (!existing.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
                 choices.extend(existing);
                 let candidate = rest.as_ref().unwrap_or(candidate);
@@ -438,7 +438,7 @@ impl SnapshotBuilder {
         endpoints.iter().filter_map(|(id, _)| self.choice_for_endpoint(item, port, candidate, id)).collect()
     }
 
-    /// The choice that reaches exactly one endpoint through a gateway.
+    /// Builds the upstream choice that reaches one specific endpoint through a gateway.
     fn choice_for_endpoint(
         &mut self,
         item: &OutboundItem,
@@ -512,14 +512,14 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Whether a path ends in this proxy's zone.
+    /// Whether a route's target (an endpoint or a gateway) is in this proxy's zone.
     fn is_same_zone(&self, path: &CandidateRoute) -> bool {
         let (CandidateRoute::Direct { locality, .. } | CandidateRoute::Gateway { locality, .. }) = path;
         locality.zone.is_some() && *locality == self.locality
     }
 
-    /// Adds the upstream choices for a gateway. If the gateway terminates TLS for only some endpoints, its own identity is
-    /// accepted only for those endpoints' share of the calls.
+    /// Adds the upstream choices for a gateway. If the gateway terminates TLS for only some endpoints, the gateway's
+    /// identity is accepted as the server only for those endpoints' share of the calls.
     fn gateway_choices(
         &self,
         candidate: &Candidate,

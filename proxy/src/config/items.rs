@@ -97,7 +97,7 @@ pub(crate) struct PeerItem {
     pub(crate) imports_from_us: bool,
     /// The gateway addresses at which the peer cluster is probed.
     pub(crate) probes: Vec<GatewayAddress>,
-    /// Whether it is this proxy's own cluster.
+    /// Whether this peer is the proxy's own cluster.
     pub(crate) own: bool,
 }
 
@@ -158,7 +158,7 @@ impl ConfigDelta {
 pub(crate) struct RejectedItems(BTreeMap<Option<ConfigKey>, InvalidMessage>);
 
 impl RejectedItems {
-    /// Updates the set from a delta.
+    /// Updates the set of rejected config items from a delta.
     pub(crate) fn update(&mut self, change: &ConfigDelta) {
         if change.full {
             self.0.clear();
@@ -169,7 +169,7 @@ impl RejectedItems {
         self.0.extend(change.rejected.iter().cloned());
     }
 
-    /// The rejections as one bounded text; empty if there are none.
+    /// The errors of the rejected config items, as one text of bounded length; empty if there are none.
     pub(crate) fn error(&self) -> String {
         let mut text = String::new();
         for invalid in self.0.values().take(8) {
@@ -219,7 +219,8 @@ fn outbound(message: wire::Outbound) -> Result<(ConfigKey, ConfigItem), InvalidM
     let import: Import = field::required(message.import, "import")?;
     let addresses =
         message.addresses.iter().map(|a| field::address(a, "addresses")).collect::<Result<Vec<_>, _>>()?;
-    // An older agent omits the field. An unknown value from a newer agent must not fail connections.
+    // Default the traffic policy: an older agent omits it, and an unknown value from a newer agent must not fail
+    // connections.
     let traffic = TrafficPolicy::from_number(message.traffic, "traffic").unwrap_or_default();
     let targets = gateway_ports(&import.service, message.gateway_ports)?;
     let key = ConfigKey::Outbound(import.service.clone());

@@ -98,7 +98,7 @@ pub(crate) struct OutboundPort {
 pub(crate) struct UpstreamChoice {
     /// The cluster that the candidate belongs to.
     pub(crate) cluster: ClusterName,
-    /// The candidate's tier.
+    /// The candidate's tier: local, remote, or avoided (used only as a last resort).
     pub(crate) tier: Tier,
     /// The priority; lower values are used first.
     pub(crate) priority: FailoverPriority,
@@ -176,7 +176,7 @@ pub(crate) enum UndialableReason {
 pub(crate) struct InboundConfig {
     /// The exported service.
     pub(crate) service: ServiceKey,
-    /// The clusters whose workloads may call it.
+    /// The clusters whose workloads may call the service.
     pub(crate) importers: BTreeSet<ClusterName>,
     /// The backends of each Service port.
     pub(crate) ports: BTreeMap<u16, Vec<Arc<Backend>>>,
@@ -199,7 +199,7 @@ pub(crate) struct Backend {
     pub(crate) app_port: u16,
     /// The port of the backend's inbound proxy, if it has one.
     pub(crate) inbound_port: Option<u16>,
-    /// Whether it accepts new connections.
+    /// Whether the backend accepts new connections.
     pub(crate) ready: bool,
     /// The access policies that apply to the backend.
     pub(crate) access: Vec<Arc<AccessPolicy>>,

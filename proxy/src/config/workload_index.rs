@@ -17,8 +17,8 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// How long the mapping is trusted while the agent does not watch the pods. Long enough for an agent restart, and shorter
-/// than a cluster usually takes to reuse a pod's address.
+/// How long the mapping of source addresses to workloads is trusted while the agent does not watch the pods. Long enough for
+/// an agent restart, and shorter than a cluster usually takes to reuse a pod's address.
 const STALE_ORIGIN_TTL: Duration = Duration::from_secs(60);
 
 /// A namespace and a ServiceAccount in it.
@@ -87,8 +87,8 @@ pub(crate) enum UnknownSource {
 #[derive(Debug, Clone, Default)]
 struct OriginMap {
     current: OrdMap<IpAddr, Arc<AddressOwner>>,
-    /// Entries from before the last full delta that the delta did not repeat. They stay valid until the agent watches the
-    /// pods, since only then can it tell that a pod is gone.
+    /// Address mappings from before the last full config delta that this delta omitted. They stay valid until the agent
+    /// watches the pods, since only then can it tell that a pod is gone.
     previous: OrdMap<IpAddr, Arc<AddressOwner>>,
     /// When each address lost its pod. Entries are kept for `STALE_ORIGIN_TTL`.
     removed_at: OrdMap<IpAddr, Instant>,
@@ -99,7 +99,7 @@ struct OriginMap {
 impl OriginMap {
     fn apply(&mut self, update: OriginsUpdate, full: bool, now: Instant) {
         if full {
-            // For an address in both maps, the newer entry wins.
+            // For an address in both `current` and `previous`, the newer entry in `current` wins.
             self.previous = std::mem::take(&mut self.current).union(std::mem::take(&mut self.previous));
         }
         let is_past = |at: &Instant| now.saturating_duration_since(*at) > STALE_ORIGIN_TTL;
@@ -184,7 +184,7 @@ impl OriginTable {
         self.map.load().lookup(address, Instant::now())
     }
 
-    /// Any workload that has a pod now, preferably in this namespace.
+    /// Returns any workload that has a pod now, preferably one in this namespace, to use as an example caller.
     pub(crate) fn example(&self, namespace: &Namespace) -> Option<SourceWorkload> {
         let origins = self.map.load();
         let all = || origins.current.values().filter_map(|origin| origin.workload.as_ref());
@@ -232,7 +232,7 @@ mod tests {
         OriginsUpdate { watched, upserts, deletes: deletes.iter().map(|last| ip(*last)).collect() }
     }
 
-    /// The ServiceAccounts of the first five addresses.
+    /// Looks up the test addresses 1 to 5, and returns the ServiceAccount or the error for each.
     fn accounts(origins: &OriginMap, now: Instant) -> Vec<Result<String, UnknownSource>> {
         let account = |origin: Arc<AddressOwner>| origin.workload.as_ref().unwrap().account.to_string();
         (1..=5).map(|last| origins.lookup(ip(last), now).map(account)).collect()
@@ -264,7 +264,7 @@ mod tests {
         origins.apply(update(true, &[(1, "web"), (2, "web")], &[]), true, start);
         let later = start + Duration::from_secs(3600);
         origins.apply(OriginsUpdate::default(), false, later);
-        // The agent restarts twice, and has seen one pod so far.
+        // The agent restarts twice without a working pod watch, and reports only one pod the second time.
         origins.apply(update(false, &[], &[]), true, later + STALE_ORIGIN_TTL / 2);
         origins.apply(update(false, &[(1, "web")], &[]), true, later + STALE_ORIGIN_TTL);
         let web = || Ok("web".to_owned());

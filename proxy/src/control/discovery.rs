@@ -127,7 +127,7 @@ impl DiscoveryClient {
         }
     }
 
-    /// Sets the drain whose start is reported to the agent.
+    /// Sets the graceful shutdown state to watch, so that the agent is told when this proxy starts draining.
     pub(crate) fn report_drain(&mut self, drain: Drain) {
         self.drain = drain;
     }
@@ -208,7 +208,7 @@ impl DiscoveryClient {
         let mut audit_changes = self.metrics.authz_audit.changes();
         let mut capture_test_changes = self.metrics.capture_test.changes();
         let mut next_audit_report = Instant::now();
-        // Send no report before the first delta: the agent could not match it to a version.
+        // Send the agent no status report before the first config delta: the agent could not match it to a config version.
         let mut has_delta = false;
         let mut drain_reported = false;
         let accepts_stats = self
@@ -275,7 +275,8 @@ impl DiscoveryClient {
 
     fn apply(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
         let mut change = ConfigDelta::parse(delta)?;
-        // Reject an older revision: an agent may have restarted from an older disk while the store is unreachable.
+        // Reject a full configuration with an older revision: the agent may have restarted from older data on disk while the
+        // federation servers are unreachable.
         if change.full && change.revision < self.applied.1 {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
@@ -291,8 +292,8 @@ impl DiscoveryClient {
         tracing::debug!(version = applied.0, revision = %applied.1, outbound = snapshot.outbound.len(),
             inbound = snapshot.inbound.len(), peers = snapshot.peers.len(), "applied a configuration");
         self.current.store(snapshot);
-        // Update the source address mapping after the snapshot, so that no caller is trusted at a gateway port whose target
-        // is outdated.
+        // Update the mapping of source addresses to workloads only after the config snapshot, so that no caller is trusted
+        // at a gateway port whose target is outdated.
         if full || origins.is_some() {
             self.current.origins.apply(origins.unwrap_or_default(), full);
         }
@@ -301,7 +302,7 @@ impl DiscoveryClient {
         Ok(self.report())
     }
 
-    /// Builds the report: the applied version, errors and denied calls.
+    /// Builds the status report for the agent: the applied config version, errors and denied calls.
     fn report(&self) -> wire::ProxyApplied {
         let (version, revision) = self.applied;
         let errors = [self.rejected.error(), self.current.gateway_port_status.borrow().error.clone()];
@@ -325,7 +326,8 @@ impl DiscoveryClient {
             self.items.remove(key);
         }
         self.items.extend(change.upserts.iter().map(|(key, _, message)| (key.clone(), message.clone())));
-        // A new revision alone is not worth a write: after a restart the proxy just requests it again.
+        // Do not save the configuration to disk if only the revision changed: after a restart the proxy just requests it
+        // again.
         let current = self.current.load();
         if change.full
             || (change.mtls, change.gateway_drain) != (current.mtls, current.gateway_drain)
@@ -352,18 +354,19 @@ impl DiscoveryClient {
     }
 }
 
-/// The pending report for the agent, and its rate limit.
+/// The pending status report (applied config version and errors) for the agent, and its rate limit.
 #[derive(Debug)]
 struct ReportThrottle {
     applied: Option<wire::ProxyApplied>,
-    /// The error text of the last report.
+    /// The error text of the last status report sent to the agent.
     error: String,
     /// The earliest time of the next report.
     next: Instant,
 }
 
 impl ReportThrottle {
-    /// Takes the report if it is due. A changed error is due at once.
+    /// Takes the pending status report if the rate limit allows sending it. A report whose error text changed is taken at
+    /// once.
     fn due(&mut self, now: Instant) -> Option<wire::ProxyApplied> {
         let applied = self.applied.take_if(|applied| now >= self.next || applied.error != self.error)?;
         self.error.clone_from(&applied.error);

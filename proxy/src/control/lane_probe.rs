@@ -93,7 +93,7 @@ async fn probe_peer(context: Arc<ProxyContext>, peer: Arc<PeerCluster>, results:
             .map(|a| probe_address(&context, &peer, a, config.as_ref()));
         let round: ProbeRound = futures::future::join_all(round).await.into_iter().flatten().collect();
         if !round.is_empty() {
-            // While the agent is down the channel fills up. Drop further rounds, which would be stale anyway.
+            // While the agent is down the channel fills up. Drop further probe results, which would be stale anyway.
             let _ = results.try_send(round);
         }
         let delay = PROBE_INTERVAL.mul_f64(rand::random_range(0.9..1.1));
@@ -103,7 +103,7 @@ async fn probe_peer(context: Arc<ProxyContext>, peer: Arc<PeerCluster>, results:
 
 /// Why a probe failed.
 enum PeerProbeError {
-    /// The failure is evidence about the peer.
+    /// The failure is not caused by a lack of local resources, so it counts against the peer cluster.
     Remote(String),
     /// This proxy lacked a local resource.
     Local(String),
@@ -176,7 +176,7 @@ async fn handshake(
     let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
     let mut stream =
         connector.connect(name, BufferedTcpStream::new(stream)).await.map_err(|e| PeerProbeError::of(&e))?;
-    // The handshake is the result. A failed shutdown does not change it.
+    // The probe succeeded once the handshake finished. Ignore an error while closing the connection.
     let _ = stream.shutdown().await;
     Ok(())
 }

@@ -56,7 +56,7 @@ impl ProxyQueryHandler {
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             let busy =
                 format!("the proxy handles at most {MAX_CONCURRENT_QUERIES} queries at a time: try again");
-            // If the reply channel is full, drop the refusal.
+            // If the reply channel is full, drop the reply that refuses this query as busy.
             let _ = reply.try_send(refused(number, busy));
             return;
         };

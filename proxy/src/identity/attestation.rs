@@ -78,8 +78,8 @@ impl PodFiles {
         loop {
             tokio::time::sleep(RENEWAL_POLL_INTERVAL).await;
             let Some(current) = self.current_roots().await else { continue };
-            // Act only if the root file has changed: a new certificate may be signed by a root that the kubelet has not
-            // delivered yet.
+            // Check our certificate against the roots only if the root file has changed: a new certificate may be signed by
+            // a root that the kubelet has not delivered yet.
             if before.as_ref().is_some_and(|before| *before != current) && !is_trusted_by(ours, &current) {
                 return;
             }

@@ -13,11 +13,11 @@ use sealane_trust::verify::{
 /// Whether a certificate is valid, or can at least be renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CertValidity {
-    /// It has not expired.
+    /// The certificate has not expired.
     Valid,
     /// The certificate has expired, but the agent still renews it.
     Renewable,
-    /// It expired too long ago to be renewed.
+    /// The certificate expired too long ago to be renewed.
     Unrenewable,
 }
 

@@ -151,18 +151,18 @@ impl TryFrom<AgentFile> for AgentContact {
 }
 
 impl AgentContact {
-    /// Creates a contact from explicit addresses and roots.
+    /// Creates the agent's contact details from explicit addresses and root certificates.
     pub(crate) fn new(addresses: Vec<String>, bundle: &Bundle) -> Self {
         let roots = vec![pem::encode_certificates(bundle.roots())];
         AgentContact { addresses, trust_domain: bundle.trust_domain().clone(), roots }
     }
 
-    /// Overrides the addresses, unless the list is empty.
+    /// Overrides the agent's addresses, unless the list is empty.
     pub(crate) fn with_addresses(self, addresses: Vec<String>) -> Self {
         if addresses.is_empty() { self } else { AgentContact { addresses, ..self } }
     }
 
-    /// Replaces the roots.
+    /// Replaces the root certificates that verify the agent.
     pub(crate) fn with_roots(self, bundle: &Bundle) -> Self {
         AgentContact { roots: vec![pem::encode_certificates(bundle.roots())], ..self }
     }
@@ -178,7 +178,7 @@ impl AgentContact {
         Bundle::new(self.trust_domain.clone(), roots)
     }
 
-    /// Loads the saved contact.
+    /// Loads the agent's saved addresses and root certificates from the state directory.
     pub(crate) fn load(directory: &Path) -> Option<Self> {
         let bytes = file::read(&directory.join(AGENT_FILE), MAX_FILE_SIZE).ok()?;
         serde_json::from_slice::<AgentFile>(&bytes).ok()?.try_into().ok()

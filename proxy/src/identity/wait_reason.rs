@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(crate) struct IdentityWaitReason(Arc<Mutex<Option<String>>>);
 
 impl IdentityWaitReason {
-    /// Replaces the reason.
+    /// Sets the reason why the proxy has no identity yet.
     pub(crate) fn set(&self, why: String) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
     }

@@ -120,7 +120,8 @@ mod tests {
     use crate::config::snapshot::ConfigSnapshot;
     use crate::role::tests::{LOCALHOST, context, greeting_app, listener, read_response};
 
-    /// Whether a plaintext caller gets a response, and the counts of denied and audited calls.
+    /// Makes a plaintext call under this mTLS mode. Returns whether it got a response, and the counts of denied and audited
+    /// calls.
     async fn call_plaintext(mtls: MtlsMode) -> (bool, u64, u64) {
         let (context, app) = (context(Vec::new()), greeting_app("hello").await);
         context.current.store(ConfigSnapshot { mtls, ..ConfigSnapshot::default() });

@@ -31,14 +31,15 @@ const MAX_ATTEMPTS: usize = 8;
 /// The explanation for an `internal_error` TLS alert from an inbound proxy.
 const UNAVAILABLE_MESSAGE: &str = "its application is not responding, or its proxy's certificate has expired";
 
-/// The fallback for a connection if none of these endpoints responds.
+/// What an inbound connection falls back to if none of the backends tried for it responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BackendFallback {
     /// There is no fallback, so a busy endpoint gets the full timeout.
     None,
     /// Fall back to the gateway's other group of endpoints: those with a sidecar, or those without.
     OtherEndpoints,
-    /// The caller of a session stream retries on a new connection, where a busy endpoint gets the full timeout.
+    /// The connection is a stream of a multiplexed session. Its caller retries on a new connection, where a busy endpoint
+    /// gets the full connect timeout.
     CallerRetry,
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct BackendAttempts<'a> {
 pub(crate) struct AttemptsFailed {
     /// The reason why no more backends were tried.
     pub(crate) stop: StopReason,
-    /// The reasons as text.
+    /// Why each backend failed, as one text.
     pub(crate) why: String,
     /// The failure at each backend.
     pub(crate) failures: Vec<ConnectFailure>,
@@ -237,8 +238,8 @@ impl<'a> BackendAttempts<'a> {
         let backend = &self.backends[at];
         self.tried[at] = true;
         if states[at].state == EjectionState::HalfOpen {
-            // Use this half-open backend even if another connection is already making the trial attempt: it is the best one
-            // left.
+            // Use this half-open backend even if another connection is already making its trial attempt: it is the best
+            // backend left.
             let _ = backend.health.claim_trial(now);
         }
         Some(backend)
@@ -250,7 +251,8 @@ impl<'a> BackendAttempts<'a> {
             self.context.metrics.ejections.inc();
             tracing::info!(endpoint = %backend.endpoint, address = %to, why, "ejected an endpoint after a failure");
         }
-        // A sole endpoint gets every call anyway, so a probe would only cost its application an extra connection.
+        // Do not probe a sole endpoint in the background: it gets every call anyway, so a probe would only cost its
+        // application an extra connection.
         if attempt.is_slow() && (self.backends.len() > 1 || self.fallback == BackendFallback::OtherEndpoints)
         {
             reprobe(backend, to);

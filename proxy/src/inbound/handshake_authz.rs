@@ -78,7 +78,7 @@ impl HandshakeAuthorizer {
             .is_none()
     }
 
-    /// The decisions; `None` until the caller has presented a valid certificate.
+    /// The access decision for the caller at each backend; `None` until the caller has presented a valid certificate.
     pub(crate) fn decisions(&self) -> Option<&BackendDecisions> {
         self.decisions.get()
     }

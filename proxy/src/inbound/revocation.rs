@@ -38,7 +38,8 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
             Ok(()) = changes.changed() => true,
         };
         let snapshot = context.current.load();
-        // Most changes affect only imports, and revoke nothing.
+        // Skip config changes that leave the inbound services and the mTLS mode as they are. Most changes affect only
+        // imports, and revoke no connection.
         if is_change && snapshot.inbound.ptr_eq(&last_checked.0) && snapshot.mtls == last_checked.1 {
             continue;
         }
@@ -113,7 +114,8 @@ fn is_authorized(snapshot: &ConfigSnapshot, connection: &OpenConnection) -> bool
         | TrafficDirection::Passthrough
         | TrafficDirection::Plain
         | TrafficDirection::Probe => true,
-        // A forwarding gateway cannot see the caller's identity.
+        // A gateway that forwards without decrypting cannot see the caller's identity, so it checks only that the service is
+        // still exported.
         TrafficDirection::Gateway => inbound.is_some(),
         TrafficDirection::Inbound => inbound.is_some_and(|inbound| {
             let calls = |id: &SpiffeId| {
@@ -129,7 +131,7 @@ fn is_authorized(snapshot: &ConfigSnapshot, connection: &OpenConnection) -> bool
 struct RevocationTimers(BTreeMap<u64, Instant>);
 
 impl RevocationTimers {
-    /// Updates the timers, and returns the connections whose grace period is over.
+    /// Tracks since when each connection has been unauthorized, and returns the connections whose grace period is over.
     fn expired<'a>(
         &mut self,
         open: &'a [OpenConnection],

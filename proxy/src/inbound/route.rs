@@ -9,7 +9,8 @@ use std::sync::Arc;
 /// The target of a server name.
 #[derive(Debug)]
 pub(crate) enum InboundRoute {
-    /// An exported service, its ready backends, and the endpoint slot that the caller named in the SNI, if any.
+    /// An exported service, its ready backends, and the slot in the SNI, if any: a number that a gateway maps to one
+    /// endpoint.
     Service(Arc<InboundConfig>, Vec<Arc<Backend>>, Option<EndpointSlot>),
     /// This cluster's probe endpoint.
     Probe,
@@ -48,7 +49,8 @@ impl RouteError {
     /// The TLS alert for the peer.
     pub(crate) fn alert(&self) -> TlsAlert {
         match self {
-            // The name is valid, so a retry elsewhere may help.
+            // The server name is valid but has no usable endpoint here, so send the alert that makes the caller retry
+            // elsewhere.
             RouteError::NoneReady(..) | RouteError::NoProxy(_) => TlsAlert::InternalError,
             _ => TlsAlert::UnrecognizedName,
         }

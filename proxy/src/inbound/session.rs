@@ -192,7 +192,7 @@ async fn drive(
                 }
             }
             _ = idle_checks.tick() => {
-                // A session without streams now may have had many since the last check.
+                // The session is idle only if it has no streams now and none was opened since the last check.
                 let is_idle = !std::mem::take(&mut is_busy) && !streams.has_streams();
                 if is_idle && is_leaving {
                     // h2 would wait forever for the caller to acknowledge the graceful shutdown.
@@ -357,7 +357,7 @@ fn accepts_new_streams(
 /// Why a stream is rejected before authorization.
 #[derive(Debug, PartialEq, Eq)]
 enum StreamRejection {
-    /// The caller gets this refusal.
+    /// The stream is refused, and this reason is sent to the caller.
     Refused(StreamRefusal),
     /// The session is closing. The caller may retry on a new connection.
     Reconnect,
@@ -432,7 +432,7 @@ impl NewStream {
             return None;
         }
         let mut inbound = (request.into_body(), RecvBuffer::default());
-        // Only the first response needs to carry the gateway drain time.
+        // Tell the caller the drain time of this cluster's gateways only in the response to the session's first stream.
         let drain = first.as_ref().and_then(|_| context.current.load().gateway_drain);
         let (FirstStream { connection, dialled }, permit) = match first {
             // The first stream uses the session's own connection permit.

@@ -78,7 +78,7 @@ fn liveness(state: TcpState) -> PeerLiveness {
             state.since_last_recv > state.since_last_send && state.since_last_send >= ACK_TIMEOUT;
         (if unanswered { state.retransmits } else { 0 }, state.rto)
     } else if state.unsent > 0 {
-        // The ACK of the last probe may still be in flight.
+        // Do not count the last zero-window probe as lost: its ACK may still be in flight.
         (
             state.window_probes.saturating_sub(1),
             state.rto.saturating_mul(2u32.saturating_pow(state.backoff_exponent)),
@@ -103,7 +103,7 @@ fn tcp_state(socket: BorrowedFd<'_>) -> TcpState {
     TcpState {
         in_flight: info.tcpi_unacked > 0,
         is_closed: info.tcpi_state == TCP_CLOSE,
-        // The SYN counts as one byte.
+        // The SYN counts as one byte in `tcpi_bytes_acked`, so 1 means that the peer has acknowledged only the SYN.
         is_unconfirmed: info.tcpi_bytes_acked == 1 && info.tcpi_bytes_received == 0,
         unsent: info.tcpi_notsent_bytes,
         retransmits: info.tcpi_retransmits.into(),
@@ -166,7 +166,7 @@ fn check(socket: BorrowedFd<'_>) -> Result<PeerLiveness, SocketFault> {
     }
     let peer = liveness(state);
     if peer == PeerLiveness::Dead {
-        // Otherwise the kernel would keep retransmitting.
+        // Reset the socket when it is dropped. Otherwise the kernel would keep retransmitting to the dead peer.
         reset_on_drop(&socket);
         return Err(SocketFault::DeadPeer);
     }
@@ -286,7 +286,7 @@ mod tests {
     #[test]
     fn peer_is_dead_only_if_no_retransmission_is_acknowledged() {
         let (s, ms) = (Duration::from_secs, Duration::from_millis);
-        // Retransmitted after 0.2, 0.6, 1.4, 3 and 6.2 seconds, the last time 1.5 s ago.
+        // A dead peer: data was retransmitted after 0.2, 0.6, 1.4, 3 and 6.2 seconds, the last time 1.5 s ago.
         let dead = TcpState {
             in_flight: true,
             retransmits: 5,

@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(until(std::future::pending::<()>(), async { 2 }).await, Err(2));
         let token = CancellationToken::new();
         let mut waiting = Box::pin(until(std::future::pending::<()>(), token.clone().cancelled_owned()));
-        // Polled here first, and then by its own task.
+        // Poll the future in this task first, then move it to a task of its own, so that its waker changes.
         assert!(std::future::poll_fn(|cx| Poll::Ready(waiting.as_mut().poll(cx).is_pending())).await);
         let moved = tokio::spawn(waiting);
         tokio::task::yield_now().await;

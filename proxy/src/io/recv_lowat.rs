@@ -13,12 +13,12 @@ pub(crate) struct LowWaterMark<'a> {
 }
 
 impl<'a> LowWaterMark<'a> {
-    /// Starts with the default mark of one byte.
+    /// Starts with the socket's default low-water mark (`SO_RCVLOWAT`) of one byte.
     pub(crate) fn of(socket: &'a TcpStream) -> Self {
         LowWaterMark { socket, raised: false }
     }
 
-    /// Whether the mark is raised.
+    /// Whether the socket's low-water mark (`SO_RCVLOWAT`) is raised above the default.
     pub(crate) fn raised(&self) -> bool {
         self.raised
     }
@@ -33,7 +33,8 @@ impl<'a> LowWaterMark<'a> {
         Ok(())
     }
 
-    /// Resets the mark to one byte. The kernel does not signal bytes that are already queued, so try a read afterwards.
+    /// Resets the socket's low-water mark to one byte. The kernel does not signal bytes that are already queued, so try a
+    /// read afterwards.
     pub(crate) fn lower(&mut self) {
         if std::mem::take(&mut self.raised)
             && let Err(error) = set(self.socket, 1)

@@ -76,7 +76,8 @@ impl ReplayBuffer {
         }
     }
 
-    /// The initial upload state, which replays the buffered bytes. They count as sent again.
+    /// The initial state of the application-to-peer direction, which first resends the bytes in the replay buffer. They are
+    /// counted as sent again.
     fn initial_state(&self) -> UploadState {
         if self.bytes.is_empty() {
             return UploadState::Reading;
@@ -135,8 +136,8 @@ where
     let mut dead_peer = pin!(DeadPeerDetector::new());
     let (mut keepalive, mut is_gone) = (None::<Box<Keepalive>>, false);
     let relayed = poll_fn(|cx| {
-        // Poll the download first: its last bytes may let the application close, and a refusal must be seen before any data
-        // is read from the application.
+        // Poll the peer-to-application direction first: its last bytes may let the application close, and the peer's refusal
+        // must be seen before any data is read from the application.
         let untouched = matches!(up, UploadState::Reading) && traffic.totals() == (0, 0);
         let moved = down.poll(plain, tls, traffic, matches!(up, UploadState::Done), cx);
         let moved =
@@ -180,7 +181,7 @@ where
             end_on_drop(plain);
             return Ok(());
         }
-        // Skip the final flush: a read from a dead peer's socket would never end.
+        // The peer is dead, so skip forwarding its remaining data (the final flush): a read from its socket would never end.
         Err(broken) if is_gone => return Err(broken),
         Err(broken) => match broken.side {
             RelaySide::Plain => Box::pin(flush_to_peer(plain, tls, (&mut up, &down), traffic, broken)),
@@ -195,7 +196,7 @@ where
 enum PlainEof {
     /// The application has sent everything.
     Genuine,
-    /// The socket was reset, and has reported that already.
+    /// The EOF follows a reset, whose error the socket has already reported.
     Reset,
 }
 
@@ -232,7 +233,8 @@ impl UploadState {
                         false => 0,
                     };
                     if max_read == 0 {
-                        // The download waits for the peer's response, which wakes this task.
+                        // No waker is needed here: the peer-to-application direction waits for the peer's response, which
+                        // wakes this task.
                         return Poll::Pending;
                     }
                     *self = match ready!(poll_read_pooled(plain, max_read, cx))
@@ -328,7 +330,8 @@ impl DownloadState {
                         after.map_or(Ok(()), |error| Err(self.fail(error)))?;
                     }
                 }
-                // The other direction has ended, so the relay does too. Its caller closes the socket, which sends the FIN.
+                // The other direction has ended too, so skip the shutdown. The relay ends, and the code that ran it closes
+                // the socket, which sends the FIN.
                 DownloadState::Closing if is_last => *self = DownloadState::Done,
                 DownloadState::Closing => {
                     match ready!(Pin::new(&mut *plain).poll_shutdown(cx)) {

@@ -46,7 +46,7 @@ const MIN_SPLICE_CHUNK_BYTES: usize = 16 * 1024;
 /// The requested capacity of a pipe. The kernel may grant less to unprivileged processes.
 const PIPE_SIZE: usize = 1024 * 1024;
 const FALLBACK_PIPE_SIZE: usize = 256 * 1024;
-/// A pipe smaller than the copy buffer is no gain.
+/// The smallest usable pipe. Splicing through a pipe smaller than the copy buffer is no faster than copying.
 const MIN_PIPE_SIZE: usize = MAX_PLAINTEXT_CHUNK;
 /// How long to wait before creating a pipe again after a failure.
 const PIPE_RETRY_DELAY_MS: u64 = 1_000;
@@ -297,7 +297,8 @@ async fn splice_direction(
 enum SpliceOutcome {
     /// The sender closed, or splicing reached an urgent data mark that only a copy passes.
     Stopped,
-    /// The socket is drained, and the pipe was returned. The value is the bytes moved in this run.
+    /// The socket has no more data, and the pipe was returned to the pool. The value is the number of bytes spliced since
+    /// the pipe was taken.
     Idle(usize),
     /// The kernel does not splice these sockets.
     Unsupported,
@@ -314,7 +315,7 @@ async fn splice_run(
     let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
     let socket = from.socket;
     let mut low_water = LowWaterMark::of(socket);
-    // The bytes moved in this run, and since the last wait.
+    // `run` counts the bytes spliced in this call, and `since` those spliced since the last wait for data.
     let (mut run, mut since) = (0, 0);
     // Whether the socket reported readiness. It does not report data below a raised low-water mark.
     let mut was_ready = true;
@@ -333,12 +334,13 @@ async fn splice_run(
         };
         (run, since, *streak) = (run + filled, since + filled, *streak + filled);
         drain_pipe(&pipe.read, to, filled, flags, count).await.map_err(CopyError::Write)?;
-        // Wait for more if only a small remainder is left. The chunk size says nothing: small packets fill a pipe early.
+        // Wait for more data if only a small remainder is left in the socket. The size of the spliced chunk does not show
+        // that, because small packets fill a pipe early.
         let raised = low_water.raised();
         if filled == 0 || (raised && ioctl_fionread(socket).is_ok_and(|left| left < BULK_REMAINDER_BYTES)) {
             if raised && since < MIN_BULK_PROGRESS_BYTES && (!was_ready || filled == 0) {
-                // The transfer has paused, or has data that cannot be spliced. Check once more for data that arrived before
-                // the mark was lowered.
+                // The bulk transfer has paused, or has data that cannot be spliced. Lower the socket's low-water mark, and
+                // check once more for data that arrived before that.
                 low_water.lower();
                 *streak = 0;
                 (since, was_ready) = (0, true);

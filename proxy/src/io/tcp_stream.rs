@@ -134,7 +134,7 @@ pub(crate) fn set_socket_options(socket: &impl AsFd) -> io::Result<()> {
         .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(4);
     socket.set_tcp_keepalive(&keepalive)?;
-    // Set this last, because `ensure_socket_options` takes it as the sign that all options are set.
+    // Set `TCP_NODELAY` last, because `ensure_socket_options` takes it as the sign that all options are set.
     socket.set_tcp_nodelay(true)
 }
 

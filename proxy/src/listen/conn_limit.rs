@@ -339,7 +339,7 @@ mod tests {
         let mut state = Vec::new();
         for source in (0..60).flat_map(|_| 1..=10) {
             state.extend(conn_limiter.acquire_at(ip(source), now));
-            // An evicted connection closes.
+            // Drop the permits of evicted connections, as closing them would.
             state.retain(|permit: &ConnectionPermit| !permit.evicted.is_cancelled());
         }
         assert!(conn_limiter.acquire_at(ip(11), now).is_ok());

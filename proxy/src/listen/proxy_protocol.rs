@@ -106,7 +106,7 @@ pub(crate) async fn skip_header(stream: &mut TcpStream) -> io::Result<bool> {
 enum ProxyHeaderFamily {
     V4,
     V6,
-    /// No addresses: use those of the connection.
+    /// The header carries no addresses, so the connection's own addresses apply.
     Local,
 }
 

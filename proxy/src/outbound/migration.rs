@@ -54,8 +54,8 @@ async fn migrate(
             return;
         }
     };
-    // From here on the peer may switch to this connection, so the transfer must switch too. If the confirmation is lost, the
-    // transfer breaks.
+    // Once this confirmation is sent, the peer may move the stream to the dedicated connection, so this side must move too.
+    // If the confirmation is lost, the transfer breaks.
     let _ = timeout(HANDSHAKE_TIMEOUT, send(&mut stream, &[MIGRATION_GO])).await;
     context.metrics.sessions.migrated(TrafficDirection::Outbound);
     // Ignore the error: the stream may have ended while the dedicated connection was being opened.

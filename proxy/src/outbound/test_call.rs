@@ -236,7 +236,8 @@ async fn try_candidates(
         let answer = match answered {
             Ok(answer) => answer,
             Err(error) => {
-                // No request was sent before the stream was accepted.
+                // The test's HTTP request, if any, is sent only after the peer has accepted the stream, so before that there
+                // is nothing to replay.
                 let replay = match &target.http_path {
                     Some(_) if upstream.is_accepted() => ReplayState::Buffered,
                     _ => ReplayState::NothingRead,

@@ -45,7 +45,8 @@ pub(super) struct OpenedUpstream {
     pub(super) reached: RemotePeer,
     /// The TCP connect time; zero for a pooled session.
     pub(super) connect_time: Duration,
-    /// The lease on the gateway slot, which must be held while the connection is open.
+    /// The lease on the gateway slot (the number in the SNI that selects an endpoint). It must be held while the connection
+    /// is open.
     pub(super) lease: Option<SlotLease>,
 }
 
@@ -54,7 +55,7 @@ pub(super) struct OpenedUpstream {
 pub(super) enum PoolPolicy {
     /// Use a pooled session if there is one.
     Reuse,
-    /// Open a new connection, with this gateway slot in the SNI if one is given.
+    /// Open a new connection. If a gateway slot (a number that selects an endpoint) is given, put it in the SNI.
     Bypass(Option<EndpointSlot>),
 }
 
@@ -62,8 +63,8 @@ pub(super) enum PoolPolicy {
 pub(super) enum PreparedAttempt {
     /// A pooled stream that can send data immediately.
     Ready(OpenedUpstream),
-    /// A stream of an idle session, which must get its response before it sends data. The session counts as stalled after
-    /// this duration.
+    /// A stream of an idle pooled session, which may send data only after the peer has accepted it. Without a response
+    /// within this duration, the session counts as stalled.
     Unconfirmed(OpenedUpstream, Duration),
     /// A new connection is needed.
     Connect(ConnectPlan),
@@ -78,7 +79,8 @@ pub(super) struct ConnectPlan {
 }
 
 impl ConnectPlan {
-    /// Whether the gateway has other slots than the planned one.
+    /// Whether the plan uses a gateway slot (a number in the SNI that selects an endpoint), so that another slot could be
+    /// tried instead.
     pub(super) fn has_slot(&self) -> bool {
         self.lease.is_some()
     }
@@ -89,7 +91,8 @@ impl ConnectPlan {
 enum SessionSharing {
     /// Any stream may use any session.
     AllStreams,
-    /// Each session is bound to one of this many gateway slots, which map to different endpoints.
+    /// Each session is bound to one of this many gateway slots: numbers in the SNI that the gateway maps to different
+    /// endpoints.
     Slots(u32),
     /// Each session carries one stream.
     Never,
@@ -98,10 +101,12 @@ enum SessionSharing {
 impl SessionSharing {
     fn of(choice: &UpstreamChoice, dial: &DialConfig, all: &[Arc<UpstreamChoice>]) -> Self {
         if choice.via != UpstreamRoute::Gateway {
-            // The endpoint is fixed, or the gateway terminates the session and picks one for each stream.
+            // Any session will do: the route leads to one fixed endpoint, or the gateway terminates the session and picks an
+            // endpoint for each stream.
             return SessionSharing::AllStreams;
         }
-        // A cluster's gateways share the weight of its endpoints, and each of them reaches all endpoints.
+        // Count the cluster's endpoints by summing the weights of its gateways: they share the weight of the endpoints, and
+        // each gateway reaches all of them.
         let gateways =
             all.iter().filter(|other| other.via == UpstreamRoute::Gateway && other.cluster == choice.cluster);
         let shares = gateways.fold(0, |sum: u32, gateway| sum.saturating_add(gateway.share));
@@ -169,7 +174,7 @@ pub(super) async fn prepare(
     }
 }
 
-/// The settings for dialling a candidate with the plain SNI, without a slot.
+/// The settings for dialling a candidate with the plain SNI, without a slot number that selects an endpoint.
 pub(super) fn dialer(context: &ProxyContext, call: &OutboundCall<'_>, dial: &DialConfig) -> Dialer {
     Dialer {
         name: dial.server_name.clone(),
@@ -251,7 +256,8 @@ pub(super) async fn connect(
     })
 }
 
-/// Waits for a handshake. If it is slow, marks its gateway slot as avoided, so that a hedged attempt picks another slot.
+/// Waits for a handshake. If it is slow, marks its gateway slot (the number in the SNI that selects an endpoint) as avoided,
+/// so that a hedged attempt picks another slot.
 async fn avoid_slot_while_slow<T>(
     lease: Option<&SlotLease>,
     handshake: impl Future<Output = Result<T, DialError>>,
@@ -268,8 +274,8 @@ async fn avoid_slot_while_slow<T>(
     result.inspect(|_| lease.restore())
 }
 
-/// Dials a candidate with the gateway slot in the SNI. Falls back to the SNI without a slot if the gateway does not
-/// recognize the name.
+/// Dials a candidate with a slot (a number that the gateway maps to an endpoint) in the SNI. Falls back to the SNI without a
+/// slot if the gateway does not recognize the name.
 async fn dial_with_slot(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
@@ -287,7 +293,8 @@ async fn dial_with_slot(
     {
         let by_slot = Dialer { name, ..dialer.clone() };
         match by_slot.dial(&dial.address, &dial.pool.addresses, deadline).await {
-            // The gateway may serve this service without supporting slots. That is not a failure.
+            // The gateway may serve this service without supporting endpoint slots in the SNI. That is not a failure, so
+            // dial again without a slot.
             Err(error) if error.is_unrecognized() => dial.pool.disable_slots(),
             Err(error) => return Err(error),
             Ok((stream, address, connected)) => {
@@ -476,7 +483,7 @@ mod tests {
 
     #[tokio::test]
     async fn small_messages_for_an_application_that_does_not_read_end_no_session() {
-        // Enough small frames that h2 would close the session if all were queued. They follow a large one.
+        // Send one large frame, then so many small ones that h2 would close the session if they all stayed queued.
         const LARGE: usize = 5_000;
         const MESSAGES: usize = 40_000;
         const ALL: usize = LARGE + 8 * MESSAGES;

@@ -109,7 +109,7 @@ impl TestCluster {
         SpiffeId::parse(&format!("spiffe://{}.test/{path}", self.name)).unwrap()
     }
 
-    /// This cluster as a peer item for another cluster, or with `own` for its own proxies.
+    /// Builds the config item that describes this cluster as a peer. With `own`, the item is for this cluster's own proxies.
     pub(crate) fn peer(&self, own: bool) -> PeerItem {
         let bundle = self.ca.bundle();
         PeerItem {
@@ -351,7 +351,7 @@ pub(crate) struct ProxyChain {
 }
 
 impl ProxyChain {
-    /// Builds a chain to the application at `app`.
+    /// Builds a test chain of proxies (calling sidecar, gateway, called sidecar) to the application at `app`.
     pub(crate) async fn to(app: SocketAddr) -> ProxyChain {
         let (east, west) = (TestCluster::new("east"), TestCluster::new("west"));
         let mut server = TestProxy::new(&west, "ns/shop/sa/cart");

@@ -23,7 +23,8 @@ pub(crate) struct FrameScanner {
 }
 
 impl FrameScanner {
-    /// A scanner for a caller's bytes, which start with the preface. The called side starts with a frame.
+    /// A frame scanner for the bytes that a client sends, which start with the HTTP/2 connection preface. A server's bytes
+    /// start with a frame.
     pub(crate) fn for_client_bytes() -> Self {
         FrameScanner { to_next_frame: PREFACE_LEN, ..FrameScanner::default() }
     }

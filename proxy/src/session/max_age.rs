@@ -29,7 +29,7 @@ pub(crate) fn accepted_response(drain: Option<u32>) -> Response<()> {
     answer
 }
 
-/// The maximum age of sessions with one candidate behind a gateway, in seconds. With 0, none is pooled.
+/// The maximum age, in seconds, of sessions with one routing candidate behind a gateway. With 0, no session is pooled.
 #[derive(Debug)]
 pub(crate) struct GatewaySessionAge(AtomicU64);
 

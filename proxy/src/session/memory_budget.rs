@@ -77,7 +77,8 @@ impl BufferAccount {
         let stream = TrackedStream { peer, is_outbound, flow, revocation };
         let mut streams = self.budget.streams();
         streams.insert(number, stream);
-        // Scale with the number of streams, so that the amortized cost of a check stays small.
+        // Scale the number of new streams that triggers a memory budget check with the number of open streams, so that the
+        // amortized cost of a check stays small.
         let burst = NEW_STREAM_BURST.max(streams.len() / 8);
         drop(streams);
         if self.budget.new_streams.fetch_add(1, Ordering::Relaxed) + 1 >= burst {

@@ -54,7 +54,7 @@ impl<S> DedicatedConnection<S> {
     }
 }
 
-/// The dedicated connection that a stream may still receive.
+/// A pending migration: receives the dedicated connection to which a session stream may still move.
 pub(crate) struct PendingMigration<S> {
     dedicated: oneshot::Receiver<DedicatedConnection<S>>,
     _token: Option<MigrationTokenGuard>,
@@ -77,13 +77,13 @@ enum MigrationState<S> {
     Disabled,
     /// The stream will request a dedicated connection if it becomes a bulk transfer.
     MayRequest(oneshot::Sender<Box<MigrationRequest<S>>>),
-    /// A dedicated connection may arrive.
+    /// The migration is pending: the stream may still receive a dedicated connection to move to.
     Pending(PendingMigration<S>),
 }
 
 /// A client connection that is a session stream, or has migrated from one.
 pub(crate) struct MigratableStream<S> {
-    /// The session stream, until both directions have left it.
+    /// The session stream, kept until neither reads nor writes use it.
     stream: Option<Tunnel>,
     /// Counts the stream in the metrics while it is in the session.
     gauge: Option<GaugeGuard>,
@@ -196,7 +196,7 @@ impl<S: PeerStream> MigratableStream<S> {
         }
     }
 
-    /// The current target of writes.
+    /// Where writes go now: the session stream or, after migration, the dedicated connection.
     fn writer(&mut self) -> io::Result<&mut dyn PeerStream> {
         let writer = match self.write_path {
             DirectionPath::Stream => self.stream.as_mut().map(|stream| stream as &mut dyn PeerStream),
@@ -285,12 +285,13 @@ impl<S: PeerStream> AsyncBufRead for MigratableStream<S> {
             ready!(this.poll_stream(cx))?;
         }
         match (this.read_path, &mut this.stream, &mut this.dedicated) {
-            // The bytes that were just found are still buffered.
+            // The data that was just read from the session stream is still buffered, so polling again returns it.
             (DirectionPath::Stream, Some(stream), _) => Pin::new(stream).poll_fill_buf(cx),
             (DirectionPath::Dedicated, _, Some(dedicated)) => {
                 Pin::new(&mut *dedicated.stream).poll_fill_buf(cx)
             }
-            // The peer switched before the dedicated connection was handed over here.
+            // The peer already writes to the dedicated connection, but this stream has not received that connection yet.
+            // Wait for it.
             (DirectionPath::Dedicated, _, None) if matches!(this.migration, MigrationState::Pending(_)) => {
                 Poll::Pending
             }

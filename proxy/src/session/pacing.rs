@@ -46,8 +46,8 @@ pub(crate) struct Pacer {
 }
 
 impl Pacer {
-    /// Measures the link, and runs the rounds that streams request. Returns when a ping times out; the session must then
-    /// close.
+    /// Measures the link's round-trip time, and sends the ping that ends a pacing round whenever a stream waits for one.
+    /// Returns when a ping times out; the session must then close.
     pub(crate) async fn run_rounds(&self, pings: Option<PingPong>) {
         self.run(pings, None).await;
     }
@@ -70,7 +70,8 @@ impl Pacer {
         };
         self.end_round(first);
         if first.is_slow() {
-            // Measure again: the peer may only have been busy with the handshake.
+            // Measure the round-trip time again: the first ping may have been slow only because the peer was busy with the
+            // handshake.
             self.round_requested.notify_one();
         }
         loop {
@@ -104,7 +105,7 @@ impl Pacer {
         self.round_ended.notify_waiters();
     }
 
-    /// The estimate for a stream that sends now. Marks the link as used.
+    /// The link estimate (round-trip time and bytes per pacing round) for a stream that sends now. Marks the link as used.
     fn current_estimate(&self, now: Instant) -> Option<LinkEstimate> {
         let mut estimate = self.estimate();
         let (rounds, since) = estimate.as_mut()?;

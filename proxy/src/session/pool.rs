@@ -45,7 +45,8 @@ use tokio::time::{sleep, timeout};
 pub(crate) const MAX_SESSIONS_PER_CALLER: usize = if cfg!(test) { 6 } else { 64 };
 /// The maximum pool size over all keys. There are many keys only in a gateway that calls for pods.
 const MAX_POOLED_SESSIONS: usize = 512;
-/// After a gateway rejects an SNI with a slot number, use the SNI without a slot for this long.
+/// After a gateway rejects an SNI with a slot number (which selects one of its endpoints), use the SNI without a slot for
+/// this long.
 const PLAIN_SNI_PERIOD_MS: u64 = 60_000;
 
 /// How long a stream waits for a session that another stream is opening. Without the wait, concurrent streams would each
@@ -64,10 +65,11 @@ const EARLY_DATA_RTTS: u32 = 20;
 /// clock's resolution.
 const MIN_EARLY_DATA_WINDOW: Duration = Duration::from_millis(10);
 
-/// How long a gateway slot is avoided after a slow handshake. Gateways of earlier releases keep routing the slot to a frozen
-/// endpoint.
+/// How long a gateway slot (a number in the SNI that selects an endpoint) is avoided after a slow handshake. Gateways of
+/// earlier releases keep routing the slot to a frozen endpoint.
 const SLOT_AVOIDANCE_PERIOD_MS: u64 = 30_000;
-/// The penalty added to an avoided slot's connection count, so that every other slot is preferred.
+/// The penalty added to the connection count of a gateway slot (endpoint selector) after a slow handshake, so that the load
+/// balancer prefers every other slot.
 const SLOT_AVOIDANCE_PENALTY: u32 = 1 << 24;
 
 /// Identifies the caller of a session. Only streams with the same key share it.
@@ -98,7 +100,7 @@ pub(crate) struct RemotePeer {
     pub(crate) address: SocketAddr,
     /// The requested server name.
     pub(crate) name: String,
-    /// The gateway slot number in the requested server name, if any.
+    /// The gateway slot number in the requested server name, if any. The gateway maps it to one of its endpoints.
     pub(crate) slot: Option<EndpointSlot>,
     /// The peer's verified identity.
     pub(crate) peer: Option<SpiffeId>,
@@ -246,7 +248,8 @@ fn elapsed_since(ms: u64) -> Duration {
 #[derive(Debug)]
 pub(crate) struct StreamPermit {
     session: Arc<ClientSession>,
-    /// Marks the session as being opened. Only its first stream holds this, until that stream is accepted.
+    /// Tells other streams that a session is being opened, so that they need not open one. Only the session's first stream
+    /// holds this guard, until that stream is accepted.
     opening: Option<OpeningGuard>,
     is_bulk: bool,
     is_answered: bool,
@@ -355,11 +358,12 @@ pub(crate) struct SessionPool {
     /// Whether the last handshake with the peer negotiated a dedicated connection. If so, streams do not wait for a session
     /// to open.
     is_single: AtomicBool,
-    /// The time until which the SNI carries no slot number, because the gateway rejected one.
+    /// The time until which the SNI carries no slot number (endpoint selector), because the gateway rejected one.
     plain_until: AtomicU64,
     /// How long sessions through a gateway accept new streams.
     pub(crate) max_age: GatewaySessionAge,
-    /// The usage of each gateway slot, by source pod and slot number. Lock it after `entries`.
+    /// The usage of each gateway slot (a number in the SNI that selects an endpoint), by source pod and slot number. Lock it
+    /// after `entries`.
     slots: Mutex<SlotTable>,
     /// The health of the addresses, if the candidate is a DNS name.
     pub(crate) addresses: Arc<AddressHealth>,
@@ -371,25 +375,27 @@ type SlotTable = BTreeMap<(Option<IpAddr>, u16), Arc<SlotUsage>>;
 struct SlotUsage {
     connections: AtomicU32,
     openings: AtomicU32,
-    /// The time until which the slot is avoided; 0 if it is not avoided.
+    /// The time until which new connections avoid this gateway slot, after a slow handshake with its endpoint; 0 if it is
+    /// not avoided.
     avoided_until: AtomicU64,
 }
 
-/// Counts one connection against its gateway slot until dropped.
+/// Counts one connection against its gateway slot (a number in the SNI that selects an endpoint) until dropped.
 #[derive(Debug)]
 pub(crate) struct SlotLease {
-    /// The leased slot.
+    /// The gateway slot that the connection uses: a number in the SNI that selects an endpoint.
     pub(crate) slot: EndpointSlot,
     usage: Arc<SlotUsage>,
 }
 
 impl SlotLease {
-    /// Marks the slot as slow after a slow handshake: new connections prefer all other slots for a while.
+    /// Marks the gateway slot (endpoint selector) as slow after a slow handshake: new connections prefer all other slots for
+    /// a while.
     pub(crate) fn avoid(&self) {
         self.usage.avoided_until.store(now_ms() + SLOT_AVOIDANCE_PERIOD_MS, Ordering::Relaxed);
     }
 
-    /// Stops avoiding the slot, after a handshake in it succeeded.
+    /// Lets new connections use the gateway slot (endpoint selector) again, after a handshake through it succeeded.
     pub(crate) fn restore(&self) {
         self.usage.avoided_until.store(0, Ordering::Relaxed);
     }
@@ -404,9 +410,10 @@ impl Drop for SlotLease {
 /// The result of a pool checkout for a new connection.
 #[derive(Debug)]
 pub(crate) struct PoolCheckout {
-    /// A permit in a pooled session, or the guard for opening a new one.
+    /// A permit to open a stream in a pooled session, or else the guard that the caller holds while it opens a new session.
     pub(crate) permit: Result<StreamPermit, OpeningGuard>,
-    /// The lease on the connection's slot, if sessions have slots.
+    /// Counts the connection against its gateway slot (a number in the SNI that selects an endpoint); `None` if the pool
+    /// uses no slots.
     pub(crate) lease: Option<SlotLease>,
 }
 
@@ -449,7 +456,8 @@ impl SessionPool {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gets a permit in a session that is ready or about to be, or else the guard for opening one.
+    /// Gets a stream permit in a pooled session, and waits briefly if one is being opened. Otherwise returns the guard that
+    /// the caller holds while it opens a new session.
     pub(crate) async fn checkout(self: &Arc<Self>, pool_key: &PoolKey, rules: PoolRules) -> PoolCheckout {
         if let Some(checkout) = self.try_checkout(pool_key, rules, ReusePolicy::OrWait) {
             return checkout;
@@ -470,7 +478,8 @@ impl SessionPool {
             .unwrap_or_else(|| self.open(None))
     }
 
-    /// Bypasses the pooled sessions to open a new connection: in the given gateway slot, or else in the least loaded one.
+    /// Bypasses the pooled sessions to open a new connection. It uses the given gateway slot (a number in the SNI that
+    /// selects an endpoint), or else the least loaded one.
     pub(crate) fn checkout_new(
         self: &Arc<Self>,
         pool_key: &PoolKey,
@@ -492,7 +501,7 @@ impl SessionPool {
         PoolCheckout { permit: Err(OpeningGuard { pool: Arc::clone(self), slot }), lease }
     }
 
-    /// Checks out without waiting; `None` while another stream opens a session that this one could use.
+    /// A pool checkout that does not wait. Returns `None` while another stream opens a session that this one could use.
     fn try_checkout(
         self: &Arc<Self>,
         pool_key: &PoolKey,
@@ -558,12 +567,12 @@ impl SessionPool {
         self.entries().retain(|entries| !Arc::ptr_eq(&entries.session, session));
     }
 
-    /// Whether to leave the slot number out of the SNI, because the gateway recently rejected one.
+    /// Whether to leave the slot number (endpoint selector) out of the SNI, because the gateway recently rejected one.
     pub(crate) fn uses_plain_sni(&self) -> bool {
         now_ms() < self.plain_until.load(Ordering::Relaxed)
     }
 
-    /// Records that the gateway does not support slots.
+    /// Records that the gateway does not support slots (endpoint selectors in the SNI), so the SNI omits them for a while.
     pub(crate) fn disable_slots(&self) {
         self.plain_until.store(now_ms() + PLAIN_SNI_PERIOD_MS, Ordering::Relaxed);
     }
@@ -590,7 +599,7 @@ fn lease(table: &mut SlotTable, pool_key: &PoolKey, slot: EndpointSlot) -> SlotL
     SlotLease { slot, usage }
 }
 
-/// The state of each of a caller's `of` slots.
+/// The state of each gateway slot (endpoint selector) for one caller. `of` is the number of slots.
 fn slot_states(
     table: &SlotTable,
     pool_key: &PoolKey,

@@ -15,7 +15,7 @@ const LARGE_CHUNK_BYTES: usize = 4 * 1024;
 #[derive(Debug, Default)]
 pub(crate) struct RecvBuffer {
     chunks: VecDeque<Bytes>,
-    /// The small chunks after `chunks`, joined into one.
+    /// The small chunks that were received after those in `chunks`, coalesced into one buffer.
     coalesced: BytesMut,
 }
 
@@ -49,7 +49,7 @@ impl RecvBuffer {
     }
 
     fn take_coalesced(&mut self) -> Option<Bytes> {
-        // Take the allocation too, or it would live as long as the stream.
+        // Take the buffer's allocation along with its bytes, or the memory would stay allocated as long as the stream lives.
         (!self.coalesced.is_empty()).then(|| std::mem::take(&mut self.coalesced).freeze())
     }
 }

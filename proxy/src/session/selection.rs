@@ -48,7 +48,8 @@ impl SessionLoad {
 pub(crate) struct PoolRules {
     /// How long a session accepts new streams.
     pub(crate) max_age: Duration,
-    /// How many endpoints the gateway assigns slots to; `None` if sessions have no slots.
+    /// The number of endpoints behind the gateway, which callers select by slot numbers in the SNI; `None` if sessions use
+    /// no slots.
     pub(crate) endpoints: Option<u32>,
 }
 

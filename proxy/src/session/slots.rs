@@ -8,22 +8,23 @@ use super::DEFAULT_SLOTS;
 use crate::balance::picker::mix;
 use sealane_core::net::sni::EndpointSlot;
 
-/// The maximum number of slots that have a session at once. Together with their replacement sessions, they fill a caller's
-/// pool.
+/// The maximum number of gateway slots (endpoint selectors) that have a session at once. These sessions and their
+/// replacements together fill a caller's pool.
 const MAX_ACTIVE_SLOTS: usize = 32;
 
-/// One slot as a caller sees it.
+/// A caller's connections and session for one gateway slot: a number in the SNI that selects an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct SlotState {
-    /// The number of the caller's connections through this slot, including those in expired sessions or outside sessions.
+    /// The number of the caller's connections through this gateway slot (endpoint selector), including those in expired
+    /// sessions or outside sessions.
     pub(crate) connections: u32,
-    /// Whether a session is being opened for this slot.
+    /// Whether a session is being opened for this gateway slot (endpoint selector).
     pub(crate) is_opening: bool,
-    /// The slot's best session that accepts new streams.
+    /// The best pooled session of this gateway slot (endpoint selector) that accepts new streams.
     pub(crate) session: Option<SlotSession>,
 }
 
-/// A slot's session. The one that sorts first is preferred.
+/// A pooled session of a gateway slot (endpoint selector). Sessions sort by preference: not expiring first, then by latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SlotSession {
     /// Whether the session is about to expire and needs a replacement.
@@ -34,10 +35,10 @@ pub(crate) struct SlotSession {
     pub(crate) index: usize,
 }
 
-/// The slot for a new connection, and whether to reuse, open or await a session there.
+/// The gateway slot (endpoint selector) chosen for a new connection, and whether to reuse, open or await a session for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SlotDecision {
-    /// Use the slot's session.
+    /// Reuse the pooled session of the chosen gateway slot (endpoint selector).
     Reuse(usize, SlotSession),
     /// Open a session.
     Open(usize),
@@ -45,7 +46,7 @@ pub(crate) enum SlotDecision {
     Wait(usize),
 }
 
-/// The index of the endpoint that owns a slot, given the endpoints' hashes in any order.
+/// The index of the endpoint to which the gateway maps a slot number from the SNI, given the endpoints' hashes in any order.
 ///
 /// Rendezvous hashing without replacement: in slot order, each slot takes the endpoint with its highest score among those
 /// not yet taken. When all endpoints are taken, a new round begins.
@@ -63,8 +64,8 @@ pub(crate) fn slot_owner(slot: EndpointSlot, hashes: &[u64]) -> Option<usize> {
     owner
 }
 
-/// Chooses the slot with the fewest connections. Among equals it prefers one with a session, so calls that follow each other
-/// need only [`DEFAULT_SLOTS`] sessions.
+/// Chooses the gateway slot (endpoint selector) with the fewest connections. Among equals it prefers one with a session, so
+/// sequential calls need only [`DEFAULT_SLOTS`] sessions.
 pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
     let start = roll.checked_rem(slots.len())?;
     let all = || (start..slots.len()).chain(0..start).map(|at| (at, &slots[at]));

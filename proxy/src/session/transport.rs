@@ -100,7 +100,8 @@ impl TransportState {
 pub(crate) struct SessionTransport<S> {
     stream: S,
     batch: WriteBatch,
-    /// Data written while the stream was blocked, which is sent after the batch. It holds no buffer while empty.
+    /// The overflow buffer: data written while the TLS stream was blocked, which is sent after the current write batch. It
+    /// holds no allocation while empty.
     overflow: BytesMut,
     /// Whether the HTTP/2 library's last pending call was a read, with no data since. Only then does it keep reading while a
     /// write is blocked.
@@ -113,7 +114,7 @@ pub(crate) struct SessionTransport<S> {
     /// Bytes read since the last yield.
     bytes_in_turn: usize,
     frames: FrameScanner,
-    /// How many more frames may start before the next yield.
+    /// How many more HTTP/2 frames may be read before this task yields to the stream tasks.
     frames_left: usize,
     /// Set while yielding to other tasks.
     yielding: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -147,7 +148,7 @@ impl<S: PeerStream> SessionTransport<S> {
         }
     }
 
-    /// Yields until the tasks woken in this turn have run. h2 may poll again before this task has yielded.
+    /// Yields until the stream tasks woken since the last yield have run. h2 may poll again before this task has yielded.
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.yielding.get_or_insert_with(|| Box::pin(poll_on_wake(yield_now()))).as_mut().poll(cx));
         (self.yielding, self.bytes_in_turn, self.frames_left) = (None, 0, MAX_FRAMES_PER_TURN);
@@ -431,7 +432,7 @@ mod tests {
                 }
             });
             assert_eq!(turn.await, MAX_BYTES_PER_TURN);
-            // The yield ends when other tasks have run.
+            // Sleep so that other tasks run, which ends the transport's yield.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let rest = async {

@@ -47,12 +47,12 @@ pub(crate) struct Tunnel {
     is_peer_active: bool,
     transport: Arc<TransportState>,
     account: BufferAccount,
-    /// The stream's permit, in an outbound session.
+    /// Counts this stream against its pooled session. Only outbound streams have one.
     permit: Option<StreamPermit>,
     /// The bytes sent and received so far.
     transferred: (u64, u64),
     pacing: StreamPacing,
-    /// The ticket with which the stream can migrate.
+    /// The ticket with which the stream can migrate from its session to a dedicated connection.
     ticket: Option<Box<MigrationTicket>>,
     /// Whether the peer continues its direction on the dedicated connection.
     is_continued: bool,
@@ -314,7 +314,7 @@ impl PeerStream for Tunnel {
         }
         self.buffer_received(cx);
         let error = ready!(self.poll_broken(cx));
-        // The end of the stream may have come just before the reset.
+        // Buffer the received data first: the peer may have sent END_STREAM just before the reset.
         self.buffer_received(cx);
         let kind = if self.recv_closed { io::ErrorKind::BrokenPipe } else { io::ErrorKind::Other };
         Poll::Ready(io::Error::new(kind, error))

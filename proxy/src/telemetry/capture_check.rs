@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 const CAPTURE_TEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between capture self-tests. A cluster's network rarely changes.
 const CAPTURE_TEST_INTERVAL: Duration = Duration::from_secs(3600);
-/// The delay before an inconclusive test is repeated.
+/// The delay before an inconclusive self-test of traffic capture is repeated.
 const CAPTURE_TEST_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Consecutive failed capture self-tests before the proxy reports that traffic bypasses it. A single failure may be due to a
 /// busy node.
@@ -57,7 +57,7 @@ impl FromStr for CaptureTestTarget {
 /// The state of the capture test.
 #[derive(Debug, Default)]
 pub(crate) struct CaptureTest {
-    /// The source port of the test connection in flight, or 0.
+    /// The source port of the capture self-test's connection while it is in flight, or 0.
     in_flight_port: AtomicU16,
     arrived: Notify,
     bypass: watch::Sender<&'static str>,
@@ -82,7 +82,7 @@ impl CaptureTest {
         *self.bypass.borrow()
     }
 
-    /// Subscribes to changes of the result.
+    /// Subscribes to the capture self-test's result: why the pod's connections bypass the proxy, or an empty string.
     pub(crate) fn changes(&self) -> watch::Receiver<&'static str> {
         self.bypass.subscribe()
     }
@@ -118,7 +118,7 @@ impl CaptureTest {
     }
 }
 
-/// Runs the test at startup, and then every hour.
+/// Runs the self-test of traffic capture at startup, and then every hour.
 pub(crate) async fn run_capture_test(metrics: Arc<ProxyMetrics>, target: CaptureTestTarget) {
     let Some(to) = target.to else { return };
     let (capture_test, mut failures) = (&metrics.capture_test, 0);

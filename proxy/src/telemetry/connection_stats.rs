@@ -43,9 +43,9 @@ impl StatsKey<'_> {
         }
     }
 
-    /// The side for which this proxy reports a failure.
+    /// The side of the connection (calling or called) under which this proxy reports a failure.
     fn failure_side(self) -> Option<ConnectionSide> {
-        // A gateway belongs to the called cluster.
+        // A gateway forwards into its own cluster, so its failures count on the called side.
         self.side().or((self.direction == TrafficDirection::Gateway).then_some(ConnectionSide::Called))
     }
 
@@ -103,7 +103,7 @@ impl ConnectionStats {
         let Some(traffic) = pair.empty_traffic() else { return };
         let (sent, received) = match traffic.side {
             ConnectionSide::Calling => (sent, received),
-            // Bytes from TLS go to the application.
+            // On the called side, bytes received over TLS are the bytes that the caller sent, so swap the two counts.
             ConnectionSide::Called => (received, sent),
         };
         self.count(&TrafficStats { sent, received, ..traffic });

@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The direction of a connection, relative to this proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum TrafficDirection {
-    /// A local application calls an import.
+    /// A local application calls an imported service.
     Outbound,
     /// A peer calls a local application.
     Inbound,
     /// A peer's connection passes through, encrypted.
     Gateway,
-    /// A captured connection that is not to an import.
+    /// A captured outbound connection whose destination is not an imported service.
     Passthrough,
     /// A plaintext caller reaches a local application.
     Plain,

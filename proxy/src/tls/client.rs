@@ -291,7 +291,8 @@ impl Dialer {
             let (dialer, target_address, addresses) = &*target;
             let dialled = dialer.dial(target_address, addresses, Instant::now() + CANDIDATE_TIMEOUT).await;
             let Ok((mut stream, ..)) = dialled else { return false };
-            // The handshake is the result. A graceful close only keeps the peer from recording a broken connection.
+            // The probe succeeded with the handshake. A graceful close only keeps the peer from recording a broken
+            // connection.
             let _ = timeout(HANDSHAKE_TIMEOUT, stream.shutdown()).await;
             true
         })

@@ -15,11 +15,11 @@ const ALPN_BY_GATEWAY: &[u8] = b"sealane-by-gateway";
 /// The peer that should terminate the caller's TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TlsTerminator {
-    /// The proxy or the gateway, depending on the chosen endpoint.
+    /// Either the endpoint's proxy or the gateway may terminate TLS, depending on the endpoint that the gateway chooses.
     Any,
-    /// Only an endpoint's own proxy.
+    /// Only an endpoint's own proxy may terminate TLS.
     Proxy,
-    /// The gateway, as long as there is an endpoint without a proxy.
+    /// The gateway terminates TLS, as long as there is an endpoint without a proxy.
     Gateway,
 }
 

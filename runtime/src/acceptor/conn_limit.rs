@@ -58,7 +58,7 @@ struct ConnectionEntry {
 /// The connections of one phase, indexed by source and then by age, so that eviction during a flood needs no full scan.
 type PhaseIndex = EvictionQueue<()>;
 
-/// A connection's slot in the registry, released on drop.
+/// Counts a connection against the acceptor's limits until dropped.
 #[derive(Debug)]
 pub(super) struct ConnectionSlot {
     registry: ConnectionRegistry,

@@ -16,7 +16,7 @@ pub(crate) const HTTP2_PREFACE: usize = 24;
 
 /// Fails a stream whose first bytes do not arrive in time.
 pub(crate) struct PrefaceDeadline {
-    /// The number of first bytes that have not arrived yet, and their deadline.
+    /// How many of the client's required first bytes are still missing, and the deadline for them.
     pending: Option<(usize, Pin<Box<Sleep>>)>,
 }
 

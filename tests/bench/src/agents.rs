@@ -163,7 +163,8 @@ impl AgentFleet {
         self.settle().await
     }
 
-    /// Flaps the endpoint twice before counting starts, so that the servers finish the work caused by joining agents.
+    /// Changes the endpoint's address twice before counting starts, so that the servers finish the work caused by joining
+    /// agents.
     async fn settle(&mut self) -> Result<()> {
         self.flap().await?;
         self.flap().await?;
@@ -319,13 +320,13 @@ fn report(args: &AgentsBenchArgs, all: &[FlapMeasurement]) -> BenchReport {
     report
 }
 
-/// The counters that must not depend on the number of agents.
+/// The server counters that must not depend on the number of agents: recomputed view items, deltas sent, and their bytes.
 fn counts(m: &FlapMeasurement) -> (u64, u64, u64) {
     (m.busy.recomputed, m.busy.deltas, m.busy.delta_bytes)
 }
 
-/// Whether progress messages stayed within their rate limit. Allows one immediate message per long-idle agent, plus those
-/// for the flapping agent's own writes.
+/// Whether the servers' progress messages, which carry only the current revision, stayed within their rate limit. Allows one
+/// immediate message per long-idle agent, plus those for the own writes of the agent whose endpoint changes.
 fn is_progress_bounded(m: &FlapMeasurement) -> bool {
     let times = |every: Duration| m.window.as_secs_f64() / every.as_secs_f64() + 1.0;
     m.busy.progress as f64 <= m.agents as f64 * times(IDLE_PROGRESS_INTERVAL) + times(OWN_PROGRESS_INTERVAL)

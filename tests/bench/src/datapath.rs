@@ -142,9 +142,9 @@ const LOADS: [LoadKind; 5] =
     [LoadKind::Requests, LoadKind::Paced, LoadKind::Upload, LoadKind::Download, LoadKind::Connects];
 
 impl LoadKind {
-    /// How many times a load runs on each target. The slowest response in a hundred decides the open loop's p99, and one
-    /// slow second of the machine delays hundreds. So that load runs longer, alternating between targets to spread such
-    /// noise over all of them.
+    /// How many times a load runs on each target. The open-loop load's p99 depends on its slowest 1 % of responses, and one
+    /// slow second of the machine delays hundreds of them. So that load runs longer, alternating between targets to spread
+    /// such noise over all of them.
     fn turns(self) -> usize {
         if self == LoadKind::Paced { 4 } else { 1 }
     }
@@ -155,7 +155,7 @@ impl LoadKind {
 pub(crate) struct HopMemory {
     /// The memory of each hop after the first request.
     fresh: Vec<u64>,
-    /// The private (unshared) part of `fresh`.
+    /// The private (unshared) memory of each hop after the first request.
     own: Vec<u64>,
     /// The memory of each hop with idle connections open.
     idle: Vec<u64>,
@@ -239,7 +239,7 @@ async fn repeat(args: &DatapathArgs, programs: &ProxyPrograms, number: usize) ->
     }
     let args = args.clone();
     let proxy_only_memory = ours.proxy_only_memory(&lab, &programs.sealane).await?;
-    // The loads run on their own threads and block.
+    // The load generators block while their own threads run, so keep them off the async runtime.
     let measured = tokio::task::spawn_blocking(move || measure(&args, &targets, number)).await?;
     drop((ours, peers));
     Ok(Repetition { proxy_only_memory, ..measured? })

@@ -22,12 +22,12 @@ use tokio::time::sleep;
 const NAMESPACE: &str = "shop";
 /// The range for import addresses. Nothing listens there, because there is no sidecar.
 const ADDRESSES: &str = "240.0.0.0/16";
-/// The network numbers of `west` and `east` in the lab's address block.
+/// The subnet numbers of the clusters `west` and `east`, within the test lab's address block.
 const WEST: u8 = 1;
 const EAST: u8 = 3;
 /// The address range of the exported endpoints, which have no pods and are never called.
 const ENDPOINTS: &str = "192.0.2.0/24";
-/// The timeouts for all imports to reach `east`, and for one change.
+/// The timeouts for all imports to reach the importing cluster `east`, and for one change to reach it.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(300);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The wait before each measurement, so that late writes of the previous step are not counted.
@@ -141,7 +141,7 @@ impl GrowthFixture {
         self.west.apply(&name, &text.join("---\n"))
     }
 
-    /// Waits until `east` has written this many imports.
+    /// Waits until the importing cluster `east` has written this many imports.
     async fn wait_for_imports(&self, services: usize) -> Result<()> {
         let written = wait::until_true("every import is written", IMPORT_TIMEOUT, async || {
             let status = inspect::agent(self.east.agent_admin()).await?;
@@ -174,7 +174,7 @@ impl GrowthFixture {
         Ok((samples, [cost(0), cost(1), cost(2)]))
     }
 
-    /// Changes a service's exported label, and waits until `east` has the new label.
+    /// Changes a service's exported label, and waits until the importing cluster `east` has the new label.
     async fn change(&self, number: usize, label: &str) -> Result<Duration> {
         let import =
             self.east.out().join("serviceimports").join(format!("{NAMESPACE}.{}.yaml", name(number)));

@@ -87,7 +87,8 @@ struct KubernetesMeasurement {
     error: Option<String>,
 }
 
-/// The watches on the measured Service.
+/// The three observers of the measured Service: a plain watch in the exporting cluster, a watch of the imported
+/// EndpointSlices, and a simulated proxy.
 struct ProbeWatchers {
     floor: ArrivalWatch,
     slice: ArrivalWatch,
@@ -114,7 +115,7 @@ impl KubernetesFixture {
         Ok(KubernetesFixture { west, east, federation, changes: 0, exported: 0 })
     }
 
-    /// The next change of the measured Service.
+    /// Returns the measured Service's endpoints for its next change, and counts that change.
     fn next(&mut self) -> ServiceEndpoints {
         let next = ServiceEndpoints::of_probe(self.changes);
         self.changes += 1;
@@ -220,7 +221,8 @@ impl KubernetesMeasurement {
     }
 }
 
-/// Changes the measured Service once. Returns the latency to the baseline watch, the imported slice and the proxy.
+/// Changes the measured Service once. Returns how long the change takes to reach a plain watch in the exporting cluster (the
+/// baseline), the imported EndpointSlice and the proxy.
 async fn change_once(world: &mut KubernetesFixture, watchers: &mut ProbeWatchers) -> Result<[Duration; 3]> {
     let next = world.next();
     let count = next.count as usize;
@@ -237,7 +239,7 @@ async fn change_once(world: &mut KubernetesFixture, watchers: &mut ProbeWatchers
     Ok([floor - start, slice - start, proxy - start])
 }
 
-/// Waits for an arrival. A timeout error names the destination.
+/// Waits until a change arrives at `location`, and returns the arrival time. A timeout error names the location.
 async fn await_arrival(location: &str, came: impl Future<Output = Result<Instant>>) -> Result<Instant> {
     timeout(CHANGE_TIMEOUT, came).await.with_context(|| format!("a change did not arrive at {location}"))?
 }

@@ -60,7 +60,7 @@ struct PropagationMeasurement {
     arrival: LatencySamples,
     /// The latency from just before the write until a plain watch sees it.
     floor: LatencySamples,
-    /// `arrival` minus `floor`, for each change.
+    /// For each change, the latency at the proxy minus the baseline latency of a plain file watch (`arrival` minus `floor`).
     over_floor: LatencySamples,
     /// The achieved rate of background changes per second.
     change_rate: f64,

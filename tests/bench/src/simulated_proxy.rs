@@ -97,7 +97,7 @@ impl SimulatedProxy {
             while self.seen.known.load(Ordering::Relaxed) < services {
                 tokio::select! {
                     () = tokio::time::sleep(Duration::from_millis(20)) => {}
-                    // Discard the measured service's first arrivals.
+                    // During the initial sync, discard the updates of the measured service.
                     _ = self.arrivals.recv() => {}
                     ended = self.stream.join_next() => return stream_ended(ended),
                 }
@@ -112,13 +112,13 @@ impl SimulatedProxy {
         self.seen.others.load(Ordering::Relaxed)
     }
 
-    /// Sets the measured service's import weight to wait for, and discards earlier updates.
+    /// Sets the total import weight that the measured service's next update must have, and discards earlier updates.
     pub(crate) fn expect(&mut self, weight: u32) {
         while self.arrivals.try_recv().is_ok() {}
         self.wanted = weight;
     }
 
-    /// Waits for the expected weight and returns its arrival time.
+    /// Waits until the proxy receives the measured service with the expected import weight, and returns the arrival time.
     pub(crate) async fn wait_for_arrival(&mut self) -> Result<Instant> {
         loop {
             tokio::select! {

@@ -24,7 +24,8 @@ use session::BenchSession;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The maximum number of attempts to measure a time slice. A leader change during the slice causes a retry.
+/// The maximum number of attempts at one timed run (a slice) of the store benchmark. A leader change during the run causes a
+/// retry.
 const MAX_ATTEMPTS: usize = 3;
 /// The number of sessions opened concurrently.
 const OPEN_CONCURRENCY: usize = 32;
@@ -171,7 +172,7 @@ impl StoreUnderTest {
         }
     }
 
-    /// Measures one time slice without a leader change.
+    /// Measures one timed run (a slice) on this store. Retries if the leader changes during it.
     async fn slice(&self, clients: usize, via: EntryServer, timing: SliceTiming) -> Result<SliceResult> {
         for _ in 0..MAX_ATTEMPTS {
             let leader = self.leader().await?;

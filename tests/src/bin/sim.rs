@@ -46,7 +46,7 @@ fn defects() -> PossibleValuesParser {
     PossibleValuesParser::new(InjectedFault::ALL.map(|(name, _, what)| PossibleValue::new(name).help(what)))
 }
 
-/// The totals of a run so far.
+/// The totals of all simulated seeds so far.
 struct SweepTotals {
     seeds: u64,
     counts: SimCounts,

@@ -67,7 +67,7 @@ impl Environment {
     }
 }
 
-/// Whether the process is the program itself, and not a wrapper that waits for it.
+/// Whether the process's executable is `program` itself, and not a wrapper that waits for it.
 fn runs(pid: i32, program: &str) -> bool {
     let path = std::fs::read_link(format!("/proc/{pid}/exe"));
     path.is_ok_and(|path| path.file_name().is_some_and(|name| name == program))

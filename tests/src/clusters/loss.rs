@@ -19,7 +19,8 @@ pub struct ClusterLossFixture {
 
 impl ClusterLossFixture {
     /// Starts the clusters. `west` exports `shop/echo`. Waits until `east` has west's endpoints and has probed `west`
-    /// successfully. Without such a probe, `east` does not count as a witness of west's loss.
+    /// successfully. Without such a probe, `east` does not count as a witness: a cluster whose failed probes confirm that
+    /// `west` is lost.
     ///
     /// # Errors
     /// Fails if a step times out.
@@ -49,7 +50,8 @@ impl ClusterLossFixture {
         &self.environment
     }
 
-    /// Sends `STOP` or `KILL` to every process of west, and returns the time until east has none of west's endpoints.
+    /// Sends `STOP` or `KILL` to every process of cluster `west`, and returns the time until cluster `east` has none of
+    /// west's endpoints.
     ///
     /// # Errors
     /// Fails on timeout.
@@ -67,7 +69,7 @@ impl ClusterLossFixture {
         Ok(took)
     }
 
-    /// Resumes a frozen west and waits for full recovery. Returns the time until its endpoints were back.
+    /// Resumes the frozen cluster `west` and waits for full recovery. Returns the time until `east` had its endpoints again.
     ///
     /// # Errors
     /// Fails on timeout.
@@ -84,7 +86,7 @@ impl ClusterLossFixture {
         Ok(took)
     }
 
-    /// Checks that east has the same endpoints of west as at the start.
+    /// Checks that cluster `east` still has the endpoints that it imported from `west` at the start.
     ///
     /// # Errors
     /// Fails with the current endpoints.
@@ -94,7 +96,8 @@ impl ClusterLossFixture {
         Ok(())
     }
 
-    /// Checks for three lease TTLs that the endpoints stay unchanged and that calls from east to west succeed.
+    /// Checks, for three times the TTL of a cluster's lease, that the imported endpoints stay unchanged and that calls from
+    /// `east` to `west` succeed.
     ///
     /// # Errors
     /// Fails like [`ClusterLossFixture::check_unchanged`], and if a request fails.
@@ -117,7 +120,8 @@ impl ClusterLossFixture {
         Ok(())
     }
 
-    /// Waits until `sealane clusters` shows this standing for west, such as `live` or `withdrawn`.
+    /// Waits until `sealane clusters` shows this standing (liveness state) for cluster `west`, such as `live` or
+    /// `withdrawn`.
     ///
     /// # Errors
     /// Fails on timeout.
@@ -142,7 +146,7 @@ impl ClusterLossFixture {
     }
 }
 
-/// West's endpoints in the EndpointSlices that east's kube-proxy reads.
+/// The endpoints of cluster `west` in the EndpointSlices that kube-proxy reads in cluster `east`.
 async fn west_endpoints(environment: &Environment) -> Result<String> {
     let chosen = "multicluster.kubernetes.io/source-cluster=west,kubernetes.io/service-name";
     let addresses = "--output=jsonpath={.items[*].endpoints[*].addresses[0]}";

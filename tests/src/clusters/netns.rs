@@ -123,7 +123,7 @@ fn route_script(to: NodePlan<'_>, both: bool) -> String {
     cidr_routes.map(|(pods, node)| format!("ip route add {pods} via {node}\n")).collect()
 }
 
-/// Creates a network namespace that persists while this file is mounted.
+/// Creates a network namespace and mounts it on this file. The namespace persists while it is mounted.
 async fn make(network: &Path) -> Result<()> {
     std::fs::write(network, "").with_context(|| format!("can not make {}", network.display()))?;
     let arguments = [format!("--net={}", network.display()), "true".to_owned()];

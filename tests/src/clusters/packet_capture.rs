@@ -66,7 +66,7 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// Captures until the stop flag is set and the buffer is empty.
+/// Captures packets until the stop flag is set and the socket's buffer is empty. Returns those of `texts` that appeared.
 fn listen(socket: &OwnedFd, texts: &[String], over: &AtomicBool) -> Result<BTreeSet<String>> {
     let mut frame = vec![0_u8; MAX_FRAME_BYTES];
     let mut found = BTreeSet::new();

@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 /// Two clusters on one flat network: `east` with both address families, `west` with IPv4 alone.
 ///
 /// # Panics
-/// Never: the plan is constant.
+/// Never panics: the cluster plan is constant and valid.
 #[must_use]
 pub fn two_flat_clusters() -> Vec<Plan> {
     plan(2, Topology::Flat, &["east".to_owned()]).expect("two clusters, of which one is named east")
@@ -40,7 +40,7 @@ pub fn beside_no_clusters(test: impl AsyncFnOnce() -> Result<()>) {
     beside_others(test);
 }
 
-/// Like `in_clusters`, but runs the test [`alone`].
+/// Like `in_clusters`, but no other test runs at the same time (see [`alone`]).
 ///
 /// # Panics
 /// Panics if the test fails.

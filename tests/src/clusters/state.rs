@@ -108,12 +108,12 @@ impl EnvironmentDir {
         self.0.join(node.name())
     }
 
-    /// The file of a node's network namespace.
+    /// The file on which a node's network namespace is mounted.
     pub(super) fn network(&self, node: NodePlan<'_>) -> PathBuf {
         self.node(node).join("net")
     }
 
-    /// The file of the network namespace between the clusters.
+    /// The file on which the network namespace of the bridge between the clusters is mounted.
     pub(super) fn hub(&self) -> PathBuf {
         self.0.join("hub.net")
     }

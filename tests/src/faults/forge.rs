@@ -86,7 +86,8 @@ pub fn export() -> Result<Export> {
     Ok(Export { spec: Ok(spec), importers: None, created: Millis(0) })
 }
 
-/// A leaf for any identity, even in another trust domain, followed by the CA's chain and `appended`.
+/// Forges a leaf certificate for any identity, even in another trust domain. Its chain continues with the CA's chain and
+/// then `appended`.
 ///
 /// # Errors
 /// Fails if the certificate cannot be created.

@@ -62,7 +62,7 @@ impl ImpostorServer {
         Ok(ImpostorServer { address, protocols, presented, captured, task })
     }
 
-    /// Presents another identity to new connections.
+    /// Makes the impostor server present another certificate to new connections.
     pub fn present(&self, identity: &TlsIdentity) {
         *self.presented.lock().unwrap_or_else(PoisonError::into_inner) =
             presenting(identity, &self.protocols);

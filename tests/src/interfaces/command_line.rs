@@ -6,7 +6,8 @@ use anyhow::{Context, Result};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// Collects the entries in the program's help, and the entries of `released` that are hidden but still accepted.
+/// Collects the CLI interfaces that the program's `--help` shows, and those of a released version (`released`) that are now
+/// hidden but still accepted.
 pub(super) fn collect(program: &Path, released: &Interfaces) -> Result<Interfaces> {
     let mut found = Interfaces::new();
     let mut pending = vec!["sealane".to_owned()];

@@ -5,7 +5,7 @@ use serde_json::Value;
 /// The maximum depth of the schema walk, so that it ends on a recursive schema.
 const MAX_DEPTH: usize = 24;
 
-/// The path of every key in a value.
+/// The path of every key in a JSON value, such as `.clusters[].name`.
 pub(super) fn of_value(value: &Value) -> Vec<String> {
     let below = |step: String, value| {
         let paths: Vec<String> = of_value(value).iter().map(|rest| format!("{step}{rest}")).collect();

@@ -36,7 +36,7 @@ const COMMANDS: [&str; 21] = [
     "server raise-version",
 ];
 
-/// The paths of the plain HTTP ports, which have no OpenAPI document.
+/// The URL paths that the plain HTTP admin ports serve. They have no OpenAPI document.
 const ADMIN_PATHS: [&str; 8] =
     ["/config", "/connections", "/drain", "/livez", "/metrics", "/proxies", "/readyz", "/status"];
 
@@ -55,14 +55,14 @@ impl InterfaceScenario {
         Ok(InterfaceScenario { lab: lab.clone(), pair })
     }
 
-    /// Samples the interfaces after every periodic report has arrived.
+    /// Collects the running programs' public interfaces, after every periodic report has arrived.
     pub(super) async fn settled(&self) -> Result<Interfaces> {
         self.sample().await?;
         tokio::time::sleep(SETTLE_DELAY).await;
         self.sample().await
     }
 
-    /// Collects the interfaces that the running programs show now.
+    /// Collects the public interfaces (routes, JSON keys, metrics) that the running programs expose now.
     pub(super) async fn sample(&self) -> Result<Interfaces> {
         let ClusterPair { federation, east, west } = &self.pair;
         call(east, "echo").await?;
@@ -85,8 +85,8 @@ impl InterfaceScenario {
         for command in COMMANDS {
             let keys = keys::of_value(&self.run(command).await?);
             found.extend(keys.iter().map(|key| format!("json sealane {command} {key}")));
-            // `--help` hides `SEALANE_CONTEXT`. `run` passes the credentials only through that variable, so output from
-            // `status` proves that it works.
+            // `--help` does not list `SEALANE_CONTEXT`. This test passes the credentials only through that variable, so
+            // output from `sealane status` proves that the variable works.
             if command == "status" && !keys.is_empty() {
                 found.insert("env SEALANE_CONTEXT".to_owned());
             }
@@ -126,7 +126,7 @@ async fn of_admin_port(program: &str, address: SocketAddr) -> Result<Interfaces>
     Ok(found)
 }
 
-/// The name of every series, alone and with each of its labels.
+/// The interface entries for a metrics scrape: each metric's name, alone and with each of its label names.
 fn of_metrics(text: &str) -> Interfaces {
     let mut found = Interfaces::new();
     for line in text.lines().filter(|line| line.starts_with("sealane_")) {

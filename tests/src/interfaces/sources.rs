@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// The directories that contain no product code.
 const SKIPPED_FOLDERS: [&str; 3] = ["target", "tests", "examples"];
-/// The commands whose JSON output needs a Kubernetes cluster.
+/// The source directories of the CLI commands that need a Kubernetes cluster to print their JSON output.
 const KUBERNETES_COMMANDS: [&str; 3] = ["cli/src/install", "cli/src/dns", "cli/src/commands/proxies"];
 
 /// A text file, with its path in the tree.

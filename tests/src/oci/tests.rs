@@ -72,7 +72,7 @@ fn images_in_one_archive_keep_their_digests_and_share_their_layer() {
         .map(|entry| json!([entry["annotations"]["io.containerd.image.name"], entry["digest"]]))
         .collect();
     assert_eq!(found, [&first, &second].map(|image| json!([image.names[0], archive(image).1])));
-    // Two manifests, two configs and one layer.
+    // The archive has five blobs: two manifests, two configs and one shared layer.
     assert_eq!(files.keys().filter(|name| name.starts_with("blobs/")).count(), 5);
 }
 

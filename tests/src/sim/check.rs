@@ -1,4 +1,4 @@
-//! The properties that every history must satisfy, one per file.
+//! The properties that every simulation run must satisfy, one per file.
 //!
 //! A property only observes events, and reports a violation as a message.
 
@@ -32,13 +32,13 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A server's state at the end of a history.
+/// A server's state at the end of a simulation run.
 pub(super) struct FinalState {
     pub(super) server: u64,
     pub(super) state: Arc<(u64, ObservedMachine)>,
 }
 
-/// An event that properties observe.
+/// A simulation event that the property checkers observe.
 pub(super) enum Observation<'a> {
     /// A server process started with the state at this log index.
     Started { server: u64, index: u64 },
@@ -53,7 +53,7 @@ pub(super) enum Observation<'a> {
     /// A client's read returned the revision `server_state`. `floor` was the highest acknowledged revision when the read
     /// started.
     Read { server_state: u64, floor: u64 },
-    /// The end of the history, after time to converge. `healed` is when the network healed.
+    /// The end of the simulation run, after time to converge. `healed` is when the network healed.
     End { finals: &'a [FinalState], clients: &'a [SimClient], healed: u64 },
 }
 

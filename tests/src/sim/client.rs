@@ -52,7 +52,7 @@ pub(super) enum ServerReply {
 /// A client's reaction to a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ClientReaction {
-    /// The request succeeded at this index.
+    /// The request succeeded at this raft log index.
     Done(u64),
     /// The request is abandoned.
     GivenUp,
@@ -76,7 +76,7 @@ pub(super) struct SimAgent {
 #[derive(Debug)]
 pub(super) enum ClientRole {
     Agent(SimAgent),
-    /// Holds the tokens whose creation was acknowledged.
+    /// The simulated administrator, with the join tokens whose creation was acknowledged.
     Admin(BTreeSet<Hash>),
     Reader,
 }
@@ -182,7 +182,7 @@ impl ClientRole {
                         (agent.session, agent.resync) = (Some((session, sequence)), false);
                         ClientReaction::Done(index)
                     }
-                    // A delayed request for an older session fenced this one. Open a new session and resync.
+                    // A delayed request for an older catalog session fenced the current one. Open a new session and resync.
                     Err(CatalogError::Fenced) => {
                         agent.session = None;
                         ClientReaction::GivenUp

@@ -39,9 +39,9 @@ pub(super) struct DiskState {
 /// Which operations fail on a full disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DiskFullMode {
-    /// Writes to the log.
+    /// Writes to the raft log fail.
     Writes,
-    /// Syncs of the log, after the writes succeeded.
+    /// Writes to the raft log succeed, but syncing them fails.
     Syncs,
 }
 
@@ -66,7 +66,8 @@ impl DiskState {
 }
 
 impl SimDisk {
-    /// The disk of a founding server, whose restart image lags by `behind` rounds.
+    /// Creates the disk of one of the federation's initial servers. Its restart image (the on-disk copy of the applied
+    /// state) lags by `behind` iterations of the raft driver loop.
     pub(super) fn new(
         metadata: &SnapshotMetadata,
         hard_state: &HardState,
@@ -91,7 +92,7 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts an effect other than a disk operation towards the scheduled crash.
+    /// Counts an action other than a disk operation in the countdown to the scheduled crash.
     pub(super) fn count_operation(&self) -> Result<(), ProcessCrashed> {
         self.lock().count_operation()
     }

@@ -35,7 +35,7 @@ const MAX_SNAPSHOT_DELAY_US: u64 = 2_000_000;
 
 /// A scheduled event.
 enum SimEvent {
-    /// A server's next round of its driver loop is due.
+    /// The next iteration of a server's raft driver loop is due.
     Wake(u64),
     /// A raft message arrives at a server.
     Message { from: u64, to: u64, message: Box<RaftMessage>, snapshot: Option<SimSnapshot> },
@@ -63,7 +63,7 @@ enum SimEvent {
     Heal,
 }
 
-/// The state of one simulated history.
+/// The state of one simulation run.
 pub(super) struct Simulation {
     seed: u64,
     now: u64,
@@ -132,7 +132,7 @@ impl Simulation {
         simulation
     }
 
-    /// Runs the history to its end or to the first violation.
+    /// Runs the simulation to its end or to the first property violation.
     pub(super) fn run(mut self) -> SimOutcome {
         SERVERS.into_iter().for_each(|id| self.start(id));
         for client in 0..self.clients.len() {
@@ -256,7 +256,8 @@ impl Simulation {
         }
     }
 
-    /// Processes a round's output: applied commands, messages, replies and jobs.
+    /// Processes the output of one iteration of a server's raft driver loop: applied commands, messages, replies and
+    /// background jobs.
     fn process_round_output(&mut self, id: u64) {
         let now = self.now;
         let Some(server) = self.servers.get_mut(&id) else { return };

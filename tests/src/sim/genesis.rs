@@ -11,7 +11,7 @@ use sealane_core::time::Millis;
 pub(super) const FEDERATION: FederationId = FederationId([7; 16]);
 /// The names of the member clusters.
 pub(super) const CLUSTERS: [&str; 3] = ["east", "west", "edge"];
-/// A time after the end of every history.
+/// A time after the end of every simulation run.
 pub(super) const FAR_FUTURE: Millis = Millis(1 << 40);
 
 fn domain(cluster: &str) -> Result<TrustDomain, NameError> {

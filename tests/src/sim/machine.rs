@@ -33,7 +33,7 @@ pub(super) enum ClientOp {
 }
 
 impl ClientOp {
-    /// Classifies an action.
+    /// Identifies the client request that a command's action came from.
     pub(super) fn of(action: &Action) -> ClientOp {
         match action {
             Action::Catalog { session, sequence, .. } => ClientOp::Write(*session, *sequence),
@@ -51,7 +51,7 @@ pub(super) struct JournalEntry {
     pub(super) term: u64,
     pub(super) op: ClientOp,
     pub(super) digest: u64,
-    /// Whether the command changed more than the revision.
+    /// Whether the command changed anything in the state besides its revision.
     pub(super) effect: bool,
     /// The hash of the state after the command.
     pub(super) hash: u64,
@@ -59,7 +59,7 @@ pub(super) struct JournalEntry {
     pub(super) violations: Vec<String>,
 }
 
-/// The commands that a server applied in the current round.
+/// The commands that a server applied in the current iteration of its raft driver loop.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ApplyJournal(Arc<Mutex<Vec<JournalEntry>>>);
 

@@ -10,7 +10,8 @@ pub(super) enum NemesisFault {
     PowerCut,
     /// A process crashes.
     Crash(u64),
-    /// A server's process crashes in the middle of a round, after this many disk operations and other effects.
+    /// A server's process crashes in the middle of an iteration of its raft driver loop, after this many disk operations and
+    /// other effects.
     CrashMidRound(u64, u32),
     /// A server is partitioned in both directions.
     Isolate(u64),

@@ -18,7 +18,7 @@ pub(super) struct OutgoingMessage {
     pub(super) snapshot: Option<SimSnapshot>,
 }
 
-/// The messages that a server sent in the current round.
+/// The messages that a server sent in the current iteration of its raft driver loop.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Outbox(Arc<Mutex<Vec<OutgoingMessage>>>);
 

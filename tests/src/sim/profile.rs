@@ -1,4 +1,5 @@
-//! The parameters that a seed draws: network conditions, and the rate and severity of faults.
+//! The simulation parameters that are chosen at random from the seed: network conditions, and the rate and severity of
+//! faults.
 
 use super::random::SimRng;
 use sealane_federation_consensus::sim::NodeConfig;
@@ -22,7 +23,7 @@ impl NetworkConditions {
         NetworkConditions { loss_permille: 0, duplicate_permille: 0, late_permille: 0, delay: 500 };
 }
 
-/// The parameters of one history.
+/// The network and fault parameters of one simulation run.
 #[derive(Debug, Clone)]
 pub(super) struct FaultProfile {
     pub(super) conditions: NetworkConditions,
@@ -32,7 +33,8 @@ pub(super) struct FaultProfile {
     pub(super) max_downtime: u64,
     /// The relative probability of each kind of fault, in the order of the `NemesisFault` variants.
     pub(super) weights: [u64; 9],
-    /// The number of recent rounds that are not yet durable in the restart image. A crash loses a random suffix of them.
+    /// The number of recent raft driver loop iterations whose writes are not yet durable in the restart image (the on-disk
+    /// copy of the applied state). A crash loses a random suffix of them.
     pub(super) image_behind: usize,
     pub(super) node: NodeConfig,
 }
@@ -49,7 +51,7 @@ impl FaultProfile {
         for weight in &mut weights {
             *weight = random.pick(&[0, 1, 4]);
         }
-        // Add weight to process crashes, so that every history can have them.
+        // Add weight to process crashes, so that every simulation run can have them.
         weights[1] += 2;
         let node = NodeConfig {
             snapshot_entries: random.pick(&[8, 25, 120]),

@@ -28,7 +28,7 @@ pub(super) struct RequestTicket {
     pub(super) floor: u64,
 }
 
-/// The outcome of one round of a server's driver loop.
+/// The outcome of one iteration of a server's raft driver loop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RoundOutcome {
     Completed,
@@ -38,12 +38,13 @@ pub(super) enum RoundOutcome {
     Stopped(String),
 }
 
-/// The state that a process started with.
+/// The state that a simulated server process recovered at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StartInfo {
     /// The index of the last applied log entry.
     pub(super) index: u64,
-    /// Whether the state was rebuilt from a snapshot, because the restart image was too old or unreadable.
+    /// Whether the state was rebuilt from a snapshot, because the restart image (the on-disk copy of the applied state) was
+    /// too old or unreadable.
     pub(super) from_snapshot: bool,
 }
 
@@ -238,7 +239,8 @@ impl SimServer {
         }
     }
 
-    /// The client replies that became ready in this round. A read is answered with the server's current revision.
+    /// The client replies that became ready in this iteration of the raft driver loop. A read is answered with the server's
+    /// current revision.
     pub(super) fn answers(&mut self) -> Vec<(RequestTicket, ServerReply)> {
         let mut replies = Vec::new();
         self.waiting.retain_mut(|(ticket, answer)| {

@@ -1,13 +1,13 @@
-//! Runs many histories on several threads, and reports them in seed order.
+//! Runs the simulation for many seeds on several threads, and reports the outcomes in seed order.
 
 use super::{InjectedFault, SimOutcome, run};
 use std::ops::{ControlFlow, Range};
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// Runs the histories of these seeds, and passes each outcome to the callback in seed order, until the callback returns
-/// `Break`.
+/// Runs the simulation for each of these seeds, and passes each outcome to the callback in seed order, until the callback
+/// returns `Break`.
 ///
-/// Seeds are assigned to threads round-robin. Each thread is at most one history ahead of the callback.
+/// Seeds are assigned to threads round-robin. Each thread is at most one simulation run ahead of the callback.
 pub fn sweep(
     seeds: Range<u64>,
     fault: Option<InjectedFault>,
@@ -18,7 +18,7 @@ pub fn sweep(
         let lane = |lane: usize| -> Receiver<SimOutcome> {
             let (done, outcomes) = sync_channel(1);
             let own = seeds.clone().skip(lane).step_by(threads.max(1));
-            // The send fails once the callback has stopped the sweep.
+            // The send fails once the callback has returned `Break`, which ends this worker thread.
             scope.spawn(move || own.map(|seed| run(seed, fault)).all(|outcome| done.send(outcome).is_ok()));
             outcomes
         };

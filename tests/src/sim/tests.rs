@@ -8,7 +8,7 @@ use std::thread;
 const SHORT_RUN_SEEDS: u64 = 20;
 /// The number of seeds that the nightly test tier runs. The `sim` binary can run more.
 const SEEDS: u64 = 200;
-/// Every defect must be caught within this many seeds.
+/// The simulation must catch every injected defect within this many seeds.
 const CAUGHT_WITHIN: u64 = 200;
 const THREADS: usize = 2;
 
@@ -48,7 +48,7 @@ fn every_property_holds_of_two_hundred_histories() {
         Continue(())
     });
     assert_eq!(seen, SEEDS);
-    // The histories must have enough activity to prove anything.
+    // The simulation runs must have enough writes, reads and faults to prove anything.
     let SimCounts {
         simulated_ms,
         acknowledged,

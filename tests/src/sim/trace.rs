@@ -1,4 +1,4 @@
-//! The trace of a history: a hash of all events, and the last events as text.
+//! The trace of a simulation run: a hash of all events, and the last events as text.
 
 use super::random::SimRng;
 use std::collections::VecDeque;
@@ -29,7 +29,7 @@ impl SimTrace {
         SimTrace { hash: 0, tail: VecDeque::new() }
     }
 
-    /// Adds numbers to the hash.
+    /// Adds numbers to the hash of the simulation's event trace.
     pub(super) fn record(&mut self, numbers: &[u64]) {
         for number in numbers {
             self.hash = mix(self.hash ^ number);

@@ -184,7 +184,7 @@ pub fn releases(state: &Value) -> Vec<HelmRelease> {
     all.iter().filter(|resource| resource["type"] == "helm_release").map(release).collect()
 }
 
-/// Whether a release of the federation servers writes backups.
+/// Whether a Helm release of the federation servers writes backups.
 fn has_backups(release: &HelmRelease) -> bool {
     let values = serde_saphyr::from_str::<Value>(&release.values).unwrap_or_default();
     let backup = &values["backup"];

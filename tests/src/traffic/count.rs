@@ -42,9 +42,9 @@ pub fn failures(log: &str) -> Vec<&str> {
 /// How a request succeeded.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RequestSuccess {
-    /// On the first attempt.
+    /// The request succeeded on the first attempt.
     FirstAttempt,
-    /// On the retry. Holds the first attempt's failure.
+    /// The request succeeded on the retry. Holds the first attempt's failure.
     Retried(String),
 }
 

@@ -58,7 +58,7 @@ impl ObjectKind {
     }
 }
 
-/// A cluster in which a spec runs.
+/// A cluster in which a conformance spec runs.
 #[derive(Clone)]
 pub(crate) struct SpecCluster {
     /// The name of the cluster's kubeconfig context.

@@ -32,7 +32,7 @@ impl std::fmt::Display for SpecSkipped {
     }
 }
 
-/// The body of a spec.
+/// The test function of a conformance spec.
 pub(crate) type SpecFn = for<'a> fn(&'a SpecFixture) -> LocalBoxFuture<'a, Result<()>>;
 
 /// The kind of test environment.

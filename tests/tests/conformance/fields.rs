@@ -1,4 +1,4 @@
-//! The fields that an import takes from the Service: rows R3 to R9, O1, O2.
+//! Specs for the fields that an import takes from the Service: rows R3 to R9, O1 and O2 of the MCS API conformance suite.
 
 use super::cluster::ObjectKind;
 use super::fixture::{SpecFixture, imported};

@@ -1,4 +1,4 @@
-//! The fixture of a spec: a namespace and a client pod in each cluster, and a Service in the first.
+//! The fixture of a conformance spec: a namespace and a client pod in each cluster, and a Service in the first cluster.
 
 use super::cluster::{ObjectKind, SpecCluster};
 use super::objects::{self, HELLO, REQUEST};
@@ -65,7 +65,8 @@ impl SpecFixture {
         self.export_these(&objects::export(), &objects::export()).await
     }
 
-    /// Creates these two exports in order.
+    /// Creates the first ServiceExport in the first cluster, and after a delay the second in the second cluster, so that the
+    /// first is older.
     pub(crate) async fn export_these(&self, first: &Value, second: &Value) -> Result<()> {
         self.east().create(first).await?;
         tokio::time::sleep(EXPORT_ORDER_DELAY).await;

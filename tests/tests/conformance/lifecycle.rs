@@ -1,4 +1,4 @@
-//! The lifecycle and type of imports: rows R1, R2, R10 to R14.
+//! Specs for the lifecycle and type of imports: rows R1, R2 and R10 to R14 of the MCS API conformance suite.
 
 use super::cluster::ObjectKind;
 use super::fixture::{SpecFixture, absent, condition_is, pods};

@@ -1,4 +1,5 @@
-//! DNS names: rows O4 to O9. The clusterset zone is queried at both the cluster's DNS server and Sealane's own.
+//! Specs for DNS names: rows O4 to O9 of the MCS API conformance suite. The clusterset zone is queried at both the cluster's
+//! DNS server and Sealane's own.
 
 use super::cluster::{ObjectKind, SpecCluster};
 use super::fixture::{SpecFixture, addresses, imported, pods};

@@ -1,4 +1,4 @@
-//! The EndpointSlices of an import: row O3.
+//! Specs for the EndpointSlices of an import: row O3 of the MCS API conformance suite.
 
 use super::cluster::{ObjectKind, SpecCluster};
 use super::fixture::{SpecFixture, addresses, pods};

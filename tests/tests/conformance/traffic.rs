@@ -1,4 +1,4 @@
-//! Which pods receive the traffic: rows O10 to O13.
+//! Specs for which pods receive the traffic: rows O10 to O13 of the MCS API conformance suite.
 
 use super::cluster::{ObjectKind, SpecCluster};
 use super::fixture::{SpecFixture, pod, pods_of_both};
@@ -29,7 +29,7 @@ pub(crate) async fn ask(cluster: &SpecCluster, port: u16) -> Result<String> {
     cluster.shell(&request(&name(cluster, "clusterset.local"), port)).await
 }
 
-/// Waits until only this pod answers, in every cluster.
+/// Waits until requests to the clusterset name from every cluster are answered only by this pod.
 pub(crate) async fn answers(stage: &SpecFixture, port: u16, pod: &str) -> Result<()> {
     for cluster in &stage.clusters {
         answers_in(cluster, port, pod).await?;
@@ -37,7 +37,7 @@ pub(crate) async fn answers(stage: &SpecFixture, port: u16, pod: &str) -> Result
     Ok(())
 }
 
-/// Waits until only this pod answers, in a cluster.
+/// Waits until requests to the clusterset name from one cluster are answered only by this pod.
 pub(crate) async fn answers_in(cluster: &SpecCluster, port: u16, pod: &str) -> Result<()> {
     in_a_row(&format!("{pod} answers at {port} in {}", cluster.name), TIMES, async || {
         let output = ask(cluster, port).await?;

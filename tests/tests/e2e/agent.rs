@@ -235,7 +235,7 @@ async fn shared_output(lab: &LocalLab, pair: &ClusterPair) -> Result<()> {
     ensure!(output.contains("another agent writes there"), "{output}");
     let output = ended(run(&root.join("out"), &root.join("nowhere"))).await;
     ensure!(output.contains("--manifests"), "{output}");
-    // The join token is still valid.
+    // The failed starts did not consume the join token, so an agent can still join with it.
     let mut newcomer = lab.launcher().start("newcomer", &run(&root.join("out"), &manifests))?;
     newcomer.ready().await
 }

@@ -167,7 +167,7 @@ fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
         pair.federation.kill_all();
         let (server, admin) = (&pair.federation.servers[0], &pair.federation.context);
         std::fs::remove_dir_all(&server.directory)?;
-        // The administrator's old context still exists.
+        // Restore into the directory that still has the administrator's old context (CLI credentials).
         let log = restore_to(lab, server, &backup, &root_key, admin).await?;
         ensure!(log.contains("cannot know what was revoked"), "{log}");
         pair.federation.start(0).await?;

@@ -57,7 +57,7 @@ async fn sites(lab: &LocalLab) -> Result<(LocalFederation, LabCluster, LabCluste
     Ok((federation, east, west))
 }
 
-/// The address that `shop/echo` has in `east`.
+/// The imported address of `shop/echo` in cluster `east`.
 async fn import_of(east: &LabCluster) -> Result<SocketAddr> {
     let file = east.out().join("serviceimports/shop.echo.yaml");
     let (ip, _) = wait::until("east imports shop/echo", WAIT_TIMEOUT, async || {

@@ -15,7 +15,7 @@ async fn check(lab: &LocalLab, pair: &ClusterPair, more: &[&str]) -> Result<(boo
     Ok((output.status.success(), report))
 }
 
-/// The last hop of a checked call, and whether it failed.
+/// The last hop in a `sealane check` report, and whether it failed.
 fn last(report: &Value) -> Option<(&str, bool)> {
     let hop = report["hops"].as_array()?.last()?;
     Some((hop["name"].as_str()?, hop["failed"].is_string()))

@@ -224,15 +224,16 @@ fn broken_fsync_is_detected_as_data_loss() {
             let found = alone.restart().await?;
             println!("{lie:?}: of {} exports lost: {found:?}", alone.acknowledged().len());
             ensure!(found != Ok(0), "{lie:?}: the lie was not noticed");
-            // Without file syncs, this run's data is all lost. Without directory syncs, part of the log is.
+            // With a broken file fsync, all acknowledged exports are lost. With a broken directory fsync, only part of the
+            // log is.
             ensure!(lie == BrokenFsync::Directory || found == Ok(alone.acknowledged().len()), "{found:?}");
             Ok(())
         });
     }
 }
 
-/// If the restart image or the oldest log segments are deleted, the server rebuilds its state from a snapshot file. If no
-/// snapshot covers the gap, it refuses to start and explains the fix.
+/// If the restart image (the on-disk copy of the applied state) or the oldest log segments are deleted, the server rebuilds
+/// its state from a snapshot file. If no snapshot covers the gap, it refuses to start and explains the fix.
 #[test]
 fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapshot() {
     in_lab(async |lab| {
@@ -265,8 +266,8 @@ fn without_its_restart_image_or_old_log_segments_a_server_starts_from_its_snapsh
 }
 
 impl SingleServerFixture {
-    /// Whether the server starts without its oldest segment. It must if a snapshot covers that segment. If it refuses, the
-    /// segment is put back. Either way, no data is lost.
+    /// Whether the server starts without its oldest raft log segment. It must if a snapshot covers that segment. If it
+    /// refuses, the segment is put back. Either way, no data is lost.
     async fn starts_without(&mut self, oldest: &Path) -> Result<bool> {
         let aside = self.directory().join("aside");
         std::fs::rename(oldest, &aside)?;
@@ -280,7 +281,8 @@ impl SingleServerFixture {
                 Ok(true)
             }
             Err(log) => {
-                // The remaining log may begin too late, end too early, or be the empty segment that a kill left.
+                // The server's reason for refusing varies: the remaining log may begin too late, end too early, or be the
+                // empty segment that a kill left.
                 let whys = [
                     "no undamaged snapshot contains the entries between them",
                     "was committed, but it ends at",
@@ -316,8 +318,8 @@ async fn wait_for_disk_full(federation: &LocalFederation, at: usize, full: bool)
     .map(drop)
 }
 
-/// A server with a full disk first deletes its restart image to free space. If the log still has no space, exports wait
-/// until there is some.
+/// A server with a full disk first deletes its restart image (the on-disk copy of the applied state) to free space. If the
+/// log still has no space, exports wait until there is some.
 #[test]
 fn a_server_whose_disk_is_full_answers_and_goes_on_when_there_is_space() {
     in_lab_with("full", "a_server_whose_disk_is_full_answers", async |lab, library| {

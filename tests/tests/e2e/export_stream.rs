@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// A stream of exports from one cluster. Each is recorded once the cluster sees it accepted.
+/// A background task that keeps exporting new services from one cluster. It records each export once the cluster sees it
+/// accepted.
 pub(crate) struct ExportStream {
     acknowledged: Arc<Mutex<Vec<String>>>,
     stop: oneshot::Sender<()>,
@@ -69,21 +70,22 @@ async fn export_all(site: &LabCluster, acknowledged: &Mutex<Vec<String>>) -> Res
 /// A cluster with its acknowledged exports.
 pub(crate) type AcknowledgedExports = (Vec<String>, LabCluster);
 
-/// Stops a stream and freezes its agent, which would otherwise resync its catalog and hide any loss.
+/// Stops a cluster's continuous exports and freezes its agent, which would otherwise resync its catalog and hide any lost
+/// write.
 pub(crate) async fn stop_and_freeze(stream: ExportStream) -> Result<AcknowledgedExports> {
     let (acknowledged, site) = stream.stop().await?;
     agent(&site, Signal::STOP)?;
     Ok((acknowledged, site))
 }
 
-/// Stops both export streams and both agents.
+/// Stops both clusters' continuous exports, and freezes their agents.
 pub(crate) async fn stop_and_freeze_both(
     [first, second]: [ExportStream; 2],
 ) -> Result<[AcknowledgedExports; 2]> {
     Ok([stop_and_freeze(first).await?, stop_and_freeze(second).await?])
 }
 
-/// Resumes both agents and their streams.
+/// Resumes both frozen agents, and restarts their clusters' continuous exports.
 pub(crate) fn resume_both([first, second]: [AcknowledgedExports; 2]) -> Result<[ExportStream; 2]> {
     Ok([resume(first)?, resume(second)?])
 }
@@ -100,7 +102,7 @@ pub(crate) async fn nothing_is_lost(
     Ok(acknowledged.len())
 }
 
-/// Resumes the agent and its stream.
+/// Resumes a frozen agent, and restarts its cluster's continuous exports.
 pub(crate) fn resume((acknowledged, site): AcknowledgedExports) -> Result<ExportStream> {
     agent(&site, Signal::CONT)?;
     Ok(ExportStream::start(site, acknowledged))
@@ -110,7 +112,7 @@ fn agent(site: &LabCluster, signal: Signal) -> Result<()> {
     site.agent.as_ref().context("no agent")?.signal(signal)
 }
 
-/// Waits until each stream has this many more acknowledged exports.
+/// Waits until each cluster that exports continuously has this many more acknowledged exports.
 pub(crate) async fn wait_for_progress(streams: &[ExportStream], by: usize) -> Result<Duration> {
     let before: Vec<usize> = streams.iter().map(|s| s.count()).collect();
     wait::until_true("every stream goes on", WAIT_TIMEOUT, async || {

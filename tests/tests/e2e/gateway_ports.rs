@@ -1,5 +1,6 @@
-//! Gateway ports, at which a gateway accepts calls from pods without a proxy. Only agents on Kubernetes configure them, so a
-//! fake agent makes a real gateway of `east` open one. It forwards to `west`, where everything is real.
+//! Tests gateway ports, at which a gateway accepts calls from pods without a proxy. Only agents on Kubernetes configure
+//! them, so a fake agent makes a real gateway of `east` open one. That gateway forwards to `west`, which has no fake
+//! components.
 
 #[path = "gateway_ports/agent.rs"]
 mod agent;
@@ -23,7 +24,7 @@ use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// The lab networks of the gateway with its agent, and of the callers.
+/// The numbers of two test lab subnets: one for the gateway and its agent, and one for the callers.
 const GATEWAY_NETWORK: u8 = 5;
 const CALLER_NETWORK: u8 = 6;
 const GATEWAY_PORT: u16 = 20_000;
@@ -78,7 +79,7 @@ fn gateway_port_accepts_only_pods() {
     });
 }
 
-/// Checks that only the pod's call reached the application, with the pod's identity.
+/// Checks that exactly one call from a gateway reached the application: that of the known pod, with that pod's identity.
 async fn called_once(west: &LabCluster) -> Result<()> {
     let mut records = inspect::connections(west.pod("echo-1")?.admin).await?;
     records.retain(|record| record.peer_identity.as_deref().is_some_and(|id| id.contains("/sealane/")));

@@ -19,8 +19,8 @@ const GUIDES_TIMEOUT: Duration = Duration::from_secs(420);
 /// configuration.
 const NON_LOCAL_WORDS: [&str; 11] =
     ["cargo", "kubectl", "helm", "context", "sudo", "subctl", "ui", "dig", "getent", "clusterset", "example"];
-/// The pages that continue with the federation of by-hand.md, in order. Each has its setup commands and its verification
-/// commands.
+/// The docs pages that continue with the federation of by-hand.md, in order. Each comes with commands to run before it
+/// (setup) and after it (verification).
 const FOLLOW_UP_PAGES: [(&str, &[&str], &[&str]); 9] = [
     ("check.md", &[], &[]),
     ("what-if.md", &["cp west/manifests/shop.yaml ."], &[]),
@@ -128,7 +128,7 @@ fn by_hand() -> Result<Vec<ConsoleEntry>> {
     for (name, before, after) in FOLLOW_UP_PAGES {
         let own = local_commands(&guide(name)?);
         ensure!(!own.is_empty(), "nothing of {name} can run here");
-        // Run only the commands of these pages and do not compare their output, which comes from other federations.
+        // Run the commands of these docs pages, but do not compare the output: the pages show output from other federations.
         let own = own.iter().map(|entry| entry.text.as_str());
         let texts = before.iter().copied().chain(own).chain(after.iter().copied());
         all.extend(texts.map(|text| ConsoleEntry { text: text.to_owned(), prints: Vec::new() }));

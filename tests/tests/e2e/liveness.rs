@@ -58,7 +58,8 @@ async fn export_both(world: &DemoEnvironment) -> Result<()> {
     Ok(())
 }
 
-/// Checks what `explain` reports about the dead cluster: its standing and the witnesses.
+/// Checks that `sealane explain` reports the dead cluster as withdrawn, and lists its two witnesses (the clusters that probe
+/// it).
 async fn evidence(world: &DemoEnvironment) -> Result<()> {
     let explained = world.federation.client()?.explain("shop/echo", "east").await?;
     let export = explained.exports.iter().find(|e| e.cluster == "west");
@@ -131,7 +132,7 @@ fn inside_the_namespace() {
         loss.clear()?;
         trio.wait_until_healthy().await?;
 
-        // Cut everything at once.
+        // Drop the packets from cluster `west` to the servers and from both importers to `west`, all at once.
         let cut = Instant::now();
         loss.drop_on(trio.to_servers.iter().chain([&trio.east_to_west, &trio.edge_to_west]))?;
         let took = trio.is_withdrawn(0, cut).await?;
@@ -142,7 +143,7 @@ fn inside_the_namespace() {
     });
 }
 
-/// Checks the witnesses of west and their reports.
+/// Checks what each witness (a cluster that probes `west`) reports about `west`.
 async fn witnesses(trio: &LivenessFixture, expected: [(&str, WitnessSays); 3]) -> Result<()> {
     let explained = trio.federation.client()?.explain("shop/echo", "east").await?;
     let export = explained.exports.into_iter().find(|e| e.cluster == "west").context("no export")?;
@@ -225,7 +226,7 @@ async fn freeze_all_agents(trio: &LivenessFixture, server: usize) -> Result<()> 
         Ok(!client.status().await?.suspected_self && clusters.iter().all(is_synced))
     })
     .await?;
-    // Wait until the witnesses report again, or none could confirm west's death.
+    // Wait until the witnesses (the clusters that probe `west`) report again, or none could confirm that `west` is down.
     trio.wait_until_healthy().await
 }
 

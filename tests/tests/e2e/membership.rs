@@ -127,7 +127,8 @@ fn a_server_that_runs_is_taken_out_and_ends() {
     });
 }
 
-/// The sequence after a restore: clusters join one server, two more servers are added, and the first is lost.
+/// Agents and admin contexts learn of added servers. As after a restore, clusters join a single server, two more servers are
+/// added, and then the first is lost.
 #[test]
 fn agents_and_contexts_learn_of_added_servers() {
     in_lab(async |lab| {
@@ -146,7 +147,7 @@ fn agents_and_contexts_learn_of_added_servers() {
         })
         .await?;
 
-        // A context that reaches the first server only through a port-forward.
+        // Simulate an admin context (the CLI's configuration) that reaches the first server only through a port-forward.
         let (forward, first) = (lab.socket(0, 99, 7444), federation.servers[0].status);
         let _relay = RecordingRelay::start(forward, first).await?;
         let forwarded = founding.replace(&first.to_string(), &forward.to_string());
@@ -159,7 +160,7 @@ fn agents_and_contexts_learn_of_added_servers() {
         let learned = std::fs::read_to_string(&file)?;
         ensure!(learned.contains(&forward.to_string()) && learned.contains(&third), "{learned}");
 
-        // A context from an earlier version, which still lists a removed server.
+        // Simulate an admin context (the CLI's configuration) from an earlier version, which still lists a removed server.
         let mut outdated: serde_json::Value = serde_json::from_str(&founding)?;
         outdated.as_object_mut().context("no object")?.remove("members");
         let old_address = lab.socket(0, 98, 7444).to_string();

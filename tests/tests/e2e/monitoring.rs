@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Series that a healthy federation lacks, and when each appears.
+/// The metric series that a healthy federation does not have, each with the condition under which it appears.
 const CONDITIONAL_SERIES: [(&str, &str); 11] = [
     ("sealane_agent_conditions", "on Kubernetes"),
     ("sealane_agent_unreadable_kinds", "while a kind of objects cannot be read"),

@@ -77,7 +77,7 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
         browser
             .until("location.pathname === '/ui/' && document.readyState === 'complete'", WAIT_TIMEOUT)
             .await?;
-        // The link's own URL is not a page and has no icon, so discard that error.
+        // The sign-in link's own URL is not a page and has no favicon, so discard that browser error.
         drop(browser.errors());
         let root = link.split("/open").next().context("it has no address")?;
         browser.open(&format!("{root}/ui/problems")).await?;

@@ -87,7 +87,7 @@ fn an_agent_that_waits_to_join_answers_and_says_what_it_waits_for() {
         tokio::time::sleep(std::time::Duration::from_millis(1_200)).await;
         std::fs::rename(&late, &agent.token)?;
         agent.waits_for("the join token expired").await?;
-        // The servers are down.
+        // A valid token while the servers are down: the agent keeps waiting, and joins when they are back.
         let good = text(&lab.path().join("good"));
         federation.sealane(&["token", "create", "--cluster", "east", "--out", &good]).await?;
         federation.kill_all();

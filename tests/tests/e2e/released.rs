@@ -29,7 +29,7 @@ const VOLATILE_KEYS: [&str; 11] = [
 /// The JSON paths that a restore changes: the server's ID, and whether an agent has confirmed its view to the server.
 const NOT_IN_BACKUPS: [&str; 2] = [".leader", ".held.current"];
 
-/// The JSON output of each query.
+/// The JSON output of each CLI query.
 type AnswersByQuery = BTreeMap<String, Value>;
 
 #[test]
@@ -106,7 +106,7 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     };
     as_then(&federation, &[]).await?;
     history_is_whole(released, &federation).await?;
-    // Raising the version, and rewriting the data in this version's format, changes no answer.
+    // Raising the federation's command version, and rewriting the data in the current format, changes no query's output.
     federation.sealane(&["server", "raise-version"]).await?;
     federation.servers[0].process.take().context("it runs")?.terminate().await?;
     federation.start(0).await?;
@@ -161,7 +161,8 @@ fn is_of_imports(what: &str) -> bool {
     what.contains(" serviceimports ") || what.contains(" endpointslices ")
 }
 
-/// Whether the current answers contain all recorded ones, except the corrected ones. Additional fields are allowed.
+/// Whether the current CLI outputs contain everything that the released version printed, except the outputs listed as
+/// corrected. Additional fields are allowed.
 fn contains_recorded_answers(
     then: &AnswersByQuery,
     now: &AnswersByQuery,

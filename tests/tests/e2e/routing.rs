@@ -308,7 +308,7 @@ fn callers_follow_the_traffic_annotation() {
             Ok(responses_by_pod(&east, "cart").await?.into_keys().eq(["east/cart-1".to_owned()]))
         })
         .await?;
-        // Annotate west's export, because west exported the service first.
+        // Annotate west's export: `west` exported the service first, and the oldest export's annotation applies.
         let spread = "  annotations:\n    sealane.dev/traffic: spread\n";
         west.apply("shop.cart.export", &(manifests::export("shop", "cart") + spread))?;
         wait::until_true("both answer alike", WAIT_TIMEOUT, async || {

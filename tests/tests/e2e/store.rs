@@ -104,7 +104,7 @@ async fn lease(federation: &LocalFederation, at: usize) -> Result<LeaseState> {
     Ok(clusters.first().context("no cluster")?.lease.state)
 }
 
-/// Checks that the lease keeps this state for a period.
+/// Checks that the cluster's lease at the federation servers stays in this state for a period.
 async fn assert_lease_stays(
     federation: &LocalFederation,
     at: usize,

@@ -90,7 +90,7 @@ fn any_pod_calls_services_of_another_network() {
 /// injection on.
 async fn product(folder: &Path) -> Result<Product> {
     let file = folder.join("cluster.json");
-    // The single node sees terminating pods at once.
+    // Keep the shutdown delay (`lingerSeconds`) short: the single node sees terminating pods at once.
     let values = json!({
         "agent": {"replicas": 2, "lingerSeconds": 5, "extraArgs": [SVID_TTL_FLAG]},
         "gateway": {"lingerSeconds": 5},

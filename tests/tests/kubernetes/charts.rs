@@ -191,7 +191,7 @@ fn a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook() {
             Ok(all.iter().map(|o| json!([o["kind"], o["metadata"]["annotations"]["helm.sh/hook"]])).collect())
         };
         let expected = ["Role", "RoleBinding", "Job"].map(|kind| json!([kind, "pre-delete"]));
-        // The namespace does not exist yet at render time.
+        // Install with `--create-namespace`, so that the namespace does not exist yet when Helm renders the chart.
         run(&["install", "sealane-cluster", &chart, "--create-namespace"])?;
         ensure!(hooks()? == expected, "after the install: {:?}", hooks()?);
         run(&["upgrade", "sealane-cluster", &chart, "--reuse-values"])?;

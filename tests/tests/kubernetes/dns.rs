@@ -102,7 +102,7 @@ async fn in_the_corefile(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
     let text = corefile().await?;
     ensure!(text.contains("forward . 10.96.0.53"), "{text}");
 
-    // Other users' changes are preserved.
+    // `sealane dns undo` preserves the changes that other users made to the ConfigMap.
     let log = |text: &str| text.replace("    reload\n", "    reload\n    log\n");
     let changed = json!({"data": {"Corefile": log(&text), "theirs": "x"}}).to_string();
     let patch =

@@ -46,7 +46,7 @@ fn kubeconfigs_and_values_are_read_in_every_encoding() {
         ];
         for (encoding, bytes) in saved {
             std::fs::write(&kubeconfig, bytes)?;
-            // Helm and kubectl open the files.
+            // These commands pass the re-encoded kubeconfig and values files to Helm and kubectl.
             let install = ["federation", "install", "--kube-context=hub", "--expose=none", "--dry-run"];
             let plan =
                 sealane.run(&[&install[..], &["--values", &values]].concat()).await.context(encoding)?;
@@ -54,7 +54,7 @@ fn kubeconfigs_and_values_are_read_in_every_encoding() {
             let proxies = sealane.output(&["proxies", "--kube-context=hub"]).await?;
             let stderr = String::from_utf8_lossy(&proxies.stderr);
             ensure!(stderr.contains("has no agent in the namespace"), "{encoding}: {stderr}");
-            // Sealane's own Kubernetes client reads the files.
+            // This command reads the re-encoded kubeconfig with Sealane's own Kubernetes client.
             sealane.run(&["uninstall", "--kubeconfig", &config_path]).await.context(encoding)?;
         }
         Ok(())

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 const COUNT: usize = 3;
-/// The lab network of the servers' addresses.
+/// The number of the test lab's subnet for the servers' addresses.
 const NETWORK: u8 = 14;
 
 /// Simulates three server pods.
@@ -124,7 +124,8 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
             plane.kubectl(&["--namespace", NAMESPACE, "get", "secret/sealane-federation", mark]).await?;
         ensure!(mark.contains("sealane.dev/federation"), "{mark}");
 
-        // The pod is recreated. Its disk stays unchanged, and so does the Secret, although the render is applied repeatedly.
+        // Simulate a recreated server pod. Its disk stays unchanged, and so does the federation's Secret, although the
+        // rendered chart is applied again.
         plane.apply(&render("sealane-federation", None, &[])?).await?;
         let version = "--output=jsonpath={.metadata.resourceVersion}";
         let version = ["--namespace", NAMESPACE, "get", "secret/sealane-federation", version];
@@ -134,7 +135,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         ensure!(std::fs::read(pods.dir(1).join("server.json"))? == before);
         ensure!(plane.kubectl(&version).await? == written, "the Secret was written again");
 
-        // The founding server loses its volume.
+        // The server that created the federation loses its volume, and rejoins as a new server.
         drop(first);
         std::fs::remove_dir_all(pods.dir(0))?;
         pods.enter(0).await?;
@@ -150,8 +151,8 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         let _second = pods.run(1)?;
         pods.wait_for_voters(0, &[3, 4, 5]).await?;
 
-        // If the Secret is emptied and the first server's disk is lost, no new federation is founded. A server that still
-        // has its disk writes the federation's record to the Secret again.
+        // If the federation's Secret is emptied and the first server's disk is lost, no new federation is created. A server
+        // that still has its disk writes the federation's record to the Secret again.
         let emptied = ["patch", "secret/sealane-federation", "--type=merge", r#"--patch={"data":null}"#];
         plane.kubectl(&[&["--namespace", NAMESPACE][..], &emptied].concat()).await?;
         drop(_first);
@@ -165,7 +166,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         let _first = pods.run(0)?;
         pods.wait_for_voters(1, &[3, 5, 6]).await.context("the one that came back")?;
 
-        // The Secret has another federation's record.
+        // A server refuses to start if the Secret records another federation's ID.
         let other = r#"--patch={"stringData":{"federation":"00000000000000000000000000000000"}}"#;
         plane.kubectl(&["--namespace", NAMESPACE, "patch", "secret/sealane-federation", other]).await?;
         let refused = pods.enter(2).await.err().context("a foreign record was taken")?;

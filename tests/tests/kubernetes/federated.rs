@@ -60,7 +60,7 @@ async fn a_service_goes_from_cluster_to_cluster_and_back(
     east.plane.kubectl(&wait).await?;
     east.wait_for_condition("web", "Conflict", "NoConflicts").await?;
 
-    // Local endpoints come first, and remote ones when there are none.
+    // An import uses the cluster's own endpoints first, and remote ones only when there are no local ones.
     west.serve("web", 80, "10.2.0.1").await?;
     west.export("web").await?;
     west.wait_for_import("web", &["10.2.0.1"]).await?;
@@ -70,7 +70,7 @@ async fn a_service_goes_from_cluster_to_cluster_and_back(
     west.serve("web", 80, "10.2.0.1").await?;
     west.wait_for_import("web", &["10.2.0.1"]).await?;
 
-    // Both exports report a conflict, and clear it when they agree again.
+    // With different ports, both exports report a conflict. The conflict clears when the exports no longer disagree.
     west.serve("web", 81, "10.2.0.1").await?;
     west.plane.kubectl(&["patch", "service/web", "--namespace=shop", "--type=json", "--patch",
         r#"[{"op": "replace", "path": "/spec/ports", "value": [{"name": "http", "port": 81, "protocol": "TCP"}]}]"#]).await?;

@@ -167,7 +167,7 @@ async fn admitted(environment: &Environment) -> Result<()> {
     environment.kubectl("east", &[&wait[..], &["--namespace", NAMESPACE]].concat()).await.map(drop)
 }
 
-/// A plan for the servers includes the CRDs, and their Job uses the same image as the rest.
+/// A dry run of `sealane federation install` includes the CRDs, and their Job uses the same image as the servers.
 async fn planned(user: &CliUser<'_>, folder: &Path) -> Result<()> {
     let file = folder.join("registry.json");
     std::fs::write(&file, json!({"global": {"imageRegistry": "registry.example.org"}}).to_string())?;
@@ -182,7 +182,8 @@ async fn planned(user: &CliUser<'_>, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A plan and a second run change nothing, and the gateway connectivity check leaves nothing behind.
+/// A dry run and a second run of `sealane cluster add` change nothing, and its gateway connectivity check leaves nothing
+/// behind.
 async fn unchanged(user: &CliUser<'_>) -> Result<()> {
     let environment = user.environment;
     let objects = async || {

@@ -28,7 +28,7 @@ pub(crate) struct WatchChange {
 }
 
 impl WatchChange {
-    /// Parses a line of a watch.
+    /// Parses one JSON line of a Kubernetes watch response.
     pub(crate) fn read(line: &str) -> Result<Self> {
         let event: Value = serde_json::from_str(line)?;
         let kind = event["type"].as_str().context("an event has a type")?.to_owned();
@@ -72,14 +72,14 @@ impl AuditLog {
         Ok(AuditLog { log: directory.join("audit.log"), policy })
     }
 
-    /// Configures an API server to write this log.
+    /// Configures an API server to write this audit log.
     pub(crate) fn enable_on(&self, shape: Shape) -> Shape {
         shape
             .with(&format!("--audit-policy-file={}", self.policy.display()))
             .with(&format!("--audit-log-path={}", self.log.display()))
     }
 
-    /// A user's requests, in order.
+    /// A user's requests in the audit log, in order.
     pub(crate) fn of(&self, user: &str) -> Result<Vec<Value>> {
         let text = std::fs::read_to_string(&self.log).with_context(|| self.log.display().to_string())?;
         // The last line may be incomplete.

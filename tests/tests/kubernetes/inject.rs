@@ -91,7 +91,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
             let changes = ask(&east.plane, webhook).await?;
             let (containers, status) = added(&changes);
             ensure!(containers == ["sealane-capture", "sealane-proxy"], "{changes}");
-            // This is the Service CIDR of test control planes.
+            // 10.96.0.0/16 is the Service CIDR of the test control planes.
             Ok(status == "\"injected\"" && changes.to_string().contains("--range=10.96.0.0/16"))
         })
         .await?;
@@ -185,7 +185,7 @@ fn inside_the_namespace() {
         let refused = TcpStream::connect("10.96.0.1:80").await.map(drop).map_err(|error| error.kind());
         ensure!(refused == Err(ErrorKind::ConnectionRefused), "without a sidecar it is {refused:?}");
 
-        // A second run with other rules replaces the first.
+        // A second run of `sealane capture` with other options replaces the first run's redirect rules.
         let _sidecar = TcpListener::bind("[::]:15001").await?;
         lab.launcher().run(&[&capture[..], &["--exclude-port=80"]].concat()).await?;
         let excluded = TcpStream::connect("10.96.0.1:80").await.map(drop).map_err(|error| error.kind());

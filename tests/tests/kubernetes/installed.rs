@@ -46,7 +46,8 @@ fn an_export_is_reached_from_the_other_cluster_and_an_uninstall_leaves_nothing()
             status_is_local_only(&environment).await?;
             lost_volume(&environment).await?;
             let mut recording = ChangeRecorder::begin(&environment, "west").await?;
-            // One cluster leaves as documented, and the other in the worst possible way.
+            // Cluster `west` leaves the federation as documented. `east` is uninstalled in the worst case: while its agent
+            // is crash-looping.
             environment.sealane("east", &["cluster", "remove", "west"]).await?;
             recording.wait_for_change("what is taken away", WatchChange::is_removal).await?;
             drop(recording);

@@ -101,7 +101,8 @@ fn the_lab_says_how_it_is_used() -> Result<()> {
 #[test]
 fn the_lab_makes_no_cluster_where_the_program_of_the_image_can_not_run() -> Result<()> {
     let (too_old, fails) = ("needs glibc 2.36 or newer", "does not run on this machine");
-    // Each case: the C library, the given image, the lab's message, and whether it builds first.
+    // Each case: the machine's C library, the image given in `SEALANE_IMAGE`, the lab script's expected message, and whether
+    // the script builds first.
     for (library, image, expected, builds) in [
         ("glibc 2.35", "", too_old, false),
         ("", "", too_old, false),
@@ -216,7 +217,7 @@ struct KindLabRunner {
 }
 
 impl KindLabRunner {
-    /// Runs a lab command, and returns its output.
+    /// Runs a subcommand of the kind lab script, and returns its output.
     async fn run(&self, subcommand: &str) -> Result<String> {
         self.output(Command::new(script()).arg(subcommand), &format!("lab {subcommand}")).await
     }
@@ -241,7 +242,7 @@ impl KindLabRunner {
         Ok(())
     }
 
-    /// Runs a command that uses the lab, and returns its output.
+    /// Runs a command with the environment variables of the kind lab, and returns its output.
     async fn output(&self, command: &mut Command, what: &str) -> Result<String> {
         command
             .env("SEALANE_LAB", &self.state)

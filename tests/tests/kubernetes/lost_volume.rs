@@ -83,7 +83,8 @@ async fn called(environment: &Environment) -> Result<Infallible> {
     }
 }
 
-/// Deletes one volume and then two, and waits three lease TTLs after each loss.
+/// Deletes one server's volume and then two servers' volumes. After each loss, waits three times the TTL of a cluster's
+/// lease.
 async fn lose(environment: &Environment) -> Result<()> {
     let federation = status(environment).await?["status"]["federation"].clone();
     let without = async |objects: &[&str]| {
@@ -97,7 +98,7 @@ async fn lose(environment: &Environment) -> Result<()> {
     // Servers without a volume cannot join without a majority, and keep failing.
     tokio::time::sleep(2 * LEASE_TTL).await;
     recover(environment).await?;
-    // The server IDs of a new generation start far above any that the lost servers may have assigned.
+    // After a forced recovery, new server IDs start far above any that the lost servers may have assigned.
     let anew = |ids: &[u64]| ids.len() == 3 && ids[0] < 4 && ids[1] > 1_000_000 && ids[2] == ids[1] + 1;
     wait_until_recovered(environment, &federation, anew).await
 }

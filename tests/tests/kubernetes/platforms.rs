@@ -93,8 +93,8 @@ impl EksCluster {
         let namespace = self.get(&format!("namespace/{NAMESPACE}")).await?;
         assert_eq!(namespace["metadata"]["labels"]["elbv2.k8s.aws/pod-readiness-gate-inject"], "enabled");
 
-        // The Helm release's kept history has the address of a deleted load balancer. The replacement load balancer already
-        // exists, and is internal.
+        // Simulate an uninstalled Helm release whose retained history has the address of a deleted load balancer. The
+        // replacement load balancer already exists, and is internal.
         let kubeconfig = format!("--kubeconfig={}", self.plane.kubeconfig().display());
         helm(&[
             "uninstall",

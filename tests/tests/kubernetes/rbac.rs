@@ -136,7 +136,7 @@ fn every_rbac_permission_is_used_and_none_is_missing() {
         )?;
         grant(&west.plane).await?;
         simulate_gateway_upgrade(&west.plane).await?;
-        // Simulate a stale report that this agent replica wrote before it restarted.
+        // Simulate a stale entry in the agents' report ConfigMap, which this replica wrote before it restarted.
         let reports = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "{}"},
             "metadata": {"name": "sealane-agent-reports", "namespace": "sealane-system"}});
         west.plane.apply(&reports.to_string()).await?;

@@ -52,7 +52,7 @@ fn rendered_installation_works_and_one_command_removes_leftovers() {
         })
         .await?;
         answers(&environment, "east", "echo.shop.svc.clusterset.local", "east alone").await?;
-        // Applying again changes nothing.
+        // Applying the rendered charts again changes nothing.
         environment.apply("east", &rendered).await?;
         environment.kubectl("east", &ready).await?;
 

@@ -40,15 +40,16 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// The kinds that the sink writes.
+/// The Kubernetes kinds that the sink (the agent's reconciler for imports) writes.
 const KINDS: &str = "serviceimports,services,endpointslices";
-/// How long another writer keeps changing an object. The sink repairs it at 0, 1, 3, 7 and 15 seconds.
+/// How long another writer keeps changing an object. The sink (the agent's reconciler for imports) repairs it at 0, 1, 3, 7
+/// and 15 seconds.
 const CONFLICT_PERIOD: Duration = Duration::from_secs(16);
 
 /// How many times a derived Service is deleted. Repeated deletions are repaired with increasing backoff.
 const REMOVALS: usize = 4;
 
-/// A sink that runs against a cluster, with inputs set by the test.
+/// A sink (the agent's reconciler for imports) that runs against a cluster, with inputs set by the test.
 struct SinkFixture {
     plane: ControlPlane,
     common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
@@ -107,7 +108,7 @@ impl SinkFixture {
         Ok(sealane_agent_k8s::client(&args).await?)
     }
 
-    /// Starts the sink. It must not be running already.
+    /// Starts the sink, the agent's reconciler for imports. It must not be running already.
     async fn start(&mut self) -> Result<()> {
         let client = self.client().await?;
         self.start_with(client)
@@ -143,7 +144,7 @@ impl SinkFixture {
         Ok(())
     }
 
-    /// The error that keeps the sink from writing, if any.
+    /// The error that keeps the sink (the agent's reconciler for imports) from writing, if any.
     fn output_error(&self) -> Option<String> {
         self.outcome.borrow().error().map(str::to_owned)
     }
@@ -189,7 +190,7 @@ impl SinkFixture {
         Ok(found.await?.0)
     }
 
-    /// The version of each managed object, by kind and name.
+    /// The UID and resource version of each managed object, by kind and name.
     async fn versions(&self) -> Result<BTreeMap<String, (String, String)>> {
         let list: Value = serde_json::from_str(
             &self.plane.kubectl(&["get", KINDS, "--namespace=shop", "--output=json"]).await?,
@@ -291,7 +292,7 @@ fn imports_become_objects_that_are_written_once() {
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after);
 
-        // A restarted sink does not rewrite them either.
+        // After a restart, the sink (the agent's reconciler for imports) does not rewrite up-to-date objects either.
         fixture.stop().await?;
         fixture.start().await?;
         let third = import("third", &["10.2.0.4"]);
@@ -384,7 +385,7 @@ fn foreign_objects_are_not_modified() {
             Ok(notes.lines().filter(|n| n.contains("it is not taken over")).map(str::to_owned).collect())
         };
         until_true("it is told", WAIT_TIMEOUT, async || Ok(events().await?.len() == 1)).await?;
-        // A different message with the same reason gets its own Event.
+        // A second problem with the same Event reason but a different message gets its own Kubernetes Event.
         let mark = ["label", "serviceimport/web", "team=b", "--field-manager=another", "--namespace=shop"];
         fixture.plane.kubectl(&mark).await?;
         until_true("the other writer is told", WAIT_TIMEOUT, async || {
@@ -500,7 +501,8 @@ fn repeated_conflicting_writes_are_reported_and_repaired_with_backoff() {
         })
         .await?;
 
-        // A change of the desired state skips the backoff, and repairs the other fields too.
+        // A change of the import itself is written at once, despite the repair backoff, and that write repairs the other
+        // fields too.
         let mut web = import("web", &["10.2.0.1"]);
         web.labels = BTreeMap::from([("team".to_owned(), "b".to_owned())]);
         fixture.set_imports(&[web]);
@@ -548,7 +550,7 @@ fn api_server_outage_loses_no_changes() {
         })
         .await?;
 
-        // A second outage during which nothing changes, so no watch event tells the sink that the API server is back.
+        // A second outage during which nothing changes, so no watch event tells the reconciler that the API server is back.
         fixture.plane.kill_server();
         let unread = || fixture.output_error().is_some_and(|error| error.contains("cannot read"));
         until_true("the outage is told", WAIT_TIMEOUT, async || Ok(unread())).await?;
@@ -596,7 +598,7 @@ fn conflicting_cluster_name_or_controller_stops_the_sink() {
         fixture.plane.kubectl(&["delete", "clusterproperty/cluster.clusterset.k8s.io"]).await?;
         fixture.ready("web").await?;
 
-        // The running sink also notices changes, and recreates deleted properties.
+        // The running reconciler also notices a changed ClusterProperty, and recreates a deleted one.
         let get = ["get", "clusterproperty/clusterset.k8s.io", "--output=jsonpath={.spec.value}"];
         let ours = fixture.plane.kubectl(&get).await?;
         let patch = r#"{"spec": {"value": "another"}}"#;
@@ -646,8 +648,8 @@ fn older_crd_gets_only_the_fields_it_declares() {
         assert_eq!(found["spec"]["trafficDistribution"], Value::Null);
         assert_eq!(found["spec"]["sessionAffinity"], "ClientIP");
 
-        // The ServiceExport CRD is older than the ServiceImport CRD, as when another product installed it. Then the version
-        // in which the sink writes imports stops being served, as a CRD upgrade may cause.
+        // The ServiceExport CRD is older than the ServiceImport CRD, as when another product installed it. Then the API
+        // version in which the agent writes imports stops being served, as a CRD upgrade may cause.
         stop_serving_newest_version(&fixture.plane, "serviceexports.multicluster.x-k8s.io").await?;
         fixture.stop().await?;
         fixture.start().await?;

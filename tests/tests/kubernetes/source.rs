@@ -171,7 +171,8 @@ fn replicas_share_their_keys_and_one_at_a_time_exports() {
         east.until("a takes what b gave back", "a", |s| s["lease"]["term"] == 2).await?;
         east.until("a exports again", "a", |s| s["session"]["synced"] == true).await?;
 
-        // A replica that cannot know that the holder is dead waits for the Lease to expire.
+        // A replica that cannot know that the holder is dead waits for the Lease to expire. Extend the Lease to an hour, so
+        // that only the holder's restarted process can take over.
         east.replicas.remove("a").context("a is gone")?.kill();
         let hour = r#"{"spec": {"leaseDurationSeconds": 3600}}"#;
         let args = ["patch", "lease/sealane-agent", "--namespace=sealane-system", "--type=merge", "--patch"];

@@ -151,7 +151,7 @@ impl<'a> TerraformDeployment<'a> {
         called(environment).await
     }
 
-    /// The federation's description, fetched with the command from a Terraform output.
+    /// Runs the command from the Terraform output `describe_command`, and returns the federation description that it prints.
     async fn describe_federation(&self) -> Result<String> {
         let line = self.terraform(&["output", "-raw", "describe_command"])?;
         let mut command = self.environment.command("sh")?;

@@ -56,7 +56,7 @@ fn workload_token_from_one_replica_is_redeemed_once_at_another() {
             ensure!(log.contains("the token was used already"), "{log}");
         }
 
-        // The agent's identity is stored next to the tokens, and must survive.
+        // The agent's identity is stored next to the workload tokens. Restart a replica to check that the identity survived.
         drop(east.agents.remove("b"));
         east.start("b", Some(&kubeconfig)).await
     });

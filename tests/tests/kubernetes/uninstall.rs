@@ -21,7 +21,7 @@ fn import(name: &str, manager: &str) -> Value {
     })
 }
 
-/// The objects that an agent would have written.
+/// The Kubernetes objects that an agent would have written, for the uninstall to remove.
 fn managed_objects() -> Vec<Value> {
     let of_shop = |name: &str, label: &str| json!({"name": name, "namespace": "shop", "labels": {label: "sealane-agent"}});
     let own =
@@ -177,7 +177,7 @@ fn uninstall_removes_only_managed_objects() {
         ensure!(shop == left, "{shop}");
         let kinds = "configmaps,secrets,leases,statefulsets";
         let own = plane.kubectl(&["get", kinds, "--namespace", NAMESPACE, name]).await?;
-        // The ConfigMap belongs to the chart, and is deleted with it.
+        // The ConfigMap `sealane-agent-reports` stays: it belongs to the Helm chart, and is deleted with the release.
         ensure!(own == "configmap/sealane-agent-reports\nsecret/sealane-join-token\n", "{own}");
         let properties = plane.kubectl(&["get", "clusterproperties", name]).await?;
         ensure!(properties.is_empty(), "{properties}");
@@ -187,7 +187,7 @@ fn uninstall_removes_only_managed_objects() {
             ensure!(!status.contains("Valid"), "{judged}: {status}");
         }
 
-        // Run again, with only foreign objects under Sealane's names left.
+        // Run the uninstall again, when the only objects with Sealane's names belong to other writers.
         write(&plane, &directory, "another", foreign_objects_with_managed_names(), &[]).await?;
         let again = lab.launcher().output(&args).await?;
         let statuses = String::from_utf8_lossy(&again.stderr);

@@ -117,7 +117,7 @@ impl UpgradeVersions {
     }
 }
 
-/// Three servers, two agents in each cluster, and gateways in `west`.
+/// The installation under test: three servers, two agents in each cluster, and gateways in `west`.
 fn product(binary: &Path, charts: &Path, folder: &Path, version: &str) -> Result<Product> {
     let values = folder.join("agents.json");
     std::fs::write(&values, json!({"agent": {"replicas": 2}}).to_string())?;

@@ -116,7 +116,7 @@ impl HelmCluster<'_> {
         self.environment.helm(self.cluster, &args).await.map(drop)
     }
 
-    /// Waits until the leader's pod has recorded who may make backups.
+    /// Waits until the leader's pod has written the identity for backups into the Secret `sealane-backup`.
     pub(crate) async fn wait_for_backup_permission(self) -> Result<()> {
         let identity = "--output=jsonpath={.data.identity\\.pem}";
         let args = ["--namespace", NAMESPACE, "get", "secret/sealane-backup", identity];

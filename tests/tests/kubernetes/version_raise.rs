@@ -1,5 +1,5 @@
-//! Raising the federation's command version ends the option to roll back. A server of the previous version exits with an
-//! explanation, whatever is on its disk, and the newer version continues with that disk.
+//! Raising the federation's command version (the format of its raft commands) ends the option to roll back. A server of the
+//! previous version exits with an explanation, whatever is on its disk, and the newer version continues with that disk.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{LocalFederation, ProcessLauncher};
@@ -27,7 +27,8 @@ fn previous_server_version_refuses_to_start_after_version_raise() {
             "the restart image needs version 5 of the command set, and this build has 3",
         )
         .await?;
-        // Delete the restart image, which is derived data and may be lost. The Raft log alone must give the same refusal.
+        // Delete the restart image (the on-disk copy of the applied state), which is derived data and may be lost. With only
+        // the Raft log, the old server must still refuse to start.
         let image = federation.servers[0].directory.join("store/state");
         std::fs::rename(&image, image.with_extension("away"))?;
         check_refuses_to_start(

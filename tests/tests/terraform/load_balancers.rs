@@ -28,7 +28,7 @@ struct LoadBalancer {
     service: Value,
     /// The Deployment or StatefulSet that the Service selects, rendered with the module's values.
     workload: Value,
-    /// The labels that the same module sets on the namespace.
+    /// The labels that the load balancer's Terraform module sets on the namespace.
     namespace_labels: Value,
 }
 

@@ -10,7 +10,7 @@ const EXAMPLE: &str = "examples/two-clusters";
 
 /// The check that detects a mutation.
 enum MutationCheck {
-    /// Runs `validate` and `test` on this module.
+    /// Runs `terraform validate` and `terraform test` on this module.
     Module(&'static str),
     /// Checks the security rules on the state of the [example](EXAMPLE).
     State,

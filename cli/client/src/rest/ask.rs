@@ -14,7 +14,7 @@ use std::time::Duration;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(50);
 /// The size limit of a response. Servers forward up to 8 MiB, which grows as JSON.
 const MAX_RESPONSE_SIZE: usize = 64 * 1024 * 1024;
-/// The response body of a server that does not have this path.
+/// The "not found" response body of a server that does not have the requested API path.
 const NOT_FOUND_BODY: &[u8] = b"there is nothing at this path";
 
 impl StatusClient {

@@ -6,11 +6,11 @@ use std::future::Future;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long to wait for the pending requests before starting the next.
+/// The hedge delay: how long to wait for the pending requests before sending the request to the next server too.
 const HEDGE_DELAY: Duration = Duration::from_millis(200);
 
-/// The responses in order of arrival. The next request starts only while the stream is polled, and the earlier ones have
-/// failed or are slow.
+/// Sends hedged requests to the servers, and yields the responses in order of arrival. The next request starts only while
+/// the stream is polled, and only if the earlier ones have failed or are slow.
 pub(super) fn staggered<W, F: Future>(
     servers: Vec<W>,
     ask: impl Fn(W) -> F,
@@ -41,7 +41,8 @@ mod tests {
     use std::pin::pin;
     use tokio::time::{Instant, sleep};
 
-    /// Queries servers with these delays in milliseconds. Returns the first responses, each with its time.
+    /// Sends hedged requests to mock servers that respond after these delays in milliseconds. Returns the first `count`
+    /// responses, each with its arrival time.
     async fn run_hedged(servers: &[u64], count: usize) -> Vec<(u64, u128)> {
         let begin = Instant::now();
         let answers = staggered(servers.to_vec(), |ms| async move {

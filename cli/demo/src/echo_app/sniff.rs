@@ -10,7 +10,7 @@ use sealane_client::output;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How often the recorded traffic is searched.
+/// How often the relay searches its recorded traffic for the given text.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `sealane overhear`.

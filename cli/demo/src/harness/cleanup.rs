@@ -11,8 +11,8 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 #[derive(Debug)]
 pub struct CleanupGuard {
     child: Child,
-    // The child's standard input. The kernel closes this pipe when this process dies for any reason, which starts the
-    // cleanup.
+    // The pipe to the cleanup process's standard input. The kernel closes it when this process dies for any reason, which
+    // starts the cleanup.
     stdin_pipe: Option<ChildStdin>,
 }
 
@@ -28,7 +28,7 @@ impl CleanupGuard {
             .env_remove(super::process::DIE_WITH_PARENT)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            // Use a separate process group, so that Ctrl-C does not kill the guard.
+            // Use a separate process group, so that Ctrl-C does not kill the cleanup process.
             .process_group(0)
             .spawn()
             .with_context(|| {
@@ -52,7 +52,7 @@ impl Drop for CleanupGuard {
 /// Fails if the path is not a run's directory, or it cannot be removed.
 pub fn wait_and_clean_up(directory: &Path) -> Result<()> {
     let mut ignored = Vec::new();
-    // The parent never writes, so this waits for EOF.
+    // The parent process never writes to standard input, so this read blocks until the parent closes the pipe or dies.
     std::io::stdin()
         .lock()
         .take(1)

@@ -31,8 +31,8 @@ pub struct LabClusterSpec {
     pub name: String,
     /// The network of the cluster's endpoints; `None` gives the cluster its own network.
     pub network: Option<String>,
-    /// The index of the /24 subnet, within the run's loopback block, for the cluster's agent and gateway. Its imports get
-    /// the next subnet.
+    /// The index of the /24 subnet, within the run's loopback address block, for the cluster's agent and gateway. The
+    /// addresses of its imported services come from the next subnet.
     pub block: u8,
     /// The address range of the cluster's imports, if a /24 subnet is too small. No sidecar can listen in this range.
     pub addresses: Option<String>,
@@ -68,7 +68,7 @@ impl LabClusterSpec {
         }
     }
 
-    /// Sets the network.
+    /// Sets the name of the network that the cluster's endpoints are in.
     #[must_use]
     pub fn in_network(mut self, network: &str) -> Self {
         self.network = Some(network.into());
@@ -82,7 +82,7 @@ impl LabClusterSpec {
         self
     }
 
-    /// Omits the gateway.
+    /// Configures the cluster without a gateway.
     #[must_use]
     pub fn without_gateway(mut self) -> Self {
         self.no_gateway = true;

@@ -21,11 +21,11 @@ pub struct Greeting {
     pub name: String,
     /// The responding application's cluster.
     pub cluster: String,
-    /// The request's marker, if it had one.
+    /// The marker (a unique text in a request header) that the application echoed, if the request had one.
     pub marker: Option<String>,
 }
 
-/// A unique random text.
+/// Generates a marker: a unique random text that identifies a request.
 ///
 /// # Errors
 /// Fails if the system's random source fails.
@@ -107,7 +107,7 @@ impl KeepAliveConnection {
         Ok(KeepAliveConnection { host: address.to_string(), sender, connection: tokio::spawn(connection) })
     }
 
-    /// Sends a GET with a marker on this connection.
+    /// Sends a GET on this connection, with the marker text in a header that the application echoes.
     ///
     /// # Errors
     /// Fails if the connection is closed, or no complete response arrives in time.

@@ -9,7 +9,8 @@ const MAX_ATTEMPTS: usize = 64;
 /// The number of /24 networks in a loopback address block.
 const NETWORKS_PER_BLOCK: u8 = 16;
 
-/// Sixteen /24 networks of 127/8. A listener on its last address reserves it until dropped.
+/// A block of sixteen /24 loopback networks in 127/8. A TCP listener on the block's last address reserves the block until
+/// this value is dropped.
 #[derive(Debug)]
 pub struct LoopbackBlock {
     second: u8,
@@ -43,7 +44,7 @@ impl LoopbackBlock {
         Some(LoopbackBlock { second, third, _lock: TcpListener::bind(lock).ok()? })
     }
 
-    /// The address of a host (1 to 253) in a network (0 to 15).
+    /// The loopback address of a host (1 to 253) in one of the block's /24 networks (0 to 15).
     #[must_use]
     pub fn address(&self, network: u8, host: u8) -> Ipv4Addr {
         Ipv4Addr::new(127, self.second, self.third + network % NETWORKS_PER_BLOCK, host)
@@ -55,7 +56,7 @@ impl LoopbackBlock {
         SocketAddr::new(IpAddr::V4(self.address(network, host)), port)
     }
 
-    /// One /24 network of the block, in CIDR notation.
+    /// One /24 network of the reserved loopback address block, in CIDR notation.
     #[must_use]
     pub fn range(&self, network: u8) -> String {
         format!("{}/24", self.address(network, 0))

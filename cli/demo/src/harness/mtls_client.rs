@@ -63,7 +63,7 @@ impl DirectCaller {
         Self::enrol_as(site, &["--namespace", namespace, "--service-account", account]).await
     }
 
-    /// Like `enrol`, with these options of `sealane agent workload-token`.
+    /// Like `enrol`, gets an SVID from the cluster's agent, but passes these options to `sealane agent workload-token`.
     ///
     /// # Errors
     /// Fails if the agent refuses.
@@ -89,7 +89,8 @@ impl DirectCaller {
         Ok(DirectCaller { identity: TlsIdentity::new(chain, &key)?, bundle })
     }
 
-    /// Dials a proxy with a server name, and returns its SPIFFE ID. A refusal is the inner error.
+    /// Opens an mTLS connection to a proxy with this SNI, and returns the proxy's SPIFFE ID. The inner `Result` is an error
+    /// if the proxy refuses the connection.
     ///
     /// # Errors
     /// Fails if the TCP connect fails, or the handshake times out.

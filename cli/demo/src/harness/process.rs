@@ -38,7 +38,7 @@ pub fn die_with_parent() -> Result<()> {
         .context("SEALANE_DIE_WITH_PARENT is not a process id")?;
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
         .context("cannot set the parent-death signal")?;
-    // If the parent died before the call above, the signal will never be sent.
+    // If the parent died before the parent death signal was set above, that signal will never be sent.
     let now = rustix::process::getppid().map(Pid::as_raw_nonzero).map(std::num::NonZeroI32::get);
     if now == Some(parent) { Ok(()) } else { Err(anyhow!("the parent process {parent} has exited")) }
 }

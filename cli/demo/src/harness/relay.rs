@@ -36,7 +36,7 @@ pub struct RelayObservation {
     pub connections: usize,
     /// The relayed bytes, in both directions.
     pub bytes: usize,
-    /// Whether the text was found.
+    /// Whether the searched text occurs in the relay's recorded traffic.
     pub found: bool,
 }
 
@@ -100,7 +100,7 @@ async fn accept(
     record: Arc<Mutex<TrafficRecording>>,
     blocked: watch::Receiver<bool>,
 ) {
-    // The set is dropped with this task, so that a dropped relay closes its connections.
+    // The `JoinSet` of connection tasks is dropped with this task, so that a dropped relay closes its connections.
     let mut connections = tokio::task::JoinSet::new();
     loop {
         tokio::select! {

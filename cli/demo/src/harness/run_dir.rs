@@ -100,7 +100,7 @@ pub fn remove_dead(directory: &Path) -> Result<()> {
     ensure!(is_run_directory(directory), "{} is not the directory of a local run", directory.display());
     let end = Instant::now() + REMOVAL_TIMEOUT;
     while directory.exists() {
-        // Retry: the run's children die after it, and one may still write during the removal.
+        // Retry the removal: the run's child processes die after the run itself, and one may still write to the directory.
         if let Some(_lock) = lock_of_dead(directory)
             && std::fs::remove_dir_all(directory).is_ok()
         {

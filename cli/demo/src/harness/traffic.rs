@@ -44,7 +44,7 @@ impl RequestTally {
 #[derive(Debug)]
 pub struct TrafficGenerator {
     tally: Arc<Mutex<RequestTally>>,
-    /// Held while a request is in flight.
+    /// The lock that the traffic generator holds while a request is in flight. Taking it pauses the generator.
     request_lock: Arc<RequestLock>,
     task: JoinHandle<()>,
 }

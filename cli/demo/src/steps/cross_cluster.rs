@@ -24,7 +24,7 @@ pub async fn export_becomes_callable(world: &mut DemoEnvironment, console: &mut 
         "shop/echo responded before it was exported"
     );
     console.proved("before the export, east's call is refused");
-    // Disable sessions: a later step counts requests at the gateway, and needs one connection for each.
+    // Disable multiplexed proxy sessions: a later step counts requests at the gateway, and needs one connection for each.
     world.west.export_without_sessions("shop", "echo")?;
     let (greeting, took) =
         wait::until("east's call to shop/echo is answered", PROPAGATION_TIMEOUT, async || {

@@ -1,4 +1,5 @@
-//! Liveness: a dead agent alone withdraws nothing, and a dead cluster is withdrawn everywhere.
+//! The demo's liveness steps: if only a cluster's agent dies, its endpoints stay in use; if the whole cluster dies, all
+//! other clusters drop its endpoints.
 
 use crate::console::{DemoConsole, format_duration};
 use crate::harness::{TrafficGenerator, inspect, wait};

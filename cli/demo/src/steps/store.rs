@@ -1,4 +1,5 @@
-//! The store's guarantees: no acknowledged write is lost when the leader dies, and traffic needs no server.
+//! The demo's steps for the raft store: no acknowledged write is lost when the leader dies, and traffic keeps flowing while
+//! all servers are down.
 
 use crate::console::{DemoConsole, format_duration};
 use crate::harness::{LabCluster, LocalFederation, TrafficGenerator, inspect, wait};
@@ -40,7 +41,7 @@ pub async fn leader_killed(world: &mut DemoEnvironment, console: &mut DemoConsol
     Ok(())
 }
 
-/// Exports one service after another. Returns their names and the longest duration.
+/// Exports one service after another. Returns their names, and the longest time that an export took to be acknowledged.
 async fn export_all(site: &LabCluster, count: &watch::Sender<usize>) -> Result<(Vec<String>, Duration)> {
     let (mut acknowledged, mut longest) = (Vec::new(), Duration::ZERO);
     for number in 0..EXPORTS_BEFORE_KILL + EXPORTS_AFTER_KILL {

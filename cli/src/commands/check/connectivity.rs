@@ -60,7 +60,7 @@ pub(super) async fn run(
         }
     }
     let Some(called) = called else { bail!("{from} did not make the call, and gave no reason: try again") };
-    // Show the steps even if the explanation is unavailable.
+    // Show the test call's steps even if the servers' `explain` query fails.
     let explained = client.explain(&service.to_string(), from.as_str()).await;
     let (mut causes, no_route_reasons) = match explained {
         Ok(it) => (

@@ -185,7 +185,8 @@ fn servers(observed: &FederationObservations) -> Vec<CheckResult> {
         checks.push(CheckResult::warning(format!("the servers run different versions: {versions}"), hint));
     }
     match &observed.problems {
-        // Do not add the status warnings: servers that report problems already list them as problems.
+        // Do not add the warnings from the status response: servers that support the problem list already include those
+        // warnings in it.
         Ok(Some(_)) => {}
         Ok(None) => {
             checks.extend(first.warnings.iter().map(|warning| CheckResult::warning(warning.clone(), "")))

@@ -221,7 +221,7 @@ mod tests {
             groups.iter().flat_map(|group| &group.checks).map(|check| check.result).collect::<Vec<_>>()
         };
         let listener = taken.try_clone().unwrap();
-        // The peer closes the connection without reporting its time.
+        // The mock peer closes the connection without reporting its clock time.
         let hangs_up = std::thread::spawn(move || drop(listener.accept()));
         let found = groups(&[address], std::slice::from_ref(&target), false).await;
         assert_eq!(results(found), [CheckOutcome::Failed, CheckOutcome::Passed]);

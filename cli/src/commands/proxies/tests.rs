@@ -128,7 +128,7 @@ fn pod_with_missing_sidecar_is_listed_with_replace_command() {
     assert!(listed.proxies.iter().all(|proxy| proxy.current == Some(false) && proxy.image.is_none()));
     let command = "\n  kubectl --context east --namespace asking rollout restart deployment/web";
     assert!(text(&listed, false).contains(command));
-    // If the agent injects no sidecars, a new pod has none either.
+    // If the agent injects no sidecars, pods without a sidecar are not listed: a new pod would have none either.
     assert!(found(images(None, None), &pods).proxies.is_empty());
 }
 

@@ -40,7 +40,7 @@ impl UiSecret {
     }
 }
 
-/// The permitted action of an authorized request.
+/// What an authorized browser request may do: log in, or be forwarded to a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum UiAccess {
     /// Log in: set this cookie, and redirect to the pages.

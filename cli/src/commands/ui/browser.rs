@@ -8,8 +8,8 @@ use tempfile::TempDir;
 /// The program that opens a file in its default application.
 const OPEN_COMMAND: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
 
-/// Tries to open the URL in a browser. The redirect file exists until the returned directory is dropped. Without a browser,
-/// the user opens the printed link.
+/// Tries to open the URL in a browser, through a private HTML file that redirects to it. That file exists until the returned
+/// temporary directory is dropped. Without a browser, the user opens the printed link.
 pub(super) fn open(url: &str) -> Option<TempDir> {
     let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
     if !has_screen && !cfg!(target_os = "macos") {

@@ -90,7 +90,7 @@ fn streamed_response(head: &response::Parts, download: StreamingBody) -> Respons
         let mut download = download?;
         match download.next_chunk().await {
             Ok(chunk) => chunk.map(|chunk| (Ok(Frame::data(chunk)), Some(download))),
-            // Pass the error on, so that the browser sees a truncated response.
+            // Pass the server's stream error on to the browser, so that it sees that the response is truncated.
             Err(error) => Some((Err(error), None)),
         }
     });

@@ -26,7 +26,7 @@ pub(super) struct FederationVersions {
     /// The kubeconfig context of the servers' cluster, if it is not a member. That cluster needs the new CRDs too, because
     /// the servers read custom resources in it.
     pub(super) server_cluster: Option<String>,
-    /// The active command version; 0 if the servers do not report it.
+    /// The active command version (the version of the raft command format); 0 if the servers do not report it.
     pub(super) command_version: u32,
 }
 
@@ -73,7 +73,7 @@ impl ComponentVersion {
     }
 }
 
-/// Plans the upgrade to release `to`, whose servers support command versions up to `understood`.
+/// Plans the upgrade to release `to`, whose servers support raft command format versions up to `understood`.
 pub(super) fn plan(federation: FederationVersions, to: &ReleaseVersion, understood: u32) -> UpgradePlan {
     let FederationVersions { servers, clusters, kubernetes, server_cluster, command_version } = federation;
     let old = |all: &[ComponentVersion]| -> Vec<String> {
@@ -83,7 +83,8 @@ pub(super) fn plan(federation: FederationVersions, to: &ReleaseVersion, understo
     let server_cluster = server_cluster.filter(|_| !old_servers.is_empty());
     let members = old_clusters.iter().filter(|name| kubernetes.contains(name)).cloned();
     let with_crds = server_cluster.into_iter().chain(members).collect();
-    // Servers too old to report a command version are upgraded first in any case.
+    // Servers that are too old to report a command version (the version of the raft command format) are upgraded first in
+    // any case.
     let behind = if command_version == 0 { !old_servers.is_empty() } else { command_version < understood };
     // Proxies do not report their version to the servers. Old ones may remain next to a new agent, and must be replaced
     // while a rollback is still possible.

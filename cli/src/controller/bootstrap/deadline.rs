@@ -10,7 +10,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout for downloading a backup. The download time depends on the backup's size and the bucket.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// The deadline of the bootstrap.
+/// The deadline for bootstrapping a server's disk.
 #[derive(Debug)]
 pub(super) struct BootstrapDeadline {
     end: Instant,
@@ -21,7 +21,7 @@ impl BootstrapDeadline {
         BootstrapDeadline { end: Instant::now() + BOOTSTRAP_TIMEOUT }
     }
 
-    /// Runs work within the deadline.
+    /// Runs `work`, and fails if the deadline of the server's bootstrap passes first.
     pub(super) async fn within<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         timeout_at(self.end, work).await.with_context(|| {
             format!(

@@ -33,9 +33,9 @@ impl CrdState {
 /// How to treat an existing CRD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CrdInstallMode {
-    /// Accept another product's CRD.
+    /// Keep an existing CRD that another product installed.
     Auto,
-    /// Install the given CRD in any case.
+    /// Install the given CRD even if another product installed the existing one.
     Always,
 }
 

@@ -34,13 +34,14 @@ use std::time::{Duration, Instant};
 /// The delay before an unchanged Admission that the servers refused is retried. The cause of the refusal may have gone away.
 const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The Admission API, and the recent refusals.
+/// The reconciler's state: the Kubernetes API client for Admission objects, and the Admissions that the servers recently
+/// refused.
 pub(super) struct AdmissionReconciler {
     objects: Api<LenientObject>,
     refused: BTreeMap<String, CachedRefusal>,
 }
 
-/// The servers' refusal of one generation of an Admission.
+/// A cached refusal: the servers rejected this `metadata.generation` of an Admission object.
 struct CachedRefusal {
     generation: Option<i64>,
     why: String,
@@ -55,8 +56,8 @@ impl AdmissionReconciler {
         AdmissionReconciler { objects, refused: BTreeMap::new() }
     }
 
-    /// Applies all Admissions to the servers, and updates each Admission's status. `version` is the federation's active
-    /// command version.
+    /// Applies all Admission objects (permissions for clusters to join) to the servers, and updates each object's status.
+    /// `version` is the federation's active raft command format version.
     pub(super) async fn reconcile(&mut self, context: &AdminContext, version: u32) -> Result<()> {
         let Some(all) = self.list().await? else { return Ok(()) };
         let all: Vec<AdmissionObject> =
@@ -162,7 +163,7 @@ impl AdmissionReconciler {
         let patch = Patch::Merge(json!({ "status": status }));
         let parameters = PatchParams::default();
         match with_api_timeout(self.objects.patch_status(&admission.name, &parameters, &patch)).await? {
-            // The object was just deleted.
+            // Ignore a 404: the Admission object was deleted in the meantime.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             patched => {
                 patched.with_context(|| {
@@ -177,8 +178,8 @@ impl AdmissionReconciler {
 /// Parses an Admission. One with an invalid spec still counts as present, but is not applied.
 fn parse_admission(object: LenientObject) -> Option<AdmissionObject> {
     let mut stored = object.data["spec"].clone();
-    // Drop a subject that equals the default: the API server fills it in even where kubectl dropped a `null`, which would
-    // hide that `null`.
+    // Drop `spec.subject` if it equals the default. When a user writes `subject: null`, kubectl drops the field and the API
+    // server fills in the default, which would hide the `null` from validation.
     if let Some(fields) = stored.as_object_mut() {
         fields.retain(|name, value| name != "subject" || *value != DEFAULT_SUBJECT);
     }
@@ -189,13 +190,15 @@ fn parse_admission(object: LenientObject) -> Option<AdmissionObject> {
     Some(AdmissionObject { name, generation: object.metadata.generation, spec, conditions, status })
 }
 
-/// A cluster's admission on the servers, if any, and whether it is a member.
+/// The cluster's admission (its permission to join) as the servers store it, if any, and whether the cluster is a federation
+/// member.
 fn find<'a>(clusters: &'a Clusters, name: &str) -> (Option<&'a Added>, bool) {
     let is_member = clusters.clusters.iter().any(|cluster| cluster.name == name);
     (clusters.added.iter().find(|added| added.name == name), is_member)
 }
 
-/// The generation of the servers' revisions, which changes when they are restored from a backup.
+/// The epoch: the GENERATION part of the servers' `GENERATION.INDEX` revision. It changes when the servers are restored from
+/// a backup.
 fn epoch(clusters: &Clusters) -> &str {
     let revision = clusters.freshness.revision.as_str();
     revision.split_once('.').map_or(revision, |(generation, _)| generation)

@@ -52,7 +52,8 @@ fn context_json(record: &FederationRecord, servers: Vec<ServerAddress>) -> Resul
     AdminContext::file_text(&record.federation.to_string(), record.root.trust_domain(), servers)
 }
 
-/// Whether the identity needs no renewal.
+/// Whether the stored backup identity needs no renewal: its context and root certificate match, and its certificate is not
+/// past half of its lifetime.
 fn is_current(data: &SecretData, context: &[u8], root: &CertificateDer<'static>, now: Millis) -> bool {
     let get = |key: &str| data.get(key).map(|value| value.0.as_slice());
     let certificates = |key: &str| get(key).and_then(|text| pem::certificates(text).ok()).unwrap_or_default();

@@ -82,7 +82,8 @@ fn after(mut found: ObservedDns, plan: &DnsPlan) -> ObservedDns {
     found
 }
 
-/// Applies twice, then undoes. Returns the first plan.
+/// Checks that applying the DNS plan a second time changes nothing, and that undoing it restores the original state. Returns
+/// the first plan.
 fn apply_twice_and_undo(found: &ObservedDns) -> DnsPlan {
     let plan = apply(found, None).unwrap();
     let applied = after(found.clone(), &plan);

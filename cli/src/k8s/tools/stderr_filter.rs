@@ -3,10 +3,11 @@
 
 use std::io::{ErrorKind, Read, Write};
 
-/// The prefixes of kubectl's own lines.
+/// The prefixes of the standard error lines that come from kubectl itself, not from the command in the pod.
 const KUBECTL_LINE_PREFIXES: [&[u8]; 3] =
     [b"command terminated with exit code", b"Error from server (NotFound)", b"error: context "];
-/// The maximum number of bytes buffered for a line that may be one of kubectl's own.
+/// The maximum number of bytes buffered for a standard error line that may come from kubectl itself, not from the command in
+/// the pod.
 const MAX_LINE_LEN: usize = 4096;
 
 /// Forwards text until EOF. Each of kubectl's own lines is replaced by the result of `rewrite`, or dropped for `None`.

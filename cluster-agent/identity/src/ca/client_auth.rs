@@ -7,7 +7,7 @@ use sealane_trust::verify::{ExpiryPolicy, RENEWAL_GRACE_PERIOD};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long new connections keep being revoked after the roots change, so that any TLS handshake that began under the
+/// After the roots change, how long new proxy connections keep being closed, so that any TLS handshake that began under the
 /// previous roots has ended.
 const HANDSHAKE_DRAIN_PERIOD: Duration = Duration::from_secs(6);
 
@@ -33,7 +33,7 @@ impl ProxyAuthenticator {
         self.policy.clone()
     }
 
-    /// The revocations that close existing connections.
+    /// The revocation handle through which the agent closes already authenticated proxy connections.
     #[must_use]
     pub fn revocations(&self) -> Revocations {
         self.revocations.clone()

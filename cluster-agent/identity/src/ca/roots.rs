@@ -25,7 +25,8 @@ const ASSUMED_MAX_SVID_TTL: Duration = Duration::from_secs(86_400);
 #[derive(Debug, Clone)]
 pub struct CaRoots {
     pub(super) authority: CertificateAuthority,
-    /// Incremented on every change of the roots, so that other replicas notice it.
+    /// The edition: a counter that is incremented on every change of the cluster's root CAs, so that other agent replicas
+    /// notice the change.
     edition: u64,
     /// The bundle sequence number. It grows with every change of the published roots.
     sequence: u64,
@@ -42,7 +43,7 @@ pub(super) struct PreviousRoot {
     certificate: CertificateDer<'static>,
     /// The current root, cross-signed by the previous root; `None` if the previous root had expired.
     pub(super) cross_cert: Option<CertificateDer<'static>>,
-    /// The key that verifies the seals of workload tokens created under the previous root.
+    /// The HMAC key that verifies the seals (proofs of origin) of workload tokens created under the previous root.
     seal: TokenSealKey,
     state: PreviousRootState,
 }
@@ -111,7 +112,7 @@ impl CaRoots {
         }
     }
 
-    /// Wraps a root that has no other stored state.
+    /// Builds the root state from only a root CA's certificate and key, with defaults for everything else.
     pub(super) fn from_authority(authority: CertificateAuthority) -> Self {
         let sequence = authority.sequence().unwrap_or(DEFAULT_SEQUENCE);
         CaRoots {
@@ -184,8 +185,8 @@ impl CaRoots {
         self.with(previous)
     }
 
-    /// The roots with which the agent verifies its proxies. Includes a withdrawn root, since proxies may renew an expired
-    /// certificate.
+    /// The roots with which the agent verifies its proxies. Includes a previous root that was already removed from the
+    /// published bundle, since proxies may renew an expired certificate.
     pub(super) fn proxy_roots(&self) -> Vec<CertificateDer<'static>> {
         self.with(self.previous.as_ref())
     }
@@ -195,8 +196,8 @@ impl CaRoots {
         std::iter::once(current).chain(previous.map(|previous| previous.certificate.clone())).collect()
     }
 
-    /// The key that seals new workload tokens. The previous root's key is used while that root is still trusted, since
-    /// another agent replica may not know the new key yet.
+    /// The HMAC key that seals (authenticates) new workload tokens. The previous root's key is used while that root is still
+    /// trusted, since another agent replica may not know the new key yet.
     pub(super) fn seal(&self) -> TokenSealKey {
         match &self.previous {
             Some(PreviousRoot { seal, state: PreviousRootState::Trusted(_), .. }) => seal.clone(),
@@ -204,7 +205,8 @@ impl CaRoots {
         }
     }
 
-    /// The keys that verify the seals of workload tokens: those of the current and the previous root.
+    /// The HMAC keys that verify the seals (proofs of origin) of workload tokens: those of the current and the previous
+    /// root.
     pub(super) fn seals(&self) -> impl Iterator<Item = TokenSealKey> {
         let previous = self.previous.as_ref().map(|previous| previous.seal.clone());
         std::iter::once(TokenSealKey::of_key(&self.authority.key().to_pem())).chain(previous)
@@ -310,7 +312,7 @@ impl CaRoots {
         CaRoots { completed: Some(CompletedRotation { id: request.id, now: request.now, said }), ..self }
     }
 
-    /// The same roots with the next edition number.
+    /// The same roots with the next edition number, the change counter by which other agent replicas notice an update.
     #[must_use]
     pub fn next_edition(&self) -> Self {
         self.changed()

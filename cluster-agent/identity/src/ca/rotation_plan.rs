@@ -16,7 +16,7 @@ use std::time::Duration;
 /// A server's report of which clusters lack this cluster's published roots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleHolders {
-    /// The sequence number of the bundle.
+    /// The sequence number of the trust bundle that the server's report refers to.
     pub sequence: u64,
     /// The clusters with a live lease that do not have this bundle yet.
     pub missing: Vec<String>,

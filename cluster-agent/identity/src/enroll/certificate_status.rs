@@ -32,7 +32,7 @@ impl CertificateReport {
 /// Whether the servers accept the agent's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum CertificateStanding {
-    /// Valid as far as the agent knows.
+    /// The agent's certificate is valid, as far as the agent knows.
     #[default]
     Valid,
     /// The certificate has expired, and the agent will replace it automatically. The text says when.
@@ -44,12 +44,12 @@ pub enum CertificateStanding {
 /// How an agent with an expired certificate can rejoin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RejoinMethod {
-    /// With a token from the cluster's own issuer, at any time.
+    /// The agent can rejoin at any time, with a ServiceAccount token from the cluster's own issuer.
     Issuer {
         /// Why rejoining with the last token failed, if the next token may fail too.
         problem: Option<String>,
     },
-    /// With a join token that an operator creates.
+    /// The agent can rejoin only with a join token that an operator creates.
     Token {
         /// Where to put the token; `None` if the agent does not watch for one.
         advice: Option<String>,

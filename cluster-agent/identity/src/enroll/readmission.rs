@@ -15,7 +15,7 @@ use tonic::Code;
 #[derive(Debug, Clone)]
 pub(super) struct ReadmissionState {
     source: JoinTokenSource,
-    /// The hash of the last tried token's secret.
+    /// The hash of the secret of the join token that was tried last.
     last_token_hash: Option<[u8; 32]>,
     /// Why the current token is permanently unusable.
     problem: Option<String>,

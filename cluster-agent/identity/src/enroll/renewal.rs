@@ -43,7 +43,7 @@ pub struct CredentialRenewer {
     pub leadership: Leadership,
     /// Whether the servers have removed the cluster.
     pub removal: RemovalSignal,
-    /// The state directory, which records the removal.
+    /// The agent's state directory, which records that the cluster was removed from the federation.
     pub state: StateDir,
     /// The agent's cached view, which is cleared when a signed notice proves that the cluster was removed.
     pub cached_view: watch::Sender<Arc<CachedView>>,
@@ -127,7 +127,8 @@ pub async fn run_renewer(mut renewal: CredentialRenewer, stop: CancellationToken
 }
 
 impl CredentialRenewer {
-    /// Publishes the certificate's state as far as it is known without a server.
+    /// Publishes the initial state of the agent's certificate (valid or expired), as far as it is known without asking a
+    /// server.
     pub fn publish_initial_standing(&self) {
         self.publish_standing(self.join_token.clone().map(ReadmissionState::new).as_ref(), None);
     }
@@ -161,8 +162,8 @@ impl CredentialRenewer {
         }
         self.publish_standing(readmission, Some(error));
         match &*self.standing.borrow() {
-            // `publish_standing` already logged this state as an error. Keep retrying in case the clock is wrong, but log
-            // only at debug level.
+            // `publish_standing` already logged an error that the certificate has expired and an operator must act. Keep
+            // retrying in case the clock is wrong, but log only at debug level.
             CertificateStanding::NeedsOperator(_) => {
                 tracing::debug!(%error, "cannot renew the agent's certificate")
             }
@@ -253,7 +254,8 @@ impl CredentialRenewer {
                 tracing::warn!(error = %error, "cannot renew the agent's certificate: rejoining");
                 self.join_again(join_key).await
             }
-            // Prefer the readmission error: servers give no reason when a certificate is too old.
+            // If rejoining with a join token (readmission) failed too, report that error instead of the renewal error:
+            // servers give no reason when a certificate is too old.
             Err(error) => Err(failed.unwrap_or(error)),
             result => result,
         }

@@ -51,7 +51,7 @@ pub enum SecretError {
     /// The API server refused, or could not be reached.
     #[error("cannot {verb} Secret {name}: {}", sealane_agent_k8s::describe_api_error(.source))]
     Call {
-        /// The operation.
+        /// The API operation on the Secret that failed, as a verb.
         verb: &'static str,
         /// The name of the Secret.
         name: &'static str,
@@ -287,7 +287,7 @@ fn data_of(secret: Secret) -> KeyStoreSecretData {
     secret.data.unwrap_or_default()
 }
 
-/// Adds a joining key, unless there is one or the cluster has joined.
+/// Adds the private key for a pending join to the Secret's data, unless there is one already or the cluster has joined.
 fn add_joining_key<E>(
     contents: &mut KeyStoreSecretData,
     make: impl FnOnce() -> Result<PrivateKey, E>,
@@ -295,7 +295,7 @@ fn add_joining_key<E>(
     if contents.contains_key(MEMBERSHIP_ENTRY) { Ok(false) } else { add_key(contents, make) }
 }
 
-/// Adds a joining key unless there is one, even if the cluster has joined.
+/// Adds the private key for a pending join to the Secret's data unless there is one already, even if the cluster has joined.
 fn add_key<E>(
     contents: &mut KeyStoreSecretData,
     make: impl FnOnce() -> Result<PrivateKey, E>,
@@ -332,7 +332,8 @@ fn record_svid_ttl(
     }
 }
 
-/// Stores roots, but only if they are the next edition after the stored ones.
+/// Stores the roots in the Secret's data, but only if their edition (change counter) is exactly one higher than that of the
+/// stored roots.
 fn put_roots(contents: &mut KeyStoreSecretData, next: &CaRoots) -> Result<bool, CaError> {
     let before = roots(contents)?.map_or(0, |roots| roots.edition());
     if before + 1 != next.edition() {
@@ -423,7 +424,7 @@ mod tests {
         let mut contents = KeyStoreSecretData::new();
         assert!(add_joining_key(&mut contents, PrivateKey::generate).unwrap());
         assert!(PrivateKey::from_pem(&contents[JOINING_KEY_ENTRY].0).is_ok());
-        // A rejoining member needs a key besides its current one.
+        // A member cluster that rejoins needs a new private key for the join, in addition to its current key.
         let mut contents = KeyStoreSecretData::from([(MEMBERSHIP_ENTRY.to_owned(), bytes("kept"))]);
         assert!(add_key(&mut contents, PrivateKey::generate).unwrap());
         assert!(!add_key(&mut contents, never).unwrap());
@@ -445,7 +446,7 @@ mod tests {
             (found.record(), found.record().roots.len()),
             (ClusterCa::new(second, &east).unwrap().record(), 2)
         );
-        // The entries that an older version reads.
+        // The Secret's certificate and key entries, which are all that an older version reads, hold the current root too.
         let older = ClusterCa::load(&contents[CA_CERTIFICATE].0, &contents[CA_KEY].0, &east).unwrap();
         assert_eq!(older.record().roots[0], found.record().roots[0]);
         assert!(!add_ca(&mut contents, || panic!("a root was made for nothing")).unwrap());

@@ -77,7 +77,7 @@ pub struct RootRotator {
     pub state: StateDir,
     /// This replica's leadership state. Only the leader advances the rotation.
     pub leadership: Leadership,
-    /// Authenticates proxies.
+    /// Authenticates the proxies that connect to the agent, against the cluster's current roots.
     pub authenticator: ProxyAuthenticator,
     /// The serving identity that the agent presents to its proxies.
     pub serving: TlsIdentity,
@@ -89,7 +89,7 @@ pub struct RootRotator {
     pub pods: PodAttestor,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
-    /// The view, which lists the other clusters.
+    /// The agent's cached view from the servers, which lists the peer clusters.
     pub cached_view: watch::Receiver<Arc<CachedView>>,
     /// The report of which clusters do not have the published roots yet.
     pub holders: watch::Receiver<Option<BundleHolders>>,
@@ -171,7 +171,7 @@ impl RootRotator {
         })
     }
 
-    /// The roots after `step`; `None` if unchanged.
+    /// The cluster's root CAs after the rotation step `step`; `None` if they are unchanged.
     fn apply_step(
         &self,
         roots: &CaRoots,
@@ -245,8 +245,8 @@ impl RootRotator {
     /// Activates these roots in all components of the agent.
     async fn activate(&self, roots: CaRoots) -> Result<(), AgentKeyStoreError> {
         let before = self.ca.root_pem();
-        // Roots count as dropped only if the published bundle changed: deleting an already withdrawn root changes nothing
-        // for other clusters.
+        // Earlier roots count as distrusted only if the published bundle changed: deleting a root that was already removed
+        // from the bundle changes nothing for other clusters.
         let is_dropped = roots.previous_state().is_none() && roots.sequence() != self.ca.roots().sequence();
         self.ca.replace(roots)?;
         self.authenticator.update_roots(&self.ca);

@@ -104,7 +104,7 @@ impl PodBinding {
     }
 
     fn new(namespace: &str, name: String, uid: &str, account: &str) -> Result<Self, NameError> {
-        // Validate the name: it appears in messages before it is verified.
+        // Validate the pod name: it appears in messages before the token that it came from is verified.
         let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
         if name.is_empty() || name.len() > 253 || !name.bytes().all(good) {
             let rule = "must have 1 to 253 characters, only a-z, 0-9, '-' and '.'";

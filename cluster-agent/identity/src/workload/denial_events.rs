@@ -65,7 +65,7 @@ impl fmt::Debug for RefusalReporter {
 }
 
 impl RecentRefusals {
-    /// Whether to report this refusal now.
+    /// Whether to record an Event for this refused certificate request now.
     fn should_report(&mut self, denial: &AttestationError, now: Instant) -> bool {
         self.0.retain(|_, entry| {
             let ttl = if entry.is_reported { REPEAT_INTERVAL } else { UNREPORTED_REFUSAL_TTL };

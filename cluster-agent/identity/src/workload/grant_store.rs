@@ -44,7 +44,7 @@ impl WorkloadTokenStore {
         WorkloadTokenStore { backend, redeem_lock: Arc::default() }
     }
 
-    /// Redeems a token for a key.
+    /// Redeems a workload token for a proxy's key. Only the first key that presents the token can use it.
     pub async fn redeem(&self, secret: &[u8], key: [u8; 32]) -> RedeemOutcome {
         let guard = self.redeem_lock.clone().lock_owned().await;
         match &self.backend {

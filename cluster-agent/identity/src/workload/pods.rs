@@ -180,7 +180,8 @@ impl PodAttestor {
         Ok(binding)
     }
 
-    /// The pod in the token's unverified claims, and its audience: the cluster's, or the gateways'.
+    /// The pod that the ServiceAccount token's unverified claims name, and the audience to verify the token for: the
+    /// gateways' audience for a gateway pod, otherwise the cluster's.
     fn unverified_binding(&self, token: &str) -> Result<(PodBinding, &str), AttestationError> {
         let of_gateway = PodBinding::from_unverified_token(token, GATEWAY_AUDIENCE)
             .ok()
@@ -220,7 +221,8 @@ impl PodAttestor {
         check_source_address(&*self.synced_index()?, binding, from)
     }
 
-    /// The cluster index; fails before its initial sync. Pods stay in the index during an API server outage.
+    /// Locks the agent's index of the cluster's objects for reading; fails before its initial sync. Pods stay in the index
+    /// during an API server outage.
     fn synced_index(&self) -> Result<RwLockReadGuard<'_, ClusterIndex>, AttestationError> {
         // Release the `sync_state` borrow before locking the index, to avoid a deadlock: the index's writer updates that
         // channel while it holds the index lock.
@@ -419,7 +421,8 @@ mod tests {
         assert_eq!(pods.check_renewal(&id("cart"), &uid), Ok(()));
         assert!(matches!(pods.check_renewal(&id("other"), &uid), Err(AttestationError::Refused(_))));
 
-        // While the pod watch is down, known pods still renew, but addresses cannot be verified.
+        // While the pod watch is down, known pods can still renew their certificates, but a token's source address cannot be
+        // verified.
         findings.unavailable(UnreadableKinds::from([(PODS_RESOURCE, "away".to_owned())]));
         assert_eq!(pods.check_renewal(&id("cart"), &uid), Ok(()));
         assert!(matches!(

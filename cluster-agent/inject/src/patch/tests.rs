@@ -129,7 +129,7 @@ fn reinvocation_rewrites_probes_of_added_containers() {
     let containers = later["spec"]["containers"].as_array_mut().unwrap();
     containers[0]["readinessProbe"] = json!({"tcpSocket": {"port": 81}});
     containers.insert(0, json!({"name": "added", "livenessProbe": {"httpGet": {"path": "/up", "port": 82}}}));
-    // A third-party sidecar, before Sealane's.
+    // Another webhook inserts its own sidecar before Sealane's in the init containers.
     let added = json!({"name": "early", "restartPolicy": "Always", "startupProbe": {"grpc": {"port": 83}}});
     later["spec"]["initContainers"].as_array_mut().unwrap().insert(0, added);
 

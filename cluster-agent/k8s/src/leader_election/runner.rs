@@ -26,7 +26,7 @@ const LEASE_NAME: &str = "sealane-agent";
 /// The inputs and outputs of the election loop.
 #[derive(Debug)]
 pub struct LeaderElector {
-    /// This process's holder identity.
+    /// The name under which this process holds the Lease, and the names of its dead predecessors.
     pub name: HolderIdentity,
     /// Publishes this replica's role.
     pub role: watch::Sender<ReplicaRole>,
@@ -45,7 +45,7 @@ pub struct LeaseStatus {
     pub replica: String,
     /// The last known leader.
     pub holder: Option<String>,
-    /// The term, if this replica is the leader.
+    /// The number of the current leadership term, if this replica is the leader.
     pub term: Option<u32>,
     /// The number of leader changes, as last read.
     pub transitions: Option<u32>,
@@ -90,7 +90,7 @@ pub async fn run_leader_election(
             // A read may allow acquiring the Lease immediately.
             Ok(()) => match election.step(Instant::now()) {
                 ElectionStep::Write { .. } if term(election.role()).is_none() => Duration::ZERO,
-                // A write conflicted, or its response was lost.
+                // A Lease write conflicted, or its response was lost, so reread the Lease soon.
                 ElectionStep::Read if election.needs_read() => CONFLICT_RETRY_DELAY,
                 _ => LEASE_RENEW_INTERVAL,
             },

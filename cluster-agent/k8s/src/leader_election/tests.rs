@@ -16,7 +16,7 @@ fn write(term: u32, over: &str) -> ElectionStep {
     ElectionStep::Write { term, over: Some(over.to_owned()), acquired: None }
 }
 
-/// The step that renews a term.
+/// The election step that renews the Lease in this leadership term.
 fn renew(term: u32, over: &str) -> ElectionStep {
     ElectionStep::Write { term, over: Some(over.to_owned()), acquired: Some(Timestamp::UNIX_EPOCH) }
 }
@@ -136,18 +136,19 @@ fn term_survives_api_outage_and_lost_response() {
     assert_eq!(a.role(), leader(3, start));
     a.on_read(start + s(60), Some(record("a", 3, "8")));
     assert_eq!(a.step(start + s(60)), renew(3, "8"));
-    // A recreated Lease with the same content does not confirm the term.
+    // A recreated Lease with the same content has another UID, so it does not confirm this replica's leadership.
     let mut other = a.clone();
     other.on_read(start + s(61), Some(KubeLeaseRecord { uid: "other".to_owned(), ..record("a", 3, "8") }));
     assert_eq!(other.role(), ReplicaRole::Follower);
-    // After the Lease is deleted, the next term is still higher.
+    // After the Lease is deleted, the next leadership term number is still higher than the last one.
     a.on_read(start + s(61), None);
     assert_eq!(a.step(start + s(61)), make(4));
 }
 
 #[test]
 fn paused_leader_never_writes_after_takeover() {
-    // Wherever in a renewal the leader is paused, its write permission ends one write timeout before its successor's begins.
+    // At whatever point of a Lease renewal the leader process is paused, its permission to write ends one write timeout
+    // before the next leader's begins.
     let start = Instant::now();
     let mut a = election("a");
     a.on_written(start, record("a", 1, "1"));

@@ -77,7 +77,8 @@ pub(super) fn join(
             }
             let seed = endpoint_id_seed(slice_key, slice, slice_endpoint, pod);
             let mut endpoint = endpoint(index, own, slice_endpoint, pod, endpoint_id(&seed), ports.clone());
-            // Only the owner of a pod's namespace decides who may call it through its sidecar.
+            // Do not publish the sidecar port of a pod from another namespace than the service: only the owner of a pod's
+            // namespace decides who may call it through its sidecar.
             if pod.is_some_and(|(pod, _)| pod.namespace != key.namespace) {
                 endpoint.inbound_port = None;
             }

@@ -282,7 +282,7 @@ fn reused_address_belongs_to_the_newest_pod() {
     for pods in [vec![since("a", 2), since("b", 1)], vec![since("b", 1), since("a", 2)]] {
         assert_eq!(identities(unnamed(), pods), [Some("ns/shop/sa/a".to_owned())]);
     }
-    // A later pod with the same name does not match.
+    // An endpoint's pod reference does not match a later pod with the same name but another UID.
     let named = |uid: &str| {
         let pod = PodRef { key: pod_key("a"), uid: Some(uid.to_owned()) };
         vec![SliceEndpoint { pod: Some(pod), ..endpoint("10.1.0.1", None) }]

@@ -39,13 +39,14 @@ pub struct ConditionDraft {
 }
 
 impl ConditionDraft {
-    /// Creates a draft.
+    /// Creates a draft: a status condition that has no transition time yet.
     #[must_use]
     pub fn new(kind: &'static str, status: &'static str, reason: &str, message: String) -> Self {
         ConditionDraft { kind, status, reason: reason.to_owned(), message }
     }
 
-    /// Completes the condition. Keeps the previous transition time if the status is unchanged, and uses `now` otherwise.
+    /// Turns the draft into a full status condition. Keeps the previous transition time if the status is unchanged, and uses
+    /// `now` otherwise.
     #[must_use]
     pub fn stamp(self, before: &[Condition], observed_generation: Option<i64>, now: Millis) -> Condition {
         let before = before.iter().find(|c| c.kind == self.kind && c.status == self.status);

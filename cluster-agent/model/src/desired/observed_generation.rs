@@ -1,5 +1,6 @@
-//! Tracks which generation of each export the view reflects. The view's status applies to the current generation only after
-//! the servers acknowledged it and the view reached that revision.
+//! Tracks which generation of each ServiceExport is reflected in the view (the state that the servers send to this cluster).
+//! An export's status in the view applies to its current generation only after the servers acknowledged that generation and
+//! the view reached the acknowledged revision.
 
 use crate::catalog::ExportShard;
 use crate::shared_map::{self, SharedMap};
@@ -12,28 +13,29 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExportVersion {
     generation: Option<i64>,
-    /// The creation time. A recreated export restarts its generation count.
+    /// The ServiceExport's creation time. It tells a recreated export apart, whose `metadata.generation` starts again.
     created: Millis,
 }
 
-/// The version of each export.
+/// The version (generation and creation time) of each ServiceExport.
 pub type ExportVersions = OrdMap<ServiceKey, ExportVersion>;
 
 impl ExportVersion {
-    /// The current version of an export.
+    /// The current version (generation and creation time) of a ServiceExport.
     #[must_use]
     pub fn of(shard: &ExportShard) -> Self {
         ExportVersion { generation: shard.generation, created: shard.export.created }
     }
 
-    /// The current versions of all exports.
+    /// The current version (generation and creation time) of every ServiceExport.
     #[must_use]
     pub fn all(shards: &SharedMap<ServiceKey, ExportShard>) -> ExportVersions {
         shards.iter().map(|(service, shard)| (service.clone(), ExportVersion::of(shard))).collect()
     }
 }
 
-/// The export versions that the servers acknowledged (accepted or rejected), and at which revision.
+/// The ServiceExport generations that the servers acknowledged (accepted or rejected), each with the revision of the
+/// acknowledgement.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct AcknowledgedExports {
     shards: SharedMap<ServiceKey, ExportShard>,
@@ -41,7 +43,8 @@ pub struct AcknowledgedExports {
 }
 
 impl AcknowledgedExports {
-    /// Records that the servers have `shards` at `revision`. Returns whether any version changed.
+    /// Records that the servers have acknowledged these exported services (`shards`) at `revision`. Returns whether the
+    /// version of any ServiceExport changed.
     pub fn update(&mut self, shards: &SharedMap<ServiceKey, ExportShard>, revision: Revision) -> bool {
         let mut changed = false;
         for service in shared_map::changed(&self.shards, shards) {
@@ -59,17 +62,19 @@ impl AcknowledgedExports {
     }
 }
 
-/// The export versions that the view reflects, updated from acknowledgements and views.
+/// The ServiceExport generations that the export statuses in the servers' view refer to, updated from the servers'
+/// acknowledgements and the view's revision.
 #[derive(Debug, Default)]
 pub struct ConfirmedExports {
     acknowledged: OrdMap<ServiceKey, (ExportVersion, Revision)>,
-    /// Exports that the servers acknowledged at a revision that the view has not reached yet.
+    /// Exports that the servers acknowledged at a revision newer than that of the agent's cached view, so their status in
+    /// that view is not current yet.
     waiting: BTreeMap<ServiceKey, (ExportVersion, Revision)>,
     versions: ExportVersions,
 }
 
 impl ConfirmedExports {
-    /// The export versions that a view of this revision reflects.
+    /// Returns the ServiceExport generations that the export statuses in a view of this revision refer to.
     pub fn update(&mut self, acknowledged: &AcknowledgedExports, view: Revision) -> ExportVersions {
         for service in shared_map::changed(&self.acknowledged, &acknowledged.versions) {
             self.versions.remove(service);

@@ -72,7 +72,8 @@ fn original_field_path(field: &str, paths: &[String]) -> String {
     paths.iter().enumerate().find_map(of).unwrap_or_else(|| field.to_owned())
 }
 
-/// The slices of a subset, one per IP family, each with the original paths of its endpoints.
+/// The EndpointSlices for one subset of an Endpoints object, one per IP family, each with the field paths of its endpoints
+/// in the Endpoints object.
 fn mirror(
     service: &ServiceKey,
     subset: core_v1::EndpointSubset,

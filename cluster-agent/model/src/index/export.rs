@@ -122,7 +122,8 @@ fn traffic(text: &str, notes: &mut Vec<String>) -> Option<TrafficPolicy> {
     traffic
 }
 
-/// Whether the annotation disables sessions. A value other than `on` or `off` adds a note and leaves them on.
+/// Whether the annotation's value disables multiplexed proxy sessions. A value other than `on` or `off` adds a note for the
+/// author and leaves sessions on.
 fn is_off(text: &str, notes: &mut Vec<String>) -> bool {
     let text = text.trim();
     if !matches!(text, "on" | "off") {

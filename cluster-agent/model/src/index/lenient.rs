@@ -27,7 +27,7 @@ const REQUIRED_SERVICE_FIELDS: [&str; 8] = [
     "trafficDistribution",
 ];
 
-/// The fields dropped from an object.
+/// The wrongly typed fields and list items that lenient parsing dropped from an object.
 #[derive(Debug, Default)]
 pub struct DroppedFields {
     errors: FieldErrors,
@@ -74,7 +74,8 @@ pub trait LenientDeserialize: DeserializeOwned {
     fn deserialize_lenient(mut object: Value) -> Option<(Self, DroppedFields)> {
         let mut dropped = DroppedFields::default();
         Self::drop_invalid(&mut object, &mut dropped);
-        // Deserialize by reference, as everywhere here, to avoid another monomorphization per type.
+        // Deserialize from a reference to the JSON value, like the rest of this module, to avoid a second monomorphization
+        // of each type's deserializer.
         Some((Self::deserialize(&object).ok()?, dropped))
     }
 }

@@ -23,8 +23,9 @@ impl ClusterIndex {
         self.nodes.get(self.pods.get(pod)?.node.as_ref()?)?.unreachable_since
     }
 
-    /// Starts an outage at `since`. Until [`ClusterIndex::end_outage`], a ready endpoint stays ready unless its kubelet
-    /// reports otherwise or its pod is deleted.
+    /// Starts a node outage at `since`, during which the node controller may wrongly mark pods as not ready. Until
+    /// [`ClusterIndex::end_outage`], a ready endpoint stays ready unless its kubelet reports otherwise or its pod is
+    /// deleted.
     pub fn begin_outage(&mut self, since: Millis) -> AffectedKeys {
         let together = |pod: &PodKey| {
             self.unreachable_since(pod).is_some_and(|at| at.plus(SAME_OUTAGE_WINDOW_MS) >= since)
@@ -36,7 +37,7 @@ impl ClusterIndex {
         AffectedKeys { services, ..AffectedKeys::default() }
     }
 
-    /// Ends the outage: endpoints follow their slices again.
+    /// Ends the node outage: the readiness of endpoints comes from their EndpointSlices again.
     pub fn end_outage(&mut self) -> AffectedKeys {
         let OutageSnapshot(Some(before)) = std::mem::take(&mut self.outage) else {
             return AffectedKeys::default();

@@ -20,7 +20,7 @@ pub fn type_mismatch(found: &str, expected: &str) -> String {
     format!("must be {}, and is {}", describe_expected(expected), describe_found(found))
 }
 
-/// Translates a parser's name for the expected type.
+/// Translates a parser's name for the expected type into plain words, such as "a whole number" for `u16`.
 pub fn describe_expected(expected: &str) -> String {
     let bare = expected.strip_prefix("struct ").unwrap_or(expected);
     let bare = ["a ", "an "].iter().find_map(|article| bare.strip_prefix(article)).unwrap_or(bare);
@@ -35,7 +35,7 @@ pub fn describe_expected(expected: &str) -> String {
         "map" | "mapping" | "mapping start" => "an object with fields".to_owned(),
         "IntOrString" => "a whole number or text".to_owned(),
         "Time" | "MicroTime" => "a time such as 2026-12-20T18:00:00Z".to_owned(),
-        // Kubernetes types keep the names from its API reference.
+        // Keep the name of a Kubernetes type in the message, since the Kubernetes API reference uses the same name.
         name if name.starts_with(|c: char| c.is_ascii_uppercase()) && !name.contains(' ') => {
             format!("an object with fields ({name})")
         }
@@ -43,7 +43,7 @@ pub fn describe_expected(expected: &str) -> String {
     }
 }
 
-/// Translates serde's description of the actual value.
+/// Translates serde's description of the value that it found into plain words, such as "an object" for "map".
 fn describe_found(found: &str) -> String {
     let value = |kind: &str| found.strip_prefix(kind).map(|value| value.trim_matches([' ', '`']).to_owned());
     if let Some(text) = value("string ") {

@@ -119,7 +119,7 @@ impl PodInfo {
                 None
             }
         };
-        // Peers cannot authenticate a proxy without an identity.
+        // Ignore the inbound proxy port of a pod without a SPIFFE identity: peers could not authenticate its proxy.
         let inbound_port = inbound_port(&object.metadata, &mut found).filter(|_| account.is_some());
         let bypass = SidecarBypass::of(&object.metadata);
         let network = network(&object.metadata, &mut found);

@@ -1,16 +1,16 @@
-//! A lane as `/status` shows it.
+//! The health of a lane (the probed path to a peer cluster) as `/status` shows it.
 
 use super::LaneHealth;
 use crate::timestamp::rfc3339;
 use sealane_core::state::LaneVerdict;
 use serde::Serialize;
 
-/// The health of one lane, as `/status` shows it.
+/// The health of one lane (the probed path to a peer cluster), as `/status` shows it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct LaneReport {
-    /// The lane's verdict: `up`, `down` or `unknown`.
+    /// The health check verdict for the lane to the peer cluster: `up`, `down` or `unknown`.
     pub verdict: &'static str,
-    /// When the verdict last changed.
+    /// When the health check verdict (up or down) for the peer cluster last changed.
     pub since: String,
     /// The smoothed round-trip time in microseconds.
     pub rtt_us: Option<u32>,
@@ -19,7 +19,7 @@ pub struct LaneReport {
 }
 
 impl LaneReport {
-    /// Builds the status report of a lane.
+    /// Builds the `/status` entry for a lane (the probed path to a peer cluster).
     #[must_use]
     pub fn of(lane: &LaneHealth) -> Self {
         LaneReport {

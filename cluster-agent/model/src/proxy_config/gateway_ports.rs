@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub struct GatewayImport {
     /// The import, with only the candidates behind other clusters' gateways.
     pub import: Arc<Import>,
-    /// The traffic policy.
+    /// The import's traffic policy (`local`, `spread` or `zone`), which selects the endpoints that callers prefer.
     pub traffic: TrafficPolicy,
     /// The import's gateway ports, each with its listen port.
     pub gateway_ports: Vec<(GatewayPortKey, u16)>,
@@ -27,7 +27,7 @@ pub struct GatewayImport {
 #[derive(Debug, Clone, Default)]
 pub struct GatewayImports {
     all: SharedMap<ServiceKey, GatewayImport>,
-    /// The last inputs, kept for incremental updates.
+    /// The imports and gateway ports from the last update, kept for incremental updates.
     imports: SharedMap<ServiceKey, OutboundService>,
     gateway_ports: Arc<GatewayPortMap>,
 }
@@ -147,7 +147,7 @@ mod tests {
         let (peers, _) = released.next_delta(&ProxyConfigRole::Gateway, &now);
         assert_eq!(upserts[1..], peers[..], "all else is the same");
 
-        // A changed port is sent, and an import without gateway ports is not sent to gateways.
+        // A changed gateway port is sent to the gateway. An import without gateway ports is not sent to gateways.
         assert!(common.update_gateway_ports(&own(), &gateway_port_map(&[(&any, 20_009)])));
         let (upserts, deletes) = gateway.next_delta(&ProxyConfigRole::Gateway, &Arc::new(common.clone()));
         let ProxyConfigItem::GatewayImport(entrance) = &upserts[0] else { panic!("{upserts:?}") };

@@ -10,25 +10,25 @@ use sealane_core::name::{ClusterName, PodKey, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The key of a configuration item.
+/// The key of an item in a proxy's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProxyConfigItemKey {
     /// The key of an import's outbound configuration.
     Outbound(ServiceKey),
-    /// An inbound service.
+    /// The key of an inbound service: a service of this cluster that the proxy accepts connections for.
     Inbound(ServiceKey),
     /// The key of a trusted peer cluster.
     Peer(ClusterName),
 }
 
-/// A configuration item.
+/// An item in a proxy's configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ProxyConfigItem {
     /// The outbound configuration of an import.
     Outbound(Arc<OutboundService>),
     /// An import that a gateway forwards calls to. Its key is `Outbound`.
     GatewayImport(Arc<GatewayImport>),
-    /// An inbound service.
+    /// An inbound service: a service of this cluster that the proxy accepts connections for.
     Inbound(Arc<InboundService>),
     /// A trusted peer cluster.
     Peer(Arc<TrustedPeer>),
@@ -37,9 +37,10 @@ pub enum ProxyConfigItem {
 /// A proxy's role, which selects its part of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProxyConfigRole {
-    /// Serves every export, with every endpoint.
+    /// A gateway, which accepts connections for every exported service and all its endpoints.
     Gateway,
-    /// Dials every import, and serves the exports that its pod backs, if it has a pod.
+    /// A sidecar, which can dial every import. If it has a pod, it also accepts connections for the exported services that
+    /// the pod backs.
     Sidecar(Option<PodKey>),
 }
 
@@ -54,7 +55,8 @@ pub struct SentProxyConfig {
 }
 
 impl SentProxyConfig {
-    /// The empty state for a gateway that supports gateway ports.
+    /// The initial state, with nothing sent yet, for a gateway that supports gateway ports (listen ports for calls from pods
+    /// without a proxy).
     #[must_use]
     pub fn with_gateway_ports() -> Self {
         SentProxyConfig { supports_gateway_ports: true, ..SentProxyConfig::default() }
@@ -154,7 +156,8 @@ struct ProxyConfigDiff {
 }
 
 impl ProxyConfigDiff {
-    /// Adds the differences between two maps that all proxies of a role share.
+    /// Adds upserts and deletes to the delta for the differences between two versions of a configuration map that all
+    /// proxies of a role share.
     fn diff_shared<K: Ord + Clone, V: Eq>(
         &mut self,
         before: &SharedMap<K, V>,

@@ -26,13 +26,13 @@ pub struct WorkloadOrigins {
 /// The address-to-workload entries that one gateway has received so far.
 #[derive(Debug, Clone, Default)]
 pub struct OriginsSyncState {
-    /// `None` until the first delta is sent.
+    /// The address-to-workload entries that the gateway has received; `None` until the first delta is sent.
     sent: Option<WorkloadOrigins>,
     is_behind: bool,
 }
 
 impl OriginsSyncState {
-    /// Whether changes remain that did not fit into the last delta.
+    /// Whether address-to-workload changes remain that did not fit into the last delta sent to the gateway.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.is_behind
@@ -67,8 +67,8 @@ impl OriginsSyncState {
                 }
             }
         }
-        // When `watched` is set, a gateway drops the entries from an earlier agent that were not resent. So set it only
-        // after all entries were sent.
+        // When the delta's `watched` flag is set, the gateway drops the address-to-workload entries from an earlier agent
+        // that were not resent. So set it only after all entries were sent.
         delta.watched = now.watched && !self.is_behind;
         let changed = is_first || sent.watched != delta.watched;
         let owners = if self.is_behind { reached } else { now.owners.clone() };

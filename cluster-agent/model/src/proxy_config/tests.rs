@@ -102,7 +102,7 @@ fn each_proxy_gets_its_part_and_nothing_when_that_did_not_change() {
     assert_eq!(keys(&gateway.next_delta(&ProxyConfigRole::Gateway, &first).0), expected);
     assert_eq!(SentProxyConfig::default().next_delta(&nobody, &first).0.len(), 3, "a client alone");
 
-    // A later revision with the same content, and a change to another pod.
+    // The view gets a later revision with the same content, and another pod changes. The sidecar gets no delta.
     world.held = held(2, vec![web, exported("shop/cart", &["west"]), peer("west")]);
     world.catalog =
         catalog(&[("shop/cart", shard(&["cart-0", "cart-1"])), ("shop/x", shard(&["x-0", "x-1"]))]);
@@ -125,7 +125,8 @@ fn each_proxy_gets_its_part_and_nothing_when_that_did_not_change() {
     let (upserts, deletes) = sidecar.next_delta(&cart, &second);
     assert_eq!((keys(&upserts), deletes), (vec![ProxyConfigItemKey::Inbound(name("shop/cart"))], vec![]));
 
-    // Removing an export takes effect immediately, whatever the view says.
+    // Removing a local export removes it from the proxy's configuration immediately, even if the view from the servers still
+    // lists it.
     world.catalog = catalog(&[("shop/x", shard(&["x-0"]))]);
     let fourth = Arc::new(world.build(&second));
     assert_eq!(

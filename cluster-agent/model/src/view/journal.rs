@@ -30,7 +30,7 @@ struct ViewLogRecord {
     /// The view's revision after this change.
     #[prost(message, optional, tag = "1")]
     revision: Option<types::Revision>,
-    /// The view's scope after this change.
+    /// The view's scope (opaque bytes from the server, part of the token that resumes the view stream) after this change.
     #[prost(bytes = "vec", tag = "2")]
     scope: Vec<u8>,
     /// The added or replaced items.
@@ -39,7 +39,7 @@ struct ViewLogRecord {
     /// The removed items.
     #[prost(message, repeated, tag = "4")]
     removed: Vec<types::ViewKey>,
-    /// The membership checkpoint, if it changed.
+    /// The membership checkpoint (a signed record of the federation's members), if it changed.
     #[prost(message, optional, tag = "10")]
     checkpoint: Option<SignedCheckpoint>,
 }
@@ -66,8 +66,8 @@ impl ViewLogRecord {
         change
     }
 
-    /// Applies the change unless the view is already past it. An older agent that ignores this log may have advanced the
-    /// revision.
+    /// Applies this change log record to the cached view, unless the view already has a later revision. An older agent that
+    /// ignores the change log may have advanced the snapshot's revision.
     fn apply(self, cached_view: &mut CachedView) -> Result<(), InvalidMessage> {
         let revision: Revision = field::required(self.revision, "revision")?;
         let put: Vec<ViewItem> = field::list(self.put, "put")?;
@@ -113,13 +113,13 @@ impl ViewLogRecord {
 /// The change log that this process has written since the view's last snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ViewChangeLog {
-    /// The valid length of the file; 0 if there is none.
+    /// The length of the valid part of the change log file, in bytes; 0 if there is no such file.
     written: u64,
 }
 
 impl ViewChangeLog {
-    /// The log for a snapshot that a previous process saved. `None` if that process left a log, in which case a new snapshot
-    /// is needed before appending.
+    /// An empty change log for a view snapshot that a previous agent process saved. `None` if that process left a change
+    /// log, in which case a new snapshot is needed before appending.
     #[must_use]
     pub fn after_start(view: &Path) -> Option<Self> {
         (!log_path(view).exists()).then(ViewChangeLog::default)
@@ -179,7 +179,7 @@ pub(super) fn replay(view: &Path, checksum: &[u8], cached_view: &mut CachedView)
 
 /// Deletes the log after a new snapshot.
 pub(super) fn remove_log(view: &Path) {
-    // A leftover log is harmless, because its checksum no longer matches.
+    // Ignore errors: a leftover change log is harmless, because the snapshot checksum in it no longer matches.
     let _ = std::fs::remove_file(log_path(view));
 }
 

@@ -33,16 +33,16 @@ pub struct ViewSnapshotFile {
     /// The revision of the saved view.
     #[prost(message, optional, tag = "2")]
     pub revision: Option<types::Revision>,
-    /// The view's scope.
+    /// The view's scope: opaque bytes from the server, part of the token that resumes the view stream.
     #[prost(bytes = "vec", tag = "3")]
     pub scope: Vec<u8>,
     /// The items of the saved view.
     #[prost(message, repeated, tag = "4")]
     pub items: Vec<types::ViewItem>,
-    /// The revision at which the view last changed, if it is earlier.
+    /// The revision at which the view's content last changed, if that is earlier than the saved view's revision.
     #[prost(message, optional, tag = "5")]
     pub changed: Option<types::Revision>,
-    /// The latest membership checkpoint.
+    /// The latest membership checkpoint: a signed record of the federation's members.
     #[prost(message, optional, tag = "10")]
     pub checkpoint: Option<SignedCheckpoint>,
 }
@@ -107,8 +107,8 @@ pub fn advance_revision(path: &Path, seen: Revision) -> Result<(), ViewFileError
     Ok(file::write(&revision_path(path), &line, FileAccess::Private)?)
 }
 
-/// The later revision at which the snapshot with this checksum is still valid; `None` if the side file is unreadable or for
-/// another snapshot.
+/// Reads from the side file the latest revision at which the view snapshot with this checksum is still valid; `None` if the
+/// side file is unreadable or for another snapshot.
 fn advanced_revision(path: &Path, checksum: &[u8]) -> Option<Revision> {
     let text = String::from_utf8(file::read(&revision_path(path), MAX_REVISION_FILE_BYTES).ok()?).ok()?;
     let (about, seen) = text.trim_end().split_once(' ')?;

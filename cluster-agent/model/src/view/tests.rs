@@ -207,14 +207,15 @@ fn changes_are_appended_and_torn_record_is_ignored() {
     let bytes = std::fs::read(&beside).unwrap();
     std::fs::write(&beside, &bytes[..bytes.len() - 1]).unwrap();
     assert_eq!(on_disk(), CachedView { origin: ViewOrigin::Disk, ..CachedView::clone(&views[1]) });
-    // An older agent that ignores the log has advanced the snapshot's revision.
+    // An older agent version, which ignores the view's change log, has advanced the snapshot's revision past the log's
+    // records.
     std::fs::write(&beside, &bytes).unwrap();
     advance_revision(&path, at(9)).unwrap();
     assert_eq!(
         on_disk(),
         CachedView { origin: ViewOrigin::Disk, revision: at(9), ..CachedView::clone(&views[0]) }
     );
-    // A log that belongs to another snapshot.
+    // A change log that belongs to another view snapshot is ignored.
     save(&path, FEDERATION, &views[1]).unwrap();
     std::fs::write(&beside, &bytes).unwrap();
     assert_eq!(on_disk(), CachedView { origin: ViewOrigin::Disk, ..CachedView::clone(&views[1]) });

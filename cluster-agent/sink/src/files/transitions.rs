@@ -1,4 +1,5 @@
-//! The written conditions of each file, for their transition times.
+//! Remembers the status conditions written to each output file, so that an unchanged condition keeps its
+//! `lastTransitionTime`.
 
 use sealane_agent_model::desired::Condition;
 use serde::Deserialize;

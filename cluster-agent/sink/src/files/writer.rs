@@ -156,7 +156,7 @@ impl OutputWriter {
 
     fn write(&mut self, path: &str, text: &str) -> Result<(), OutputWriteError> {
         let full = self.out.join(path);
-        // The folder may have been deleted.
+        // Recreate the output file's folder if it was deleted.
         if let Some(folder) = full.parent().filter(|folder| !folder.exists()) {
             fs::create_dir_all(folder).map_err(failed("make", folder))?;
         }

@@ -46,7 +46,7 @@ pub enum SinkEffect {
 pub struct ApplyRequest {
     /// The object to apply.
     pub key: ObjectKey,
-    /// The main part or the status.
+    /// Which part of the object is applied: its status, or everything else.
     pub part: ObjectPart,
     /// All fields that the agent should own in that part.
     pub body: Value,

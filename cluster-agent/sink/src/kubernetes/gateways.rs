@@ -26,8 +26,8 @@ pub struct KnownGateways {
 }
 
 impl KnownGateways {
-    /// The gateways that listen on any of these ports, each with its open ones. The observed objects supply the service's
-    /// slices.
+    /// The gateways that listen on any of these gateway ports, each with the ports that it has open. `observed` supplies the
+    /// service's EndpointSlices.
     #[must_use]
     pub fn listening_on(
         &self,
@@ -76,7 +76,8 @@ pub(super) struct SliceTrustWindow {
 }
 
 impl SliceTrustWindow {
-    /// Whether the slices are trusted now. A new term restarts the period.
+    /// Whether the gateways listed in EndpointSlices are still trusted without a probe. A new leader term restarts the trust
+    /// period.
     pub(super) fn is_active(&mut self, term: Option<u32>, now: Instant) -> bool {
         if self.term != term {
             (self.term, self.until) = (term, term.map(|_| now + SLICE_TRUST_PERIOD));

@@ -26,7 +26,7 @@ pub(super) struct MisnamedExports {
     all: BTreeMap<ObjectKey, ObservedObject>,
     /// The new or changed exports.
     new: BTreeSet<ObjectKey>,
-    /// The retry timers of attempted writes.
+    /// When to retry each attempted write of a ServiceExport's status.
     retries: KeyedTimers<ObjectKey>,
 }
 

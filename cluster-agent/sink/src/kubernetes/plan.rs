@@ -59,10 +59,10 @@ pub struct PlanContext {
     pub missing: UnsupportedFields,
     /// The federation's id.
     pub federation: FederationId,
-    /// The revision of the view.
+    /// The revision of this replica's view of the federation.
     pub revision: Revision,
-    /// The revision at which the view last changed. Objects are annotated with it, so replicas with the same view write the
-    /// same content.
+    /// The revision at which this replica's view of the federation last changed. Objects are annotated with it, so replicas
+    /// with the same view write the same content.
     pub changed: Revision,
     /// The `lastTransitionTime` for conditions that change now.
     pub now: Millis,
@@ -312,8 +312,8 @@ impl ServicePlanner<'_> {
             return;
         }
         let current = observed.objects.get(&key);
-        // Create no slice if a replica with a newer view wrote one of this service's slices: that replica also decides which
-        // slices exist.
+        // Create no slice if a replica with a newer view of the federation wrote one of this service's slices: that replica
+        // also decides which slices exist.
         if current.is_none()
             && observed.of(SinkKind::Slice).any(|(_, current)| self.is_from_newer_view(current))
         {
@@ -350,7 +350,7 @@ impl ServicePlanner<'_> {
         let mut body = json!({ "status": status });
         body["status"]["endpointSliceObjects"] = json!("Present");
         let reported = self.status(key, current, body);
-        // Without conditions in the CRD, repeated Events are the only report.
+        // If the ServiceImport CRD has no status conditions, repeated Events are the only way to report the error.
         let lacks_conditions = bad && self.context.missing.lacks_conditions();
         if lacks_conditions || (reported && changed) {
             self.record_event(key, current, true, &reason, message);
@@ -423,7 +423,7 @@ impl ServicePlanner<'_> {
         self.effects.extend(steps);
     }
 
-    /// Whether a replica with a newer view wrote the object.
+    /// Whether an agent replica with a newer view of the federation wrote the object.
     fn is_from_newer_view(&self, current: &ObservedObject) -> bool {
         current.is_ahead_of(self.context.federation, self.context.revision)
     }

@@ -34,7 +34,7 @@ const MIN_RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 /// Policy conditions are also reconciled after this time without a change, to retry failed writes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The inputs of the policy conditions.
+/// The inputs for computing the status conditions of AccessPolicies.
 #[derive(Debug)]
 pub struct PolicyStatusInputs {
     /// The index of the cluster's objects.

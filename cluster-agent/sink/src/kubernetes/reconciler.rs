@@ -66,7 +66,7 @@ pub(super) struct SinkReconciler {
     feedback: BTreeMap<ServiceKey, WriteFeedback>,
     /// Since when the API server has denied a derived Service its previous address.
     address_denied_since: BTreeMap<ServiceKey, Instant>,
-    /// Services with an object that a replica with a newer view wrote.
+    /// Services with an object that another agent replica wrote from a newer view of the federation.
     behind: BTreeSet<ServiceKey>,
     /// When to recheck conflicting unmanaged objects.
     rechecks: KeyedTimers<ServiceKey>,
@@ -140,7 +140,8 @@ impl SinkReconciler {
         }
     }
 
-    /// Requeues the services that waited for this replica's view to catch up.
+    /// Requeues the services that were skipped because another replica wrote their objects from a newer view of the
+    /// federation.
     pub(super) fn requeue_behind(&mut self) {
         self.dirty.extend(std::mem::take(&mut self.behind));
     }
@@ -429,8 +430,8 @@ impl SinkReconciler {
     }
 }
 
-/// The addresses of an import. They are final and empty while its status says that this cluster supports none of its IP
-/// families.
+/// The clusterset addresses of an import. While its status says that this cluster supports none of its IP families, the list
+/// is empty and counts as final, not pending.
 fn assigned_addresses(import: &ObservedObject) -> AssignedAddresses {
     let unsupported =
         import.conditions.iter().any(|c| c.kind == "Ready" && c.reason == IP_FAMILY_NOT_SUPPORTED);

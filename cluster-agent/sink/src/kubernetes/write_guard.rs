@@ -21,7 +21,7 @@ pub(super) struct PreflightScope {
     pub(super) removed: bool,
 }
 
-/// The effect of a preflight check.
+/// How the result of a preflight check changes whether the sink may write.
 #[derive(Debug)]
 pub(super) enum PreflightVerdict {
     /// Writing is allowed from now on.
@@ -35,9 +35,9 @@ pub(super) enum PreflightVerdict {
 /// The state of the preflight checks.
 #[derive(Debug)]
 pub(super) struct SinkWriteGuard {
-    /// The current scope; `None` while this replica is not the leader.
+    /// The current leader term and federation membership state; `None` while this replica is not the leader.
     scope: Option<PreflightScope>,
-    /// The scope of the check in flight.
+    /// The leader term and membership state in which the running preflight check began.
     in_flight: Option<PreflightScope>,
     cleared: bool,
     /// When the next check is due; `None` for immediately.
@@ -78,7 +78,7 @@ impl SinkWriteGuard {
         self.next_check.filter(|_| self.in_flight.is_none())
     }
 
-    /// Applies the result of a check.
+    /// Applies the result of a preflight check, and returns whether it allows or blocks writes.
     pub(super) fn finish_check(
         &mut self,
         found: Result<(), SinkPreflightError>,

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// An outcome of one effect.
+/// An outcome of one effect (API server action).
 #[derive(Debug)]
 pub(super) enum EffectOutcome {
     /// The current state of an object.
@@ -42,7 +42,7 @@ pub(super) enum EffectOutcome {
     Compared(WriteTarget, Option<DriftReport>),
     /// The API server rejects this effect until something changes. The other effects ran.
     Refused {
-        /// The rejected target.
+        /// The object or status whose write was rejected.
         target: WriteTarget,
         /// The error message.
         error: String,
@@ -312,7 +312,7 @@ pub(super) fn handle_apply_response(
     let Some((key, service, mut seen)) = reduce(apply.key.kind, object) else { return EffectFlow::Done };
     let difference = difference.filter(|_| !seen.matches(apply.part, apply.digest));
     if difference.is_none() {
-        // The stored form is equivalent, however the API server normalized it.
+        // The stored object is equivalent to the applied one, even if the API server normalized it. Record it as applied.
         seen.record_applied(apply.part, apply.digest);
     }
     outcomes.push(EffectOutcome::Observed(Box::new((key, service, seen))));
@@ -327,7 +327,7 @@ fn classify_existing(key: &ObjectKey, object: LenientObject) -> EffectOutcome {
     let entries = object.metadata.managed_fields.iter().flatten();
     let writers: Vec<String> = entries.filter_map(|e| e.manager.clone()).collect();
     match reduce(key.kind, object) {
-        // The planner handles a foreign ServiceImport itself.
+        // Pass on an unmanaged ServiceImport like a managed one: the planner handles that conflict itself.
         Some(found)
             if key.kind == SinkKind::Import || !matches!(found.2.owner, ObjectOwnership::Foreign(_)) =>
         {

@@ -589,10 +589,11 @@ mod tests {
         let other = ListWatchError::Other(String::new());
         let forbidden = ListWatchError::Forbidden(String::new());
         let cases = [
-            // An expired watch is relisted without a report.
+            // After a watch expires, the kind is listed again and no failure is reported.
             (ListWatchPhase::Watching, &ListWatchError::Expired, plain(RecoveryAction::List, false)),
             (ListWatchPhase::StartingWatch, &ListWatchError::Expired, plain(RecoveryAction::List, false)),
-            // A broken connection resumes at its version. Only a failure to resume is reported.
+            // After a broken connection, the watch resumes at its last resource version. Only a failure to resume is
+            // reported.
             (ListWatchPhase::Watching, &other, plain(RecoveryAction::Resume, false)),
             (ListWatchPhase::StartingWatch, &other, plain(RecoveryAction::Resume, true)),
             (ListWatchPhase::Paging, &other, plain(RecoveryAction::List, true)),
@@ -711,7 +712,8 @@ mod tests {
         }
     }
 
-    /// The server has compacted the version, and reports that immediately or within the watch.
+    /// The API server has compacted the watch's resource version, and reports 410 either as the response status or as a
+    /// watch event.
     #[tokio::test]
     async fn kind_is_relisted_after_watch_expiry() {
         let expired = serde_json::json!({

@@ -66,7 +66,7 @@ pub(super) struct RetainedObjects {
 }
 
 impl RetainedObjects {
-    /// Adds the subject of an invalid document.
+    /// Records which objects an invalid document may describe, so that they keep their last valid version.
     pub(super) fn add(&mut self, about: &DocumentSubject) {
         self.policies = true;
         match about {
@@ -296,7 +296,7 @@ fn recover_header(text: &str) -> Option<DocumentHeader> {
     let entries = entries(text);
     let metadata = unique_entry(&entries, "metadata")?;
     let whole = metadata.split_once(':')?.1.trim_end();
-    // Damage further down may look like part of the metadata.
+    // Also try the first line of `metadata` alone: a syntax error in later lines may look like part of the metadata.
     let alone = whole.lines().next().filter(|line| line.trim_start().starts_with('{'));
     let whole = [Some(whole), alone].into_iter().flatten();
     let whole = whole.map(|text| yaml(text.strip_suffix(',').unwrap_or(text))).find_map(Result::ok);
@@ -487,7 +487,7 @@ impl DocumentHeader {
         match (self.kind(), self.key()) {
             (Ok(None), _) => other(),
             (_, Some(key)) => DocumentSubject::Object(key),
-            // The name is invalid, so no existing object is meant.
+            // The name is invalid, so the document cannot describe an existing object.
             (Ok(Some(_)), None) if is_named => other(),
             (Err(_), None) if is_named => {
                 let namespace = namespace.unwrap_or("default");

@@ -20,7 +20,7 @@ pub(super) fn field_at(text: &str, line: u64) -> String {
         (limit, items) = (entry.indent, None);
         if entry.is_item {
             path.push(format!("[{}]", item_index(&lines[..at], entry.indent)));
-            // The list's own key may stand at the same indentation as its items.
+            // In YAML, the key that holds a list may have the same indentation as the list's items.
             (limit, items) = (entry.indent + 1, Some(entry.indent));
         }
     }

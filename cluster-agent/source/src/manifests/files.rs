@@ -60,7 +60,8 @@ pub struct ManifestDirectory {
     files: BTreeMap<String, ManifestFileState>,
     /// Deleted files whose AccessPolicies may still apply.
     deleted_with_policies: BTreeSet<String>,
-    /// Symlinks whose target changed since the last read, with the stamp at the last check.
+    /// Symlinks whose target changed since the last read, with the target's inode, size and modification time at the last
+    /// check.
     changed_links: BTreeMap<String, Option<FileStamp>>,
     /// How long a file must be missing to count as deleted. It is zero unless the watch loop runs, which checks missing
     /// files again later.
@@ -170,7 +171,7 @@ impl ManifestDirectory {
                 self.read(&path);
             }
         }
-        // A file that has a backup but was not read has been deleted.
+        // A file that the previous process backed up, but that this scan did not find, has been deleted.
         for name in std::mem::take(&mut self.unread_backups) {
             let copy = self.load_backup(&name);
             self.delete(name, copy.unwrap_or_default());
@@ -233,7 +234,8 @@ impl ManifestDirectory {
     fn is_in_grace_period(&mut self, name: &str) -> bool {
         let Some(file) = self.files.get_mut(name) else { return false };
         if file.missing_since.is_none() {
-            // Another file that describes the same object takes over immediately.
+            // If another file describes the same object, its definition applies immediately, without waiting for the
+            // deletion grace period.
             let is_shared =
                 |key: &IndexedObjectKey| self.owners.get(key).is_some_and(|owners| owners.len() > 1);
             self.problems_changed |= file.parts.keys().any(is_shared);
@@ -316,7 +318,8 @@ impl ManifestDirectory {
     /// The state of a file according to its backup.
     fn load_backup(&self, name: &str) -> Option<ManifestFileState> {
         let copy = self.backups.as_ref()?.text(name)?;
-        // A backup has both current and retained objects, so it may exceed the document limit.
+        // A backup has the file's current objects plus the last valid versions of its invalid ones, so the limit on
+        // documents per file does not apply.
         Some(updated(name, Ok(&copy), ManifestFileState::default(), usize::MAX))
     }
 

@@ -40,7 +40,8 @@ pub(super) fn check_truncation(text: &str, previous: Option<&str>) -> Result<(),
     Ok(())
 }
 
-/// Marks as invalid the policy documents that must not replace the file's objects from `before`.
+/// Marks AccessPolicy documents as invalid if they are unsafe to apply, so that the file's previous objects (`before`) stay
+/// in effect.
 pub(super) fn refuse_unsafe_updates(
     documents: &mut [LocatedDocument],
     before: &BTreeMap<IndexedObjectKey, IndexedObject>,

@@ -115,7 +115,7 @@ impl<'a> LineCounter<'a> {
     }
 }
 
-/// Adds the items of a List, or else the piece itself.
+/// Appends the items of a Kubernetes List to `pieces`, or the object itself if it is not a List.
 fn expand_list<'a>(piece: ObjectText<'a>, depth: usize, limit: usize, pieces: &mut Vec<ObjectText<'a>>) {
     // Fast path: most documents are not Lists.
     let items = if piece.text.contains("List") && depth < MAX_LIST_DEPTH { items(&piece.text) } else { None };
@@ -221,7 +221,8 @@ impl<'a> ImpliedItemType<'a> {
         let indent = &first[..first.len() - first.trim_start().len()];
         let ImpliedItemType { api_version, kind } = self;
         let text = format!("{indent}apiVersion: {api_version}\n{indent}kind: {kind}\n{}", item.text);
-        // Subtract the two added lines. At least two lines precede any item, so this never saturates.
+        // Correct the item's line offset for the added `apiVersion` and `kind` lines. At least two lines precede any item,
+        // so this never saturates.
         ListItemText { text, lines: item.lines.saturating_sub(2) }
     }
 }

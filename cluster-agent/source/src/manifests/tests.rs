@@ -393,7 +393,7 @@ async fn replaced_directory_is_detected_with_relative_path() {
     fs::rename(&directory, parent.join("old")).unwrap();
     fs::rename(&next, &directory).unwrap();
     put("+Pod shop/web-0").await;
-    // The new directory is watched.
+    // The directory that replaced the old one is watched too.
     write(&directory, "b.yaml", &[EXPORT]);
     put("+ServiceExport shop/web").await;
     fs::remove_dir_all(&parent).unwrap();
@@ -458,7 +458,7 @@ fn file_invalid_at_restart_uses_its_backup() {
         );
         copy(&mut files);
     }
-    // A deleted file has no backup, and a wholly unreadable one keeps its own.
+    // A deleted file's backup is removed. A file that cannot be read at all keeps its backup.
     write(directory.path(), "gone.yaml", &["{"]);
     fs::remove_file(&path).unwrap();
     std::os::unix::fs::symlink(&path, &path).unwrap();
@@ -528,7 +528,7 @@ fn too_many_files_remove_nothing_across_restart() {
     let mut files = start();
     assert_eq!(summarize_events(files.take_events()).0, expected);
     files.backup_job().unwrap()();
-    // The new file's name sorts first.
+    // A new file over the file limit does not displace known files, even if its name sorts first.
     files.read(&write(directory.path(), "a.yaml", &[POD]));
     let told_of = |problems: Option<Vec<SourceProblem>>| {
         let problems = problems.unwrap();
@@ -544,7 +544,7 @@ fn too_many_files_remove_nothing_across_restart() {
         assert_eq!((changes, told_of(problems)), (expected.map(str::to_owned).to_vec(), "a.yaml".to_owned()));
         files.backup_job().unwrap()();
     }
-    // Known files are still tracked, and a deleted one frees capacity.
+    // At the file limit, changes to known files still apply, and deleting one makes room for a new file.
     write(directory.path(), "n.yaml", &["# nothing\n"]);
     files.scan().unwrap();
     assert_eq!(summarize_events(files.take_events()).0, ["-ServiceExport shop/web"]);
@@ -704,7 +704,7 @@ fn unrendered_template_is_reported_in_any_style() {
         let expected = format!("line {line} has a placeholder of a template");
         assert!(problem.reason.starts_with(&expected), "{problem:?}");
     }
-    // The agent reads nothing else of a Pod's containers.
+    // A template placeholder is reported even in a field that the agent does not read, such as a container's image.
     let pod = POD.replace("containers: []", "containers:\n  - image: {{ .Values.image }}");
     let (changes, problems) = read_as("a.yaml", pod.as_bytes());
     assert!(changes.is_empty() && problems[0].reason.contains("a placeholder of a template"), "{problems:?}");
@@ -845,7 +845,7 @@ fn damaged_document_retains_only_its_own_object_if_identifiable() {
         serde_json::to_string_pretty(&value).unwrap() + "\n"
     };
     let other = "apiVersion: apps/v1\nkind: Deployment\nmetadata:\n  name: x\nspec: [unclosed\n";
-    // An object that left the file is retained only if the damaged document may describe it.
+    // An object that is missing from the file keeps its last version only if the file's invalid document may describe it.
     let table = [
         (SERVICE.replace("  ports:", "\tports:"), vec!["-Pod shop/web-0"]),
         (SERVICE.replace("    port: 80", "   port: 80"), vec!["-Pod shop/web-0"]),
@@ -856,11 +856,11 @@ fn damaged_document_retains_only_its_own_object_if_identifiable() {
         ),
         (json(SERVICE).replace("\"port\": 80,", "\"port\": 80"), vec!["-Pod shop/web-0"]),
         (other.to_owned(), vec!["-Pod shop/web-0", "-Service shop/web"]),
-        // No Service can have this name.
+        // No Service can have this name, so the invalid document does not keep the old Service.
         (SERVICE.replace("name: web", "name: web.v2"), vec!["-Pod shop/web-0", "-Service shop/web"]),
         // With a misspelled kind, the document may describe any object with this name.
         (SERVICE.replace("kind: Service", "kind: Servcie"), vec!["-Pod shop/web-0"]),
-        // The object cannot be identified.
+        // The invalid document's object cannot be identified, so no object is removed.
         (SERVICE.replace("{name: web, namespace: shop}", "\n  name: web\n  namespace shop"), vec![]),
         (SERVICE.replace("name: web", "name: [web"), vec![]),
         (SERVICE.replace("kind: Service", "kind Service"), vec![]),

@@ -30,7 +30,7 @@ async fn until(receiver: &mut SharedConfigReceiver, service: &str, cluster: &str
     assert!(matches!(waited, Ok(Ok(_))), "{service} of {cluster}");
 }
 
-/// All inputs of the proxy configuration except the view.
+/// The senders for all inputs of the proxy configuration, except the view of the federation.
 struct TestConfigSenders {
     roots: watch::Sender<PublishedRoots>,
     catalog: watch::Sender<Option<Arc<LocalCatalog>>>,

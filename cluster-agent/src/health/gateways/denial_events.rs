@@ -24,7 +24,7 @@ const MAX_REPORTS_PER_INTERVAL: usize = 64;
 /// The minimum interval between checks for refused calls, because proxies report constantly.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When each refusal was last reported.
+/// When each call that a gateway refused was last reported.
 type ReportedRefusals = BTreeMap<RefusedCall, Millis>;
 
 /// A call to an import that a gateway refused.
@@ -65,7 +65,7 @@ pub async fn run_refused_call_reporter(
     }
 }
 
-/// Returns the refusals to report now, and marks them as reported.
+/// Returns the gateways' refused calls that are due to be reported, and marks them as reported.
 fn take_due<'a>(
     denied_calls: impl Iterator<Item = &'a DeniedCalls>,
     reported: &mut ReportedRefusals,

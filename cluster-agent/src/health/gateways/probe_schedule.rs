@@ -34,7 +34,7 @@ pub(super) struct PortProbe {
 struct PortProbeState {
     /// Whether the port was open at the last probe; `None` before the first result.
     listens: Option<bool>,
-    /// The delay after the next failure.
+    /// The retry delay if the next probe of this port fails.
     backoff: Duration,
     /// When to probe again; `None` while a probe is in flight.
     due: Option<Instant>,

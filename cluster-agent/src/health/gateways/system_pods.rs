@@ -1,4 +1,5 @@
-//! Sealane's own workloads in a Kubernetes cluster, under the chart's names, and the pod information derived from the index.
+//! The names that the Helm chart gives Sealane's own Kubernetes workloads, and the pod information that other components
+//! need from the cluster index.
 
 use sealane_agent_model::index::{ClusterIndex, WorkloadIdentity};
 use sealane_agent_model::proxy_config::WorkloadOrigins;
@@ -87,7 +88,8 @@ impl SystemWorkloads {
 }
 
 impl PodInfoPublisher {
-    /// Publishes the current state of the index. `watched` says whether the pod watch is working.
+    /// Publishes the pod information from the cluster index, such as the ready gateways and their drain period. `watched`
+    /// says whether the pod watch is working.
     pub fn publish(&self, index: &ClusterIndex, watched: bool) {
         let agent = self.system_workloads.as_ref().map(|system| system.agent.clone());
         watch_ext::send_if_changed(
@@ -102,8 +104,8 @@ impl PodInfoPublisher {
             self.system_workloads.as_ref().and_then(|system| system.drain(index)),
         );
         self.nodes.send_if_modified(|published| {
-            // Keep the last nodes while no gateway is ready. Restarting gateways mostly return to the same nodes, and peers
-            // should see them as down, not as absent.
+            // While no gateway is ready, keep publishing the last gateway node addresses. Restarting gateways mostly return
+            // to the same nodes, and peer clusters should see them as down, not as absent.
             let changed = published.as_ref().is_none_or(|published| !nodes.is_empty() && *published != nodes);
             if changed {
                 *published = Some(nodes);

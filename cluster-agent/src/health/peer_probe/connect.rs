@@ -15,14 +15,16 @@ use tokio::time::{sleep, timeout};
 
 /// How long an endpoint may take to accept and close a connection: slightly less than the probe interval.
 const ROUTINE_PROBE_TIMEOUT: Duration = Duration::from_millis(900);
-/// The timeout of a decisive probe, which is sent only once instead of every round. It allows for a TCP retransmission after
-/// a second.
+/// The timeout of a decisive probe (one to an endpoint's real port, even if that may harm it), which is sent only once
+/// instead of every round. It allows for a TCP retransmission after a second.
 const DECISIVE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How many decisive probes start immediately, and the delay after which the others start if no process has responded.
+/// How many decisive probes (those to an endpoint's real port, even if that may harm it) start immediately, and the hedge
+/// delay after which the others start if no process has responded.
 const INITIAL_DECISIVE_PROBES: usize = 3;
 const HEDGE_DELAY: Duration = Duration::from_millis(300);
 
-/// Runs all probes. Once a process responds, the remaining decisive probes are cancelled.
+/// Runs one round of probes. Once an endpoint's process responds, cancels the remaining decisive probes (those to the real
+/// port of endpoints that an empty connection may harm).
 pub(super) async fn probe_round(
     questions: Vec<EndpointProbe>,
     permits: &Semaphore,

@@ -23,11 +23,12 @@ const EXTRA_TARGETS_PER_ROUND: usize = 12;
 /// The maximum number of decisive checks (probes of delicate endpoints on their real port) until the peer's lease is live
 /// again.
 const MAX_DECISIVE_CHECKS: u32 = 5;
-/// Probe rounds between the first and second decisive check, depending on whether the first succeeded. Each later pause is
-/// ten times longer.
+/// Probe rounds between the first and second decisive check (a probe of the real port of endpoints that an empty connection
+/// may harm), depending on whether the first succeeded. Each later pause is ten times longer.
 const RECHECK_ROUNDS_AFTER_SUCCESS: u32 = 60;
 const RECHECK_ROUNDS_AFTER_FAILURE: u32 = 3;
-/// A failed decisive check counts as this many failed rounds, because it lasts two rounds and covers many endpoints.
+/// A failed decisive check (a probe of the endpoints' real ports after the peer's lease expired) counts as this many failed
+/// probe rounds, because it lasts two rounds and covers many endpoints.
 const DECISIVE_FAILURE_WEIGHT: usize = 3;
 const MAX_LISTED_ADDRESSES: usize = 5;
 
@@ -54,13 +55,14 @@ impl PeerLeaseState {
 /// How an endpoint is probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProbeMode {
-    /// The harmless mode: a delicate endpoint is probed on port 0, so its process sees no connection.
+    /// The harmless probe mode: an endpoint that an empty connection may harm (a delicate one) is probed on port 0, so its
+    /// process sees no connection.
     Routine,
     /// Probes the real port, even if an empty connection may harm the endpoint's process.
     Decisive,
 }
 
-/// One probe of a round.
+/// One TCP health probe of a peer cluster's endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct EndpointProbe {
     /// The endpoint to probe.
@@ -108,16 +110,18 @@ impl ProbeResponse {
     }
 }
 
-/// The verdict of one round on a cluster.
+/// The result of one round of health probes to a peer cluster: up or down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RoundVerdict {
     /// The shortest round-trip time in microseconds, or why the cluster is considered down.
     pub(super) result: Result<u32, String>,
-    /// How many probe rounds this verdict counts as. A failed decisive check counts as several.
+    /// How many probe rounds this result counts as. A failed decisive check (a probe of the endpoints' real ports after the
+    /// peer's lease expired) counts as several.
     pub(super) rounds: usize,
 }
 
-/// The result of the last decisive check, or of a process that responded since.
+/// Whether a process of the peer cluster responded in or after the last decisive check (a probe of the endpoints' real ports
+/// after its lease expired).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum DecisiveResult {
@@ -129,9 +133,11 @@ enum DecisiveResult {
 /// have no endpoint to probe, and would reset the count of decisive checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ProbeHistory {
-    /// Up to [`TARGETS_PER_ROUND`] endpoints that responded to routine probes, robust ones first.
+    /// Up to [`TARGETS_PER_ROUND`] endpoints that responded to routine probes. Robust ones, which an empty connection does
+    /// not harm, come first.
     known: Vec<ProbeEndpoint>,
-    /// The number of decisive checks since the lease expired.
+    /// The number of decisive checks (probes of the real port of endpoints that an empty connection may harm) since the
+    /// peer's lease expired.
     #[serde(default)]
     looks: u32,
     #[serde(default)]
@@ -166,9 +172,9 @@ pub(super) struct ClusterWitness {
     best_response: BestResponse,
     /// Consecutive rounds without any response.
     failed_rounds: usize,
-    /// The total number of rounds.
+    /// The total number of probe rounds for this peer cluster.
     round: usize,
-    /// Rounds since the last decisive check.
+    /// Probe rounds since the last decisive check (a probe of the real port of endpoints that an empty connection may harm).
     rounds_since_check: u32,
 }
 
@@ -185,13 +191,15 @@ impl ClusterWitness {
         &self.history
     }
 
-    /// Resets the count and result of decisive checks, because the peer's lease is live again.
+    /// Resets the count and result of decisive checks (probes of the real port of endpoints that an empty connection may
+    /// harm), because the peer's lease is live again.
     pub(super) fn reset_checks(&mut self) {
         (self.history.looks, self.history.found) = (0, None);
     }
 
-    /// The probes of the next round. If no endpoint is eligible, as for a withdrawn cluster, uses those that responded
-    /// before. A decisive check counts toward its limit as soon as its probes are returned.
+    /// The health probes of the next round. If no endpoint is eligible, as for a withdrawn cluster, uses those that
+    /// responded before. A decisive check (a probe of real ports that may harm the endpoints) counts toward its limit as
+    /// soon as its probes are returned.
     pub(super) fn next_probes(
         &mut self,
         eligible: &[ProbeEndpoint],
@@ -211,7 +219,8 @@ impl ClusterWitness {
             PeerLeaseState::Live | PeerLeaseState::Lapsed => Vec::new(),
         };
         let probe = |mode| move |target| EndpointProbe { target, mode };
-        // Both modes probe a robust endpoint the same way, so probe it once.
+        // An endpoint that empty connections do not harm (a robust one) gets the same probe in routine and decisive mode, so
+        // probe it only once.
         let twice =
             |target: &ProbeEndpoint| target.program == ProbeTolerance::Robust && decisive.contains(target);
         let routine = routine.into_iter().filter(|target| !twice(target)).map(probe(ProbeMode::Routine));
@@ -231,8 +240,8 @@ impl ClusterWitness {
         } else if known.len() < TARGETS_PER_ROUND {
             rotating_window(others, 0, TARGETS_PER_ROUND - known.len())
         } else if !known.iter().any(is_robust) {
-            // Look for a robust endpoint: with one, the delicate endpoints need no probe of their real port when the peer's
-            // lease expires.
+            // Look for an endpoint that empty connections do not harm (a robust one). With one, the other endpoints need no
+            // probe of their real port when the peer's lease expires.
             let robust: Vec<ProbeEndpoint> = others.iter().copied().filter(is_robust).collect();
             rotating_window(&robust, self.round, 1)
         } else {
@@ -254,7 +263,8 @@ impl ClusterWitness {
             && self.rounds_since_check >= pause
     }
 
-    /// The targets of a decisive check: the known endpoints, and a rotating selection of others across Services.
+    /// Starts a decisive check (a probe of the endpoints' real ports) and returns its targets: the endpoints that responded
+    /// before, and a rotating selection of others across Services.
     fn begin_decisive_check(
         &mut self,
         known: &[ProbeEndpoint],

@@ -34,7 +34,7 @@ pub(super) struct ProbeEndpoint {
     pub(super) program: ProbeTolerance,
 }
 
-/// The probe endpoints of each cluster, robust ones first.
+/// The endpoints to probe in each peer cluster. Robust ones, which an empty connection does not harm, come first.
 pub(super) type ProbeEndpointsByCluster = BTreeMap<ClusterName, Vec<ProbeEndpoint>>;
 
 /// Selects endpoints in the clusters that no gateway-to-gateway probe covers: at most [`MAX_TARGETS_PER_CLUSTER`] each, one

@@ -392,7 +392,7 @@ async fn sidecar_receives_its_zone_once_known() {
         let node = NodeInfo { zone: Some(name(zone)), ..NodeInfo::default() };
         agent.index.write().unwrap().apply(IndexChange::Put(IndexedObject::Node("n1".to_owned(), node)));
     };
-    // The proxy connected before the nodes were read.
+    // The proxy connected before the agent had read the Nodes, which give its zone.
     stand("a");
     agent.common.send_replace(previous.clone());
     let Reply::Welcome(welcome) = next(&mut replies).await else { panic!("no welcome") };

@@ -172,7 +172,7 @@ fn refusal_is_per_service_and_first_reason_wins() {
     assert_eq!(session.on_written(written(2, vec![])).unwrap().all_refused, None);
     assert_eq!(summarize_write(session.next_write(&start)), ["drop shop/a 1"]);
     session.on_written(written(3, vec![])).unwrap();
-    // One refused change of two marks the part as refused.
+    // If one of two lane changes in a write is refused, the catalog part `lanes` counts as refused.
     let lane = |cluster| {
         let lanes = Arc::new([(name(cluster), (LaneVerdict::Down, None))].into());
         CatalogUpload { lanes, ..start.clone() }
@@ -192,14 +192,14 @@ fn quota_refusals_are_retried_and_forbidden_ones_are_not() {
     let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();
     session.next_write(&start);
     session.on_written(written(1, vec![])).unwrap();
-    // Rounds without a refusal do not increase the backoff.
+    // Retry timer ticks while no change is refused do not increase the backoff.
     (0..5).for_each(|_| session.retry_due());
     let more = upload(&[("shop/a", shard(&["a-0"])), ("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
     assert_eq!(summarize_write(session.next_write(&more)), ["export shop/b", "export shop/c"]);
     let refused = vec![(0, refusal(RefusalCode::Forbidden, "not granted")), (1, full.clone())];
     session.on_written(written(2, refused)).unwrap();
     assert_eq!(session.next_write(&more), None);
-    // The retries come after 1, 2, 4, 8, 16 and 32 rounds.
+    // The change that exceeded the quota is resent after 1, 2, 4, 8, 16 and 32 retry timer ticks.
     let (mut sequence, mut rounds) = (2, Vec::new());
     for round in 1..=40 {
         session.retry_due();

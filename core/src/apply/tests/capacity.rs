@@ -11,7 +11,7 @@ fn put_capacity(world: &mut TestFederation, id: u64, bytes: u64) -> Reply {
     world.run(None, Action::PutCapacity { id: ServerId(id), bytes }).reply
 }
 
-/// A federation of two servers, the second exactly at capacity.
+/// A federation of two servers, where the state's size exactly equals the second server's capacity.
 fn full() -> TestFederation {
     let mut world = TestFederation::of(&["east"]);
     world.put("east", vec![put("shop/cart", http()), put("shop/till", http())]);

@@ -198,7 +198,8 @@ fn bundle_sequence_from_future_clock_does_not_block_updates() {
     let other = CatalogChange::PutBundle { bundle: other };
     assert_eq!(refused(&mut world, other), [RefusalCode::Invalid], "a change needs another sequence");
     assert_eq!(refused(&mut world, put(2)), []);
-    // Log entries of older command versions keep their meaning.
+    // At an older command version the future sequence number still blocks updates, so that old log entries replay with the
+    // same result.
     world.state.meta.cluster_version = 3;
     assert_eq!(refused(&mut world, put(year)), []);
     assert_eq!(refused(&mut world, put(3)), [RefusalCode::Invalid]);

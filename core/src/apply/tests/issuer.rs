@@ -116,7 +116,7 @@ fn missing_removed_or_changed_admission_is_refused() {
     assert_eq!(world.remove("east"), Reply::Done);
     assert!(world.state.admissions.is_empty() && world.state.clusters.is_empty());
     assert_eq!(code(&enter(&mut world, OTHER, 1)), RefusalCode::NotFound);
-    // An admission without a member can be removed once.
+    // A cluster that is allowed to join but never did can be removed. A second removal finds nothing.
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.remove("east")), RefusalCode::NotFound);
@@ -270,7 +270,7 @@ fn new_commands_need_their_command_version() {
     assert_eq!(all.map(Action::version), [2, 2, 2, 1, 1, 4, 1]);
     // Changes that an older federation does not support are dropped, and the rest of the write applies.
     assert_eq!((write(true).downgrade_to(3), write(true).downgrade_to(4)), (write(false), write(true)));
-    // A federation at version 1 accepts none of these commands, from any proposer.
+    // A federation at command version 1 rejects a command that needs version 2, whoever proposes it.
     let mut world = TestFederation::new();
     world.state.meta.cluster_version = 1;
     let index = world.index + 1;
@@ -294,7 +294,7 @@ fn removal_leaves_no_token_scope_for_added_cluster() {
     assert_eq!(world.run(None, Action::Join { token, key: [1; 32], not_after: LATER }).reply, joined(1));
 }
 
-/// Servers at version 4 would drop the `declared` flag and stop at `EndAdmission`.
+/// Servers at command version 4 would ignore an admission's `declared` flag, and halt on the unknown command `EndAdmission`.
 #[test]
 fn declared_admissions_need_command_version() {
     let version = |action| Action::Admin { key: [1; 16], action }.version();

@@ -55,7 +55,7 @@ fn readmission_keeps_member_and_revokes_previous_keys() {
     // The same key may retry after a lost reply. Another key is refused.
     assert_eq!(world.run(None, readmit(token, (before.id, 0), 9)).reply, readmitted(before.id, 1));
     assert_eq!(code(&world.run(None, readmit(token, (before.id, 1), 8)).reply), RefusalCode::Consumed);
-    // A copy of the previous identity is refused with a new token too.
+    // After readmission, a copy of the cluster's previous key is refused even with a new token.
     let next = world.token(TokenScope::Member { id: before.id });
     assert_eq!(code(&world.run(None, readmit(next, (before.id, 0), 8)).reply), RefusalCode::Forbidden);
     assert_eq!(world.run(None, readmit(next, (before.id, 1), 8)).reply, readmitted(before.id, 2));
@@ -76,10 +76,11 @@ fn readmission_token_works_only_for_its_member() {
     );
     // Another cluster that received the token by mistake is refused.
     assert_eq!(code(&world.run(None, readmit(token, (west, 0), 9)).reply), RefusalCode::Forbidden);
-    // A readmission from a client with a certificate is refused: only servers may attest the previous key.
+    // A readmission command that an agent issues itself is refused: only a server may attest that it verified the cluster's
+    // previous key.
     assert_eq!(code(&world.run(agent("east"), readmit(token, (east, 0), 9)).reply), RefusalCode::Forbidden);
     assert_eq!(world.state.clusters, clusters);
-    // The token is still usable.
+    // The refused attempts did not consume the readmission token.
     assert_eq!(world.run(None, readmit(token, (east, 0), 9)).reply, readmitted(east, 1));
 }
 
@@ -155,7 +156,7 @@ fn id_reused_after_restore_rejects_previous_owners_keys() {
     assert!(east(&world).is_generation_revoked(0) && !east(&world).is_generation_revoked(1_797_000_000));
     let again = world.token(TokenScope::Member { id });
     assert_eq!(code(&world.run(None, readmit(again, (id, 0), 8)).reply), RefusalCode::Forbidden);
-    // Members in the backup stay members.
+    // The keys of clusters that were members in the backup stay valid.
     assert!(!world.state.cluster_named(&name("west")).unwrap().is_generation_revoked(0));
 
     let mut world = restored(COMMAND_VERSION);
@@ -164,13 +165,14 @@ fn id_reused_after_restore_rejects_previous_owners_keys() {
     let entered = Action::JoinByIssuer { proof, key: [3; 32], not_after: LATER };
     assert_eq!(world.run(None, entered).reply, readmitted(id, 1_797_000_000));
 
-    // Servers at the previous command version would compute a different result.
+    // At command version 4 a new cluster's key generation stays 0 after a restore, because older servers must compute the
+    // same state.
     let mut world = restored(4);
     world.join("east");
     assert_eq!(east(&world).generation, 0);
 }
 
-/// An older server stops at a readmission, so none may be proposed until all servers support it.
+/// An older server halts on a readmission command, so none may be proposed until all servers support it.
 #[test]
 fn readmission_needs_its_version() {
     let mut world = world();

@@ -267,7 +267,8 @@ fn lane_reports_survive_reconnect_until_replaced() {
     world.put("east", vec![CatalogChange::Synced { services: BTreeSet::new() }]);
     world.put("east", vec![lanes(&[("edge", LaneVerdict::Up)])]);
     assert_eq!(lanes_of(&world).len(), 2, "a later one is what changed");
-    // At an older command version the lanes are cleared, as older servers do.
+    // At an older command version, a reconnect clears the cluster's lane reports (health check verdicts on other clusters),
+    // as older servers do.
     world.state.meta.cluster_version = 2;
     world.open("east", own).unwrap();
     assert_eq!(lanes_of(&world), []);

@@ -38,14 +38,14 @@ impl CachedViews {
     }
 }
 
-/// Runs a history. After every `batch` commands, the cached views must equal the full computation and all invariants must
-/// hold.
+/// Runs a generated sequence of commands. After every `batch` commands, the incrementally updated views must equal the full
+/// computation, and all invariants must hold.
 fn check_history(steps: &[HistoryStep], batch: usize) -> Result<(), TestCaseError> {
     let mut world = TestFederation::busy();
     let (mut cached, mut last): (_, Option<Command>) = (CachedViews::of(&world.state), None);
     let (mut before, mut events, mut pending) = (world.state.clone(), StateEvents::default(), 0);
     for step in steps {
-        // A join also creates its token, which affects no view.
+        // For a join step, `next` also creates the join token directly. That affects no view, so its events are not needed.
         let Some(command) = world.next(step, last.as_ref()) else { continue };
         let earlier = world.state.clone();
         let applied = world.run(command.principal.clone(), command.action.clone());
@@ -178,7 +178,7 @@ fn a_lane_touches_its_reporter_alone_while_the_verdict_stands() {
     let items = touched(&mut world, "east", vec![lanes(&[("west", LaneVerdict::Down)])]);
     let imports = ["shop/cart", "shop/till"].map(|s| ("east", ViewKey::Import(key(s))));
     assert_eq!(items, set(&world, &imports));
-    // A repeated verdict is no change, even with a different round-trip time.
+    // Reporting the same health check verdict for a lane again changes no view, even with a different round-trip time.
     assert_eq!(touched(&mut world, "east", vec![lanes(&[("west", LaneVerdict::Down)])]), BTreeSet::new());
 }
 
@@ -205,7 +205,8 @@ fn removing_last_export_removes_its_witness() {
     world.put("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
     let west = world.id("west");
     assert_eq!(crate::compute::liveness::verdict(&world.state, west).standing, Standing::Withdrawn);
-    // East was the only witness, and stops being one with its last import from west.
+    // East was the only cluster whose health check of west counted (a witness). It stops counting once it imports nothing
+    // from west.
     let items = touched(&mut world, "west", vec![CatalogChange::RemoveExport { service: key("shop/cart") }]);
     assert_eq!(crate::compute::liveness::verdict(&world.state, west).standing, Standing::Suspect);
     assert!(items.contains(&(world.id("edge"), ViewKey::Import(key("shop/till")))));

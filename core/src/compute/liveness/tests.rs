@@ -1,13 +1,13 @@
 use super::*;
 use crate::testing::{TestFederation, http, interest, lanes, name, put};
 
-/// A witness's report.
+/// What an importing cluster (a witness) reports about the exporter's reachability.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum WitnessReport {
     Up,
     Down,
     Silent,
-    /// Reports the lane as down, but its own lease has expired.
+    /// The importing cluster reports the exporter as unreachable, but its own lease has expired.
     Lapsed,
 }
 
@@ -15,7 +15,8 @@ const REPORTS: [WitnessReport; 4] =
     [WitnessReport::Up, WitnessReport::Down, WitnessReport::Silent, WitnessReport::Lapsed];
 const WITNESSES: [&str; 3] = ["w1", "w2", "w3"];
 
-/// West exports a service, its lease is expired or live, and the witnesses report.
+/// A federation in which west exports a service, its lease is expired or live, and the importing clusters report these
+/// health check results for it.
 fn world_with_reports(reports: &[WitnessReport], lapsed: bool) -> TestFederation {
     let mut world = TestFederation::of(&["west"]);
     world.put("west", vec![put("shop/cart", http())]);
@@ -55,7 +56,8 @@ fn choices(n: usize) -> Vec<Vec<WitnessReport>> {
     all
 }
 
-/// One line per combination of reports: the witnesses, their reports, and the standing of a cluster with an expired lease.
+/// One line per combination of the importers' health check reports: the reports, the up and down counts, and whether a
+/// cluster with an expired lease is then suspect or withdrawn.
 fn table() -> String {
     let mut text = String::new();
     for reports in (0..=3).flat_map(choices) {
@@ -69,8 +71,9 @@ fn table() -> String {
     text
 }
 
-/// The full truth table. `silent` has not reported; `lapsed` reports down with its own lease expired. One false report
-/// against two others neither withdraws nor keeps a cluster.
+/// The full truth table for withdrawing a cluster, by its importers' health check reports. `silent` has not reported;
+/// `lapsed` reports down with its own lease expired. One false report against two others neither withdraws nor keeps a
+/// cluster.
 #[test]
 fn standing_truth_table() {
     assert_eq!(table(), include_str!("verdict.txt"));
@@ -166,7 +169,8 @@ fn cluster_without_session_is_neither_live_nor_withdrawn() {
     assert_eq!(verdict(&world.state, ClusterId(99)).lease, Lease::Never);
 }
 
-/// After an importer's last gateway dies, its last report must not keep a cluster in use forever.
+/// After an importer's last gateway dies, its last health check report (up) must not prevent the exporting cluster's
+/// withdrawal forever.
 #[test]
 fn retracted_report_does_not_prevent_withdrawal() {
     let mut world = world_with_reports(&[WitnessReport::Down, WitnessReport::Up], true);

@@ -302,7 +302,8 @@ fn gateways_carry_tcp_alone_and_lead_to_no_headless_name() {
             );
         }
     }
-    // Sidecars carry only TCP too, which matters in a manifest cluster.
+    // Sidecars carry only TCP too, so UDP is unreachable in a cluster that is configured by manifest files and has no
+    // kube-proxy.
     let hosts = TopologyCase { flat: true, gateway: true, sidecar: true }.world(udp);
     assert_eq!(unreachable(&hosts).unwrap().reason, "NotTCP");
 }

@@ -52,7 +52,7 @@ fn ports_are_merged_by_protocol_and_number() {
         (&[&[&a, &b], &[&b, &a]], &[&a, &b], false),
         (&[&[&a], &[&b]], &[&a, &b], true),
         (&[&[&a], &[&udp]], &[&a, &udp], true),
-        // One number is one port, with two names or with none.
+        // The same port number is one merged port, even if the exports name it differently or one leaves it unnamed.
         (&[&[&a], &[&c]], &[&a], true),
         (&[&[&a], &[&unnamed_80]], &[&a], true),
         (&[&[&unnamed_80], &[&a]], &[&unnamed_80], true),

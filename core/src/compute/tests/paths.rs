@@ -235,7 +235,8 @@ fn gateway_terminates_only_for_endpoints_without_sidecar() {
         endpoint.ports = ports.iter().map(|name| (port_name(name), 8080)).collect();
         endpoint
     };
-    // Some endpoints of port a have a sidecar, all of port b, and none of port c.
+    // Port `a` is served by endpoints with and without a sidecar, port `b` only by those with one, and port `c` only by
+    // those without.
     let endpoints = vec![
         serving(1, false, &["a", "b"]),
         serving(2, false, &["a"]),
@@ -332,7 +333,7 @@ fn a_conflicting_port_goes_only_where_it_is_really_exposed() {
         .collect();
     let only = |port: &str| BTreeMap::from([(port_name(port), 8080)]);
     assert_eq!(routes, [("edge", only("grpc")), ("west", only("http"))]);
-    // An exporter whose only port lost the conflict serves nothing.
+    // An exporter whose only port was dropped in a port conflict serves nothing.
     world.put("edge", serve("edge", &[("http", 81)]));
     let report = explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();
     let edge: Vec<_> =

@@ -83,12 +83,14 @@ fn withdrawn_cluster_stays_visible_only_to_itself_and_importers_that_reach_it() 
     assert_eq!(tiers(&world, "edge"), west(Tier::Avoided));
 }
 
-/// East's view of west, by west's lease, east's own lane report and the two other witnesses' reports.
+/// Whether east uses, avoids or drops west's endpoints, by west's lease and the health check results that east and two other
+/// importers report for west.
 #[test]
 fn importer_view_truth_table() {
     let (remote, avoided, gone) = (west(Tier::Remote), west(Tier::Avoided), vec![]);
     let rows = [
-        // Columns: whether the lease expired, the lanes of east, edge and far, and east's expected view.
+        // Columns: whether west's lease expired, the health check results that the clusters east, edge and far report for
+        // west, and east's expected view.
         (false, None, [None, None], &remote),
         (false, Some(Up), [Some(Down), Some(Down)], &remote),
         (false, None, [Some(Down), Some(Down)], &remote),
@@ -97,15 +99,15 @@ fn importer_view_truth_table() {
         (true, None, [None, None], &remote),
         (true, Some(Up), [None, None], &remote),
         (true, Some(Down), [None, None], &gone),
-        (true, Some(Down), [Some(Up), None], &avoided), // The witnesses are tied.
+        (true, Some(Down), [Some(Up), None], &avoided), // As many importers report west up as down.
         (true, Some(Down), [Some(Up), Some(Up)], &avoided), // Either east's report is false, or only east is partitioned from west.
         (true, Some(Down), [Some(Down), Some(Up)], &gone),
         (true, Some(Down), [Some(Down), Some(Down)], &gone),
-        (true, Some(Up), [Some(Down), None], &remote), // The witnesses are tied.
+        (true, Some(Up), [Some(Down), None], &remote), // As many importers report west up as down.
         (true, Some(Up), [Some(Down), Some(Down)], &remote), // East keeps using west if it reaches it, whatever the other clusters report.
         (true, None, [Some(Down), None], &gone),
         (true, None, [Some(Down), Some(Down)], &gone),
-        (true, None, [Some(Down), Some(Up)], &remote), // The witnesses are tied.
+        (true, None, [Some(Down), Some(Up)], &remote), // As many importers report west up as down.
         (true, None, [Some(Up), Some(Up)], &remote),
     ];
     for (lapsed, own, others, seen) in rows {

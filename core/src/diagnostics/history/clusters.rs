@@ -45,7 +45,7 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
             (Lease::Lapsed { .. }, Lease::Live { .. }) => {
                 Some((Kind::LeaseRenewed, format!("the agent of {name} sends heartbeats again")))
             }
-            // The first lease needs no history entry: `AgentConnected` covers it.
+            // A cluster's first live lease needs no history entry: the entry `AgentConnected` covers it.
             _ => None,
         },
         ClusterFact::Gateways if then.gateways != now.gateways => {
@@ -98,7 +98,8 @@ fn namespaces(then: &BTreeSet<Namespace>, now: &BTreeSet<Namespace>) -> Option<S
     }
 }
 
-/// Describes lanes that changed verdict. A first report is recorded only if it is `down`. Removed clusters are skipped.
+/// Adds history entries for lanes (paths between clusters) that went up or down. A first report is recorded only if it is
+/// `down`. Removed clusters are skipped.
 pub(super) fn lanes(described: &mut CommandChanges, before: &State, after: &State, events: &StateEvents) {
     let mut turned: BTreeMap<(&ClusterName, bool), Vec<&ClusterName>> = BTreeMap::new();
     for (reporter, target) in &events.lanes {

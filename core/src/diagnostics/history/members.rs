@@ -110,7 +110,8 @@ fn token_created(described: &mut CommandChanges, scope: &TokenScope, after: &Sta
     described.push(Kind::TokenCreated, subject, format!("a join token was created for {whom}"));
 }
 
-/// Records a removed admission, unless the member was removed too: that has its own entry.
+/// Records that a cluster's admission (its permission to join) was removed, unless the cluster was removed too: that has its
+/// own history entry.
 fn describe_admission_removal(
     described: &mut CommandChanges,
     before: &State,

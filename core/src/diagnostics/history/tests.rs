@@ -169,7 +169,8 @@ fn every_kind_has_a_name_of_its_own() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Incrementally rechecked standings match those of the whole state, and a repeated command yields no entry.
+    /// The incrementally tracked withdrawn clusters match those computed from the whole state, and a repeated command yields
+    /// no history entry.
     #[test]
     fn every_change_is_recorded_exactly_once(steps in steps()) {
         let (mut world, mut last): (_, Option<Command>) = (TestFederation::busy(), None);

@@ -56,8 +56,8 @@ impl WithdrawnClusters {
     }
 }
 
-/// The clusters whose standing may have changed with these events. Lane reports on a cluster matter only if its lease
-/// expired.
+/// The clusters whose standing (live, suspect or withdrawn) may have changed with these events. Health check reports on a
+/// cluster matter only if its lease expired.
 pub(super) fn standings_to_recheck(
     before: &State,
     after: &State,
@@ -69,7 +69,7 @@ pub(super) fn standings_to_recheck(
     };
     let mut touched = Vec::new();
     for (id, _) in events.clusters.iter().filter(|(_, facts)| facts.iter().any(is_witness)) {
-        // A cluster can affect the standing only of the clusters to which it has a lane.
+        // A cluster can affect the withdrawal only of those clusters for which it reports health check results.
         let records = [before, after].into_iter().filter_map(|state| state.clusters.get(id));
         touched.push(*id);
         touched.extend(records.flat_map(|cluster| cluster.lanes.keys().copied()));

@@ -187,7 +187,8 @@ fn withdrawn_clusters_serve_nothing(input: &ViewCheckInput<'_>) -> Vec<Invariant
     notes
 }
 
-/// The summed gateway shares, by service, cluster, port and whether the endpoints behind them are draining.
+/// The sums of the gateways' load-balancing weights, by service, cluster, port and whether the endpoints behind them are
+/// draining.
 type GatewayShareSums<'a> = BTreeMap<(&'a ServiceKey, &'a ClusterName, &'a PortName, bool), u32>;
 
 fn shares_sum_to_ready_endpoints(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
@@ -198,7 +199,7 @@ fn shares_sum_to_ready_endpoints(input: &ViewCheckInput<'_>) -> Vec<InvariantVio
         };
         let mut gateways =
             input.state.cluster_named(&candidate.cluster).into_iter().flat_map(|c| c.gateways.iter());
-        // Draining gateways are a last resort, so their shares do not count towards the total.
+        // Draining gateways are a last resort, so their load-balancing weights do not count towards the sum.
         if gateways.any(|gateway| gateway.address == *address && gateway.is_draining()) {
             continue;
         }

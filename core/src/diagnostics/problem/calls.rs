@@ -70,8 +70,8 @@ impl<'a> ReportedFailure<'a> {
         Some((&self.failure.service, self.called()?, address.ip()))
     }
 
-    /// Whether the reporting proxy is on the path before the cluster's pods: a caller, or the cluster's gateway after a
-    /// sidecar rejected it.
+    /// Whether this failure is reported by a proxy in front of the cluster's pods: a caller's proxy, or the cluster's
+    /// gateway after a sidecar rejected its connection.
     pub(super) fn is_upstream_of(&self, cluster: &ClusterName) -> bool {
         match self.failure.side {
             ConnectionSide::Calling => self.failure.cluster.as_ref().is_none_or(|other| other == cluster),
@@ -93,8 +93,8 @@ type FailedPodKey<'a> = (&'a ServiceKey, &'a ClusterName, IpAddr);
 struct TrackedFailure<'a> {
     report: ReportedFailure<'a>,
     explained: bool,
-    /// Whether a problem claimed this failure although the failure has only a generic reason. Several problems may then
-    /// share it.
+    /// Whether the failure has only a generic reason and was attributed to a diagnosed problem anyway. Several problems may
+    /// then count it.
     is_shared: bool,
 }
 
@@ -161,7 +161,7 @@ impl<'a> FailureIndex<'a> {
         self.all.push(TrackedFailure { report, explained: false, is_shared: false });
     }
 
-    /// The failures that no problem explains yet.
+    /// The failed calls that are not yet attributed to a diagnosed problem.
     pub(super) fn unexplained(&self) -> impl Iterator<Item = ReportedFailure<'a>> {
         self.all.iter().filter(|call| !call.explained).map(|call| call.report)
     }
@@ -210,8 +210,8 @@ impl<'a> FailureIndex<'a> {
         take(&mut self.all, self.of_service.get(service).map(Vec::as_slice), explains)
     }
 
-    /// Marks as explained the failures that name a cause in a cluster, and those whose callers saw only a generic failure.
-    /// Returns their impact.
+    /// Attributes failed calls to a cause in one cluster: the reports that name the cause, and those of callers that saw
+    /// only a generic failure. Marks them as explained and returns their impact.
     ///
     /// Callers cannot distinguish causes inside the called cluster. So their reports only say who is affected, and the
     /// reports that name the cause give the failure count and the start time. A cause that has ended does not explain
@@ -320,7 +320,7 @@ impl<'a> FailureImpact<'a> {
         self.ongoing |= report.ongoing;
     }
 
-    /// Combines two impacts.
+    /// Merges two tallies of failed calls: adds the counts per calling cluster and keeps the earlier start time.
     pub(super) fn merge(mut self, other: FailureImpact<'a>) -> Self {
         for (caller, (own, called)) in other.callers {
             let counts = self.callers.entry(caller).or_default();
@@ -348,13 +348,14 @@ impl<'a> FailureImpact<'a> {
 
     /// The number of failed calls.
     pub(super) fn count(&self) -> u64 {
-        // A gateway cannot identify callers. Its failures are the same calls that the callers report.
+        // A gateway cannot identify callers. The failures that it reports are the same calls that the callers report, so
+        // take the larger count, not the sum.
         let identified = self.callers.iter().filter(|(caller, _)| caller.is_some());
         let identified = identified.map(|(_, (own, called))| *own.max(called)).fold(0, u64::saturating_add);
         identified.max(self.callers.values().map(|(_, called)| *called).fold(0, u64::saturating_add))
     }
 
-    /// Describes the impact. Empty if no call failed.
+    /// Describes how many calls failed in the last minute, and from which clusters. Empty if none did.
     pub(super) fn describe(&self) -> String {
         if self.is_empty() {
             return String::new();

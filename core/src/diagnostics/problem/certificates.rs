@@ -155,7 +155,7 @@ fn outdated(context: &DiagnosisContext<'_>, cluster: &Cluster, proxies: &[&Proxy
             .disconnected_ms
             .is_some_and(|ms| ms > PROXY_DISCONNECT_GRACE_PERIOD_MS || !proxy.error.is_empty())
     };
-    // A disconnected gateway is reported with the gateway problems.
+    // Skip disconnected gateways: the diagnosis of gateway problems reports them.
     let is_late = |proxy: &&&ProxySummary| {
         (is_disconnected(proxy) && proxy.role != ProxyRole::Gateway)
             || (proxy.disconnected_ms.is_none() && (proxy.behind || !proxy.error.is_empty()))

@@ -128,7 +128,7 @@ fn never_connected(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<
     })
 }
 
-/// The clusters that probe a cluster and report this lane verdict for it.
+/// The clusters whose health checks of a cluster gave this verdict (up or down).
 fn witnesses(verdict: &Liveness, reported: LaneVerdict) -> Vec<&ClusterName> {
     let all = verdict.witnesses.iter().filter(|w| matches!(w.report, Ok((said, _)) if said == reported));
     all.map(|witness| &witness.cluster).collect()

@@ -52,7 +52,7 @@ impl<'a> DiagnosisContext<'a> {
         DiagnosisContext { facts, computation: ViewComputation::new(facts.state), lapsed, silent, cut_off }
     }
 
-    /// The liveness of a cluster, if its lease has expired.
+    /// Whether a cluster is suspect or withdrawn, with the evidence; `None` unless its lease has expired.
     pub(super) fn verdict(&self, cluster: ClusterId) -> Option<&Liveness> {
         self.lapsed.get(&cluster)
     }

@@ -42,7 +42,7 @@ impl<'a> ExportSurvey<'a> {
         survey
     }
 
-    /// Adds all exports of one service to the survey.
+    /// Checks all exports of one service, and records invalid exports, differences between them, and a lack of endpoints.
     fn add(&mut self, context: &DiagnosisContext<'a>, exports: &[ExportRef<'a>]) {
         let mut first: Option<(&'a ServiceKey, &'a ExportSpec)> = None;
         let (mut differ, mut exporters) = (false, Vec::new());
@@ -69,7 +69,8 @@ impl<'a> ExportSurvey<'a> {
         }
     }
 
-    /// Removes the findings that an error in the service's objects explains. Returns whether there were any.
+    /// Removes a service's invalid-export and no-endpoint findings, because an error in its objects explains them. Returns
+    /// whether there were any.
     pub(super) fn explains(&mut self, service: &ServiceKey, cluster: ClusterId) -> bool {
         let idle = self.without_endpoints.remove(service).is_some();
         let known = self.invalid.keys().find(|(other, id)| *other == service && *id == cluster).copied();

@@ -31,7 +31,8 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
         context.summaries().map(|(cluster, summary, _)| (cluster.id, summary)).collect();
     for cluster in context.clusters() {
         let from = cuts.remove(&cluster.id).unwrap_or_default();
-        // Skip the gateway replacement grace period if other clusters cannot reach this cluster's gateways.
+        // If other clusters cannot reach this cluster's gateways, count a disconnected gateway as down at once, without the
+        // grace period for its replacement.
         let grace_period_ms = if from.is_empty() { GATEWAY_REPLACEMENT_GRACE_PERIOD_MS } else { 0 };
         let gateways = GatewayHealth::of(cluster, summaries.get(&cluster.id).copied(), grace_period_ms);
         if gateways.are_down() {
@@ -66,7 +67,7 @@ fn find_partitions<'a>(
             cuts.entry(*to).or_default().insert(&from.name, (from, lane.since));
         }
     }
-    // Calls can fail before the lane is reported as down.
+    // Also use failed calls as evidence of a partition: they can fail before health checks report the path as down.
     let unreached = |call: &ReportedFailure<'_>| {
         call.ongoing
             && call.failure.side == ConnectionSide::Calling
@@ -86,8 +87,8 @@ fn find_partitions<'a>(
     cuts
 }
 
-/// Returns the other cluster if the two are cut off from each other and from no third. Removes the reverse entry, because
-/// the path between them is one cause.
+/// Returns the other cluster if two clusters cannot reach each other and no third cluster is involved. Removes the other
+/// cluster's entry from `cuts`, so that both directions become one problem.
 fn take_mutual_partition<'a>(
     cluster: &Cluster,
     from: &CutOffImporters<'a>,

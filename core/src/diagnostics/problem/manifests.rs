@@ -30,7 +30,7 @@ const MAX_PROBLEMS_PER_CLUSTER: usize = 10;
 struct AgentConfigError {
     code: Code,
     service: Option<ServiceKey>,
-    /// The object and the cause.
+    /// The error message, which names the object and the cause.
     message: String,
 }
 

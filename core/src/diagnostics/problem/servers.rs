@@ -35,8 +35,8 @@ pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
         () if facts.has_leader || (up.len() >= majority && up.len() - full < majority) => {
             silent.iter().map(|id| unreachable(context, *id, up.len() > majority)).collect()
         }
-        // Report only the clock skew: it explains the lost majority. Only the other servers can show whether they are
-        // running.
+        // Report only the clock skew, since it explains why no majority of the servers responds. Only the other servers can
+        // show whether they are running.
         () if badly_skewed && up.len() < majority => Vec::new(),
         () => vec![no_majority(facts, &silent, all.len())],
     };

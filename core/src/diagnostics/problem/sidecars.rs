@@ -32,8 +32,8 @@ pub(super) fn find<'a>(
         failed.fold(0, u64::saturating_add) >= MIN_BROKEN_CALLS
             || group.iter().any(|call| is_disconnected(context, call))
     };
-    // Supersede the application failures from before a sidecar died, so that they do not count again when the sidecar is
-    // back.
+    // Mark the application failures from before a sidecar died as explained, so that they are not reported again when the
+    // sidecar is back.
     groups.retain(|_, group| is_dead(group, |_| true));
     groups.values().flatten().for_each(|call| calls.supersede_with(call));
     groups.retain(|_, group| is_dead(group, |call| call.ongoing));
@@ -64,7 +64,8 @@ pub(super) fn find<'a>(
 pub(super) fn find_faults(context: &DiagnosisContext<'_>, unreachable: &PodSet<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (cluster, summary, _) in context.summaries() {
-        // A proxy listed in the summary is connected, or is already reported as `proxy-outdated`.
+        // Skip the disconnected-sidecar fault for a proxy that the agent's summary lists: it is connected, or already
+        // reported as `proxy-outdated`.
         let listed: BTreeSet<&str> = summary.proxies.iter().map(|proxy| proxy.pod.as_str()).collect();
         let is_duplicate = |fault: &SidecarFault| {
             let pod = fault.pod.as_str();

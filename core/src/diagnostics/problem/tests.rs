@@ -128,7 +128,7 @@ impl DiagnosisFixture {
     }
 }
 
-/// The start time of the failures that `failure` builds, in a summary that is two seconds old.
+/// When the failed calls that the test helper `failure` builds began, if their summary is two seconds old.
 const BEGAN: Millis = Millis(NOW.0 - 32_000);
 
 fn failure(

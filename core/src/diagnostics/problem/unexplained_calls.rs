@@ -26,7 +26,7 @@ pub(super) fn find(context: &DiagnosisContext<'_>, calls: &FailureIndex<'_>) -> 
     let mut kinds: BTreeMap<FailureGroupKey<'_>, Vec<ReportedFailure<'_>>> = BTreeMap::new();
     for call in calls.unexplained() {
         let (failure, to) = (call.failure, call.called());
-        // Prefer the called side's reason to the callers' generic one.
+        // If a caller saw only that the remote proxy refused, use the specific failure reason that the called side reports.
         let callee_reason = to.and_then(|to| reasons.get(&(&failure.service, to)).copied());
         let reason = callee_reason.filter(|_| {
             failure.side == ConnectionSide::Calling && failure.reason == CallFailureReason::FarEnd
@@ -38,7 +38,8 @@ pub(super) fn find(context: &DiagnosisContext<'_>, calls: &FailureIndex<'_>) -> 
     for (kind, calls) in kinds {
         let mut impact = FailureImpact::default();
         calls.iter().for_each(|call| impact.add(call));
-        // Hold back a new generic refusal: the called side reports its specific reason a little later.
+        // Do not yet report calls that the remote proxy only just began to refuse: the called side reports its specific
+        // reason a little later.
         let is_new = kind.1 == CallFailureReason::FarEnd
             && impact.since.is_some_and(|since| since > context.ago(CALLEE_REPORT_GRACE_PERIOD_MS));
         if impact.ongoing

@@ -15,10 +15,11 @@ use std::time::Duration;
 const MAX_SERVICES: usize = 200;
 /// Maximum number of (service, cluster, reason) series.
 const MAX_FAILURE_SERIES: usize = 1_000;
-/// The service label of all services beyond the limit.
+/// The `service` label value shared by all services beyond the limit on labelled services.
 const OVERFLOW_SERVICE_LABEL: &str = "_other";
 
-/// A service (`None` beyond the limit), the reporting side, and the remote cluster if known.
+/// The labels of a traffic series: the service (`None` beyond the limit on labelled services), the reporting side (outbound
+/// or inbound), and the remote cluster if known.
 type TrafficSeriesKey = (Option<ServiceKey>, ConnectionSide, Option<ClusterName>);
 
 /// Cumulative connection and failure counters.

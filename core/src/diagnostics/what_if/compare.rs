@@ -62,7 +62,7 @@ pub fn compare(state: &State, what_if: &WhatIfState, max: usize) -> WhatIfDiff {
     WhatIfDiff { shifts, skipped: all.saturating_sub(max) }
 }
 
-/// The imports that may differ, by service.
+/// The importing clusters of each service whose routing may differ between the real and the simulated state.
 fn imports(state: &State, what_if: &WhatIfState) -> BTreeMap<ServiceKey, BTreeSet<ClusterId>> {
     let (after, events) = (&what_if.state, &what_if.events);
     let mut imports: BTreeMap<ServiceKey, BTreeSet<ClusterId>> = BTreeMap::new();
@@ -71,8 +71,8 @@ fn imports(state: &State, what_if: &WhatIfState) -> BTreeMap<ServiceKey, BTreeSe
             imports.entry(service).or_default().insert(id);
         }
     }
-    // Clients without a sidecar leave their cluster through its own gateways. The view does not show that, so `affected`
-    // misses these imports.
+    // Also check all imports of a cluster whose gateways changed: its clients without a sidecar leave through them. The view
+    // does not show that, so `affected` misses these imports.
     let gateway_changes = events.clusters.iter().filter(|(_, facts)| facts.contains(&ClusterFact::Gateways));
     for cluster in gateway_changes.filter_map(|(id, _)| after.clusters.get(id)) {
         for service in cluster.interest.iter().flat_map(|namespace| after.services_in(namespace)) {

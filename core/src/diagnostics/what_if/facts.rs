@@ -23,7 +23,7 @@ const SIDECAR_INBOUND_PORT: u16 = 15_008;
 pub enum AddressSelector {
     /// All gateways or endpoints.
     All,
-    /// The ones at these addresses.
+    /// The gateways or endpoints at these addresses.
     At(BTreeSet<String>),
 }
 
@@ -58,7 +58,7 @@ pub(super) fn changes(
             let existing = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
             check_addresses_exist(&cluster.name, "gateway", which, &existing)?;
             for gateway in gateways.iter_mut().filter(|gateway| which.has(&gateway.address.to_string())) {
-                // With weight 0, the gateway would count as draining.
+                // Keep the weight at 1 or more: a gateway that is not ready and has weight 0 would count as draining.
                 (gateway.ready, gateway.weight) = (false, gateway.weight.max(1));
             }
             Ok(vec![CatalogChange::PutGateways { gateways }])

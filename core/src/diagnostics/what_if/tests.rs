@@ -108,7 +108,7 @@ fn unknown_targets_are_rejected() {
     assert!(refused.to_string().starts_with("cluster east does not export shop/till"), "{refused}");
 }
 
-/// The shifts, found by checking every import of every cluster.
+/// The traffic shifts of a what-if simulation, found by brute force over every import of every cluster.
 fn all(state: &State, what_if: &WhatIfState) -> BTreeSet<(String, ServiceKey)> {
     let (now, then) = (ViewComputation::new(state), what_if.computation());
     let services: BTreeSet<ServiceKey> =
@@ -140,7 +140,7 @@ proptest! {
         let state = &world.state;
         let mut what_if = WhatIfState::new(state);
         prop_assert_eq!(compare(state, &what_if, usize::MAX), super::WhatIfDiff::default());
-        // Non-members and clusters that never connected cannot fail, so ignore the errors.
+        // Ignore errors: the simulation rejects assumptions about non-members and clusters that never connected.
         let _ = what_if.assume(&name(CLUSTERS[gateways]), &WhatIfAssumption::GatewaysNotReady(AddressSelector::All));
         let _ = what_if.take_down(&[name(CLUSTERS[down])].into());
         let difference = compare(state, &what_if, usize::MAX);

@@ -20,7 +20,7 @@ pub enum TrafficPolicy {
 }
 
 impl TrafficPolicy {
-    /// All policies.
+    /// All traffic policies.
     pub const ALL: [TrafficPolicy; 3] = [TrafficPolicy::Local, TrafficPolicy::Spread, TrafficPolicy::Zone];
 
     /// The name used in the annotation.
@@ -66,9 +66,9 @@ impl fmt::Display for TrafficPolicy {
 /// The failover priority of a candidate. Connections are balanced over the best priority that has a working candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FailoverPriority {
-    /// The preferred candidates.
+    /// The endpoints and gateways that callers try first.
     First,
-    /// The failover candidates.
+    /// The endpoints and gateways that callers fail over to.
     Next,
     /// Terminating pods that still serve, used while nothing is ready.
     Draining,
@@ -77,21 +77,23 @@ pub enum FailoverPriority {
 }
 
 impl FailoverPriority {
-    /// The failover priority of a candidate with this priority once it is draining.
+    /// The failover priority that an endpoint or gateway of this priority gets once it is draining.
     #[must_use]
     pub fn of_draining(self) -> Self {
         self.max(FailoverPriority::Draining)
     }
 }
 
-/// The tier of a candidate: connections go to the lowest tier that has a working candidate.
+/// The failover tier of a candidate (an endpoint or gateway of an import): connections go to the lowest tier that has a
+/// working candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Tier {
     /// The candidate is in the importer's own cluster.
     Local,
     /// The candidate is in another cluster.
     Remote,
-    /// In another cluster whose lane from this importer is down. Used only as a last resort.
+    /// The candidate is in another cluster whose lane (the health-checked path from this importer) is down. Used only as a
+    /// last resort.
     Avoided,
 }
 
@@ -102,7 +104,8 @@ mod tests {
     #[test]
     fn priority_follows_traffic_policy() {
         use FailoverPriority::{First, Last, Next};
-        // Local tier, then remote tier; each in another zone and in the same zone.
+        // Columns: the expected priority of a local endpoint in another zone, a local one in the caller's zone, and the same
+        // two cases for a remote endpoint.
         let table = [
             (TrafficPolicy::Local, [First, First, Next, Next]),
             (TrafficPolicy::Spread, [First, First, First, First]),

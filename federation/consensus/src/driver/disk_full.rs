@@ -11,10 +11,10 @@ use crate::state_machine::{FatalReplicaError, StateMachine};
 use crate::store::log::RaftLog;
 use std::time::{Duration, Instant};
 
-/// The delay before the first retry of a write on a full disk. Discarding the restart image may already have freed enough
-/// space.
+/// The delay before the first retry of a write on a full disk. Discarding the restart image (the on-disk copy of the applied
+/// state) may already have freed enough space.
 const DISK_FULL_INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-/// The maximum delay between retries, each of which may briefly fill the disk.
+/// The maximum delay between retries of a raft log write on a full disk. Each retry may briefly fill the disk again.
 const DISK_FULL_MAX_BACKOFF: Duration = Duration::from_secs(3);
 
 /// The retry state while the disk is full.
@@ -41,7 +41,8 @@ impl DiskFullState {
 }
 
 impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
-    /// Runs one round with a full disk: rejects all work and retries the batch when due. The state stays readable.
+    /// Runs one iteration of the raft loop while the disk is full: rejects all work, and retries the failed log write when
+    /// due. The state stays readable.
     pub(super) fn wait_for_space(
         &mut self,
         work: InboxBatch<M::Reply>,
@@ -49,7 +50,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         before: &mut impl FnMut(&NodeEffect) -> Result<(), FatalReplicaError>,
     ) -> Result<(), FatalReplicaError> {
         self.reject_work(work);
-        // Skip the ticks, because raft cannot act on them.
+        // Skip the raft ticks, because raft cannot act on them while the disk is full.
         (self.last_tick, self.status.ticked) = (now, now);
         let Some((at, backoff)) = self.disk_full.next else {
             let why = self.node.waits_for_space().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Executes raft effects on the transport, the state machine and its restart image, waiting callers, and snapshot files.
+//! Executes raft's effects (its output actions): sends messages, applies entries to the state machine and its restart image
+//! (the on-disk copy of the applied state), answers waiting callers, and handles snapshot files.
 
 use crate::driver::snapshots::SnapshotStore;
 use crate::error::{MembershipChangeError, ProposeError, ReadIndexError};
@@ -40,7 +41,7 @@ pub(crate) struct EffectExecutor<M: StateMachine> {
     next_token: RequestToken,
 }
 
-/// The constructor arguments of an executor.
+/// The constructor arguments of the executor of raft's effects.
 pub(crate) struct EffectExecutorParts<M: StateMachine> {
     pub(crate) machine: M,
     pub(crate) applied: SnapshotMetadata,
@@ -82,15 +83,15 @@ impl<M: StateMachine> EffectExecutor<M> {
         }
     }
 
-    /// Registers a waiting caller and returns its token.
+    /// Registers a caller that waits for a raft request's result. Returns the token that identifies the request.
     pub(super) fn register_waiter(&mut self, waiter: PendingRequest<M::Reply>) -> RequestToken {
         self.next_token += 1;
         self.waiters.insert(self.next_token, waiter);
         self.next_token
     }
 
-    /// Handles a full disk: discards the restart image, which can be rebuilt, and answers all waiting callers with an
-    /// unknown outcome.
+    /// Handles a full disk: discards the restart image (the on-disk copy of the applied state), which can be rebuilt, and
+    /// answers all waiting callers with an unknown outcome.
     pub(super) fn release_disk_space(&mut self) {
         self.image.abandon();
         let waiters = std::mem::take(&mut self.waiters);
@@ -165,7 +166,7 @@ impl<M: StateMachine> EffectExecutor<M> {
         self.shared.state.store(Arc::new((last, self.machine.clone())));
         self.shared.applied.send_replace(last);
         let round = AppliedRound { first, last, machine: self.machine.clone(), replies, reset };
-        // It is no error if there is no subscriber.
+        // Ignore the send error: it only means that nobody subscribes to the applied entries.
         let _ = self.shared.rounds.send(Arc::new(round));
     }
 

@@ -78,7 +78,7 @@ impl SnapshotStore for FileSnapshotStore {
         by: &dyn RaftTransport,
     ) -> Result<(), SnapshotError> {
         let path = snapshot::path_of(&self.dir, at);
-        // Open the file before handing it off, because a later snapshot may unlink it.
+        // Open the snapshot file before handing it to the transport, because a later snapshot may unlink it.
         let file = File::open(&path).map_err(snapshot::io_error("open", &path))?;
         by.send_snapshot(to, message, file);
         Ok(())

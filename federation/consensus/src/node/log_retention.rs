@@ -36,7 +36,7 @@ impl CatchUpTracker {
         self.0.insert(to, CatchUpFollower { index, since: now });
     }
 
-    /// Records a failed snapshot transfer. The next one may have another index.
+    /// Stops retaining log entries for a follower whose snapshot transfer failed. Its next snapshot may have another index.
     pub(super) fn lost(&mut self, to: u64) {
         self.0.remove(&to);
     }

@@ -47,7 +47,8 @@ impl PendingReads {
         [self.server.to_be_bytes(), self.next.to_be_bytes()].concat()
     }
 
-    /// Advances one tick. Returns the expired reads, and the context of a round to retry.
+    /// Advances one tick. Returns the expired reads and, if unconfirmed reads are due for a retry, the context of a new read
+    /// index request for them.
     pub(super) fn tick(&mut self) -> (Vec<RequestToken>, Option<Vec<u8>>) {
         self.now += 1;
         let now = self.now;

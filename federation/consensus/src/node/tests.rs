@@ -68,7 +68,7 @@ fn a_leader_whose_disk_is_full_is_replaced_and_follows_once_there_is_space() {
     assert_eq!(net.answer(first), None);
     net.set_full(old, false);
     net.ticks(40);
-    // The followers had the entry before their leader could write it.
+    // The entry is committed, because the followers stored it although the leader's own write failed on its full disk.
     assert_eq!(net.agreed(), [b"a-1", b"b-2"]);
     assert_eq!(net.answer(first), Some(&RequestOutcome::Unknown));
 }

@@ -118,7 +118,7 @@ fn latest(files: &[SnapshotFileName]) -> Option<SnapshotMetadata> {
     })
 }
 
-/// Opens the image, waiting for another handle in this process to release it.
+/// Opens the restart image, waiting for another handle in this process to release its file lock.
 fn open_once(path: &Path) -> Result<SledRestartImage, RestartImageError> {
     let until = Instant::now() + IMAGE_LOCK_TIMEOUT;
     loop {
@@ -135,7 +135,7 @@ fn is_lock(error: &std::io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-/// Whether the error means a damaged image, as opposed to a disk error or a newer format.
+/// Whether the error means a damaged restart image, as opposed to a disk error or a newer format.
 fn is_damage(error: &RestartImageError) -> bool {
     match error {
         RestartImageError::Sled(sled::Error::Io(_))
@@ -151,17 +151,17 @@ fn is_damage(error: &RestartImageError) -> bool {
 /// How a restart image relates to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageLogFit {
-    /// The log continues from the image.
+    /// The log contains every entry after the restart image's position, so the image is usable.
     Good,
-    /// The image is older than the start of the log.
+    /// The restart image is older than the start of the log.
     Older,
-    /// The image has entries that the log lost.
+    /// The restart image has applied entries that the log lost.
     Beyond,
-    /// The log has a different entry at the image's position.
+    /// The log has an entry of a different raft term at the restart image's applied index.
     Replaced,
 }
 
-/// Compares an image at position `at` with a log.
+/// Checks whether the raft log continues from a restart image whose last applied entry is at `at`.
 pub fn check_image_fit<L: RaftLog>(at: LogPosition, log: &L) -> ImageLogFit {
     if at.index > log.last().index {
         ImageLogFit::Beyond
@@ -176,14 +176,14 @@ pub fn check_image_fit<L: RaftLog>(at: LogPosition, log: &L) -> ImageLogFit {
 
 type ImageContent<M> = Option<(M, SnapshotMetadata)>;
 
-/// Opens the image and loads its content if usable. A damaged image is moved aside and replaced by an empty one.
+/// Opens the restart image and loads its content if usable. A damaged image is moved aside and replaced by an empty one.
 fn open_image<M: StateMachine>(
     path: &Path,
     log: &Wal,
     version: u32,
 ) -> Result<(SledRestartImage, ImageContent<M>), OpenReplicaError> {
     let opened = open_once(path).and_then(|image| match image.load(version) {
-        // The server was killed while building the image. That is not damage; rebuild it in place.
+        // The server was killed while building the restart image. That is not damage; rebuild it in place.
         Err(RestartImageError::MissingHeader) => Ok((image, None)),
         found => Ok((image, found?)),
     });

@@ -60,7 +60,7 @@ async fn concurrent_proposals_apply_in_one_order() {
     while seen.len() < 500 {
         let round = rounds.recv().await.unwrap();
         if round.last <= before {
-            // This round was applied between subscribing and reading the state.
+            // Skip entries that were applied between subscribing and reading the state.
             continue;
         }
         assert_eq!(round.first, at + 1);
@@ -197,7 +197,7 @@ async fn a_follower_catches_up_however_much_is_written_while_its_snapshot_is_on_
         installed += usize::from(round.reset);
     }
     assert_eq!(installed, 1);
-    // The log kept for the follower is compacted afterwards.
+    // Once the follower has caught up, the leader compacts the log entries that it kept for it.
     status.wait_for(|s| s.first > first).await.unwrap();
 }
 

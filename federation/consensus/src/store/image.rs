@@ -57,7 +57,7 @@ pub enum RestartImageError {
     /// sled panicked.
     #[error("the restart image is damaged: {0}")]
     Panicked(String),
-    /// The image has records but no applied index.
+    /// The restart image has records but no header with the applied log index.
     #[error("the restart image has records, but no applied log index")]
     MissingHeader,
     /// A newer version of Sealane wrote the restart image.
@@ -94,7 +94,8 @@ fn sled_error_text(error: &sled::Error) -> String {
 
 /// The interface between consensus and the restart image.
 pub trait RestartImageStore: Send + 'static {
-    /// Atomically writes a round's changed records, its applied position, and the required command version.
+    /// Atomically writes the records changed by newly applied log entries, the applied log position, and the required
+    /// command version.
     fn apply(
         &mut self,
         dirty: DirtyRecords,
@@ -106,16 +107,16 @@ pub trait RestartImageStore: Send + 'static {
         &self,
         version: u32,
     ) -> Result<Option<(SnapshotMetadata, Vec<KeyValueRecord>)>, RestartImageError>;
-    /// Replaces the whole image.
+    /// Replaces all records of the restart image.
     fn replace(
         &mut self,
         records: &mut dyn Iterator<Item = KeyValueRecord>,
         applied: &SnapshotMetadata,
         min_version: u32,
     ) -> Result<(), RestartImageError>;
-    /// Abandons the image to free its disk space. The server continues without it.
+    /// Abandons the restart image to free its disk space. The server continues without it.
     fn abandon(&mut self) {}
-    /// Deletes the image. It is rebuilt at the next start.
+    /// Deletes the restart image. It is rebuilt at the next start.
     fn discard(self)
     where
         Self: Sized,
@@ -248,7 +249,7 @@ impl RestartImageStore for SledRestartImage {
         min_version: u32,
     ) -> Result<(), RestartImageError> {
         catch_sled_panic(|| {
-            // Remove the header first, so that a crash midway leaves an image that counts as unfinished.
+            // Remove the header first, so that a crash midway leaves a restart image that counts as unfinished.
             self.db.remove(HEADER_KEY)?;
             self.db.clear()?;
             let mut records = records.peekable();
@@ -261,7 +262,7 @@ impl RestartImageStore for SledRestartImage {
             }
             self.db.flush()?;
             self.db.insert(HEADER_KEY, encode_header(applied, min_version))?;
-            // Until this flush the header is only in memory, where a kill would lose it.
+            // Until this flush, the restart image's header is only in memory and would be lost if the process were killed.
             self.db.flush()?;
             Ok(())
         })
@@ -276,7 +277,7 @@ impl RestartImageStore for SledRestartImage {
 
 /// Deletes the restart image in a directory, if any. Its disk space is freed immediately, even if it is still open.
 pub(crate) fn delete(path: &Path) {
-    // Rename first, so that a crash cannot leave a partial image that looks complete.
+    // Rename the directory before deleting it, so that a crash cannot leave a partial restart image that looks complete.
     let aside = path.with_extension(DISCARDED_EXTENSION);
     let deleted = std::fs::rename(path, &aside).and_then(|()| {
         match OpenOptions::new().write(true).truncate(true).open(aside.join("db")) {

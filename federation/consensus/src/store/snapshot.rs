@@ -66,7 +66,7 @@ impl SnapshotFileHeader {
 /// A snapshot file found by its name and not yet verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotFileName {
-    /// The position in the file name.
+    /// The log index and raft term parsed from the snapshot's file name.
     pub position: LogPosition,
     /// The path of the snapshot file.
     pub path: PathBuf,

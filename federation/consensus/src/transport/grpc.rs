@@ -135,7 +135,7 @@ async fn send_loop(
         }
         link.unreachable(to);
         sleep(RECONNECT_DELAY).await;
-        // Drop messages queued during the delay. Raft resends what still matters.
+        // Drop messages queued during the reconnect delay. Raft resends those that it still needs.
         while messages.try_recv().is_ok() {}
     }
 }

@@ -72,8 +72,8 @@ async fn history_names_authors_and_most_complete_server_answers() {
     })
     .await;
     assert_eq!(passed_on, told);
-    // The response merges both servers' observations: only the first server saw its own start and election, and only the
-    // second saw its own start.
+    // The response merges the server events that both servers observed: only the first server saw its own start and
+    // election, and only the second saw its own start.
     for server in [1, later] {
         eventually("every server tells what all of them saw", || async {
             let all: History = get(&bench, server, "/api/v1/history?since=1h").await;

@@ -160,7 +160,7 @@ async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again
     let resume = watching.token.clone();
 
     let server = lose_and_restore(&mut bench, backup).await;
-    // The new cluster gets an id that the checkpoint does not have.
+    // A cluster that joins after the restore gets an id that the membership checkpoint does not list.
     bench.member(server, "late").await;
     let facts = || {
         let state = bench.replica(server).state().1.state.clone();

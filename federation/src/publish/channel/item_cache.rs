@@ -21,7 +21,7 @@ pub struct EncodedViewItem {
     pub(super) digest: ViewItemDigest,
 }
 
-/// Maximum number of distinct values per key that one batch caches.
+/// Maximum number of distinct values of one view item whose encodings are cached during one view update.
 const MAX_CACHED_VALUES_PER_KEY: usize = 8;
 
 /// Caches encodings within one update. Most importers of a service get the same item, which is then encoded once.
@@ -32,7 +32,7 @@ pub struct EncodingBatch<'a> {
 }
 
 impl<'a> EncodingBatch<'a> {
-    /// Starts an empty batch.
+    /// Creates an empty encoding cache for one view update.
     pub fn new(encodings: &'a mut EncodingInterner) -> Self {
         EncodingBatch { encodings, made: BTreeMap::new() }
     }
@@ -57,7 +57,7 @@ impl<'a> EncodingBatch<'a> {
     }
 }
 
-/// The encodings in use, by digest.
+/// The encoded view items in use, keyed by digest, so that views share one copy of each.
 #[derive(Debug)]
 pub struct EncodingInterner {
     known: HashMap<ViewItemDigest, Weak<EncodedViewItem>>,

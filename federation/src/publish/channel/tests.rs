@@ -11,7 +11,7 @@ fn key(n: u32) -> ViewKey {
     ViewKey::Peer(name(n))
 }
 
-/// An item whose id encodes its value.
+/// A test view item: a peer cluster whose cluster id is `value`.
 fn item(n: u32, value: u64) -> ViewItem {
     ViewItem::Peer(Arc::new(Peer {
         id: ClusterId(value),

@@ -114,7 +114,7 @@ async fn every_leader_outcome_maps_to_its_result() {
     let first = write(&forwarder, "x");
     let (mut batches, answers) = streams.recv().await.unwrap();
     let number = take(&mut batches, 1).await[0].number;
-    // No writer waits for the first outcome, so it is ignored.
+    // The first outcome has a command number that no writer waits for, so the forwarder ignores it.
     let outcomes = vec![committed(number + 1_000, 1), committed(number, 5)];
     answers.send(Ok(pb::ForwardedBatch { outcomes })).await.unwrap();
     assert_eq!(first.await.unwrap().unwrap().index, 5);

@@ -40,28 +40,30 @@ pub struct AgreedClock {
 }
 
 impl AgreedClock {
-    /// Returns the agreed time, or this server's own time before the first clock comparison.
+    /// Returns the time that the servers agree on (the median of their clocks), or this server's own time before the clocks
+    /// were first compared.
     #[must_use]
     pub fn now(&self) -> Millis {
         self.agreed_now().unwrap_or_else(clock::now)
     }
 
-    /// Returns the agreed time, or `None` before the first clock comparison.
+    /// Returns the time that the servers agree on (the median of their clocks), or `None` before the clocks were first
+    /// compared.
     pub(crate) fn agreed_now(&self) -> Option<Millis> {
         self.agreed.borrow().map(extrapolate_to_now)
     }
 
-    /// Stores the time that a clock comparison produced.
+    /// Stores the time that the servers agree on, the median of their clocks.
     pub(crate) fn set_agreed_time(&self, time: Millis) {
         self.agreed.send_replace(Some((Instant::now(), time)));
     }
 
-    /// Whether the clocks have been compared since this server started.
+    /// Whether the servers' clocks have been compared, and a time agreed, since this server started.
     pub(crate) fn is_agreed(&self) -> bool {
         self.agreed.borrow().is_some()
     }
 
-    /// Waits for the first clock comparison, with a timeout. If there is none by then, there is no leader either.
+    /// Waits, with a timeout, until the servers' clocks are first compared. A timeout means that there is no leader either.
     pub(crate) async fn agreed(&self) {
         if !self.is_agreed() {
             let _ = timeout(FIRST_SYNC_TIMEOUT, self.agreed.subscribe().wait_for(Option::is_some)).await;

@@ -1,5 +1,5 @@
-//! The observed part of an explanation: the view that the importer actually holds, and the failures that proxies saw. Both
-//! come from agents, which may be silent or wrong.
+//! The part of an `/explain` response that comes from agents' reports: the view that the importing cluster actually holds,
+//! and the failures that proxies saw. Agents may be silent or wrong.
 
 use sealane_api::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
 use sealane_core::diagnostics::problem::{
@@ -14,8 +14,8 @@ use sealane_core::time::{Millis, Revision};
 use sealane_trust::clock::humanize_seconds;
 use std::collections::BTreeMap;
 
-/// Describes a cluster's view from its agent's last applied revision. The service's exports last changed at `changed`, and
-/// the cluster's view has not changed since `settled`.
+/// Describes whether an importing cluster's view is up to date, judged by the revision that its agent last applied. The
+/// service's exports last changed at revision `changed`, and the cluster's view has not changed since revision `settled`.
 pub(super) fn held_view(
     importer: &Cluster,
     applied: Option<Revision>,
@@ -37,7 +37,8 @@ pub(super) fn held_view(
     };
     let holds = format!("cluster {name} holds revision {held}");
     let (current, message) = match silent {
-        // The view may still be current: an agent gets changes to its view at once, but other revisions only occasionally.
+        // The agent's view may be current although its revision is older: an agent gets changes to its view at once, but
+        // revisions that do not change its view only occasionally.
         None if held < changed => {
             (None, format!("{holds}, and has not yet confirmed all changes up to revision {changed}"))
         }
@@ -78,8 +79,8 @@ pub(super) fn pod_cidr_causes<'a>(
     exporters.filter_map(cause).collect()
 }
 
-/// The pod problems that explain these failed calls, if the failures are ongoing. At least one failure must name the other
-/// cluster, because a gateway's report may cover other importers' calls.
+/// The problems with pods that explain a service's failed calls, if the failures are ongoing. At least one failure must name
+/// the cluster at the other end of the call, because a gateway's report may cover other importers' calls.
 pub(super) fn pod_failure_causes(
     key: &ServiceKey,
     problems: &[Problem],
@@ -158,7 +159,7 @@ pub(super) fn failures(
             summary.failures.iter().filter(is_meant).map(|failure| to_seen_failure(cluster, failure, *age)),
         );
     }
-    // Sort the callers' reports first, then the most recent.
+    // Sort failures reported by the calling side first, and the most recent first within each side.
     all.sort_by_key(|failure| (failure.side == CallSide::Called, failure.last_ms));
     all
 }

@@ -19,7 +19,7 @@ const SEALANE_ANNOTATION_PREFIX: &str = "sealane.dev/";
 /// The annotation that names the clusters that may import.
 const IMPORTERS_ANNOTATION: &str = "sealane.dev/importers";
 
-/// The Services and ServiceExports assumed for one cluster.
+/// The Services and ServiceExports that a what-if simulation assumes for one cluster.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct WhatIfObjects {
     services: BTreeMap<ServiceKey, ServiceFacts>,
@@ -94,7 +94,8 @@ impl WhatIfObjects {
         self.services.is_empty() && self.exports.is_empty()
     }
 
-    /// Adds an object, or the items of a `List`. Other kinds are ignored, because they do not affect other clusters.
+    /// Adds a Service, a ServiceExport, or the items of a `List`. Other kinds are ignored, because they do not affect other
+    /// clusters.
     pub(super) fn add(&mut self, mut object: Value) -> Result<(), String> {
         let kind = object.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
         match kind.as_str() {
@@ -124,8 +125,8 @@ impl WhatIfObjects {
         }
     }
 
-    /// The assumptions that these objects make about a cluster's exports. Anything that the objects omit keeps its current
-    /// value.
+    /// Converts these Services and ServiceExports to what-if assumptions about a cluster's exports. Anything that the
+    /// objects omit keeps its current value.
     pub(super) fn facts(
         &self,
         state: &State,
@@ -148,7 +149,7 @@ impl WhatIfObjects {
         Ok(facts)
     }
 
-    /// The assumed export of a service; `None` if the service is not exported.
+    /// The export of a service as the what-if simulation assumes it; `None` if the service is not exported.
     fn export(&self, service: &ServiceKey, existing: Option<&Export>) -> Result<Option<Export>, String> {
         let declared = self.exports.get(service);
         if declared.is_none() && existing.is_none() {

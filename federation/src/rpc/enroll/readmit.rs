@@ -53,7 +53,8 @@ impl EnrollService {
         }
     }
 
-    /// Verifies the signature, and returns the cluster and the previous key that made it.
+    /// Verifies the signature of a readmission request. Returns the cluster and the agent's previous key, which made the
+    /// signature.
     fn verify_previous_key(&self, signed: &SignedStatement) -> Result<(ClusterName, PreviousKey), Status> {
         let refuse = |why: &str| {
             Status::permission_denied(format!("the agent's stored identity is not valid proof: {why}"))

@@ -33,8 +33,8 @@ struct TrackedProblem {
     is_gone: bool,
     /// The start time reported to clients.
     reported_since: Millis,
-    /// When the preceding problem was last seen, which is the earliest start time accepted for this one. Calling proxies
-    /// cannot distinguish the two problems, and report the earlier one's start.
+    /// When the problem that preceded this one was last seen. No earlier start time is accepted for this one, because
+    /// calling proxies cannot distinguish the two problems and report the earlier one's start.
     not_before: Millis,
 }
 
@@ -117,8 +117,8 @@ impl ProblemStartTracker {
         }
     }
 
-    /// When each resolved service problem was last seen. `calls-fail` is excluded: it disappears when its cause is found,
-    /// not only when the calls recover.
+    /// When each resolved service problem was last seen. `calls-fail` (failed calls without a known cause) is excluded: it
+    /// disappears when the cause is found, not only when the calls recover.
     fn resolved(&self, at: Instant, now: Millis) -> ResolvedServiceProblems {
         let mut over = ResolvedServiceProblems::new();
         for ((code, subject), tracked) in &self.0 {

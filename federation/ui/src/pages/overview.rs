@@ -127,7 +127,7 @@ impl<'a> ClusterRow<'a> {
     }
 }
 
-/// Returns the label of a cluster's standing.
+/// Returns the label of a cluster's status (standing): joining, live, suspect or withdrawn.
 pub(crate) const fn standing_label(standing: Standing) -> &'static str {
     match standing {
         Standing::Joining => "joining",
@@ -137,7 +137,7 @@ pub(crate) const fn standing_label(standing: Standing) -> &'static str {
     }
 }
 
-/// Returns the health level, and so the colour, of a cluster's standing.
+/// Returns the health level, and so the colour, of a cluster's status (joining, live, suspect or withdrawn).
 pub(crate) const fn standing_health(standing: Standing) -> HealthLevel {
     match standing {
         Standing::Joining => HealthLevel::Notice,

@@ -19,7 +19,7 @@ const MAX_EXPORTERS_SHOWN: usize = 5;
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct ServicesPageParams {
     q: Option<String>,
-    /// `trouble` shows only unhealthy services.
+    /// The value `trouble` limits the list to unhealthy services.
     show: Option<String>,
     page: Option<String>,
 }

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use sealane_api::{CallersMoved, WhatIf};
 use serde::Deserialize;
 
-/// The maximum number of changes on the page, losses first.
+/// The maximum number of routing changes on the what-if page. Callers that would lose a service come first.
 const MAX_CHANGES_SHOWN: usize = 1_000;
 
 /// The query parameters of the what-if page.

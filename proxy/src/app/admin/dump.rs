@@ -27,7 +27,7 @@ pub(crate) struct ConfigDump {
     sessions: SessionsDump,
     pipes_in_use: usize,
     pipes_opened: usize,
-    /// How many times one direction of a connection has switched to bulk transfer.
+    /// How many times a direction of any forwarded connection has switched to bulk transfer, which reads in larger chunks.
     streams: usize,
 }
 
@@ -61,7 +61,8 @@ struct OutboundDump {
 #[derive(Debug, Serialize)]
 struct OutboundPortDump {
     port: u16,
-    /// Ordered by tier. All connections go to the first tier with a candidate that is not ejected.
+    /// The upstream candidates, ordered by failover tier. All connections go to the first tier with a candidate that is not
+    /// ejected.
     candidates: Vec<CandidateDump>,
 }
 

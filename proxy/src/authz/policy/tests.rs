@@ -62,13 +62,13 @@ fn each_list_of_a_rule_needs_one_match() {
         AccessRule { clusters: texts(&["west"]), ..all.clone() },
         AccessRule { namespaces: texts(&["pay"]), ..all.clone() },
         AccessRule { ports: vec![80], ..all.clone() },
-        // An invalid name matches no caller.
+        // An invalid cluster or namespace name in a rule matches no caller.
         AccessRule { clusters: texts(&[""]), ..AccessRule::default() },
         AccessRule { namespaces: texts(&["*"]), ..AccessRule::default() },
     ] {
         assert!(!names(&rule, &web()), "{rule:?}");
     }
-    // A gateway-attested identity differs from the workload's own, but has the same namespace.
+    // The identity with which a gateway calls for a workload differs from the workload's own, but has the same namespace.
     let by_gateway = subject("sealane/gateway/ns/shop/sa/web");
     assert!(!names(&all, &by_gateway));
     assert!(names(&AccessRule { identities: texts(&[attested]), ..all }, &by_gateway));

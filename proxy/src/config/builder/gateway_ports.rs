@@ -19,7 +19,7 @@ pub(super) struct GatewayPortTable {
 }
 
 impl GatewayPortTable {
-    /// The ports that have exactly one target.
+    /// The gateway ports that exactly one import claims, each with its target.
     pub(super) fn open(&self) -> OrdMap<u16, Arc<GatewayPortTarget>> {
         self.open.clone()
     }

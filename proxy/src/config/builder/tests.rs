@@ -207,8 +207,8 @@ fn every_ready_endpoint_has_the_same_share() {
     let clusters = ["east", "west", "edge"].map(TestCluster::new);
     let [east, west, edge] = &clusters;
     let at = |port| SocketAddr::new(LOCALHOST, port);
-    // East has one endpoint with a sidecar. West has one without, behind three terminating gateways. Edge has five behind
-    // one gateway.
+    // Cluster east has one endpoint with a sidecar. Cluster west has one without, behind three gateways that terminate TLS
+    // for it. Cluster edge has five endpoints behind one gateway.
     let mut bare = direct("west", Tier::Remote, ENDPOINT, at(1), None);
     if let CandidateRoute::Direct { inbound_port, locality, .. } = &mut bare.path {
         (*inbound_port, *locality) = (None, zone("near"));
@@ -259,7 +259,7 @@ fn every_ready_endpoint_has_the_same_share() {
 fn every_gateway_is_a_choice_and_more_gateways_attract_no_more_traffic() {
     let [east, west, edge] = ["east", "west", "edge"].map(TestCluster::new);
     let at = |port| SocketAddr::new(LOCALHOST, port);
-    // West has one endpoint without a sidecar, and six gateways. Edge has one endpoint behind two gateways.
+    // Cluster west has one endpoint without a sidecar, and six gateways. Cluster edge has one endpoint behind two gateways.
     let mut bare = direct("west", Tier::Remote, ENDPOINT, at(1), None);
     if let CandidateRoute::Direct { inbound_port, .. } = &mut bare.path {
         *inbound_port = None;
@@ -303,8 +303,8 @@ fn gateway_identity_is_accepted_only_for_its_terminated_share() {
         let accepted = |choice: &UpstreamChoice| choice.dial.as_ref().unwrap().accepted.len();
         choices.iter().map(|c| (c.via.kind(), c.share, accepted(c))).collect::<Vec<_>>()
     };
-    // No counts: the federation server does not report how many endpoints the gateway terminates TLS for, or the gateway
-    // does so for all of them.
+    // `None` means that the federation server does not report how many endpoints the gateway terminates TLS for, or that the
+    // gateway does so for all of them.
     assert_eq!(choices(None), [("gateway", 2 * ENDPOINT_SHARE, 2)]);
     assert_eq!(choices(Some((3, 0))), [("gateway", 2 * ENDPOINT_SHARE, 1)]);
     let apart = [("gateway", 2 * ENDPOINT_SHARE * 3 / 4, 1), ("gateway-itself", 2 * ENDPOINT_SHARE / 4, 2)];

@@ -38,7 +38,7 @@ pub(crate) enum CloseKind {
     Aborted,
 }
 
-/// Decides when the final flush is over.
+/// Decides when the final flush is over: the delivery of a dead side's remaining data to the side that is still alive.
 #[derive(Debug)]
 pub(crate) struct FinalFlush {
     close: CloseKind,
@@ -60,19 +60,20 @@ impl FinalFlush {
         }
     }
 
-    /// How the dead side ended, as far as is known now.
+    /// Whether the dead side of the connection closed gracefully or lost data, as far as is known now.
     pub(crate) fn close(&self) -> CloseKind {
         self.close
     }
 
-    /// Records that data was lost. The timeout applies from now on.
+    /// Records that data was lost. From now on, the flush times out if it makes no progress.
     pub(crate) fn abort(&mut self) {
         if std::mem::replace(&mut self.close, CloseKind::Aborted) == CloseKind::Graceful {
             self.progress_at = Instant::now();
         }
     }
 
-    /// Ready when the live side may be closed. `written` is ready once all data is in its socket; `moved` counts the bytes so far.
+    /// Ready when the final flush is over and the connection's surviving side may be closed. `written` is ready once all
+    /// data is in that side's socket; `moved` counts the bytes relayed so far.
     pub(crate) fn poll_done(
         &mut self,
         written: Poll<()>,
@@ -93,7 +94,7 @@ impl FinalFlush {
         ready!(self.timer.as_mut().poll(cx));
         self.interval = (2 * self.interval).min(MAX_POLL_INTERVAL);
         self.timer.as_mut().reset(now + self.interval);
-        // The next poll registers the timer.
+        // Wake this task at once, because the timer is registered only by the next poll.
         cx.waker().wake_by_ref();
         Poll::Pending
     }

@@ -37,7 +37,8 @@ struct IdleState {
 }
 
 impl IdleState {
-    /// Called twice per [`PING_INTERVAL`], so that the connection is never idle for longer.
+    /// Decides the next keepalive action. Called twice per [`PING_INTERVAL`], so that the connection is never idle for
+    /// longer.
     fn check(&mut self, moved: (u64, u64), queue: SendQueue) -> KeepaliveAction {
         if moved != self.moved {
             let pings = if moved.0 == self.moved.0 { self.pings } else { 0 };

@@ -12,11 +12,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::net::TcpStream;
 
-/// The maximum number of reads whose data is discarded during the final flush before the opposite direction is polled.
+/// While a dead side's remaining data is flushed, the live side's data is read and discarded. This is the maximum number of
+/// such reads before the flush is polled again.
 const DISCARDS_PER_POLL: usize = 16;
 
-/// The application's socket is dead. Forwards the data that it had sent, which often explains the failure: a response to a
-/// request that it did not read.
+/// Handles a dead application socket: forwards to the peer the data that the application had sent. That data often explains
+/// the failure, such as a response to a request that the application did not finish reading.
 ///
 /// # Errors
 /// Returns `broken`, unless the application closed gracefully and missed no data.
@@ -94,7 +95,8 @@ pub(super) async fn flush_to_application(
             }
             forwarded => forwarded.map(drop),
         };
-        // Until the application has received a response, its data may still be replayed to another peer.
+        // Discard the application's data only after it has received a response. Until then, its data may still be replayed
+        // to another peer.
         if is_discarding && traffic.totals().1 > 0 {
             let discarded = poll_discard(&mut flush, cx, |cx| {
                 poll_read_pooled(plain, MAX_PLAINTEXT_CHUNK, cx)
@@ -113,7 +115,8 @@ pub(super) async fn flush_to_application(
     Ok(())
 }
 
-/// Discards what the live side sends. `read` returns the bytes that it consumed. Ready at EOF.
+/// Discards what the connection's surviving side sends after the other side died. `read` returns the number of bytes that it
+/// consumed. Ready at EOF.
 fn poll_discard(
     flush: &mut FinalFlush,
     cx: &mut Context<'_>,

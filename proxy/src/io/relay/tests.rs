@@ -82,7 +82,7 @@ async fn relayed(script: Vec<io::Result<Vec<u8>>>) -> (Vec<u8>, Result<(), (Rela
     (got, result)
 }
 
-/// Records whose bytes encode their position.
+/// Builds test TLS records of these lengths. Their bytes depend on their position in the stream.
 fn records(lengths: &[usize]) -> Vec<io::Result<Vec<u8>>> {
     let record = |(at, length): (usize, &usize)| (0..*length).map(|i| (at * 31 + i) as u8).collect();
     lengths.iter().enumerate().map(record).map(Ok).collect()

@@ -24,7 +24,7 @@ pub(super) enum CopyError {
 /// A future that copies one direction until its source reaches EOF. It does not shut down the sink.
 pub(super) type CopyFuture<'a> = Pin<&'a mut (dyn Future<Output = Result<(), CopyError>> + Send)>;
 
-/// A socket, and the direction that reads from it.
+/// A socket, and the copy that forwards the data read from it.
 pub(super) struct SpliceHalf<'a> {
     socket: &'a TcpStream,
     /// The copy from this socket; `None` once it has ended.
@@ -37,7 +37,7 @@ impl<'a> SpliceHalf<'a> {
         SpliceHalf { socket, copy: Some(copy), has_fin: false }
     }
 
-    /// Ready once, when the direction ends.
+    /// Polls this direction's copy. Ready only once, when the copy ends.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), CopyError>> {
         let Some(copy) = &mut self.copy else { return Poll::Pending };
         let ended = ready!(copy.as_mut().poll(cx));
@@ -122,7 +122,8 @@ async fn flush(
         }
         let written = if dead.copy.is_none() { Poll::Ready(()) } else { Poll::Pending };
         let done = flush.poll_done(written, traffic.totals(), Some(live.socket.as_fd()), cx);
-        // Poll the discarding last, since it may use up the task's Tokio cooperative scheduling budget.
+        // Poll the future that discards incoming data last, since it may use up the task's Tokio cooperative scheduling
+        // budget.
         is_discarding = is_discarding && discarding.as_mut().poll(cx).is_pending();
         done
     })

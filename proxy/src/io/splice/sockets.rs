@@ -15,7 +15,7 @@ use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 
 /// How often a blocked write is retried when the process has no free file descriptor to register the socket with epoll.
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The events of a source: data, and the urgent data mark, at which every read ends.
+/// The readiness events to wait for on a source socket: data, and the TCP urgent data mark, at which every read stops.
 const READ_INTEREST: Interest = Interest::READABLE.add(Interest::PRIORITY);
 
 /// A socket to read from.

@@ -37,7 +37,7 @@ async fn only_large_chunks_take_a_pipe() {
         assert_eq!(pipes.opened(), 0, "200 KiB of messages each way");
         stream(&mut client, &mut server, 8 << 20).await;
         assert!(pipes.opened() > 0, "8 MiB in a stream");
-        // The same direction, in small messages again.
+        // After the bulk transfer, send small messages in the same direction again.
         for _ in 0..20 {
             client.write_all(&message).await.unwrap();
             server.read_exact(&mut message).await.unwrap();
@@ -59,7 +59,7 @@ async fn copies_while_kernel_grants_only_tiny_pipes() {
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
     let connections = ConnectionLog::new(Arc::new(ProxyMetrics::new()));
     let connection = connections.begin(TrafficDirection::Gateway, None, client.peer_addr().unwrap());
-    // The pipe size that the kernel grants beyond a user's limit.
+    // Use 8 KiB pipes, the size that the kernel grants once a user exceeds the pipe memory limit.
     let pipes = PipePool::of_size(2, 8 * 1024);
     let passing = splice_bidirectional(&near, &far, connection.traffic(), &pipes, || ());
     let start = std::time::Instant::now();
@@ -100,7 +100,8 @@ async fn small_data_after_bulk_transfer_arrives_at_once() {
     let talking = async {
         for _ in 0..5 {
             stream(&mut client, &mut server, 24 << 20).await;
-            // Below the low-water mark, with no further data.
+            // Single bytes stay below the socket's raised low-water mark and no more data follows, but they must still
+            // arrive.
             for byte in 0..3 {
                 client.write_all(&[byte]).await.unwrap();
                 let mut got = [9];
@@ -148,7 +149,7 @@ async fn aborted_bulk_transfer_ends_at_once() {
     assert_eq!(pipes.in_use(), 0);
 }
 
-/// Requests and responses that are too large to be copied, and too small for bulk mode.
+/// Exchanges requests and responses that are large enough to be spliced, but too small to count as a bulk transfer.
 async fn exchange_medium_messages() {
     let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
     let (near, far) = (near.into_std().unwrap(), far.into_std().unwrap());
@@ -207,7 +208,8 @@ async fn exchange_urgent_data() {
     tokio::join!(passing, talking).0.unwrap();
 }
 
-/// Runs in a separate thread with an outside timeout, since a spinning direction would block the timers of its own runtime.
+/// Runs a test exchange on its own thread with a timeout outside it, since a copy loop that spins would block the timers of
+/// its own runtime.
 fn assert_terminates<F: Future<Output = ()>>(conversation: impl FnOnce() -> F + Send + 'static) {
     let (done, finished) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

@@ -252,7 +252,7 @@ impl GrpcProbe {
 /// Frames a gRPC message: uncompressed, with a length prefix.
 fn framed(message: &HealthCheckRequest) -> Bytes {
     let message = message.encode_to_vec();
-    // The message comes from the command line, so its length fits.
+    // The gRPC request is built from a command-line argument, so its length fits in 32 bits.
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
     [&[0u8][..], &length, &message].concat().into()
 }

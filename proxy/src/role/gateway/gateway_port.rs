@@ -162,8 +162,8 @@ async fn identify_source(
     // never known pods.
     let Ok(permit) = port_server.limiter.acquire(source) else { return origin };
     if !matches!(origin, Err(UnknownSource::NoPod)) {
-        // Wait only to see whether this is an agent's port check. The source stays rejected, whatever the agent reports
-        // during the wait.
+        // Wait only to see whether the connection is reset, which marks an agent's check that the port is open. The source
+        // stays rejected, whatever the agent reports during the wait.
         let _ = timeout(PORT_CHECK_TIMEOUT, permit.evicted()).await;
         return origin;
     }

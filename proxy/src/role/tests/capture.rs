@@ -56,7 +56,7 @@ async fn inside_the_namespace() {
     let mut chain = ProxyChain::to(greeting_app("west").await).await;
     let capture: SocketAddr = CAPTURE.parse().unwrap();
     let client = &mut chain.client;
-    // The chain's own context sets no mark; captured connections need one that does.
+    // The test chain's calling proxy does not mark its sockets. Captured connections need a proxy that does, so create one.
     let mut marking = TestProxy::with(client.context.identity.clone(), &chain.east, vec![capture]);
     let accepted = [chain.west.id("ns/shop/sa/cart")];
     let via = by_gateway("west", Tier::Remote, chain.gateway_address, &accepted);

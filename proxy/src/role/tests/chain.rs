@@ -229,7 +229,8 @@ async fn dead_application_fails_over_without_data_loss_and_recovers() {
     tokio::time::timeout(Duration::from_secs(10), back).await.expect("the local one is tried again");
 }
 
-/// A chain whose gateway has two endpoints: a healthy one, and one with this application and the returned proxy.
+/// Builds a test proxy chain whose gateway has two endpoints: a healthy one, and one that runs `application` behind the
+/// returned sidecar.
 async fn chain_with_second_endpoint(application: SocketAddr) -> (ProxyChain, TestProxy) {
     let app = greeting_app("alive").await;
     let mut chain = ProxyChain::to(app).await;
@@ -352,7 +353,8 @@ async fn gateway_does_not_terminate_for_caller_that_accepts_only_proxies() {
     let turned = &chain.gateway.connections("gateway", 1).await[0];
     let why = "no ready endpoint of shop/cart has a proxy of its own, and the caller requires one";
     assert_eq!(turned["reason"], why);
-    // After the last proxy has gone, callers configured with both kinds of endpoint are still served.
+    // When no endpoint has a proxy any more, a caller whose configuration still lists endpoints with and without a proxy is
+    // still served.
     let both = to_both(&chain);
     chain.client.apply(vec![both]);
     for _ in 0..10 {

@@ -47,7 +47,8 @@ impl Freezer {
         }
     }
 
-    /// Freezes the relay, and waits until sessions through it stop sending early data.
+    /// Freezes the relay, and waits until sessions through it have been silent so long that their streams no longer send
+    /// data before the peer accepts them.
     async fn freeze(&self) {
         self.is_frozen.send_replace(true);
         sleep(SILENCE_TIMEOUT).await;
@@ -118,7 +119,8 @@ fn via_gateway(chain: &ProxyChain, tier: Tier, gateway: SocketAddr, endpoints: u
     via
 }
 
-/// A chain to pods `a`, `b`, ... with these applications, and a freezer in front of each sidecar.
+/// Builds a test proxy chain to pods `a`, `b`, ... that run these applications. In front of each sidecar is a `Freezer`, a
+/// relay that can stop responding.
 async fn pods(apps: &[SocketAddr], multiplex_mode: MultiplexMode) -> (ProxyChain, Vec<Freezer>) {
     let mut chain = ProxyChain::to(closed_address().await).await;
     let (mut targets, mut freezers) = (Vec::new(), Vec::new());
@@ -276,7 +278,7 @@ async fn every_address_of_a_name_is_tried_and_a_frozen_one_last() {
     let (working, port) = (chain.gateway_address, chain.gateway_address.port());
     let frozen = Freezer::on(TcpListener::bind(loopback(2, port)).await.unwrap(), working);
     frozen.is_frozen.send_replace(true);
-    // One frozen address, five that refuse connections, and one that works.
+    // The gateway's DNS name resolves to one unresponsive address, five that refuse connections, and one that works.
     let addresses: Vec<_> = (2..8).map(|last| loopback(last, port)).chain([working]).collect();
     let gateway = NamedGateway::new(&chain, port, vec![addresses.clone()]);
     assert_eq!(gateway.dial().await, Some(working));

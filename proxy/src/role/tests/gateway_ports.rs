@@ -125,7 +125,7 @@ async fn unknown_source_is_rejected_and_agent_port_check_is_ignored() {
     assert_eq!(read_response(at).await.as_deref(), Ok(""));
     let nobodys = OriginsUpdate { watched: true, upserts: Vec::new(), deletes: vec![LOCALHOST] };
     gateway.context.current.origins.apply(nobodys, false);
-    // A new agent, whose address the gateway does not know yet.
+    // Connect and reset at once, like the port check of a new agent whose address the gateway does not know yet.
     crate::io::linger::reset_on_drop(&tokio::net::TcpStream::connect(at).await.unwrap());
     assert_eq!(read_response(at).await, Err(std::io::ErrorKind::ConnectionReset));
     let metrics = gateway.context.metrics.text();

@@ -273,7 +273,7 @@ async fn unauthenticated_client_hellos_do_not_fill_gateway() {
 async fn stalled_partial_record_holds_no_gateway_slot() {
     let chain = ProxyChain::to(greeting_app("secret").await).await;
     let hello = crate::tls::client_hello::tests::real("p80.cart.shop.svc.clusterset.local");
-    // Half of a plausible response to the server, and a complete but invalid one.
+    // After the ClientHello, one client sends only part of a plausible TLS record, and another a complete but invalid one.
     let half = [&[23u8, 3, 3, 0x10, 0][..], &[7; 200]].concat();
     let wrong = [&[23u8, 3, 3, 0, 200][..], &[7; 200]].concat();
     let mut silent = Vec::new();

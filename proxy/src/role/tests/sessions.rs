@@ -328,7 +328,8 @@ async fn a_caller_opens_another_session_where_the_called_proxy_takes_fewer_strea
     for sessions in [1, 1, 2, 2, 3] {
         let mut client = TcpStream::connect(chain.entry).await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), b'!');
-        // A stream without capacity would have timed out, and its session would have left the pool.
+        // The caller must have opened another session. A stream beyond the called proxy's stream limit would have timed out,
+        // and its session would have left the pool.
         assert_eq!(pooled_sessions(&chain).len(), sessions);
         open.push(client);
     }
@@ -448,7 +449,7 @@ async fn stream_refused_by_one_session_skips_the_other_pooled_ones() {
         assert_round_trip(chain.entry).await;
     }
     assert_eq!(outbound_session_counts(&chain.client).0, 3);
-    // Now each session would refuse the stream.
+    // Disable sessions for the service, so that every pooled session would refuse a new stream.
     chain.server.apply(vec![inbound(vec![target(ENDPOINT, None, app)], &["east"])]);
     assert_round_trip(chain.entry).await;
     eventually("one has ended", || outbound_session_counts(&chain.client).0 == 2).await;
@@ -465,7 +466,8 @@ async fn sessions_through_gateways_without_drain_time_are_not_pooled() {
     let all_end = eventually("all end", || outbound_session_counts(&chain.client).0 == 0);
     timeout(SESSION_IDLE_TIMEOUT, all_end).await.expect("none waits for others");
     chain.server.set_gateway_drain(Some(300));
-    // The first connection learns the drain time, and the others share the next session.
+    // The first connection learns the gateways' drain time. Only the next session is pooled, and the other connections share
+    // it.
     for _ in 0..4 {
         assert_round_trip(chain.entry).await;
     }
@@ -474,7 +476,8 @@ async fn sessions_through_gateways_without_drain_time_are_not_pooled() {
     assert!(metrics.contains("sessions_total{direction=\"outbound\"} 5\n"), "{metrics}");
 }
 
-/// A gateway that supports neither slots nor sessions, in front of another one.
+/// Starts a mock legacy gateway that supports neither endpoint slots in the SNI nor sessions, and forwards to the gateway at
+/// `to`.
 async fn legacy_gateway(to: SocketAddr) -> SocketAddr {
     let (listener, address) = listener().await;
     tokio::spawn(async move {
@@ -618,7 +621,7 @@ async fn data_buffered_while_dialling_application_is_counted_and_can_be_evicted(
     let (accepted, _first) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
     assert_eq!(accepted.await.unwrap().status(), StatusCode::OK);
     let (refused, mut second) = session.send_request(request(TUNNEL_PROTOCOL), false).unwrap();
-    // More frames than h2 may queue.
+    // Send more DATA frames than h2 may queue.
     for _ in 0..SENT / 2 {
         second.send_data(Bytes::from_static(b"ab"), false).unwrap();
     }

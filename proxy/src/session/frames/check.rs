@@ -2,8 +2,8 @@
 
 use super::FrameScanner;
 
-/// Panics if a turn does not end at a frame boundary, or has the wrong number of frames. The first two input bytes set the
-/// chunk size and the frames per turn.
+/// Scans the input in turns, each limited to a number of HTTP/2 frames. Panics if a turn does not end at a frame boundary,
+/// or has the wrong number of frames. The first two input bytes set the chunk size and the frames per turn.
 pub(crate) fn check(bytes: &[u8]) {
     let [piece, turn, bytes @ ..] = bytes else { return };
     let (piece, turn) = (usize::from(*piece) + 1, usize::from(*turn % 8) + 1);

@@ -20,7 +20,7 @@ fn heaviest_peer_is_evicted_first() {
 #[test]
 fn heavy_peer_gets_grace_period_while_total_is_within_budget() {
     let began = Instant::now();
-    // A hundred transfers that began together.
+    // One peer has a hundred streams that started together, each with half a MiB buffered.
     let slow = vec![("a", MIB / 2); 100];
     let heavy_peers = heavy(&slow, &HeavyPeers::new(), began);
     assert_eq!(heavy_peers, HeavyPeers::from([("a".into(), began)]));
@@ -36,7 +36,8 @@ fn heavy_peer_gets_grace_period_while_total_is_within_budget() {
 
 #[tokio::test]
 async fn fully_read_stream_continues_after_window_shrinks() {
-    // Below h2's threshold for a window update, and more than a small window.
+    // The number of bytes to read: below h2's threshold for sending a window update, but more than the reduced flow-control
+    // window.
     const READ: usize = 150_000;
     let (near, far) = tokio::io::duplex(64 * 1024);
     let (mut requests, connection) = h2::client::handshake(far).await.unwrap();

@@ -4,7 +4,7 @@
 //! trailer. The receiver reads the stream to its end first. So nothing is lost or duplicated, and no offset is needed. A
 //! closed direction stays closed.
 
-/// The path that one direction uses.
+/// The path that one direction of a connection uses: the session stream or the dedicated connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum DirectionPath {
     /// The session stream.
@@ -27,7 +27,8 @@ impl DirectionPath {
         moves
     }
 
-    /// Handles EOF on the current path. `is_continued` is set if the migration trailer came with it.
+    /// Handles EOF on the session stream or dedicated connection. `is_continued` is set if the stream ended with the
+    /// migration trailer; the direction then continues on the dedicated connection.
     pub(super) fn end(&mut self, is_continued: bool) {
         *self = if *self == DirectionPath::Stream && is_continued {
             DirectionPath::Dedicated
@@ -43,14 +44,15 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::VecDeque;
 
-    /// A unit of data on a path.
+    /// In the test model, one item sent on the session stream or the dedicated connection: a byte, or the end of the data.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     enum ModelFrame {
         Byte(u8),
         End { is_continued: bool },
     }
 
-    /// One end of a connection, with the data that it has sent on its two paths.
+    /// In the test model, one end of a connection, with the data that it has sent on the session stream and on the dedicated
+    /// connection.
     #[derive(Debug, Default)]
     struct ModelEnd {
         write_path: DirectionPath,
@@ -120,7 +122,7 @@ mod tests {
                 };
                 match step {
                     0 if number % 4 == 0 => one.end(),
-                    // The caller confirms, and the called side receives that later.
+                    // The caller switches to the dedicated connection first. The called side can switch only after that.
                     1 if is_caller || other.has_dedicated => one.get_dedicated(),
                     2..=4 => { one.receive(other); }
                     _ => one.send(number as u8),

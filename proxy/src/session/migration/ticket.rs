@@ -4,9 +4,9 @@ use http::{HeaderMap, HeaderValue};
 use sealane_core::name::EndpointId;
 use std::fmt;
 
-/// The header with the ticket, in the response that accepts a stream.
+/// The header with the migration ticket, in the response that accepts a stream.
 const CONTINUE_HEADER: &str = "sealane-continue";
-/// The length of a token in hex digits.
+/// The length of a migration token in hex digits.
 const TOKEN_HEX_DIGITS: usize = 32;
 
 /// A stream's endpoint, and a secret token that only its caller knows.
@@ -25,7 +25,7 @@ impl fmt::Debug for MigrationTicket {
 }
 
 impl MigrationTicket {
-    /// Adds the ticket to response headers.
+    /// Adds the migration ticket to response headers.
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         let text = format!("{}.{:032x}", self.endpoint, self.token);
         // An endpoint's id has only letters and digits.

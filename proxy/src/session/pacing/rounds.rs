@@ -36,7 +36,8 @@ impl LinkEstimate {
         self.rtt >= SLOW_LINK_MIN_DELAY
     }
 
-    /// The estimate after an idle period.
+    /// The link estimate after an idle period. After a long one, the bytes allowed per pacing round return to their initial
+    /// value.
     pub(super) fn after_idle(self, idle: Duration) -> Self {
         if idle > IDLE_RESTART_RTTS * self.rtt {
             LinkEstimate { share: INITIAL_SHARE_BYTES, ..self }
@@ -50,8 +51,8 @@ impl LinkEstimate {
         self.share
     }
 
-    /// The estimate after a round whose ping took this long. Any time above the round trip is queueing delay behind the
-    /// streams' data.
+    /// The link estimate after a pacing round whose ping took this long. Any time above the round-trip time is queueing
+    /// delay behind the streams' data.
     pub(super) fn after_round(self, took: Duration) -> Self {
         let LinkEstimate { rtt, share, slow_start_threshold } = self;
         let (queue_delay, unit) = (took.saturating_sub(rtt), rtt.max(MIN_REFERENCE_DELAY));
@@ -64,7 +65,8 @@ impl LinkEstimate {
             };
         }
         if share == INITIAL_SHARE_BYTES {
-            // Even the minimum share is delayed: other traffic fills the link, or the route has become longer.
+            // The ping is delayed even at the minimum bytes per pacing round: other traffic fills the link, or the route has
+            // become longer. Raise the round-trip estimate.
             return LinkEstimate { rtt: rtt + queue_delay / 8, ..self };
         }
         if queue_delay < unit * 3 / 4 {

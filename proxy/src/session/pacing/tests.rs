@@ -51,7 +51,7 @@ fn link(trip: Duration) -> (DuplexStream, DuplexStream) {
     (near, far)
 }
 
-/// The called side of a stream, and the two halves of its caller.
+/// Both ends of a test stream: the called side's tunnel, and the caller's receive and send halves.
 type Stream = (Tunnel, RecvStream, SendStream<Bytes>);
 
 /// Opens a session with `count` streams. Returns them, and the task of the called side.
@@ -113,7 +113,7 @@ async fn a_download_delays_small_messages_by_little_more_than_a_round_trip() {
         receive_bytes(&mut hears_small, 1_000).await;
         longest = longest.max(began.elapsed() - ROUND_TRIP_DELAY / 2);
     }
-    // A whole window would take ten round trips.
+    // Without pacing, a small message would wait ten round trips behind a full flow-control window of the download.
     assert!(longest < ROUND_TRIP_DELAY * 3 / 2, "{longest:?}");
     let took = download.await.unwrap();
     assert!(took < 3 * 21 * ROUND_TRIP_DELAY, "the link alone needs 21 round trips, and this took {took:?}");

@@ -24,7 +24,7 @@ pub(crate) struct ConnectFailure {
     pub(crate) message: String,
 }
 
-/// The target that a proxy of the called cluster connects to.
+/// What a proxy of the called cluster connects to: the application or its sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TargetKind {
     /// The connection target is the application.

@@ -21,7 +21,7 @@ impl StatsReporter {
         StatsReporter { connections, identity, reported_expiry: None }
     }
 
-    /// Resets for a new stream to the agent, and discards the stats counted before it.
+    /// Resets the reporter for a new stream to the agent, and discards the stats counted before it.
     pub(crate) fn reset(&mut self) {
         drop(self.connections.take_stats());
         self.reported_expiry = None;

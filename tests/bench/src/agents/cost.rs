@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Counters and resource usage, summed over all servers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ServerCost {
-    /// Recomputed view items, one per cluster and service.
+    /// How many items of the clusters' views the servers recomputed. An item is one service as one cluster sees it.
     pub(crate) recomputed: u64,
     /// The number of view deltas sent to watchers.
     pub(crate) deltas: u64,

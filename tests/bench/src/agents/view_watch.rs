@@ -27,7 +27,7 @@ pub(crate) struct DeltaCounters {
     pub(crate) delta_bytes: AtomicU64,
 }
 
-/// A flap of the service reached an agent.
+/// Records that one endpoint change (a flap) of the measured service reached an agent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FlapArrival {
     /// The last byte of the address of the flapping service's only endpoint.
@@ -41,9 +41,9 @@ pub(crate) struct FlapArrival {
 pub(crate) struct ViewWatcher {
     /// The shared counters.
     pub(crate) received: Arc<DeltaCounters>,
-    /// The name of the service whose arrivals are reported.
+    /// The name of the measured service. The watcher reports each change of it that reaches the agent.
     pub(crate) service: &'static str,
-    /// The channel for arrivals.
+    /// Receives an event for each change of the measured service that reaches the agent.
     pub(crate) arrivals: mpsc::Sender<FlapArrival>,
 }
 
@@ -106,7 +106,7 @@ fn name(import: &Import) -> Option<&str> {
     import.service.as_ref().map(|s| s.name.as_str())
 }
 
-/// The last byte of the address of the first endpoint.
+/// The last byte of the address of the import's first endpoint, which tells the benchmark's changes apart.
 fn value(import: &Import) -> Option<u8> {
     match import.candidates.first()?.path.as_ref()? {
         candidate::Path::Direct(direct) => direct.address.last().copied(),
@@ -114,7 +114,8 @@ fn value(import: &Import) -> Option<u8> {
     }
 }
 
-/// Like the real agent, drops the acknowledgement if the queue is full: a later one supersedes it.
+/// Acknowledges an applied revision. Like the real agent, drops the acknowledgement if the queue is full: a later one
+/// supersedes it.
 fn acknowledge(
     requests: &mpsc::Sender<pb::WatchRequest>,
     revision: Option<sealane_proto::types::v1::Revision>,

@@ -18,7 +18,7 @@ use sealane_tests::clusters::layout::{Plan, Topology};
 use sealane_tests::clusters::{Environment, EnvironmentDir};
 use std::path::Path;
 
-/// The measured routes, in the same order as in the deployment.
+/// The measured routes from client pod to server pod, in the same order as `BenchDeployment::routes`.
 const ROUTES: [BenchRoute; 2] = [
     BenchRoute { name: "With sidecars: ", hops: &HOPS, passthrough_hop: Some(1) },
     BenchRoute {
@@ -60,7 +60,7 @@ async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchR
         for ((route, targets), found) in ROUTES.iter().zip(&stage.routes).zip(&mut found) {
             eprintln!("{}repetition {} of {}", route.name, number + 1, args.repetitions);
             let (args, targets) = (args.clone(), targets.clone());
-            // The loads run on their own threads and block.
+            // The load generators block while their own threads run, so keep them off the async runtime.
             let measured =
                 tokio::task::spawn_blocking(move || super::measure(&args, &targets, number.into()));
             found.push(measured.await??);

@@ -20,7 +20,7 @@ impl RepeatedMeasurement {
         Some(RepeatedMeasurement { overall: (lower + sorted[sorted.len() / 2]) / 2.0, each: sorted })
     }
 
-    /// Combines two figures, both overall and per repetition.
+    /// Combines two measurements with the function `of`: their overall values, and their values in each repetition.
     pub(crate) fn combine(
         &self,
         other: &RepeatedMeasurement,

@@ -12,7 +12,7 @@ pub(crate) const HOPS: [&str; 3] = ["out", "gateway", "in"];
 /// A route from client to backend, shared by all chains of a comparison.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BenchRoute {
-    /// The prefix of the route's ratios and tables. Empty if the report has only one route.
+    /// The prefix that names this route in the report's ratios and tables. Empty if the report has only one route.
     pub(crate) name: &'static str,
     /// The route's hops, in request order.
     pub(crate) hops: &'static [&'static str],

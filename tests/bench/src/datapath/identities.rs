@@ -9,7 +9,7 @@ use sealane_trust::key::PrivateKey;
 use std::path::Path;
 use std::time::Duration;
 
-/// The SNI name, of the same length as Sealane's.
+/// The SNI name that the compared proxies use. It is as long as Sealane's.
 pub(super) const SERVER_NAME: &str = "p80.echo.shop.west.sealane.internal";
 const TRUST_DOMAIN: &str = "west.bench.local";
 /// The lifetime of the benchmark's certificates: longer than any run.

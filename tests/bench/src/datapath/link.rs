@@ -88,7 +88,7 @@ const BACKGROUND_LOADS: [BackgroundLoad; 5] = [
     BackgroundLoad::Unread,
 ];
 
-/// One benchmark case. Its ordering sorts the result tables.
+/// One case of the link benchmark: packet loss, background load and session mode. Its ordering sorts the result tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LinkCase {
     /// Lost packets per 10,000.
@@ -143,7 +143,7 @@ async fn repeat(
             link.set_loss(loss);
             began = Instant::now();
             let (before, backend) = (chain.sessions().await?, Arc::clone(&backend));
-            // The turn blocks, so it gets its own thread.
+            // The measurement blocks, so it gets its own thread.
             let turn = tokio::task::spawn_blocking(move || exchange::turn(entry, &backend, beside, span));
             let mut stats = turn.await??;
             stats.sessions = chain.sessions().await? - before;

@@ -48,7 +48,7 @@ impl LoadResult {
         self.count as f64 / self.span.as_secs_f64()
     }
 
-    /// Merges the results of two turns.
+    /// Merges the results of two runs of a load.
     pub(crate) fn merge(mut self, other: LoadResult) -> LoadResult {
         self.latency.extend(other.latency);
         LoadResult {

@@ -32,7 +32,7 @@ pub(crate) trait PeerProduct {
     /// The name used in file names.
     fn name(&self) -> &'static str;
 
-    /// The number of the product's network in the lab's address block.
+    /// The number of the subnet that this product's proxies use, within the test lab's address block.
     fn network(&self) -> u8;
 
     /// The configuration files of the product's hops, in the order of [`HOPS`].

@@ -89,7 +89,7 @@ fn values(
     found.iter().filter_map(|r| r.loads.get(&(load, contender)).and_then(&of)).collect()
 }
 
-/// Sealane's value divided by a peer's, paired by repetition.
+/// Sealane's value divided by another product's value from the same repetition.
 fn ratio_to_peer(
     found: &[Repetition],
     load: LoadKind,
@@ -107,7 +107,7 @@ fn ratio_to_peer(
 enum ComparedMetric {
     /// The CPU time of all hops.
     Cost(LoadKind),
-    /// The CPU time of the hop that does not decrypt.
+    /// The CPU time of the gateway, which passes TLS through without decrypting.
     PassthroughCost(LoadKind),
     Rate(LoadKind),
     /// The latency that a chain adds at this quantile of the open loop.
@@ -379,7 +379,8 @@ mod tests {
             let latency = (0..of).map(|n| Duration::from_micros(if n < late { 1000 } else { 100 })).collect();
             ((LoadKind::Paced, contender), LoadResult { latency, ..LoadResult::default() })
         };
-        // Two of 100 responses are late in the first repetition, but only one in 150 overall, so the p99 values differ.
+        // The first repetition has 2 late responses in 100, and the second none in 200. So the first repetition's p99 is
+        // high, but the p99 of all responses together is not.
         let found = [(2, 100), (0, 200)].map(|(late, of)| Repetition {
             loads: [repetition(Contender::Direct, 0, of), repetition(Contender::Sealane, late, of)].into(),
             ..Repetition::default()

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The timeout for the exported service to become reachable.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Network numbers in the lab's address block.
+/// The numbers of the subnets that the two clusters and their pods use, within the test lab's address block.
 const EAST: u8 = 1;
 const WEST: u8 = 3;
 const EAST_PODS: u8 = 8;

@@ -16,7 +16,7 @@ use tokio::time::sleep_until;
 /// The goal in seconds for the first change after recovery.
 const GOAL: &str = "goal 2";
 
-/// A table row: the failure and the observation.
+/// A row of the failure table: the injected failure, and what was observed.
 pub(super) type FailureRow = [String; 2];
 
 /// Runs each failure in turn. If one cannot be measured, its row says why and the others still run.
@@ -143,7 +143,7 @@ struct ImporterRestart {
 impl ImporterRestart {
     /// Kills and restarts the agent, then connects a fresh proxy. An existing proxy would just keep its configuration.
     async fn of_importer(world: &mut KubernetesFixture, watchers: &mut ProbeWatchers) -> Result<Self> {
-        // Create the token beforehand, as for any proxy.
+        // Create the simulated proxy's workload token before the restart is timed.
         let token = world.east.listener_token().await?;
         world.east.agent.take().context("the agent of east runs")?.kill();
         let killed = Instant::now();
@@ -166,7 +166,7 @@ impl std::fmt::Display for ImporterRestart {
     }
 }
 
-/// A change of the measured Service that was made but has not arrived yet.
+/// A change of the measured Service that has not reached the importing cluster yet.
 struct PendingChange(u32);
 
 impl PendingChange {
@@ -178,8 +178,8 @@ impl PendingChange {
         Ok(PendingChange(next.count))
     }
 
-    /// Waits for the change and returns its latency from `start`. Skips the baseline watch, which may reconnect more slowly
-    /// than the agents.
+    /// Waits until the change reaches the importing cluster, and returns its latency from `start`. Skips the baseline watch
+    /// in the exporting cluster, which may reconnect more slowly than the agents.
     async fn since(self, start: Instant, watchers: &mut ProbeWatchers) -> Result<ArrivalLatency> {
         let (slice, proxy) = tokio::try_join!(
             await_arrival("the EndpointSlices of east", watchers.slice.endpoints(self.0 as usize)),
@@ -210,7 +210,7 @@ async fn measure_next_change(
     PendingChange::change(world, watchers).await?.since(start, watchers).await
 }
 
-/// The slices that east imports from west, with their resource versions.
+/// The EndpointSlices that cluster `east` imports from `west`, with their resource versions.
 async fn imported_slice_versions(world: &KubernetesFixture) -> Result<BTreeMap<String, String>> {
     let of_west = ListParams::default().labels("multicluster.kubernetes.io/source-cluster=west");
     let found = services::slices(&world.east.client).list_metadata(&of_west).await?;

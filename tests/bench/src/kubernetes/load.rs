@@ -156,7 +156,7 @@ impl XorShift {
         XorShift(0x9e37_79b9_7f4a_7c15)
     }
 
-    /// The next number, above 0 and at most 1.
+    /// The next pseudo-random number, above 0 and at most 1.
     fn unit(&mut self) -> f64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;

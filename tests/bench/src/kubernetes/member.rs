@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The lab network in which the agents listen.
+/// The number of the test lab's subnet in which the agents listen.
 const NETWORK: u8 = 14;
 
 /// A cluster, stopped on drop.

@@ -81,7 +81,7 @@ impl BackgroundServices {
         }
     }
 
-    /// Change `number`: each Service in turn loses or regains an endpoint.
+    /// The endpoints after background change `number`: each Service in turn loses or regains an endpoint.
     pub(super) fn change(self, number: u32) -> ServiceEndpoints {
         let (which, round) = (number % self.services, number / self.services);
         let whole = self.all_endpoints(which);
@@ -94,7 +94,7 @@ pub(super) fn slices(client: &Client) -> Api<EndpointSlice> {
     Api::namespaced(client.clone(), NAMESPACE)
 }
 
-/// The API for one kind of the MCS API.
+/// A client for one resource kind of the Multi-Cluster Services (MCS) API.
 pub(super) fn mcs(client: &Client, kind: &str, plural: &str) -> Api<DynamicObject> {
     let kind = GroupVersionKind::gvk("multicluster.x-k8s.io", "v1beta1", kind);
     Api::namespaced_with(client.clone(), NAMESPACE, &ApiResource::from_gvk_with_plural(&kind, plural))

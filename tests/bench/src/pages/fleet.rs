@@ -27,11 +27,11 @@ use tonic::transport::Channel;
 const NETWORK: &str = "lan";
 /// The number of clusters that join concurrently.
 const ENROLL_CONCURRENCY: usize = 16;
-/// The timeout for a new cluster's first view.
+/// The timeout for a new cluster's agent to receive its first view of the federation.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between an agent's status summaries to the server, as in a real agent.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of proxies in each summary.
+/// The number of proxies that each simulated agent lists in its status summary.
 const PROXIES: usize = 20;
 /// The remaining lifetime of the proxies' certificates.
 const CERTIFICATE_TTL_MS: u64 = 24 * 3600 * 1000;
@@ -39,7 +39,7 @@ const CERTIFICATE_TTL_MS: u64 = 24 * 3600 * 1000;
 /// The federation and its clusters.
 pub(super) struct ClusterFleet {
     pub(super) federation: LocalFederation,
-    /// Each cluster's session and one of its exported services.
+    /// Each simulated cluster's catalog session, and one of its exported services.
     sessions: Vec<(SimulatedSession, ServiceKey)>,
     watches: JoinSet<Result<()>>,
     changes: usize,

@@ -27,7 +27,7 @@ const SERVICES: usize = 4;
 pub(super) enum BackgroundChanges {
     /// No background changes.
     Idle,
-    /// Background services of `west` change through their manifests.
+    /// Background services of the exporting cluster `west` change through their manifests, at this rate per second.
     West(u32),
     /// Services of simulated clusters change, with one write per change.
     OtherClusters(u32),
@@ -57,7 +57,8 @@ impl BackgroundChanges {
 pub(super) struct LoadGenerator {
     /// The manifests of the services of `west`.
     pub(super) manifests: Arc<BenchManifests>,
-    /// The simulated clusters: enrolled, in one network with `east`, exporting into the same namespace.
+    /// The simulated clusters. They are enrolled, share a network with the importing cluster `east`, and export into the
+    /// same namespace.
     others: Vec<SimulatedExporter>,
     made: Arc<AtomicU64>,
 }
@@ -139,7 +140,7 @@ async fn flapping(
     run_on_schedule(pace, made, stopped, act).await
 }
 
-/// The first time and the interval of an action.
+/// The schedule of background changes: the time of the first one, and their interval.
 #[derive(Debug, Clone, Copy)]
 struct ChangeSchedule {
     first: Instant,

@@ -32,7 +32,7 @@ pub(crate) struct EtcdSetup {
     pub(crate) name: &'static str,
     /// The setup's name in result tables.
     pub(crate) title: &'static str,
-    /// The number of the etcd cluster's network in the lab's address block.
+    /// The number of the etcd cluster's subnet, within the test lab's address block.
     pub(crate) network: u8,
     /// Whether etcd's members and clients use mutual TLS.
     pub(crate) tls: bool,

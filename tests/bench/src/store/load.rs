@@ -12,7 +12,7 @@ pub(crate) trait StoreClient: Send + 'static {
     fn command(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// The timing of one measured time slice.
+/// The warm-up and the measured period of one timed run (a slice) of the store benchmark.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SliceTiming {
     /// The warm-up, which is not measured.
@@ -21,7 +21,7 @@ pub(crate) struct SliceTiming {
     pub(crate) measured: Duration,
 }
 
-/// The measurements of one time slice.
+/// The results of one timed run (a slice) of the store benchmark.
 #[derive(Debug, Clone)]
 pub(crate) struct SliceResult {
     /// The latency of each command that completed in the measured period.

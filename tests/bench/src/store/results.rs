@@ -1,4 +1,5 @@
-//! Aggregates the time slices of a store benchmark: medians with ranges, and ratios between stores within each repetition.
+//! Aggregates the timed runs (slices) of a store benchmark: medians with ranges, and ratios between stores within each
+//! repetition.
 
 use super::EntryServer;
 use super::load::SliceResult;
@@ -11,16 +12,16 @@ const MIN_GOAL_CLIENTS: usize = 64;
 const GOAL_RATE: f64 = 2.0;
 const GOAL_P99: f64 = 1.0;
 
-/// The parameters of a time slice.
+/// One case of the store benchmark: the server that clients connect to, the number of clients, and the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct StoreCase {
     pub(crate) via: EntryServer,
     pub(crate) clients: usize,
-    /// The store's index in the list.
+    /// The store's index in the list of compared stores. Sealane's is 0.
     pub(crate) store: usize,
 }
 
-/// The measured time slices of a run, by case.
+/// The results of all timed runs (slices) of the store benchmark, by case.
 #[derive(Debug)]
 pub(crate) struct StoreResults {
     stores: Vec<&'static str>,
@@ -33,7 +34,7 @@ impl StoreResults {
         StoreResults { stores, slices: HashMap::new() }
     }
 
-    /// Adds a time slice.
+    /// Adds the result of one timed run (a slice) to its benchmark case.
     pub(crate) fn put(&mut self, cell: StoreCase, slice: SliceResult) {
         self.slices.entry(cell).or_default().push(slice);
     }

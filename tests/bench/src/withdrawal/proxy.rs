@@ -1,4 +1,5 @@
-//! A simulated proxy of `east` that watches a Service exported by both clusters, to detect when one is withdrawn.
+//! A simulated proxy in cluster `east`. It watches a Service that both clusters export, to detect when the other cluster's
+//! endpoint is withdrawn.
 
 use crate::simulated_proxy::{IDENTITY_ARGS, NAMESPACE, PROBE_SERVICE, SimulatedProxy};
 use anyhow::{Context, Result, ensure};
@@ -23,7 +24,7 @@ type EndpointWaitRequest = (u32, oneshot::Sender<Result<Instant>>);
 /// The simulated proxy, stopped on drop.
 pub(super) struct WithdrawalObserver(mpsc::Sender<EndpointWaitRequest>);
 
-/// A pending wait for an endpoint count.
+/// A pending wait until the simulated proxy has a given number of endpoints.
 pub(super) struct PendingEndpointCount(oneshot::Receiver<Result<Instant>>);
 
 impl WithdrawalObserver {
@@ -54,7 +55,7 @@ impl WithdrawalObserver {
         Ok(proxy)
     }
 
-    /// Starts waiting until only east's endpoint remains.
+    /// Starts waiting until the simulated proxy has only the endpoint of its own cluster, `east`.
     pub(super) async fn expect_loss(&self) -> Result<PendingEndpointCount> {
         self.expect(TOTAL_ENDPOINTS - 1).await
     }
@@ -74,7 +75,8 @@ impl PendingEndpointCount {
     }
 }
 
-/// Serves wait requests until the channel closes.
+/// Runs the simulated proxy. Answers each request with the time at which the proxy had the requested endpoint count, until
+/// the channel closes.
 async fn listen(token: &Path, mut requests: mpsc::Receiver<EndpointWaitRequest>) {
     let mut listener = SimulatedProxy::open(token).await;
     while let Some((endpoints, answer)) = requests.recv().await {

@@ -2,7 +2,7 @@
 
 use super::{Observation, Property};
 
-/// Checks convergence at the end of a history.
+/// Checks that the replicas have converged at the end of a simulation run.
 #[derive(Debug)]
 pub(super) struct Convergence;
 

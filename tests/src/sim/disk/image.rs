@@ -1,4 +1,5 @@
-//! The simulated restart image. Batches reach the disk in order, some time after they are written.
+//! The simulated restart image: the on-disk copy of the applied state. Write batches reach the disk in order, some time
+//! after they are written.
 
 use super::SimDisk;
 use crate::sim::random::SimRng;
@@ -19,13 +20,14 @@ enum ImageWrite {
     Replace(Vec<KeyValueRecord>, SnapshotMetadata),
 }
 
-/// The durable content and the writes that a crash may lose.
+/// The simulated restart image (the on-disk copy of the applied state): its durable content, and the writes that a crash may
+/// lose.
 #[derive(Debug)]
 pub(super) struct ImageState {
     durable: SimImageContent,
     unsynced: VecDeque<ImageWrite>,
-    /// The number of recent rounds whose image writes are not durable yet, because the server batches them and the OS writes
-    /// back late.
+    /// The number of recent raft driver loop iterations whose writes to the restart image are not durable yet, because the
+    /// server batches them and the OS writes back late.
     behind: usize,
 }
 
@@ -72,7 +74,7 @@ impl ImageState {
         let surviving = if random.permille(500) { 0 } else { random.below(self.unsynced.len() as u64 + 1) };
         self.sync(surviving as usize);
         self.unsynced.clear();
-        // Sometimes the image fails to open, as can happen with sled.
+        // Sometimes the on-disk restart image fails to open after a crash, as can happen with the sled database.
         if random.permille(50) {
             self.durable = SimImageContent::default();
         }
@@ -84,7 +86,8 @@ impl ImageState {
     }
 }
 
-/// The restart image, as the replica's `RestartImageStore`.
+/// The simulated disk's restart image (the on-disk copy of the applied state), which implements `RestartImageStore` for the
+/// replica.
 #[derive(Debug)]
 pub(in crate::sim) struct SimImage(pub(in crate::sim) SimDisk);
 
@@ -105,7 +108,7 @@ impl RestartImageStore for SimImage {
         Ok(())
     }
 
-    /// Reads the durable image. Called only at startup, when there are no unsynced writes.
+    /// Reads the durable content of the restart image. Called only at startup, when there are no unsynced writes.
     fn load(&self, _: u32) -> Result<Option<(SnapshotMetadata, Vec<KeyValueRecord>)>, RestartImageError> {
         Ok(self.0.lock().image.load())
     }
@@ -118,7 +121,7 @@ impl RestartImageStore for SimImage {
     ) -> Result<(), RestartImageError> {
         let mut inner = self.0.lock();
         inner.count_operation().map_err(|_| crashed_error())?;
-        // A crash during the replacement leaves an image without a header, which counts as absent.
+        // A crash during the replacement leaves the on-disk restart image without a header, so recovery treats it as absent.
         inner.image.durable = SimImageContent::default();
         inner.image.unsynced.clear();
         inner.image.write(ImageWrite::Replace(records.collect(), applied.clone()));

@@ -21,7 +21,8 @@ enum LogWrite {
     Truncate(LogPosition),
 }
 
-/// The visible and durable content, and the unsynced writes between them.
+/// The simulated raft log: the content that the process sees, the durable content, and the unsynced writes by which they
+/// differ.
 #[derive(Debug)]
 pub(super) struct LogState {
     visible: LogContent,

@@ -16,15 +16,15 @@ const WELL_FORMED_VALUES: [(&str, &str); 3] = [
 /// How computed attributes are filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ComputedStage {
-    /// Unset computed attributes are marked as unknown.
+    /// In a Terraform plan, unset computed attributes are marked as unknown.
     Planned,
-    /// Unknown attributes get generated values.
+    /// On Terraform apply, unknown attributes get generated values.
     Applied,
-    /// Computed values keep their current state.
+    /// Computed attributes keep their current values.
     Kept,
 }
 
-/// Fills a value's computed attributes for a stage.
+/// Fills a Terraform value's computed attributes as `stage` says: marks them unknown, generates them, or keeps them.
 pub(super) fn fill(block: &SchemaBlock, input: &[u8], stage: ComputedStage) -> Result<Vec<u8>> {
     let Some(members) = value::members(input)? else { return Ok(input.to_vec()) };
     let mut filled = Vec::new();

@@ -30,7 +30,8 @@ pub(super) enum Platform {
 }
 
 impl Platform {
-    /// The platform for a provider's configuration, by the kubeconfig contexts that the examples use.
+    /// Selects the simulated cloud (EKS, GKE or neither) from the kubeconfig context in a provider's configuration, using
+    /// the context names of the Terraform examples.
     pub(super) fn of(configuration: &[u8]) -> Result<Self> {
         Ok(match value::text_at(configuration, &[Key("config_context")])?.as_deref() {
             Some("aws" | "east") => Platform::Eks,

@@ -5,13 +5,14 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The classes of one file, and the functions that serialize configured values.
+/// The parsed JavaScript of one Terraform type: its classes, and the functions that serialize configured values.
 #[derive(Debug, Default)]
 pub(super) struct SchemaSource {
     main: String,
     provider: bool,
     classes: BTreeMap<String, Vec<SourceField>>,
-    /// The configurable inputs, by structure name. The Terraform type's own inputs are under the empty name.
+    /// The configurable Terraform arguments, by the name of their nested object. The type's top-level arguments are under
+    /// the empty name.
     inputs: BTreeMap<String, Vec<(String, FieldInput)>>,
     write_only: BTreeSet<String>,
 }
@@ -29,13 +30,13 @@ pub(super) struct SourceField {
 /// An attribute's type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FieldKind {
-    /// A field of a plain type, without a class.
+    /// A Terraform attribute of a plain type, which has no JavaScript class.
     Plain(Value),
     /// A field whose type is this JavaScript class, and whether the field is a set.
     Class(String, bool),
 }
 
-/// How a configured value is serialized.
+/// How the CDK Terrain JavaScript serializes a configured Terraform argument.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct FieldInput {
     pub(super) block: bool,
@@ -43,7 +44,7 @@ pub(super) struct FieldInput {
     class: String,
 }
 
-/// The section that the parser is in.
+/// The section of the JavaScript source that the parser is in: a class, a function that serializes arguments, or neither.
 enum ParserSection {
     Other,
     Class(String),
@@ -68,7 +69,7 @@ impl SchemaSource {
         Ok(source)
     }
 
-    /// The section that this line starts, if any.
+    /// The section of the JavaScript source that this line starts, if any.
     fn enter(&mut self, line: &str) -> Option<ParserSection> {
         if let Some((class, base)) = line.strip_prefix("class ").and_then(|l| l.split_once(" extends cdktn."))
         {
@@ -114,7 +115,7 @@ impl SchemaSource {
         }
     }
 
-    /// The fields of the type's main class.
+    /// The fields of the JavaScript class that represents the Terraform type itself.
     pub(super) fn main(&self) -> &[SourceField] {
         self.classes.get(&self.main).map_or(&[], Vec::as_slice)
     }
@@ -129,12 +130,12 @@ impl SchemaSource {
         self.write_only.contains(attribute)
     }
 
-    /// The configurable inputs of a structure.
+    /// The configurable Terraform arguments of a nested object (`structure`).
     pub(super) fn inputs(&self, structure: &str) -> &[(String, FieldInput)] {
         self.inputs.get(&function(structure)).map_or(&[], Vec::as_slice)
     }
 
-    /// The structure behind a class name, and its nesting mode.
+    /// The nested Terraform object that a JavaScript class name stands for, and its nesting mode: single, list or map.
     pub(super) fn structure<'a>(&self, class: &'a str) -> (&'a str, NestingMode) {
         let ends = [
             ("OutputReference", NestingMode::Single),
@@ -148,7 +149,8 @@ impl SchemaSource {
         cut.find(|(structure, _)| is_defined(structure)).unwrap_or((class, NestingMode::Single))
     }
 
-    /// The fields of a structure. Those of a provider's configuration have no class and are derived from its inputs.
+    /// The fields of a nested Terraform object. In a provider's configuration it has no JavaScript class, so the fields are
+    /// derived from its configurable arguments.
     pub(super) fn fields(&self, structure: &str) -> Vec<SourceField> {
         if let Some(fields) = self.classes.get(&reference(structure)).filter(|fields| !fields.is_empty()) {
             return fields.clone();
@@ -164,12 +166,12 @@ impl SchemaSource {
     }
 }
 
-/// The name of a structure's `OutputReference` class.
+/// The name of the JavaScript `OutputReference` class of a nested Terraform object.
 fn reference(structure: &str) -> String {
     format!("{structure}OutputReference")
 }
 
-/// A structure's name as used in function names.
+/// The name of a nested Terraform object as JavaScript function names spell it: with a lower-case first letter.
 fn function(structure: &str) -> String {
     let mut letters = structure.chars();
     letters.next().map(|first| first.to_ascii_lowercase()).into_iter().chain(letters).collect()
@@ -185,7 +187,8 @@ impl SourceField {
         Some(SourceField { name: name.to_owned(), computed, optional, required, kind: None })
     }
 
-    /// The field's type, from its own lines or else from its input.
+    /// The Terraform attribute's type: from its own JavaScript lines, or else from the code that serializes it as an
+    /// argument.
     pub(super) fn kind(&self, inputs: &[(String, FieldInput)]) -> FieldKind {
         let stated = || inputs.iter().find(|(name, _)| *name == self.name).map(|(_, input)| input.kind());
         self.kind.clone().or_else(stated).unwrap_or_else(|| FieldKind::Plain(json!("string")))
@@ -199,7 +202,8 @@ impl FieldKind {
             let (class, arguments) = made.split_once("(this, ")?;
             return Some(match class.split_once('.') {
                 Some(("cdktn", type_name)) => FieldKind::Plain(type_of(&function(type_name))?),
-                // A large type has its structures in other files: `index_structs_1.Name`.
+                // A large Terraform type has the classes of its nested objects in other files, so strip the module prefix
+                // from `index_structs_1.Name`.
                 part => {
                     let class = part.map_or(class, |(_, class)| class);
                     FieldKind::Class(class.to_owned(), arguments.ends_with(", true);"))
@@ -236,7 +240,7 @@ impl FieldInput {
         }
     }
 
-    /// The nesting mode, if given.
+    /// The Terraform argument's nesting mode (single, list, set or map), if the source gives one.
     pub(super) fn mode(&self) -> Option<NestingMode> {
         match self.form.as_str() {
             "struct" => Some(NestingMode::Single),

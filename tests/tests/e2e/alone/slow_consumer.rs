@@ -1,4 +1,5 @@
-//! A member that opens watch streams and never reads them uses only its own stream slots, and affects no other member.
+//! A member that opens watch streams and never reads them uses up only its own limit of streams, and affects no other
+//! member.
 
 use anyhow::{Context, Result, bail, ensure};
 use prost::Message;
@@ -102,7 +103,7 @@ impl StalledWatcher {
     }
 }
 
-/// Keeps the connection alive until the first stream ends.
+/// Answers HTTP/2 pings and settings to keep the connection alive, until the first stream ends.
 async fn answer_keepalives(mut stream: TlsStream<TcpStream>, bytes_received: Arc<AtomicUsize>) -> Result<()> {
     loop {
         let mut head = [0; 9];

@@ -37,7 +37,7 @@ pub(super) struct FailureFixture {
     pub(super) east: LabCluster,
     pub(super) west: LabCluster,
     pub(super) north: LabCluster,
-    /// The relay from east to west's gateway.
+    /// The TCP relay through which cluster `east` reaches west's gateway.
     pub(super) relay: RecordingRelay,
     /// The preload library that skews clocks.
     pub(super) clock: PathBuf,
@@ -48,8 +48,8 @@ pub(super) struct FailureFixture {
     dns: SocketAddr,
 }
 
-/// The environment variables that put a program's clock ahead by this many seconds. The variable `since` selects when: at
-/// SIGUSR1 or from the program's start.
+/// The environment variables that put a program's clock ahead by this many seconds. `since` names the variable that selects
+/// when the skew begins: at SIGUSR1, or at the program's start.
 pub(super) fn clock(library: &Path, since: &str, seconds: u64) -> Vec<(String, String)> {
     vec![("LD_PRELOAD".to_owned(), text(library)), (since.to_owned(), seconds.to_string())]
 }
@@ -184,7 +184,7 @@ async fn serve(lab: &LocalLab, west: &mut LabCluster) -> Result<()> {
         west.serve("shop", service, 80)?;
         west.export("shop", service)?;
     }
-    // A namespace that east does not have.
+    // Also export a service from a namespace that does not exist in cluster `east`.
     west.apply("bank.namespace", &manifests::namespace("bank"))?;
     west.serve("bank", "ledger", 80)?;
     let endpoint = manifests::slice("west", "bank", "ledger", "well-1", lab.address(9, 10), 8080);

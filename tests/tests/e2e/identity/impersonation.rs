@@ -71,8 +71,8 @@ fn case(who: &'static str, identity: TlsIdentity, reason: &'static str) -> Impos
     ImpostorCase { who, identity, reason }
 }
 
-/// The wrong identities for `shop/NAME` of `owner`: those that `owner` can issue for another account, and those that another
-/// cluster can issue.
+/// The impostor identities for the service `shop/NAME` of cluster `owner`: those that `owner` can issue for another
+/// ServiceAccount, and those that another cluster can issue.
 async fn cases(owner: &LabCluster, other_cluster: &LabCluster, name: &str) -> Result<Vec<ImpostorCase>> {
     let (theirs, own) = (forge::authority(owner)?, forge::authority(other_cluster)?);
     let id = format!("spiffe://{}/ns/shop/sa/{name}", theirs.trust_domain());
@@ -159,7 +159,7 @@ fn impostor_server_receives_no_data() {
     in_lab(async |lab| {
         let mut three = ThreeClusters::new(lab).await?;
         let (gateway, inbound) = (three.west.gateway_address(), three.edge.pod("stock-1")?.inbound());
-        // Edge impersonates west and the reverse. Both are legitimate members.
+        // The clusters `edge` and `west` impersonate each other. Both are legitimate members.
         let at_gateway = cases(&three.west, &three.edge, "echo").await?;
         let at_endpoint = cases(&three.edge, &three.west, "stock").await?;
         three.west.gateway_tap = None;

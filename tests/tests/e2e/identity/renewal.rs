@@ -79,7 +79,7 @@ fn certificates_of_seconds_are_renewed_ten_times_without_one_failure() {
             Ok(call(&pair.east, "echo").await.is_err())
         })
         .await?;
-        // With no exports left, the open connection still works.
+        // The connection that is already open still works after the last export is removed.
         open.get_with_marker("after").await.context("the open connection ended with the last export")?;
         Ok(())
     });

@@ -34,7 +34,8 @@ const UNROUTABLE_NAMES: [&str; 10] = [
     "127.0.0.1",
 ];
 
-/// Starts a handshake without a certificate. Returns the alert, or that the handshake began.
+/// Starts a TLS handshake without a client certificate. Returns the TLS alert that ends it, or else that the handshake
+/// began.
 async fn anonymous_handshake(address: SocketAddr, sni: &str, caller: &DirectCaller) -> Result<String> {
     let policy = TrustDomainPolicy::matching(caller.bundle.clone(), |_| true);
     let config = tls::client_config(None, Arc::new(policy), &[ALPN]);

@@ -113,7 +113,7 @@ async fn is_up(federation: &LocalFederation, east: &LabCluster) -> Result<()> {
     Ok(())
 }
 
-/// Checks for three lease TTLs that exactly these clusters serve the database to east.
+/// Checks, for three times the TTL of a cluster's lease, that `east` routes to the database in exactly these clusters.
 async fn stays(federation: &LocalFederation, clusters: &[&str]) -> Result<()> {
     let (client, since) = (federation.client()?, Instant::now());
     while since.elapsed() < 3 * LEASE_TTL {
@@ -148,7 +148,7 @@ fn database_is_probed_only_a_few_times_and_only_after_a_lease_lapses() {
         west.start_agent().await?;
         is_up(&federation, &east).await?;
 
-        // Everything hangs, but the kernel still accepts connections.
+        // Make the database and west's agent hang. The kernel still accepts their connections.
         let before = database.connections();
         database.runs.send_replace(false);
         west.agent.iter().try_for_each(|agent| agent.signal(Signal::STOP))?;

@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// The interval between the false witness's heartbeats.
+/// The heartbeat interval of the fake member that sends false probe results.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Joins with interest in the namespace `shop`, and reports `verdict` for a cluster while the task runs.
+/// Joins a fake member that imports the namespace `shop`. While the task runs, it reports `verdict` (up or down) as its
+/// probe result for the cluster `of`.
 pub(super) async fn joins(
     lab: &LocalLab,
     federation: &LocalFederation,

@@ -1,4 +1,5 @@
-//! Two importers of one exporter, each in its own network, with a separate relay to each peer that it dials.
+//! A fixture of one exporting and two importing clusters, each in its own network. Each reaches its peers through separate
+//! TCP relays, so that tests can cut single paths.
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{
@@ -18,11 +19,11 @@ pub(super) struct LivenessFixture {
     pub(super) east: LabCluster,
     pub(super) edge: LabCluster,
     pub(super) west: LabCluster,
-    /// The relays from west to each server.
+    /// The TCP relays through which cluster `west` reaches each federation server.
     pub(super) to_servers: Vec<RecordingRelay>,
-    /// The relay from east to west's gateway.
+    /// The TCP relay through which cluster `east` reaches west's gateway.
     pub(super) east_to_west: RecordingRelay,
-    /// The relay from edge to west's gateway.
+    /// The TCP relay through which cluster `edge` reaches west's gateway.
     pub(super) edge_to_west: RecordingRelay,
 }
 

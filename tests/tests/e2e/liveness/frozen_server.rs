@@ -66,7 +66,8 @@ async fn leader_and_busy_follower(trio: &mut LivenessFixture) -> Result<(usize, 
             Ok(all.then_some((sessions, views)))
         });
         let ((sessions, views), _) = connected.await?;
-        // Require two view streams: only one cluster is not an importer, so at least one of them is an importer's.
+        // Require a follower with two view streams: only one cluster imports nothing, so at least one of the streams belongs
+        // to an importer.
         let busy = (0..3).find(|at| *at != leader && sessions[*at] > 0 && views[*at] > 1);
         if let Some(busy) = busy {
             trio.wait_until_healthy().await?;

@@ -4,11 +4,11 @@ use anyhow::Result;
 use sealane_demo::harness::RecordingRelay;
 use sealane_tests::namespace::apply_nft_rules;
 
-/// Controls which relays lose all packets.
+/// Controls which of the test's TCP relays lose all packets.
 pub(super) struct PacketDropper(());
 
 impl PacketDropper {
-    /// Installs the rules without dropping anything yet. Call this only in the test's own network namespace.
+    /// Installs the nftables rules without dropping any packets yet. Call this only in the test's own network namespace.
     pub(super) fn none() -> Result<Self> {
         apply_nft_rules(
             "table ip loss {

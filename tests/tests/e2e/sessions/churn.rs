@@ -35,7 +35,7 @@ pub(super) async fn fails_no_request(world: &SessionFixture, gateways: &mut Test
     let before = SidecarProgress::of_all(world).await?;
     let ages_and_rolls = async {
         // Use north's first gateway: it runs the new version, so it has sessions when it stops. Gateways of the released
-        // version do not support SNI slots.
+        // version do not support slots (endpoint selectors in the SNI).
         sessions_age_out(world, north[0].address).await?;
         roll(world, &world.north, north).await
     };
@@ -143,7 +143,8 @@ async fn sessions_age_out(world: &SessionFixture, gateway: SocketAddr) -> Result
     .await
 }
 
-/// Changes the second port of each called service in turn. Returns the number of changes.
+/// Causes configuration updates by changing an unused second port of each called service in turn. Returns the number of
+/// changes.
 async fn change(world: &SessionFixture, is_over: &Cell<bool>) -> Result<u64> {
     let services = SERVICES.iter().flat_map(|(kind, _)| [(&world.north, kind), (&world.west, kind)]);
     let (mut pace, mut count) = (tokio::time::interval(CHANGE_INTERVAL), 0);

@@ -155,7 +155,8 @@ impl SessionFixture {
         Ok(routes)
     }
 
-    /// Waits until every caller of `site` has both of its gateways, with all endpoints.
+    /// Waits until every caller of the cluster `site` is configured with both of that cluster's gateways, and with all
+    /// endpoints behind them.
     pub(super) async fn wait_for_both_gateways(&self, site: &LabCluster) -> Result<()> {
         let prefix = format!("{}/", site.name());
         for route in self.routes()?.iter().filter(|route| route.pods[0].starts_with(&prefix)) {

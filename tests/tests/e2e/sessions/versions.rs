@@ -10,7 +10,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// The SNI prefixes that select each endpoint slot of a service with two endpoints.
+/// The SNI prefixes (slots) with which a caller selects each endpoint of a service with two endpoints.
 const SLOTS: [&str; 2] = ["s0-2", "s1-2"];
 
 pub(super) async fn work_together(world: &SessionFixture, gateways: &TestGateways) -> Result<()> {
@@ -70,7 +70,8 @@ async fn keeps_slots(route: &CallRoute, gateways: &[TestGateway; 2]) -> Result<(
     Ok(())
 }
 
-/// Checks that one of these proxies rejected a slot SNI, and that the calls still succeeded with the plain SNI.
+/// Checks that one of these proxies rejected an SNI with a slot prefix (an endpoint selector), and that the calls still
+/// succeeded with the plain SNI.
 async fn check_retry_with_plain_sni(route: &CallRoute, released: &[SocketAddr]) -> Result<()> {
     let plain = format!("p80.{}.shop.svc.clusterset.local", route.service.trim_start_matches("shop/"));
     let numbered = SLOTS.map(|slot| Some(format!("{slot}.{plain}")));

@@ -64,7 +64,8 @@ fn listen(port: u16) -> String {
     format!("--listen=0.0.0.0:{port}")
 }
 
-/// A pod whose application is not restarted, while the probed containers keep running.
+/// A test pod with one container per kind of probe. Its application container is not restarted when it dies, while the
+/// probed containers keep running.
 fn pod(name: &str, port: u16) -> Value {
     let mut pod = shop("west")["items"][2].clone();
     pod["metadata"]["name"] = json!(name);

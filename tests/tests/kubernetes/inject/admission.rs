@@ -191,7 +191,8 @@ async fn saved_pod(lab: &LocalLab, plane: &ControlPlane) -> Result<AdmissionCase
     Ok(AdmissionCase { namespace: "shop", pod, expected: Ok(json!({"/spec": admitted["spec"]})) })
 }
 
-/// Retries the cases that fail: the API server loads policies and limits in the background.
+/// Checks the admission of every test pod. Retries the cases that fail, because the API server loads policies and limits in
+/// the background.
 pub(super) async fn valid_pods_stay_valid(lab: &LocalLab, plane: &ControlPlane) -> Result<()> {
     let mut pending = cases();
     pending.push(saved_pod(lab, plane).await?);

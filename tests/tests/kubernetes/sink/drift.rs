@@ -1,4 +1,5 @@
-//! Drift in the sink's objects: manual edits, and admission policies that change every write.
+//! Tests drift in the objects that the sink (the agent's reconciler for imports) writes: manual edits, and admission
+//! policies that change every write.
 
 use super::*;
 use sealane_agent_sink::kubernetes::objects::derived;
@@ -10,7 +11,7 @@ const REPAIR_BACKOFF: Duration = Duration::from_secs(4);
 
 const LOCAL: &str = r#"spec.internalTrafficPolicy is "Local" instead of "Cluster""#;
 
-/// The derived Service of `shop/web`.
+/// The derived Service of `shop/web`: the local Service that backs the import.
 fn service() -> String {
     format!("service/{}", derived::name(&ServiceKey::parse("shop/web").unwrap()))
 }
@@ -200,7 +201,7 @@ fn configured_labels_satisfy_an_admission_policy() {
     with_plane("configured_labels_satisfy_an_admission_policy", async |lab| {
         let mut fixture = SinkFixture::new(lab, 25).await?;
         require_owner_label(&fixture).await?;
-        // A sink that starts under the policy still discovers what the cluster serves.
+        // A reconciler that starts while the admission policy is active still discovers which APIs the cluster serves.
         fixture.stop().await?;
         fixture.start().await?;
         fixture.set_imports(&[at_port(80)]);

@@ -36,7 +36,7 @@ fn remote_imports_route_through_gateways_and_survive_a_sink_restart() {
         let open: BTreeSet<u16> = assigned.values().copied().collect();
         let listening = Arc::new(OpenGatewayPorts::from([(GATEWAY.parse()?, open)]));
         fixture.listening.send_replace(listening.clone());
-        // The name resolves to the address of a local Service, which routes to the gateway.
+        // The headless import's name resolves to the address of a local Service, which routes to the gateway.
         let found = fixture.ready("pets").await?;
         assert_eq!(found["spec"]["ips"], Value::Null);
         let slices = async |label: &str| -> Result<Vec<Value>> {
@@ -57,7 +57,7 @@ fn remote_imports_route_through_gateways_and_survive_a_sink_restart() {
         .await?;
         fixture.ready("web").await?;
 
-        // A restarted sink knows no gateways at first.
+        // A restarted reconciler knows no gateways at first, and must not rewrite any object because of that.
         let before = fixture.versions().await?;
         fixture.stop().await?;
         fixture.listening.send_replace(Arc::default());

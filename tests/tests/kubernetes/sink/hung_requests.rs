@@ -1,5 +1,6 @@
-//! Tests API requests of the sink that hang. In one case the lease holder is paused (SIGSTOP, a long swap) between its lease
-//! check and its write, and resumes after the next holder has written. In the other case the API server is slow.
+//! Tests API requests of the sink (the agent's reconciler for imports) that hang. In one case the lease holder is paused
+//! (SIGSTOP, a long swap) between its lease check and its write, and resumes after the next holder has written. In the other
+//! case the API server is slow.
 
 use super::*;
 use http::{Method, Request, Response, StatusCode};

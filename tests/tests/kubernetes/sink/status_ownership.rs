@@ -1,5 +1,5 @@
-//! Ownership of a ServiceExport's status: the sink leaves another controller's status alone, and still writes everything
-//! else.
+//! Ownership of a ServiceExport's status: the sink (the agent's reconciler for imports) leaves another controller's status
+//! alone, and still writes everything else.
 
 use super::*;
 use sealane_agent_model::catalog::ExportShard;
@@ -47,7 +47,7 @@ async fn wait_for_message(fixture: &SinkFixture, message: &str) -> Result<()> {
     .map(drop)
 }
 
-/// The arguments of the kubectl command that the report on an export suggests.
+/// Extracts the arguments of the kubectl command that a problem message about an export suggests.
 fn suggested_kubectl_args(message: &str) -> Vec<String> {
     let (_, args) = message.split_once("kubectl ").unwrap_or_default();
     let (args, patch) = args.split_once(" --patch ").unwrap_or_default();
@@ -114,7 +114,7 @@ fn export_status_stays_managed_after_managed_fields_reset_or_manual_edit() {
         let message = "Service shop/web is of a type that can not be exported";
         wait_for_message(&fixture, message).await?;
 
-        // A manual edit of the `Ready` condition, which the sink owns.
+        // A manual edit of the `Ready` condition, which the agent owns, is reverted.
         let patch = r#"[{"op": "replace", "path": "/status/conditions/1/message", "value": "never"}]"#;
         let args = ["patch", "serviceexport/web", "--namespace=shop", "--subresource=status", "--type=json"];
         fixture.plane.kubectl(&[&args[..], &["--patch", patch]].concat()).await?;

@@ -34,7 +34,7 @@ pub(super) struct AdmissionObject {
 
 /// The condition reason for a cluster that was removed.
 pub(super) const REASON_REMOVED: &str = "Removed";
-/// The condition reason for a removed cluster that returned because the servers were restored.
+/// The status condition reason for a removed cluster that reappeared because the servers were restored from a backup.
 pub(super) const REASON_RETURNED: &str = "Returned";
 
 /// The action for an Admission.
@@ -49,15 +49,15 @@ pub(super) enum AdmissionAction {
 }
 
 impl AdmissionSpec {
-    /// Parses a spec. A `null` or an unknown field is an error, because `exports` and `imports` default to almost
-    /// everything.
+    /// Parses an Admission's spec. A `null` or an unknown field is an error, because a missing `exports` or `imports` field
+    /// defaults to almost all namespaces.
     pub(super) fn parse(written: &Value) -> Self {
         let mut fields = written.as_object().into_iter().flatten();
         let parsed = match fields.find(|(_, value)| value.is_null()) {
             Some((name, _)) => Err(format!("spec.{name} has no value: give it one, or remove the field")),
             None => AdmissionSpec::deserialize(written).map_err(|error| format!("spec is invalid: {error}")),
         };
-        // An invalid spec must not delay a removal.
+        // Honor `removed: true` even if the rest of the spec is invalid, so that the cluster's removal is not delayed.
         let removed = written["removed"] == true;
         parsed.unwrap_or_else(|mistake| AdmissionSpec {
             removed,
@@ -66,7 +66,7 @@ impl AdmissionSpec {
         })
     }
 
-    /// The subject that the tokens must have.
+    /// The `sub` claim that the cluster's tokens must have.
     pub(super) fn subject(&self) -> &str {
         self.subject.as_deref().unwrap_or(DEFAULT_SUBJECT)
     }
@@ -86,7 +86,7 @@ impl AdmissionSpec {
 }
 
 impl AdmissionObject {
-    /// Drops a status that another federation's servers wrote.
+    /// Drops the Admission's status if it was written for another federation.
     pub(super) fn without_foreign_status(mut self, federation: &str) -> Self {
         if self.status["federation"] != federation {
             self.conditions.clear();
@@ -116,7 +116,7 @@ impl AdmissionObject {
         })
     }
 
-    /// Whether the Accepted condition of this generation satisfies the predicate.
+    /// Whether the Admission has an `Accepted` condition for its current `metadata.generation` that satisfies the predicate.
     fn has_condition(&self, what: impl Fn(&Condition) -> bool) -> bool {
         let about = |c: &Condition| c.kind == "Accepted" && c.observed_generation == self.generation;
         self.conditions.iter().any(|c| about(c) && what(c))

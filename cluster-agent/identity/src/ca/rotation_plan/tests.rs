@@ -100,7 +100,7 @@ fn external_ca_waits_for_running_rotation_unless_root_is_expiring() {
     );
 }
 
-/// Events of the model, applied in any order.
+/// The events of the root rotation test model, applied in any order.
 #[derive(Debug, Clone)]
 enum RotationEvent {
     /// The simulated clock advances.
@@ -109,13 +109,13 @@ enum RotationEvent {
     Request,
     /// The external CA is replaced.
     Offer,
-    /// A proxy gets a certificate.
+    /// In the test model, a proxy gets a certificate from the current root.
     Issue,
     /// An importer receives the published roots, if it is connected.
     Receive(usize),
-    /// An importer loses its connection and its lease.
+    /// In the test model, an importing cluster loses its connection to the servers, and its lease expires.
     Leave(usize),
-    /// An importer reconnects with its old roots.
+    /// In the test model, an importing cluster reconnects to the servers, and still has only the roots that it knew before.
     Return(usize),
 }
 
@@ -127,7 +127,7 @@ struct ModelImporter {
     sequence: u64,
 }
 
-/// A model in which roots are numbers and each cross-signs the next.
+/// A test model of root CA rotation, in which roots are numbers and each cross-signs the next.
 struct RotationModel {
     now: u64,
     root: u64,
@@ -185,7 +185,7 @@ impl RotationModel {
         self.step();
     }
 
-    /// One reconcile of the agent.
+    /// Simulates one pass of the agent's root rotation reconciler.
     fn step(&mut self) {
         let missing = self.importers.iter().filter(|i| i.live && i.sequence < self.sequence);
         let missing = missing.map(|_| "one of them".to_owned()).collect();

@@ -13,7 +13,7 @@ fn east() -> TrustDomain {
     name("east.fed")
 }
 
-/// An agent started on a directory. Its servers report that all clusters have its roots.
+/// A test agent's root rotator on a state directory. Its mock servers report that all clusters have its roots.
 struct RotatorFixture {
     rotator: RootRotator,
     holders: watch::Sender<Option<BundleHolders>>,

@@ -58,7 +58,8 @@ pub fn header_errors(object: &Map<String, Value>) -> FieldErrors {
     field_errors
 }
 
-/// Finds labels and annotations that look like a misplaced field that the policy lacks.
+/// Finds labels and annotations of an AccessPolicy that look like a misplaced field, such as `namespace` or `mtls`, where
+/// the policy lacks that field.
 pub(super) fn misplaced_labels(meta: &ObjectMeta, has_mtls: bool) -> FieldErrors {
     let mut field_errors = FieldErrors::new();
     for (map, entries) in [("labels", &meta.labels), ("annotations", &meta.annotations)] {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// The CRD has the same limit.
 const MAX_LIST_ITEMS: usize = 64;
 
-/// An identity that matches no caller, since real paths begin with `ns/` or `sealane/gateway/`.
+/// A SPIFFE ID that matches no caller, since the paths of real IDs begin with `ns/` or `sealane/gateway/`.
 const DENY_ALL_IDENTITY: &str = "spiffe://nobody/nobody";
 
 /// The error for a `null` field. A template that loops over an empty list writes `null`, which must not mean "any".

@@ -75,7 +75,8 @@ impl ConditionLabels {
 /// The number of conditions per label set.
 pub(crate) type ConditionCounts = BTreeMap<ConditionLabels, usize>;
 
-/// Adds (`true`) or subtracts the conditions of a managed object or an export.
+/// Updates the condition counts for metrics: adds (`true`) or subtracts the status conditions of a managed object or a
+/// ServiceExport.
 pub(crate) fn count(counts: &mut ConditionCounts, key: &ObjectKey, seen: &ObservedObject, added: bool) {
     let is_foreign = key.kind != SinkKind::Export && matches!(seen.owner, ObjectOwnership::Foreign(_));
     if is_foreign {

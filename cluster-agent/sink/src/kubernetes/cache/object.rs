@@ -131,7 +131,7 @@ pub struct ObservedObject {
     pub generation: Option<i64>,
     /// The object's owner.
     pub owner: ObjectOwnership,
-    /// The view revision at which the agent last changed the object.
+    /// The revision of the agent's view of the federation at which the agent last changed the object.
     pub revision: Revision,
     /// The federation that `revision` belongs to, if the object records it.
     pub federation: Option<FederationId>,
@@ -160,7 +160,7 @@ pub struct ObservedObject {
 }
 
 impl ObservedObject {
-    /// Reduces an object, given its metadata and its full JSON.
+    /// Reduces a Kubernetes object to the fields that the sink compares and caches, given its metadata and its full JSON.
     #[must_use]
     pub fn of(kind: SinkKind, meta: &ObjectMeta, object: &Value) -> Self {
         let entries = meta.managed_fields.as_deref().unwrap_or_default();
@@ -244,7 +244,8 @@ impl ObservedObject {
         seen == wanted || applied == Some(wanted)
     }
 
-    /// Copies the applied digests from the previous observation, for the parts that are unchanged.
+    /// Copies the digests of the last apply requests from the object's previously cached state, for the parts (main, status)
+    /// that are unchanged.
     pub fn inherit_applied(&mut self, before: &ObservedObject) {
         if self.uid == before.uid {
             let same = [self.main == before.main, self.status == before.status];
@@ -353,7 +354,7 @@ fn status_writers(entries: &[ManagedFieldsEntry], conditions: bool) -> Vec<Strin
     named.collect::<BTreeSet<String>>().into_iter().collect()
 }
 
-/// The fields of an object that the agent's entries own, plus the exclusively owned ones.
+/// The fields of an object that the agent's `managedFields` entries own, plus those that the agent must own exclusively.
 fn project_all(kind: SinkKind, object: &Value, entries: &[ManagedFieldsEntry], part: ObjectPart) -> Value {
     let mut owned = Value::Object(Map::new());
     for entry in entries.iter().filter(|e| ownership::is_applied(e) && part_of(e) == part) {
@@ -367,7 +368,7 @@ fn project_all(kind: SinkKind, object: &Value, entries: &[ManagedFieldsEntry], p
     owned
 }
 
-/// Merges two projections. They overlap only in parent fields.
+/// Merges two JSON subsets of one object's fields. They overlap only in parent fields.
 fn merge(into: &mut Value, from: Value) {
     match (into, from) {
         (Value::Object(into), Value::Object(from)) => {

@@ -140,7 +140,7 @@ impl ExclusiveFields {
                 self.disown(fields);
             }
         }
-        // Drop entries that own nothing.
+        // Drop `managedFields` entries that own no field.
         claimed.retain(|entry| {
             entry.fields_v1.as_ref().is_none_or(|f| f.0.as_object().is_some_and(|f| !f.is_empty()))
         });
@@ -183,7 +183,7 @@ fn item_fields(field: &str, value: &Value) -> Map<String, Value> {
 fn add_to_field_set(owned: &mut Value, field: &str, value: &Value) {
     let (name, items) = (fields_v1_key(field), item_fields(field, value));
     match owned.get_mut(&name) {
-        // An atomically owned list has no per-item entries.
+        // In `managedFields`, a list that is owned as a whole has no per-item entries.
         Some(Value::Object(known)) if known.is_empty() => {}
         Some(known) => {
             for (key, fields) in items {
@@ -250,7 +250,7 @@ mod tests {
         let is_agent_entry =
             entry(MANAGER_NAME, "Apply", json!({ "f:spec": { "f:ports": { key(80): item } } }));
         let other_entries = entry("kubectl", "Update", json!({ "f:spec": { "f:externalIPs": {} } }));
-        // A webhook added the selector, so no entry owns it.
+        // A webhook added the selector, so no `managedFields` entry owns it.
         let object = json!({ "spec": { "ports": [port(80), port(90)], "selector": { "app": "x" }, "externalIPs": ["192.0.2.1"] } });
         let claimed = service().claim(&object, &[is_agent_entry, other_entries], ObjectPart::Main).unwrap();
         let ports = json!({ key(80): item, key(90): item });

@@ -160,7 +160,7 @@ async fn wait_until_readable(resources: &SinkApiResources, kind: SinkKind, recov
     }
 }
 
-/// Reduces an object; `None` if it belongs to no service.
+/// Reduces a watched object to the cached fields; `None` if it belongs to no service.
 pub(crate) fn reduce(kind: SinkKind, object: LenientObject) -> Option<ObservedEntry> {
     let key = key_of(kind, &object)?;
     let service = service_of(kind, &object.metadata)?;

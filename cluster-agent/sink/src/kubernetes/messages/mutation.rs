@@ -24,7 +24,7 @@ impl DriftReport {
             describe_target(target),
             if target.0.kind == SinkKind::Slice { SLICE_MANAGER } else { MANAGED_BY },
         );
-        // A ServiceExport belongs to its owner and has no label of the agent.
+        // A user creates the ServiceExport, so it lacks the agent's managed-by label.
         let advice = match target.0.kind {
             SinkKind::Export => format!("exempt writes by the field manager {MANAGER_NAME} from it"),
             SinkKind::Import | SinkKind::Service | SinkKind::Slice => {

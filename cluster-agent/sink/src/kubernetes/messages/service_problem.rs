@@ -32,14 +32,14 @@ pub(crate) fn service_error(
     import.or_else(export).or_else(|| feedback?.status_error())
 }
 
-/// Why an import is not ready, for causes that the servers cannot know.
+/// Why an import is not ready, for causes local to this cluster, which the federation's servers cannot know.
 fn import(service: &ServiceKey, seen: &ObservedObject, feedback: Option<&WriteFeedback>) -> Option<String> {
     match &seen.owner {
         ObjectOwnership::Foreign(writers) => {
             Some(foreign_object_message(&ObjectKey::of_service(SinkKind::Import, service), writers))
         }
         ObjectOwnership::Managed | ObjectOwnership::Unlabelled => {
-            // An older CRD has no conditions, so fall back to the write results.
+            // An older ServiceImport CRD has no status conditions, so fall back to the errors from the agent's API writes.
             failed(seen).map(str::to_owned).or_else(|| feedback?.import_error())
         }
     }

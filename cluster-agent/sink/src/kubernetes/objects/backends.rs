@@ -21,7 +21,7 @@ use std::net::IpAddr;
 /// One backend of an import's EndpointSlices.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SliceBackend {
-    /// The backend's tier.
+    /// The backend's failover tier.
     pub tier: Tier,
     /// Whether the backend's pod is terminating but still serving.
     pub draining: bool,

@@ -30,7 +30,7 @@ pub const ENDPOINT_ANNOTATION: &str = "sealane.dev/endpoint";
 pub struct RemoteClusterRoute {
     /// The remote cluster.
     pub cluster: ClusterName,
-    /// The remote cluster's tier.
+    /// The remote cluster's failover tier.
     pub tier: Tier,
     /// Whether the service's pods in the remote cluster are terminating but still serving.
     pub draining: bool,
@@ -45,7 +45,7 @@ pub struct RemoteClusterRoute {
 pub struct RemoteInstance<'a> {
     /// The endpoint's cluster.
     pub cluster: &'a ClusterName,
-    /// The endpoint's tier.
+    /// The endpoint's failover tier.
     pub tier: Tier,
     /// The endpoint's hostname.
     pub hostname: Option<&'a Hostname>,
@@ -53,7 +53,8 @@ pub struct RemoteInstance<'a> {
     pub ports: BTreeMap<&'a PortName, u16>,
 }
 
-/// The import's ports that gateways with these weights carry. They carry only TCP.
+/// The import's TCP ports that have an entry in `shares`, a gateway's load balancing weights by port. Gateways carry only
+/// TCP.
 fn tcp_ports<'a>(import: &'a Import, shares: &'a BTreeMap<PortName, u32>) -> impl Iterator<Item = &'a Port> {
     import.ports.iter().filter(move |port| port.protocol == Protocol::Tcp && shares.contains_key(&port.name))
 }

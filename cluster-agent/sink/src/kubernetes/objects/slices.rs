@@ -49,7 +49,7 @@ struct SliceGroupKey {
     family: IpFamily,
     chosen: bool,
     ports: BTreeMap<PortName, u16>,
-    /// Whether the group's endpoints are this cluster's gateways, and its ports are gateway ports.
+    /// Whether this group of EndpointSlices lists this cluster's gateways as its endpoints, and gateway ports as its ports.
     gateways: bool,
 }
 
@@ -94,7 +94,8 @@ pub fn slices(
             backends.iter().rev().map(|backend| (backend.address, *backend)).collect();
         let wanted: BTreeSet<IpAddr> = backends.keys().copied().collect();
         let packs = match group.gateways {
-            // One slice of gateways is enough. Even an empty one is needed, to record the gateway ports.
+            // One EndpointSlice is enough for the gateways. It is needed even if empty, because it records the gateway port
+            // assignments.
             true => SliceAssignments::from([(0, wanted.into_iter().take(MAX_ENDPOINTS_PER_SLICE).collect())]),
             false => pack(&existing_slices(observed, &base), &wanted),
         };
@@ -118,7 +119,7 @@ pub fn slices(
     slices
 }
 
-/// The groups for gateway ports on which no gateway listens.
+/// The keys of the empty EndpointSlice groups for gateway ports on which no gateway listens.
 fn groups_without_gateways(
     far: &RemoteClusterRoute,
     chosen: &ActivePriorities,

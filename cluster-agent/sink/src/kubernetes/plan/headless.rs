@@ -45,7 +45,7 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// The routes to the endpoints that have gateway ports.
+    /// The routes to a headless import's endpoints in other networks, for those that have gateway ports.
     fn instance_routes<'a>(&self, import: &'a Import) -> Vec<InstanceRoute<'a>> {
         let Some(first) = self.context.families.first().copied() else { return Vec::new() };
         let route = |(id, instance): (&'a EndpointId, RemoteInstance<'a>)| {

@@ -340,8 +340,8 @@ fn a_revision_of_another_federation_is_older_whatever_its_number() {
     settle(&mut api, &sources_of(vec![], &[]), &setting(), &mut WriteFeedback::default());
     assert_eq!(api.objects.keys().filter(|key| key.kind == SinkKind::Import).count(), 0);
 
-    // An older agent's object has no federation annotation. Its revision counts, and a replica that has caught up rewrites
-    // it.
+    // An object written by an older agent version has no federation annotation. Its revision counts as this federation's, so
+    // only a replica that has reached that revision rewrites it.
     settle(&mut api, &sources(|_| {}), &setting(), &mut WriteFeedback::default());
     let annotations = api.objects.get_mut(&key).unwrap()["metadata"]["annotations"].as_object_mut().unwrap();
     annotations.remove(annotation);
@@ -619,7 +619,8 @@ fn hints_name_the_zones_of_this_clusters_nodes_alone() {
     let table = [
         (&["r/a", "r/b"][..], &["r/a", "r/b"][..], Some(["a", "b"])),
         (&["r/a", "r/b"], &["r/a", "r/c"], Some(["a", "elsewhere.sealane.dev"])),
-        // The same zone name in another region: kube-proxy in `b` would otherwise send everything there.
+        // Another region has a zone with the same name, `b`. With that name as the hint, kube-proxy in the local zone `b`
+        // would send everything there.
         (&["r/a", "r/b"], &["r/a", "far/b"], Some(["a", "elsewhere.sealane.dev"])),
         (&["r/a"], &["far/a", "r/b"], None),
         // kube-proxy honors hints only if every endpoint has one.
@@ -745,7 +746,7 @@ fn objects_of_others_are_neither_changed_nor_taken_over() {
 
 #[test]
 fn labelled_foreign_object_is_not_adopted() {
-    // As after a restore from a copy: the agent's names and labels, but another field manager.
+    // As after a restore from a backup: the object has the agent's name and labels, but another field manager.
     for (kind, change) in
         [(SinkKind::Service, None), (SinkKind::Slice, None), (SinkKind::Slice, Some(ServiceType::Headless))]
     {
@@ -758,7 +759,7 @@ fn labelled_foreign_object_is_not_adopted() {
         api.objects.remove(&key);
         api.create_foreign(&key, theirs);
         let before = api.objects[&key].clone();
-        // The object is now out of date.
+        // Change the desired state, so that the unmanaged object is out of date.
         let newer = PlanContext { revision: Revision { generation: 1, index: 8 }, ..setting() };
         let more = sources(|web| {
             web.service_type = change.unwrap_or(web.service_type);

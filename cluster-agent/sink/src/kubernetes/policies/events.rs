@@ -29,7 +29,7 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum interval between Events about one policy.
 const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The inputs of the policy Events.
+/// The inputs for recording Kubernetes Events on AccessPolicies.
 #[derive(Debug)]
 pub struct PolicyEventRecorder {
     /// The index of the cluster's objects.

@@ -84,7 +84,7 @@ impl WriteBackoffs {
         self.contests.record_write(target.clone(), content, now)
     }
 
-    /// Drops the state of targets that are no longer planned.
+    /// Drops the backoff state of a service's objects and statuses that no longer have a planned write.
     pub(crate) fn retain_planned(&mut self, service: &ServiceKey, planned: &BTreeSet<WriteTarget>) {
         self.altered.retain_planned(service, planned);
         retain_targets(&mut self.refused, service, |target| planned.contains(target));
@@ -146,12 +146,12 @@ impl WriteBackoffs {
         contested.collect()
     }
 
-    /// Until when it is unknown whether another writer will change the target again.
+    /// Until when it is unknown whether another writer will change this object or status again.
     pub(crate) fn unsettled_until(&self, target: &WriteTarget, now: Instant) -> Option<Instant> {
         self.contests.unsettled_until(target, now)
     }
 
-    /// All targets that do not stay as written.
+    /// All objects and statuses that admission or another writer keeps changing.
     pub(crate) fn contested_targets(&self, now: Instant) -> impl Iterator<Item = &WriteTarget> {
         self.contests.contested_targets(now).chain(self.altered.targets())
     }
@@ -174,7 +174,7 @@ impl WriteBackoffs {
     }
 }
 
-/// Keeps only the targets of a service that match `kept`.
+/// Keeps only those write targets (objects or statuses) of a service that match `kept`.
 fn retain_targets<T>(
     entries: &mut BTreeMap<ServiceKey, BTreeMap<WriteTarget, T>>,
     service: &ServiceKey,

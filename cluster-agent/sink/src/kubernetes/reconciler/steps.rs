@@ -12,7 +12,7 @@ use std::sync::PoisonError;
 use tokio::time::Instant;
 
 impl SinkReconciler {
-    /// The next service to reconcile, with its effects.
+    /// The next service to reconcile, with its planned effects (API server actions).
     pub(crate) fn next(
         &mut self,
         setting: &PlanContext,

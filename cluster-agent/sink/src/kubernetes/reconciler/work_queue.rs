@@ -132,7 +132,7 @@ mod tests {
         assert_eq!((queue.next_wakeup(), queue.busy()), (None, 0));
     }
 
-    /// A quadratic implementation would take hours.
+    /// With 50,000 delayed services, a quadratic work queue would make this test take hours.
     #[test]
     fn many_delayed_services_do_not_slow_the_queue() {
         let (mut queue, start) = (ServiceWorkQueue::default(), Instant::now());

@@ -155,7 +155,7 @@ fn rejected_object_keeps_last_version_and_invalid_field_is_dropped() {
     assert_eq!(on(&mut core, [flawed("11")]), [SourceEvent::Changed(vec![put("a")])], "told once");
     let gone = on(&mut core, [ListWatchEvent::Deleted(name("a"))]);
     assert_eq!(gone, [SourceEvent::Changed(vec![removed("a")]), SourceEvent::Problems(vec![])]);
-    // Now there is no valid version to fall back to.
+    // This time the rejected object has no earlier valid version to fall back to.
     let refused = on(&mut core, [seen("a", "12", Err(flaw()), FieldErrors::new())]);
     assert_eq!(refused, [SourceEvent::Problems(vec![problem(ProblemOutcome::Unused)])]);
 }

@@ -30,7 +30,8 @@ impl ManifestDirectory {
         self.deleted_with_policies.insert(name);
     }
 
-    /// Drops the policies of deleted files, unless an unreadable manifest may hold one that no other file describes.
+    /// Drops the AccessPolicies of deleted files. Keeps those that no other file describes while some manifest is
+    /// unreadable, since they may have moved there.
     pub(super) fn release_deleted_policies(&mut self) {
         if self.deleted_with_policies.is_empty() {
             return;

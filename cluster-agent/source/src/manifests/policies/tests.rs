@@ -36,7 +36,8 @@ spec:
     - 8080
 ";
 
-/// A second policy makes a wider selector visible: it is enough that one policy admits a caller.
+/// A second policy, for other pods. It lets the test detect a widened pod selector, because a caller is allowed if any one
+/// policy admits it.
 const OTHER_POLICY: &str = "{apiVersion: sealane.dev/v1alpha1, kind: AccessPolicy, metadata: {name: db, namespace: shop}, \
     spec: {podSelector: {matchLabels: {app: db}}, rules: [{namespaces: [admin]}]}}\n";
 const PODS: [&str; 2] = ["cart", "db"];
@@ -223,7 +224,7 @@ proptest! {
     }
 }
 
-/// The policy with the value that starts in this line replaced, nested lines included.
+/// The test policy's YAML, with the value that starts in line `at` (including its nested lines) replaced by `value`.
 fn with_value(at: usize, value: &str) -> String {
     let lines: Vec<&str> = POLICY.lines().collect();
     let depth = |line: &str| line.len() - line.trim_start_matches([' ', '-']).len();
@@ -236,7 +237,7 @@ fn with_value(at: usize, value: &str) -> String {
 fn empty_value_or_misspelled_key_never_widens_access_and_is_reported() {
     for (at, line) in POLICY.lines().enumerate() {
         let emptied = ["", "[]", "\"\"", "{}"].map(|value| with_value(at, value));
-        // The key of a label is free text.
+        // Do not misspell label keys: any text is a valid label key.
         let is_field = line.contains(':') && !line.contains("app:") && !line.contains("team:");
         let misspelled = is_field.then(|| POLICY.replacen(line, &line.replacen(':', "x:", 1), 1));
         for edited in emptied.into_iter().chain(misspelled) {

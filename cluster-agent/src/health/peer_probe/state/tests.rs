@@ -28,7 +28,8 @@ fn answer(probe: &EndpointProbe, health: SimulatedHealth) -> ProbeResponse {
     }
 }
 
-/// The probe state under test, the peer cluster's endpoints, and how often a probe reached each delicate process.
+/// The probe state under test, the peer cluster's endpoints, and how often a probe connected to each process that an empty
+/// connection may harm.
 #[derive(Default)]
 struct WitnessFixture {
     witness: ClusterWitness,
@@ -75,7 +76,8 @@ use SimulatedHealth::{Hangs, Healthy, Unreachable};
 fn delicate_endpoints_are_not_reached_while_lease_is_live() {
     let mut fixture = WitnessFixture::of(delicate(1..=20));
     assert_eq!(fixture.rounds(5, Live, Healthy), "+++++");
-    // Delicate processes are not reached even when nothing responds and extra endpoints are probed.
+    // No probe connects to a process that an empty connection may harm, even when nothing responds and extra endpoints are
+    // probed.
     assert_eq!(fixture.rounds(5, Live, Unreachable), "-----");
     assert_eq!(fixture.rounds(5, Live, Hangs), "+++++", "kernels answer for programs that hang");
     assert_eq!(fixture.reached, BTreeMap::new());
@@ -131,7 +133,7 @@ fn cluster_recovers_when_network_returns_without_lease() {
     fixture.rounds(5, Live, Healthy);
     fixture.rounds(3, Live, Unreachable);
     assert_eq!(fixture.rounds(3, Lapsed, Unreachable), "---");
-    // The cluster is withdrawn, so no endpoint is eligible.
+    // The peer cluster is withdrawn, so the view has none of its endpoints to probe.
     fixture.eligible.clear();
     assert_eq!(fixture.rounds(2, Lapsed, Unreachable), "--");
     assert_eq!(fixture.rounds(3, Lapsed, Healthy), ".++", "first a kernel answers, then a program is asked");
@@ -143,7 +145,7 @@ fn robust_endpoints_spare_delicate_ones() {
     offered.extend(delicate(1..=8));
     let mut fixture = WitnessFixture::of(delicate(1..=8));
     fixture.rounds(2, Live, Healthy);
-    // The robust endpoint appears after the known ones.
+    // An endpoint that is safe to probe (robust) appears after others have already responded.
     fixture.eligible = offered;
     fixture.rounds(2, Live, Healthy);
     assert_eq!(fixture.rounds(30, Lapsed, Healthy), "+".repeat(30));
@@ -204,7 +206,7 @@ fn three_deleted_pods_do_not_mark_cluster_down() {
     };
     assert_eq!(round(&[1, 2, 3]), (delicate(1..=3), Some(true)));
     assert_eq!(round(&[20]), (delicate(1..=3), Some(false)));
-    // Extra endpoints rotate each round, and only one of them responds.
+    // The additionally probed endpoints rotate each round, and only one of them responds.
     assert_eq!(round(&[20]), (delicate(1..=15), Some(false)));
     assert_eq!(round(&[20]), (delicate((1..=3).chain(16..=20).chain(4..=10)), Some(true)));
     assert_eq!(round(&[20]), (delicate([20, 1, 2]), Some(true)), "what is silent is forgotten");
@@ -222,7 +224,7 @@ fn probe_history_survives_restart() {
     );
     let memory: ProbeHistory = serde_json::from_str(&saved).unwrap();
     assert_eq!(&memory, fixture.witness.history());
-    // The cluster was withdrawn during the restart.
+    // The peer cluster was withdrawn while the agent restarted, so only the saved history has endpoints to probe.
     let mut next = WitnessFixture { witness: ClusterWitness::new(memory), ..WitnessFixture::default() };
     let trace = next.rounds(100_000, Lapsed, Hangs);
     assert_eq!((trace.matches('!').count(), trace.matches('-').count()), (3, 99_997));

@@ -27,7 +27,7 @@ fn text() -> impl Strategy<Value = String> {
     prop::collection::vec(any::<char>(), 0..12).prop_map(|letters| letters.into_iter().collect())
 }
 
-/// Mostly short durations, which hit the thresholds. Huge ones must do no harm.
+/// Generates mostly short durations, which land near the diagnosis thresholds, and some huge ones, which must do no harm.
 fn span() -> impl Strategy<Value = u64> {
     prop_oneof![4 => 0u64..40_000, 1 => any::<u64>()]
 }

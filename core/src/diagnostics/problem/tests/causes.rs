@@ -156,7 +156,8 @@ fn per_service_agent_errors_are_reported_with_cause() {
         "and 7 more".to_owned(),
     ];
     bench.observation("west").error = lines.join("\n");
-    // Manifest errors come from the summary.
+    // The manifest error in the agent's error text is ignored, because an agent that sends a health summary reports such
+    // errors there.
     let described = [
         (Code::ExportRefused, service("shop/cart", Some("west"))),
         (Code::ViewOutdated, service("shop/web", Some("west"))),

@@ -190,7 +190,7 @@ fn just_stopped_servers_do_not_count_as_responding() {
     assert_eq!(message(&bench), "there is no leader, though a majority of the servers answers");
     bench.stop(3, 1_200);
     assert_eq!(message(&bench), "there is no leader, and only 1 of 3 servers answered just now");
-    // One of the two servers is already known to be unresponsive.
+    // One of the two stopped servers has been silent long enough to count as unresponsive.
     bench.stop(2, 4_000);
     assert_eq!(message(&bench), "there is no leader, and only 1 of 3 servers answered just now");
 }

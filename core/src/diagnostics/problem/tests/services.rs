@@ -372,7 +372,7 @@ fn only_reported_sidecar_problem_supersedes_application_problem() {
         let mut bench = DiagnosisFixture::shop();
         fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.1:8080");
         bench.summary("west").failures[0].last_ms = refused_ms;
-        // Within one network the caller reports the unreachable sidecar.
+        // Within one network no gateway is involved, so the caller's proxy reports the unreachable sidecar.
         bench.summary("east").failures.clear();
         bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, count);
         let missed = &mut bench.summary("east").failures[0];

@@ -42,8 +42,8 @@ fn image_that_cannot_be_opened_on_full_disk_is_deleted() {
     assert_eq!(fs::read_dir(at.path()).unwrap().count(), 0);
 }
 
-/// A kill can leave a segment without a frame. If the other segments and the image are gone, it must not be mistaken for the
-/// log of a new server, whose snapshots would be deleted.
+/// A kill can leave a log segment without a frame. If the other segments and the restart image are gone, that segment must
+/// not be mistaken for the log of a new server, whose snapshots would be deleted.
 #[test]
 fn a_server_with_only_an_empty_segment_is_refused_and_keeps_its_snapshots() {
     for directory in released() {

@@ -79,7 +79,7 @@ async fn damaged_restart_image_is_moved_aside_and_rebuilt() {
     assert!(cluster.dir(ONE).join("state.damaged-1").exists());
 }
 
-/// A power cut can leave an older version of the image.
+/// A power cut can leave an outdated restart image on disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn outdated_image_is_brought_up_to_date() {
     for more in [10, 300] {
@@ -116,7 +116,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The server acknowledged entries that it no longer has, so it must not continue.
+/// A server restored from an older copy of its directory lacks entries that it acknowledged, so it must stop.
 #[tokio::test(flavor = "multi_thread")]
 async fn server_restored_from_older_copy_stops_with_advice() {
     let mut cluster = written(3, 5).await;
@@ -224,7 +224,7 @@ async fn a_directory_is_opened_only_by_its_owner_and_only_once() {
     assert!(matches!(refused, OpenReplicaError::Marker(MarkerError::Damaged { .. })), "{refused}");
 }
 
-/// Every server stops at the command, on every restart.
+/// A committed command that cannot be applied stops every server, on every restart, until recovery skips it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_no_server_can_apply_is_left_out_by_recovery_alone() {
     let mut cluster = written(1, 5).await;
@@ -245,7 +245,8 @@ async fn a_command_that_no_server_can_apply_is_left_out_by_recovery_alone() {
     again.propose(cluster::set("more", "1")).await.unwrap();
 }
 
-/// Swaps in a longer log from another history, so that the image's applied entries are replaced.
+/// Swaps in a longer log from an unrelated raft group, so that the log's entries differ from those that the restart image
+/// has applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_holds_other_entries_than_were_applied_is_refused() {
     let (mut cluster, mut other) = (written(1, 20).await, written(1, 5).await);

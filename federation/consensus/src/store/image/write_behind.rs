@@ -27,7 +27,7 @@ struct PendingImageWrites {
     /// The applied position and required command version of the pending records. `None` if nothing is pending.
     head: Option<(SnapshotMetadata, u32)>,
     bytes: usize,
-    /// Whether the image was abandoned, so that nothing more is written.
+    /// Whether the restart image was abandoned, so that nothing more is written to it.
     abandoned: bool,
     ended: bool,
 }
@@ -40,8 +40,8 @@ impl PendingImageWrites {
 
 #[derive(Debug)]
 struct ImageWriterShared<S> {
-    /// The image, or `None` once abandoned. Lock it before `pending`, so that an old batch is never written over a replaced
-    /// image.
+    /// The restart image, or `None` once abandoned. Lock it before `pending`, so that an old batch is never written over a
+    /// replaced image.
     store: Mutex<Option<S>>,
     pending: Mutex<PendingImageWrites>,
     wakeup: Condvar,
@@ -51,7 +51,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An image behind a background writer. Dropping it writes the pending changes.
+/// A restart image that a background thread writes. Dropping it writes the pending changes.
 #[derive(Debug)]
 pub(crate) struct WriteBehindImage<S: RestartImageStore> {
     shared: Arc<ImageWriterShared<S>>,
@@ -99,7 +99,7 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
         !pending.abandoned && (pending.head.is_some() || !pending.ended)
     }
 
-    /// Discards the image permanently.
+    /// Discards the restart image. The server continues without it, and rebuilds it at its next start.
     fn discard(&self, why: &str) {
         let store = lock(&self.store).take();
         *lock(&self.pending) = PendingImageWrites { abandoned: true, ..PendingImageWrites::default() };
@@ -129,7 +129,7 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
 }
 
 impl<S: RestartImageStore> RestartImageStore for WriteBehindImage<S> {
-    /// Queues a round's changes.
+    /// Queues changed records for the background writer.
     fn apply(
         &mut self,
         dirty: DirtyRecords,
@@ -296,7 +296,7 @@ mod tests {
         let (mut image, batches, _) = watched(false);
         image.apply(vec![set("a", "1")], &at(1), 1).unwrap();
         image.replace(&mut [record("a", "2")].into_iter(), &at(2), 1).unwrap();
-        // The first batch becomes due, but it is empty now.
+        // Wait until the first batch is due. It is empty by then, because the restart image was replaced.
         std::thread::sleep(WRITE_BATCH_DELAY + Duration::from_millis(200));
         image.apply(vec![(vec![0; MAX_PENDING_BYTES], None)], &at(3), 1).unwrap();
         let until = std::time::Instant::now() + Duration::from_secs(10);
@@ -328,7 +328,7 @@ mod tests {
     #[test]
     fn unwritable_image_is_discarded() {
         let (mut image, batches, discarded) = watched(true);
-        // Exceed the pending limit, so that the write happens without the delay.
+        // Exceed `MAX_PENDING_BYTES`, so that the batch is written without the batching delay.
         image.apply(vec![(vec![0; MAX_PENDING_BYTES], None)], &at(1), 1).unwrap();
         image.writer.take().unwrap().join().unwrap();
         assert!(*lock(&discarded));

@@ -186,9 +186,9 @@ struct UnsyncedFrame {
 /// The readable part of a log that may be corrupt.
 #[derive(Debug)]
 pub(crate) struct SalvagedLog {
-    /// The hard state read last.
+    /// The last raft hard state that could be read from the log.
     pub(crate) hard_state: HardState,
-    /// The truncation point read last.
+    /// The last truncation point that could be read from the log.
     pub(crate) truncated: LogPosition,
     /// The entries before the first corruption.
     pub(crate) entries: Vec<Entry>,
@@ -489,7 +489,7 @@ impl Wal {
         }
         self.index.evict(self.config.cache_bytes);
         if batch.reset.is_some() {
-            // The reset must be durable before the old segments are deleted.
+            // The frame that resets the log (drops all entries) must be durable before the old segments are deleted.
             self.flush()?;
             self.drop_segments()?;
         }

@@ -16,7 +16,7 @@ const RING: (f64, f64) = (370.0, 170.0);
 /// The maximum length of a node label.
 const MAX_LABEL_CHARS: usize = 20;
 
-/// A node on the ring: a cluster or a region.
+/// A node of the topology map: a cluster or a region.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MapNode {
     pub(crate) name: String,

@@ -117,7 +117,8 @@ async fn a_root_that_is_replaced_during_a_handshake_opens_no_further_stream() {
         far.write_all(&piece[..hello]).await.unwrap();
         let answer = far.read(&mut piece).await.unwrap();
         near.write_all(&piece[..answer]).await.unwrap();
-        // Forward the rest of the response, and hold back the caller's certificate.
+        // Forward the rest of the server's handshake messages, but hold back the caller's certificate until the root is
+        // replaced.
         let (mut from_far, mut to_far) = far.into_split();
         let (mut from_near, mut to_near) = near.into_split();
         tokio::spawn(async move { tokio::io::copy(&mut from_far, &mut to_near).await });

@@ -270,7 +270,7 @@ async fn migration_token_is_single_use_and_bound_to_its_caller() {
     assert_eq!(send_token(&chain, at, own, token).await.1, MIGRATION_UNKNOWN, "it was used");
     assert!(timeout(Duration::ZERO, listener.accept()).await.is_err(), "no application is dialled for them");
 
-    // Continue as a real caller does, with the first data right behind the confirmation.
+    // Complete the stream migration as a real caller does, with the first data right behind the confirmation.
     send.send_data(Bytes::from_static(b"by the stream, "), false).unwrap();
     let mut trailers = http::HeaderMap::new();
     trailers.insert("sealane-continued", http::HeaderValue::from_static("1"));

@@ -111,8 +111,8 @@ async fn fill(stream: &mut TcpStream) {
     while let Ok(Ok(())) = timeout(Duration::from_millis(300), stream.write_all(&chunk)).await {}
 }
 
-/// Runs a script `rounds` times on each path, from the client's and the server's side. The script returns the end that stays
-/// open.
+/// Runs a test script `rounds` times on each network path, once from the client's side and once from the server's. The
+/// script returns the end of the connection that stays open.
 async fn compare<T: PartialEq + std::fmt::Debug>(
     rounds: usize,
     script: impl AsyncFn(TcpStream, TcpStream) -> (T, TcpStream),
@@ -149,7 +149,7 @@ async fn an_early_answer_arrives_although_the_upload_fails() {
         };
         let chunk = vec![7; 900_000];
         tokio::join!(answering, async { while uploader.write_all(&chunk).await.is_ok() {} });
-        // The failed write has taken the socket's error.
+        // The failed write has already consumed the socket's error, so compare only how many bytes are read.
         (read_all(&mut uploader).await.0, uploader)
     })
     .await;
@@ -250,7 +250,7 @@ async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is
         }
         // Send a reset, as the kernel does for a keepalive probe once it has forgotten a closed socket.
         abort(writer);
-        // Longer than a dead peer check and the flush timeout together.
+        // Wait longer than a dead peer check and the final flush's timeout together.
         sleep(Duration::from_secs(7)).await;
         assert_eq!(read_all(&mut reader).await, (SIZE, Ok(())), "{via:?}");
         network.freed().await;
@@ -314,7 +314,7 @@ async fn load_balancer(to: SocketAddr, reads: Arc<AtomicUsize>) -> SocketAddr {
     address
 }
 
-/// Advances the clock at once, and gives the sockets a moment.
+/// Advances Tokio's clock by `time` without waiting, then sleeps briefly so that socket I/O can complete.
 async fn skip(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
@@ -337,7 +337,8 @@ async fn balanced(via: Via) -> (Network, (TcpStream, TcpStream), Arc<AtomicUsize
 async fn idle_session_sends_pings_through_a_load_balancer() {
     let (_network, (mut client, mut server), reads) = balanced(Via::Session).await;
     for _ in 0..5 {
-        // The response follows the reply to the last ping.
+        // Exchange a byte first. The response arrives after the reply to the last ping, so that ping is no longer
+        // outstanding.
         transfer(&mut client, &mut server, 1).await;
         transfer(&mut server, &mut client, 1).await;
         sleep(Duration::from_millis(20)).await;

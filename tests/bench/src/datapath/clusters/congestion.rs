@@ -6,7 +6,7 @@ use sealane_tests::clusters::{Pod, PodNetwork};
 
 /// The TCP congestion control algorithm of every socket in a run.
 pub(super) const CONGESTION_CONTROL: &str = "reno";
-/// The name of the sysctl.
+/// The sysctl that selects the TCP congestion control algorithm.
 const CONGESTION_SYSCTL: &str = "tcp_congestion_control";
 
 /// Overrides a pod's congestion control for new connections, and restores it on drop.

@@ -41,10 +41,11 @@ pub(super) struct BenchClusters<'a> {
     pub(super) called: &'a Plan,
 }
 
-/// The deployed targets, kept for the whole run.
+/// The benchmark's deployed proxy chains (load targets), kept for the whole run.
 #[derive(Debug)]
 pub(super) struct BenchDeployment {
-    /// The targets for pods with a sidecar, and for pods without a proxy.
+    /// The load target of each compared product, on two routes: between pods with a sidecar, and between pods without a
+    /// proxy.
     pub(super) routes: [BTreeMap<Contender, LoadTarget>; 2],
     /// The number of gateways of each kind in the calling cluster and in the called cluster.
     pub(super) gateways: [usize; 2],
@@ -180,7 +181,8 @@ impl BenchClusters<'_> {
         let gateways = self.environment.pods(cluster, charts::NAMESPACE, GATEWAY_SELECTOR).await?;
         let read =
             |path: &Path| std::fs::read(path).with_context(|| format!("can not read {}", path.display()));
-        // The image contains the stripped binary.
+        // The image contains the stripped binary, so strip the binary under test before comparing it with the one that the
+        // gateways run.
         let folder = tempfile::tempdir().context("no temporary folder")?;
         let expected = read(&binary::stripped(program, folder.path()))?;
         for gateway in &gateways {

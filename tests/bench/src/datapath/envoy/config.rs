@@ -22,7 +22,7 @@ pub(crate) enum EnvoyProtocol {
 }
 
 impl EnvoyProtocol {
-    /// The matching protocol towards applications.
+    /// The protocol that Envoy uses towards applications: TCP in TCP mode, and otherwise HTTP/1.1.
     fn application_protocol(self) -> Self {
         if self == EnvoyProtocol::Tcp { EnvoyProtocol::Tcp } else { EnvoyProtocol::Http1 }
     }

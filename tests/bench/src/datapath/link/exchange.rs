@@ -35,7 +35,7 @@ const NEW_CONNECTION_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause after each 1 MiB download.
 const DOWNLOAD_DELAY: Duration = Duration::from_millis(500);
 
-/// The measurements of one or more turns.
+/// The results of one or more measurements (turns) of a link benchmark case.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct TurnStats {
     /// Request latency on persistent connections.
@@ -51,7 +51,7 @@ pub(crate) struct TurnStats {
 }
 
 impl TurnStats {
-    /// Merges another turn of the same case.
+    /// Adds the results of another measurement of the same benchmark case.
     pub(crate) fn add(&mut self, other: TurnStats) {
         self.persistent.extend(other.persistent);
         self.new.extend(other.new);
@@ -72,7 +72,7 @@ impl TurnStats {
     }
 }
 
-/// Runs one turn on this thread.
+/// Runs one measurement (a turn) of the link benchmark on this thread.
 pub(super) fn turn(
     entry: SocketAddr,
     backend: &BenchBackend,

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use sealane_demo::harness::ChildProcess;
 use std::time::{Duration, Instant};
 
-/// The label of the sample that the report's headline uses.
+/// The label of the usage sample taken while the agents are idle. The report's headline uses that sample.
 pub(super) const IDLE_LABEL: &str = "at rest";
 const MIB: f64 = 1024.0 * 1024.0;
 

@@ -56,7 +56,7 @@ fn address_denied_past_grace_period_counts_as_taken() {
     let message = "Pending: another Service took the address 10.96.0.1; clients get a new one";
     assert_eq!(world.0.events, [("ServiceImport shop/web".to_owned(), message.to_owned())]);
 
-    // The next deletion gets its own grace period.
+    // If the derived Service is deleted again, the grace period for regaining its address starts anew.
     world.0.objects.remove(&derived());
     world.0.taken.insert("10.96.0.2".parse().unwrap());
     observe_object(&mut world.1, &world.0, &derived());

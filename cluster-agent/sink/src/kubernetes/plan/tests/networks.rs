@@ -32,7 +32,7 @@ impl GatewayPortFixture {
     fn settle(&mut self, api: &mut InMemoryApiServer, sources: &DesiredInputs) -> Vec<String> {
         let service: ServiceKey = name("shop/web");
         let mut steps = Vec::new();
-        // An effect may change which gateway ports are needed.
+        // Run twice, because writing objects may change which gateway ports are needed.
         for _ in 0..2 {
             self.port_allocator.record(&service, &api.observed().gateway_ports(&service));
             let wanted = sources.import(&service);
@@ -66,7 +66,7 @@ impl GatewayPortFixture {
     }
 }
 
-/// A service that only west and edge export, both in other networks.
+/// A service that only the clusters `west` and `edge` export, both in other networks.
 fn remote_sources(change: impl FnOnce(&mut Import)) -> DesiredInputs {
     sources(|web| {
         web.candidates =

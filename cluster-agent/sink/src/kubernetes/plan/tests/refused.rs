@@ -20,7 +20,8 @@ pub(super) fn observe_object(reconciler: &mut SinkReconciler, api: &InMemoryApiS
     });
 }
 
-/// Runs one round of effects. Those that match `refuses` by verb and kind are rejected as by an API server.
+/// Plans and runs the API server actions of the next service. Those whose verb and kind match `refuses` are rejected, as an
+/// API server would.
 pub(super) fn round(
     reconciler: &mut SinkReconciler,
     api: &mut InMemoryApiServer,
@@ -80,7 +81,8 @@ pub(super) fn round(
     Some(steps)
 }
 
-/// The object that an effect checks, or that exists where it would create one.
+/// The key of a possibly conflicting object: one that the effect rechecks, or an existing one with the key that the effect
+/// would create.
 fn conflicting_object(api: &InMemoryApiServer, effect: &SinkEffect) -> Option<ObjectKey> {
     match effect {
         SinkEffect::CheckForeign(key) => Some(key.clone()),

@@ -22,7 +22,7 @@ const SETTLE_PERIOD: Duration = Duration::from_secs(10);
 const MAX_TRACKED_TARGETS: usize = 4_096;
 const MIN_EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The last write to one target.
+/// The agent's last write to one object or status.
 #[derive(Debug, Clone, PartialEq)]
 struct LastWrite {
     /// The content digest; `None` if the object was deleted.
@@ -37,7 +37,7 @@ impl LastWrite {
         now.saturating_duration_since(self.at) < CONTENTION_TTL
     }
 
-    /// When this content may be written; `None` for immediately.
+    /// When the backoff for rewriting this content ends; `None` if it may be written immediately.
     fn until(&self, content: OwnedFieldsDigest, now: Instant) -> Option<Instant> {
         let again = self.content == Some(content) && self.repairs > 0 && self.is_recent(now);
         let until = self.at + repair_delay(self.repairs);
@@ -95,7 +95,7 @@ impl ContentionTracker {
         self.written.len() < MAX_TRACKED_TARGETS
     }
 
-    /// When this content may be written to the target; `None` for immediately.
+    /// When the backoff for rewriting this content to the object or status ends; `None` if it may be written immediately.
     pub(super) fn until(
         &self,
         target: &WriteTarget,
@@ -105,18 +105,18 @@ impl ContentionTracker {
         self.written.get(target)?.until(content, now)
     }
 
-    /// Whether another writer keeps changing the target.
+    /// Whether another writer keeps changing this object or status.
     pub(super) fn is_contested(&self, target: &WriteTarget, now: Instant) -> bool {
         self.written.get(target).is_some_and(|w| w.is_contested(now))
     }
 
-    /// Until when it is unknown whether the contention over a target has ended.
+    /// Until when it is unknown whether another writer has stopped changing this object or status.
     pub(super) fn unsettled_until(&self, target: &WriteTarget, now: Instant) -> Option<Instant> {
         let written = self.written.get(target).filter(|w| w.is_contested(now))?;
         Some(written.at + SETTLE_PERIOD).filter(|until| *until > now)
     }
 
-    /// All contested targets.
+    /// All objects and statuses that another writer keeps changing.
     pub(super) fn contested_targets(&self, now: Instant) -> impl Iterator<Item = &WriteTarget> {
         self.written.iter().filter(move |(_, w)| w.is_contested(now)).map(|(target, _)| target)
     }

@@ -27,7 +27,7 @@ struct MutatedWrite {
     reason: String,
 }
 
-/// The backoff state of mutated objects.
+/// The write backoff state of objects that an admission webhook or policy mutates.
 #[derive(Debug, Default)]
 pub(super) struct MutationBackoffs {
     by_service: BTreeMap<ServiceKey, BTreeMap<WriteTarget, MutatedWrite>>,
@@ -61,7 +61,7 @@ impl MutationBackoffs {
         (entry.content, entry.until, entry.reason) = (content, until, why);
     }
 
-    /// When this content may be written again; `None` for immediately.
+    /// When this content, which admission mutated, may be written again; `None` for immediately.
     pub(super) fn until(
         &self,
         service: &ServiceKey,
@@ -73,7 +73,7 @@ impl MutationBackoffs {
         (entry.content == content && entry.until > now).then_some(entry.until)
     }
 
-    /// Drops the targets that are no longer planned.
+    /// Drops the backoffs of a service's objects and statuses that no longer have a planned write.
     pub(super) fn retain_planned(&mut self, service: &ServiceKey, planned: &BTreeSet<WriteTarget>) {
         super::retain_targets(&mut self.by_service, service, |target| planned.contains(target));
     }
@@ -92,7 +92,7 @@ impl MutationBackoffs {
         self.by_service.values().flat_map(BTreeMap::values).next().map(|entry| entry.reason.as_str())
     }
 
-    /// The mutated targets.
+    /// The objects and statuses that admission mutated.
     pub(super) fn targets(&self) -> impl Iterator<Item = &WriteTarget> {
         self.by_service.values().flat_map(BTreeMap::keys)
     }

@@ -34,7 +34,7 @@ proptest! {
             payload[at] = value;
         }
         check(&payload);
-        // Also check it as a segment that starts with garbage.
+        // Also check the frame as part of a log segment that starts with garbage.
         check(&[&[0xffu8; FRAME_ALIGNMENT][..], &frame].concat());
     }
 }

@@ -274,7 +274,8 @@ fn without_its_oldest_segments_a_log_goes_on_from_a_snapshot_that_covers_them() 
         let first = log_without_oldest_segments(dir.path());
         let at = |index, term| LogPosition { index, term };
         let position = at(first - 1 + beyond, 2);
-        // None of these snapshots covers the gap: too old, from another history, or beyond the end.
+        // None of these snapshots can replace the deleted segments: one is too old, one has a different raft term, and one
+        // is beyond the log's end.
         for useless in [at(first - 2, 2), at(first + 1, 1), at(40, 2)] {
             let error = Wal::open(dir.path(), SMALL, || vec![useless]).unwrap_err();
             assert!(matches!(error, RaftLogError::Damaged { .. }), "{useless:?}: {error}");
@@ -333,7 +334,7 @@ fn a_log_that_ends_before_what_was_committed_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     append(&mut wal, 2..20, 2, 500);
-    // Write votes until a new segment starts with a vote and holds no entry.
+    // Write only hard states (votes) until the log starts a new segment, which then holds no entry.
     let before = wal.current;
     while wal.current == before {
         wal.write(&LogBatch { hard_state: Some(hard_state(3, 1, 19)), ..LogBatch::default() }).unwrap();
