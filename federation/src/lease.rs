@@ -40,7 +40,7 @@ pub enum LeaseAction {
     Revive(ClusterId, SessionId),
 }
 
-/// An instant of the monotonic clock, counted from the start of the process.
+/// Monotonic time since the `LeaseManager` was created.
 pub type MonotonicTime = Duration;
 
 /// Detects process stalls. After a stall, the sockets hold old heartbeats, including those of agents that have since died.

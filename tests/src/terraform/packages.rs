@@ -163,7 +163,7 @@ pub(crate) fn run(program: &str, args: &[&str], folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The only file in a folder with this extension.
+/// Returns the first file in `folder` with this extension. Fails if there is none.
 fn file_with_extension(folder: &Path, extension: &str) -> Result<PathBuf> {
     let entries = std::fs::read_dir(folder).with_context(|| format!("there is no {}", folder.display()))?;
     let files = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
