@@ -88,6 +88,6 @@ mod tests {
     #[test]
     fn no_log_shows_the_token() {
         let ticket = MigrationTicket { endpoint: EndpointId::parse("e-aaaaaaaaaaaaa").unwrap(), token: 7 };
-        assert_eq!(format!("{ticket:?}"), "Ticket { endpoint: \"e-aaaaaaaaaaaaa\", .. }");
+        assert_eq!(format!("{ticket:?}"), "MigrationTicket { endpoint: \"e-aaaaaaaaaaaaa\", .. }");
     }
 }
