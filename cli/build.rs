@@ -16,8 +16,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     let target = |what: &str| std::env::var(format!("CARGO_CFG_TARGET_{what}")).unwrap_or_default();
     if target("OS") == "linux" && target("ENV") == "gnu" && reads_packed_relocations() {
-        // The loader reads the whole relocation table at every start. Packing cuts it to a tenth, which benefits every
-        // sidecar.
+        // Pack the binary's relocations: the dynamic loader reads the whole relocation table at every start. Packing cuts
+        // the table to a tenth, which benefits every sidecar.
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
     list_charts()

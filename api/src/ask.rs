@@ -19,7 +19,7 @@ pub enum Question {
 pub struct TestCall {
     /// The service, as `NAMESPACE/NAME`.
     pub service: String,
-    /// The service port; required if the service has several.
+    /// The service port that the test call connects to; required if the service has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// The cluster that must serve the call. Without it, the usual load balancing applies.
@@ -67,10 +67,10 @@ pub struct TestedCall {
 /// One step of a test call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Hop {
-    /// The step's name: `view`, `identity`, `place`, `connection`, `encryption`, `application` or `answer`. Newer proxies
-    /// may report others.
+    /// The name of this step of the test call: `view`, `identity`, `place`, `connection`, `encryption`, `application` or
+    /// `answer`. Newer proxies may report others.
     pub name: String,
-    /// The target that the step reached: an address, an identity or a cluster.
+    /// What this step of the test call reached: an address, an identity or a cluster.
     pub at: String,
     /// The step's duration in microseconds.
     pub took_us: u64,

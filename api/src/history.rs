@@ -15,7 +15,7 @@ pub struct History {
     /// The time since which the history is complete, apart from entries omitted because of the request's `limit`; `null`
     /// before anything was recorded.
     pub complete_since: Option<String>,
-    /// Whether earlier entries were omitted because of the request's `limit`.
+    /// Whether earlier history entries were omitted because of the request's `limit`.
     pub more: bool,
     /// The id of the server that recorded these entries: the server with the most complete history.
     pub recorded_by: u64,
@@ -26,8 +26,8 @@ pub struct History {
 /// One entry of the change history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistoryEntry {
-    /// The revision that the change produced. If the entry is one server's report about other servers, the reporting
-    /// server's revision at that time.
+    /// The revision of the replicated state that this change produced. If the history entry is one server's report about
+    /// other servers, this is the reporting server's revision at that time.
     pub revision: String,
     /// The time of the change. Endpoint changes are aggregated for a minute and carry the time of the last one.
     pub at: String,

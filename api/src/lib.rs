@@ -29,8 +29,8 @@ use utoipa::ToSchema;
 pub struct Freshness {
     /// The revision of the state behind the response.
     pub revision: String,
-    /// How long ago this server was the leader or had a reply from it. The response is at most about this old. `null` if
-    /// that has not happened since the server started.
+    /// How long ago the responding server was the raft leader or had a reply from the leader. The response's data is at most
+    /// about this old. `null` if that has not happened since the server started.
     pub age_ms: Option<u64>,
     /// The leader that this server knows; `null` when there is none.
     pub leader: Option<u64>,
@@ -104,7 +104,7 @@ pub struct Status {
     /// The current problems, worst first. Empty from an older server.
     #[serde(default)]
     pub problems: Vec<Problem>,
-    /// The servers that did not report in time. The problems may then be incomplete.
+    /// The servers that did not report their problems in time. The list of problems may then be incomplete.
     #[serde(default)]
     pub unanswered: Vec<u64>,
 }
@@ -174,7 +174,7 @@ pub struct Clusters {
     pub next: Option<String>,
 }
 
-/// An admission: a cluster that may join at any time with tokens of its own issuer.
+/// An admission: the permission for a cluster to join the federation at any time with tokens from its own token issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Added {
     /// The cluster's name.
@@ -197,8 +197,8 @@ pub struct Added {
     pub subject: String,
     /// When the cluster last joined with a token from its issuer; `null` if never.
     pub last_joined: Option<String>,
-    /// Whether an Admission object in the servers' cluster declares this admission. Deleting that object then removes the
-    /// admission. Older servers omit this field.
+    /// Whether a Kubernetes Admission object in the servers' cluster declares this admission (a cluster's permission to
+    /// join). Deleting that object then removes the admission. Older servers omit this field.
     #[serde(default)]
     pub declared: bool,
 }
@@ -308,7 +308,7 @@ pub struct Lease {
     pub since: Option<String>,
 }
 
-/// The state of a lease.
+/// The state of a cluster's liveness lease, which its agent renews with heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LeaseState {
@@ -316,7 +316,7 @@ pub enum LeaseState {
     Never,
     /// The lease is live: the agent renews it with heartbeats.
     Live,
-    /// No heartbeat arrived for a whole TTL.
+    /// The cluster's lease has expired: no heartbeat from its agent arrived for a whole TTL.
     Lapsed,
 }
 
@@ -373,7 +373,7 @@ pub struct Gateway {
     /// The gateway's load-balancing weight.
     pub weight: u32,
     /// Whether the gateway accepts new connections. Its cluster must report it ready and must not be withdrawn (considered
-    /// down). Also, at least one other cluster must reach it, or fewer than two clusters must fail to reach it.
+    /// down). It also counts as not ready if two or more clusters fail to reach it and no other cluster reaches it.
     pub ready: bool,
     /// Whether the gateway is shutting down. Callers then use it only as a last resort.
     #[serde(default)]
@@ -513,7 +513,8 @@ pub struct Export {
     pub valid: bool,
     /// The standard Multi-Cluster Services reason why the export is invalid; `null` if it is valid.
     pub reason: Option<String>,
-    /// The export's rank by when the federation first saw it: smaller is older.
+    /// The export's position in the order in which the federation first saw the exports. A smaller value means an older
+    /// export.
     pub observed: u64,
     /// The number of endpoints.
     pub endpoints: u32,
@@ -542,7 +543,7 @@ pub struct Endpoints {
     pub namespace: String,
     /// The service's name.
     pub name: String,
-    /// The importing cluster from the request.
+    /// The name of the importing cluster that the request asked about.
     pub from: String,
     /// The candidates for the importing cluster's connections, best tier first.
     pub candidates: Vec<Candidate>,
@@ -559,16 +560,17 @@ pub struct Candidate {
     /// is left.
     #[serde(default)]
     pub draining: bool,
-    /// Whether no client in the importing cluster can reach the candidate; `/explain` says why.
+    /// Whether this endpoint or gateway is unreachable for all clients in the importing cluster; `/explain` says why.
     #[serde(default)]
     pub unreached: bool,
     /// Whether the candidate is reached directly or through a gateway.
     pub path: CandidatePath,
     /// The endpoint's address, or the gateway's `host:port`.
     pub address: String,
-    /// The endpoint's id, for a direct path.
+    /// The endpoint's id, if callers connect to it directly instead of through a gateway.
     pub endpoint: Option<String>,
-    /// Target ports (direct) or weights (gateway) by port name.
+    /// Maps each port name to the target port if the candidate is an endpoint that is dialed directly, or to the
+    /// load-balancing weight if it is a gateway.
     pub ports: BTreeMap<String, u32>,
     /// The candidate's region and zone.
     pub locality: Locality,
@@ -584,11 +586,11 @@ pub struct Candidate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Tier {
-    /// The candidate is in the importer's own cluster.
+    /// The candidate endpoint is in the importing cluster itself.
     Local,
     /// The candidate is in another cluster.
     Remote,
-    /// The candidate is in a cluster that the importer's own probes do not reach.
+    /// The candidate endpoint or gateway is in a cluster that the importing cluster's reachability probes fail to reach.
     Avoided,
 }
 
@@ -626,7 +628,7 @@ pub struct Explanation {
     /// where the cluster does not import the service.
     #[serde(default)]
     pub ready: Option<bool>,
-    /// Why no client can connect, or which clients cannot.
+    /// Messages that say why no client in the importing cluster can connect to the service, or which clients cannot.
     #[serde(default)]
     pub reach: Vec<String>,
     /// The traffic policy set by the service's owner: `local`, `spread` or `zone`. Absent if each calling cluster decides.
@@ -635,7 +637,7 @@ pub struct Explanation {
     /// Whether the import is headless: its DNS name resolves to all ready endpoints, and callers choose one.
     #[serde(default)]
     pub headless: bool,
-    /// Every endpoint and gateway of every exporter, chosen or not, and why.
+    /// The routing decision for every endpoint and gateway of every exporting cluster: whether it was chosen, and why.
     pub decisions: Vec<Decision>,
     /// The reasons why calls to an exporter fail: its pod addresses overlap the importer's, its sidecars or applications do
     /// not respond, it has no endpoint, or its gateways are unreachable.
@@ -644,8 +646,8 @@ pub struct Explanation {
     /// The agents' errors about the service, such as a refused export or a conflicting object.
     #[serde(default)]
     pub troubles: Vec<Trouble>,
-    /// Messages about the exporting clusters' AccessPolicies that apply to the service, the callers that they recently
-    /// denied or would deny, and the callers that the importer's own gateways refused.
+    /// Access control messages. They list the exporting clusters' AccessPolicies for the service, the callers that these
+    /// policies recently denied or would deny, and the callers that the importing cluster's own gateways refused.
     #[serde(default)]
     pub access: Vec<Trouble>,
     /// The view (imports and their endpoints) that the importing cluster has actually applied. While it is outdated,
@@ -658,7 +660,7 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// Whether clients can still reach some pod that no entry of `causes` affects.
+    /// Whether clients can still reach some pod of the service that none of the known failure causes (`causes`) affects.
     #[must_use]
     pub fn has_unaffected_endpoint(&self) -> bool {
         let used =
@@ -687,7 +689,8 @@ pub struct Trouble {
 pub struct ExplainedExport {
     /// The exporting cluster's name.
     pub cluster: String,
-    /// The export's rank by when the federation first saw it: smaller is older.
+    /// The export's position in the order in which the federation first saw the exports. A smaller value means an older
+    /// export.
     pub observed: u64,
     /// Whether the importing cluster takes this export into account.
     pub counted: bool,
@@ -718,7 +721,7 @@ pub struct Decision {
     pub locality: Locality,
     /// The endpoint's SPIFFE ID.
     pub spiffe_id: Option<String>,
-    /// Whether the endpoint or gateway was chosen for the importer's view.
+    /// Whether the endpoint or gateway was chosen as a target for the importing cluster's connections.
     pub outcome: DecisionOutcome,
     /// Whether the endpoint or gateway is unreachable for all clients, although the routing decision did not reject it.
     /// `reason` says why.
@@ -726,7 +729,7 @@ pub struct Decision {
     pub unreached: bool,
     /// Why the endpoint or gateway was chosen or rejected, or is reached through a gateway.
     pub reason: String,
-    /// The resulting candidate, if the endpoint or gateway was chosen.
+    /// The load-balancing candidate that results from this routing decision, if the endpoint or gateway was chosen.
     pub candidate: Option<Candidate>,
 }
 

@@ -12,12 +12,13 @@ pub struct HeldView {
     /// Whether the view (imports and their endpoints) that the cluster applied matches the servers' routing explanation;
     /// `null` if the servers cannot tell.
     pub current: Option<bool>,
-    /// A human-readable summary, with the reason if it is known.
+    /// A human-readable summary of whether the cluster has applied its current view (imports and their endpoints), with the
+    /// reason if it is known.
     pub message: String,
 }
 
-/// A reason why calls from the importing cluster to an exporting cluster fail, regardless of which endpoints the importer's
-/// view lists.
+/// A reason why calls from the importing cluster to an exporting cluster fail, regardless of which endpoints the importing
+/// cluster routes to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cause {
     /// The exporting cluster.
@@ -67,7 +68,7 @@ pub struct SeenFailure {
     pub first_ms: u64,
 }
 
-/// The side of a call that observed a failure.
+/// Which side of a call observed a failure: the caller's or the called application's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CallSide {
@@ -91,7 +92,7 @@ pub enum FailureReason {
     PlaceUnreachable,
     /// The called proxy refused the connection. Only the called cluster knows why.
     FarEnd,
-    /// The caller may not call the service.
+    /// The caller is not authorized to call the service.
     NotAllowed,
     /// A certificate has expired, or is not trusted.
     Certificate,

@@ -42,16 +42,16 @@ pub struct Problem {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Nothing fails, but the result may not be what a user expects.
+    /// The lowest problem severity: nothing fails, but the result may not be what a user expects.
     Notice,
-    /// Something will fail, or has lost its redundancy.
+    /// The medium problem severity: something will fail, or has lost its redundancy.
     Warning,
     /// Calls or changes fail now.
     Error,
 }
 
 impl Severity {
-    /// The name used in responses.
+    /// The severity's name in API responses: `notice`, `warning` or `error`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -70,7 +70,8 @@ pub struct ProblemSubject {
     pub kind: String,
     /// The subject's name: `NAMESPACE/NAME` for a service or pod, the id for a server, and empty for the federation.
     pub name: String,
-    /// The pod's cluster, or the exporting cluster if the problem concerns only one export of the service.
+    /// The cluster of the affected pod. For an affected service, the exporting cluster, if the problem concerns only that
+    /// cluster's export.
     pub cluster: Option<String>,
 }
 

@@ -23,7 +23,8 @@ pub struct Pair {
     pub from: String,
     /// The called cluster; `null` if none was reached.
     pub to: Option<String>,
-    /// The service, if the request filters by service or cluster. `null` for the total, or for the sum of unlisted services.
+    /// The service that these traffic stats cover, if the request filters by service or cluster. `null` if they cover all
+    /// services, or all services that are not listed separately.
     pub service: Option<String>,
     /// The number of established connections.
     pub connections: u64,

@@ -37,11 +37,11 @@ pub struct CallersMoved {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Supposition {
-    /// The assumptions about each cluster, by name.
+    /// The hypothetical changes to simulate for each cluster, by cluster name.
     pub clusters: BTreeMap<String, SupposedCluster>,
 }
 
-/// The assumptions about one cluster. In a list of addresses, `all` selects every address.
+/// The hypothetical changes to one cluster in a what-if simulation. In a list of addresses, `all` selects every address.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SupposedCluster {

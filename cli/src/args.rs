@@ -81,7 +81,8 @@ pub(crate) fn command_with_descriptions() -> clap::Command {
     })
 }
 
-/// Corrects clap's suggestion of --context for --kube-context: the user means a kubeconfig context.
+/// If clap suggests `--context` for an unknown `--kube-context`, suggests `--federation-context` instead: the user means a
+/// kubeconfig context.
 fn fix_suggestion(mut error: clap::Error) -> clap::Error {
     let has_context =
         |kind, text: &str| matches!(error.get(kind), Some(ContextValue::String(value)) if value == text);
@@ -268,7 +269,8 @@ impl Command {
         }
     }
 
-    /// Whether the command queries the servers with an administrator's context. Otherwise the global options do not apply.
+    /// Whether the command queries the servers with an administrator's context. The global CLI options apply only to such
+    /// commands.
     #[must_use]
     pub fn queries_servers(&self) -> bool {
         if let Command::Check(args) = self {

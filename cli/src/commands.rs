@@ -19,7 +19,7 @@ pub mod upgrade;
 pub mod watch;
 pub mod what_if;
 
-/// The text of an API enum value, from its JSON name.
+/// The display label of an API enum value: its JSON name, with spaces instead of underscores.
 fn enum_label<T: serde::Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(name)) => name.replace('_', " "),

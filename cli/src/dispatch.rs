@@ -148,7 +148,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
                 return commands::reader::create(servers, args, global.output).await;
             }
             Command::Ui(args) => return commands::ui::run_via_port_forward(&hub, *args, global.output).await,
-            // With `--federation-context`, all other commands were already run in a server's pod.
+            // No other command gets here with `--federation-context`: all others were already run in a server's pod.
             _ => {}
         }
     }
@@ -206,8 +206,8 @@ async fn show(mut client: StatusClient, command: Command, format: OutputFormat) 
     let watch = command.watch();
     let show = async || {
         let result = once(client.clone(), &command, format).await;
-        // Refresh the server addresses. `status` saves them itself, but only in its own copy of the client, so it needs this
-        // refresh only with `--watch`.
+        // Refresh the saved server addresses after the command. `sealane status` saves them itself, but only in its own copy
+        // of the client, so it needs this refresh only with `--watch`.
         if client.last_responder().is_some() && (watch.watch || !matches!(command, Command::Status(_))) {
             client.refresh_members().await;
         }

@@ -82,7 +82,7 @@ impl InstallOptions {
     }
 }
 
-/// Checks a file without reading it, since a pipe can be read only once.
+/// Checks that a file is readable without reading its content, since a pipe can be read only once.
 fn readable(path: &Path) -> Result<()> {
     let metadata = std::fs::metadata(path)?;
     ensure!(!metadata.is_dir(), "it is a directory");
@@ -107,7 +107,7 @@ async fn ensure_namespace(cluster: &KubectlCluster) -> Result<()> {
     }
     let already_exists = |refused: &ProgramFailure| refused.stderr.contains("(AlreadyExists)");
     match cluster.kubectl(&["create", "namespace", NAMESPACE], b"").await {
-        // A concurrent command created the namespace first.
+        // Ignore "already exists": a concurrent command created the namespace first.
         Err(error) if error.downcast_ref().is_some_and(already_exists) => Ok(()),
         made => made.map(drop),
     }
@@ -139,8 +139,8 @@ async fn print_plan(
     admission: Option<Value>,
     namespace_labels: MetadataMap,
 ) -> Result<()> {
-    // A dry run only renders the charts, and then a Job installs the CRDs. That Job needs the image from the user's values
-    // files.
+    // Pass the user's values files to the CRD chart too. A dry run only renders the charts, so the rendered CRD chart
+    // installs the CRDs with a Job, which needs the image from those files.
     let files: &[PathBuf] = if common.can_be_checked() { release.files } else { &[] };
     let crds = ChartRelease { files, ..crds::release_for(&release) };
     let admission_yaml = admission.as_ref().map(serde_saphyr::to_string).transpose();

@@ -69,7 +69,8 @@ pub(crate) fn credentials_file(path: &Path) -> Result<PathBuf> {
     Ok(memory_file(encoding::decode_strict(&bytes)?.as_bytes())?)
 }
 
-/// The path of a Helm values file in UTF-8: the file or URL itself, or `copy`. A pipe is read only at the first call.
+/// Returns the path of a Helm values file in UTF-8: the file or URL itself, or else a converted copy written to `copy`. A
+/// pipe is read only at the first call.
 pub(crate) fn values_file(path: &Path, copy: PathBuf) -> Result<PathBuf> {
     if path.to_string_lossy().contains("://") {
         return Ok(path.to_owned());

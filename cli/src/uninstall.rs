@@ -71,8 +71,8 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
     let client = sealane_agent_k8s::client(&kubernetes).await?;
     let cleaner = Uninstaller { client, namespace: args.namespace };
     if is_remote {
-        // Check the agents' namespace only with `--kubeconfig`. The chart's uninstall pod already runs in that namespace,
-        // and anyone could block it by giving pods elsewhere the agents' labels.
+        // Check that no agents run in another namespace, but only with `--kubeconfig`. The chart's uninstall pod already
+        // runs in the agents' namespace, and anyone could block it by giving pods elsewhere the agents' labels.
         cleaner.ensure_agents_in_namespace().await?;
         if !args.yes {
             return cleaner.print_dry_run().await;

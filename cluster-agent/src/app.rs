@@ -235,8 +235,8 @@ impl Agent {
             receivers: channels.status_receivers(),
             store: store.clone(),
             serving: serving.clone(),
-            // Generate the instance ID per process, not per state directory: an agent with a copied directory must not pass
-            // for this one.
+            // Generate the instance ID per process, not per state directory: an agent that runs on a copy of the directory
+            // must not be mistaken for this one.
             instance: InstanceId(sealane_trust::random()?),
             cached_view: channels.cached_view.subscribe(),
             catalog: channels.catalog.subscribe(),

@@ -255,7 +255,7 @@ pub enum SourceKind {
 /// The validated form of --source and its related arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SourceConfig {
-    /// Reads one directory and writes another.
+    /// Read the cluster's objects from a manifest directory, and write its imports to an output directory.
     Manifests {
         /// The directory that describes the cluster.
         manifests: PathBuf,
@@ -268,25 +268,25 @@ pub enum SourceConfig {
     Kubernetes(Kubernetes),
 }
 
-/// The arguments do not match the selected source.
+/// The command-line arguments do not fit the selected `--source`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SourceArgsError {
     /// A required argument is missing.
     #[error("{argument} is missing: {why}")]
     Missing {
-        /// The missing flag.
+        /// The name of the required command-line flag that is missing.
         argument: &'static str,
         /// The reason why the flag is required, or the value to pass.
         why: &'static str,
     },
-    /// An argument belongs to the other source.
+    /// A command-line flag was given that applies only to the other `--source`.
     #[error("{argument} is not for --source {of}: {why}")]
     WrongSource {
         /// The selected `--source`.
         of: &'static str,
         /// The flag that does not apply to the selected source.
         argument: &'static str,
-        /// Advice for the user.
+        /// Advice on how to correct the command line.
         why: &'static str,
     },
 }
@@ -305,7 +305,8 @@ impl RunArgs {
 
     fn manifests_source(&self) -> Result<SourceConfig, SourceArgsError> {
         let missing = |argument, why| SourceArgsError::Missing { argument, why };
-        // A user who omitted --source may not know that it defaults to manifests.
+        // For Kubernetes-only flags, suggest `--source kubernetes`: a user who omitted --source may not know that it
+        // defaults to manifests.
         let other = |why| Err(missing("--source kubernetes", why));
         if self.kubeconfig.is_some() {
             return other("--kubeconfig is only for that source");
@@ -367,7 +368,7 @@ impl RunArgs {
     /// The default locality for endpoints without a region or zone.
     #[must_use]
     pub fn locality(&self) -> Locality {
-        // An unset environment variable arrives as an empty string.
+        // Treat an empty region or zone as not given: an unset environment variable arrives as an empty string.
         let non_empty = |name: &Option<TopologyName>| name.clone().filter(|name| !name.as_str().is_empty());
         Locality { region: non_empty(&self.region), zone: non_empty(&self.zone) }
     }
@@ -434,7 +435,7 @@ fn parse_annotation(text: &str) -> Result<(String, String), String> {
     parse_key_value(text, annotation_error)
 }
 
-/// Parses KEY=VALUE and validates it with `flaw`.
+/// Parses KEY=VALUE. The validator `flaw` returns the reason if the pair is invalid.
 fn parse_key_value(
     text: &str,
     flaw: fn(&str, &str) -> Option<&'static str>,

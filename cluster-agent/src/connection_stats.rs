@@ -43,7 +43,7 @@ pub struct ProxyStatsCollector {
     window: Arc<Mutex<StatsWindow>>,
     /// The proxies' connection totals since the agent started, for metrics.
     totals: Arc<Mutex<ConnectionMetrics>>,
-    /// Incremented when a new failure appears.
+    /// Incremented when a proxy reports a new connection failure.
     new_failures: watch::Sender<u64>,
     /// The result of the last sidecar audit.
     sidecar_faults: watch::Sender<Vec<SidecarFault>>,
@@ -120,7 +120,7 @@ fn name_pods(failures: &mut [CallFailure], index: &ClusterIndex) {
 /// The inputs of the cluster health summary that the agent sends to a federation server.
 #[derive(Debug, Clone)]
 pub struct SummarySources {
-    /// The proxies' stats.
+    /// The connection stats that the proxies reported.
     pub connection_stats: ProxyStatsCollector,
     /// The connected proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
@@ -130,7 +130,7 @@ pub struct SummarySources {
     pub dns: Arc<DnsMetrics>,
     /// The cluster index, for looking up pods.
     pub index: Arc<RwLock<ClusterIndex>>,
-    /// The pods' default network.
+    /// The name of the network that this cluster's pods are in by default.
     pub network: NetworkName,
 }
 
@@ -177,7 +177,7 @@ impl SummarySources {
 /// errors.
 #[derive(Debug)]
 pub(crate) struct SummarySchedule {
-    /// The time of the last summary and of the next scheduled one.
+    /// When the last health summary was sent to the server, and when the next one is due.
     times: Option<(tokio::time::Instant, tokio::time::Instant)>,
     new_failures: watch::Receiver<u64>,
     sync_state: watch::Receiver<SourceSyncState>,

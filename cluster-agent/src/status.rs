@@ -158,7 +158,7 @@ impl StatusReceivers {
 /// The inputs of the status report.
 #[derive(Debug, Clone)]
 pub struct StatusReporter {
-    /// The components' states.
+    /// The channels with the current state of each agent component.
     pub receivers: StatusReceivers,
     /// The federation client.
     pub store: Arc<FederationClient>,
@@ -186,7 +186,7 @@ fn read<T, R>(channel: &watch::Receiver<T>, read: impl FnOnce(&T) -> R) -> R {
 }
 
 impl StatusReporter {
-    /// The current status.
+    /// Builds the agent's current status report.
     #[must_use]
     pub fn report(&self) -> AgentStatusReport {
         AgentStatusReport { exports: self.exports(), ..self.without_exports() }

@@ -62,7 +62,7 @@ pub enum UplinkError {
     /// The cluster was removed from the federation.
     #[error("{said}")]
     Removed {
-        /// The server's message.
+        /// The federation server's message about this cluster's removal.
         said: String,
         /// The server's unparsed goodbye message, which proves that the cluster was removed from the federation; empty if it
         /// sent none.

@@ -37,9 +37,10 @@ use std::collections::BTreeSet;
 /// The result of applying one command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ApplyOutcome {
-    /// The reply to the proposer.
+    /// The reply to the client that proposed the command.
     pub reply: Reply,
-    /// The records to rewrite on disk, or to delete if [`State::record`] no longer has them.
+    /// The state records that the command changed. Rewrite them on disk, or delete those that [`State::record`] no longer
+    /// has.
     pub dirty: BTreeSet<RecordKey>,
     /// The change events that views depend on.
     pub events: StateEvents,
@@ -54,9 +55,9 @@ pub enum FatalApplyError {
          install a newer version of Sealane"
     )]
     TooNew {
-        /// The log index.
+        /// The raft log index of the entry that cannot be applied.
         index: u64,
-        /// The required command version.
+        /// The command version that the log entry requires.
         needs: u32,
     },
     /// The command's version is higher than the version that the servers agreed on, so an older server may be unable to
@@ -66,20 +67,20 @@ pub enum FatalApplyError {
          defect in Sealane, please report it"
     )]
     AboveClusterVersion {
-        /// The log index.
+        /// The raft log index of the entry that cannot be applied.
         index: u64,
-        /// The required command version.
+        /// The command version that the log entry requires.
         needs: u32,
         /// The command version that the servers agreed on.
         at: u32,
     },
-    /// The log creates the federation a second time.
+    /// A raft log entry creates a federation, but the state already belongs to one.
     #[error(
         "entry {index} of the log creates a federation, but this state already belongs to one: the log is from another \
          federation"
     )]
     FoundedTwice {
-        /// The log index.
+        /// The raft log index of the entry that cannot be applied.
         index: u64,
     },
     /// The log does not start with the entry that creates the federation.
@@ -87,18 +88,18 @@ pub enum FatalApplyError {
         "entry {index} of the log precedes the entry that creates the federation: the start of the log is missing"
     )]
     NotFounded {
-        /// The log index.
+        /// The raft log index of the entry that cannot be applied.
         index: u64,
     },
-    /// The log index did not increase.
+    /// The log entry's index is not higher than that of the last applied entry.
     #[error(
         "entry {index} of the log was replayed after entry {applied} was applied: the log does not match \
          the state"
     )]
     OutOfOrder {
-        /// The log index.
+        /// The raft log index of the entry that cannot be applied.
         index: u64,
-        /// The last applied index.
+        /// The index of the last raft log entry that was applied.
         applied: u64,
     },
 }
@@ -173,7 +174,7 @@ fn dispatch_action(draft: &mut StateDraft, command: &Command) -> Result<Reply, R
             // Take the federation's command version from the command, not from this build: every replica must reach the same
             // version.
             meta.cluster_version = command.min_version.max(1);
-            // A new federation starts at generation 1, unless an earlier recovery already set a generation.
+            // A new federation's revisions start at generation 1, unless an earlier recovery already set a generation.
             meta.revision.generation += 1;
             Ok(Reply::Done)
         }

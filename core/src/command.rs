@@ -90,7 +90,7 @@ pub enum Action {
     },
     /// Raises the federation's command version. A lower version is ignored.
     RaiseVersion {
-        /// The version that every server supports.
+        /// The new command version, which every server supports.
         version: u32,
     },
     /// Removes the record of a server that left the raft group.
@@ -119,7 +119,7 @@ pub enum Action {
     Readmit {
         /// The SHA-256 of the token's secret.
         token: Hash,
-        /// The previous key with which the agent proved its identity.
+        /// The member's previous key, with which its agent proved its identity for readmission.
         former: PreviousKey,
         /// SHA-256 of the public key in the certificate request.
         key: Hash,
@@ -163,7 +163,8 @@ pub enum Action {
         cluster: ClusterId,
         /// The writing session. Any session but the current one gets [`crate::reply::CatalogError::Fenced`].
         session: SessionId,
-        /// The previous sequence number plus 1. Repeating the last number returns the cached result without effect.
+        /// The write's sequence number in its session: the previous one plus 1. Repeating the last number returns the cached
+        /// result without effect.
         sequence: u64,
         /// The changes, applied in order. A refused change does not affect the others.
         changes: Vec<CatalogChange>,
@@ -223,7 +224,7 @@ impl Action {
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
-            // A new federation starts at the version of its first server.
+            // A new federation starts at the command version of its first server.
             Action::Found { .. } => COMMAND_VERSION,
             Action::Admin {
                 action:
@@ -335,7 +336,8 @@ pub enum AdminAction {
     },
     /// Creates or updates an admission, which lets a cluster join with tokens of its issuer.
     AddCluster(AddCluster),
-    /// Deletes a declared admission after its Admission object is gone. The cluster stays a member.
+    /// Deletes a cluster's admission (its permission to join) after the Admission object that declared it is gone. The
+    /// cluster stays a member.
     EndAdmission {
         /// The cluster's name.
         name: ClusterName,

@@ -49,7 +49,7 @@ pub struct ViewComputation<'a> {
 }
 
 impl<'a> ViewComputation<'a> {
-    /// Creates a computation over `state`.
+    /// Creates a view computation over the replicated state, with empty caches.
     #[must_use]
     pub fn new(state: &'a State) -> Self {
         ViewComputation { state, standings: RefCell::default(), relations: RefCell::default() }

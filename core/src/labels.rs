@@ -21,7 +21,7 @@ pub const INJECT_LABEL: &str = "sealane.dev/inject";
 pub const STATUS_ANNOTATION: &str = "sealane.dev/inject-status";
 /// The annotation of a mirror pod (a static pod's API object). Such a pod gets no sidecar.
 pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
-/// The annotation that sets the sidecar's UID.
+/// The annotation that sets the Unix user ID that the sidecar runs as.
 pub const PROXY_UID: &str = "sealane.dev/proxy-uid";
 /// The annotation with the UID that the iptables capture rules exempt. The default is [`DEFAULT_PROXY_UID`].
 pub const INJECTED_UID: &str = "sealane.dev/injected-uid";

@@ -216,7 +216,7 @@ impl ClusterName {
     /// Maximum name length in the first command version. Longer names need command version 4.
     pub const MAX_SHORT_LEN: usize = 40;
 
-    /// Whether the name is too long for command versions before 4.
+    /// Whether the cluster name is too long for a federation whose raft command version is below 4.
     #[must_use]
     pub fn is_long(&self) -> bool {
         self.0.len() > Self::MAX_SHORT_LEN
@@ -263,7 +263,7 @@ impl ServiceKey {
     /// The smallest key in a namespace: the lower bound for a range scan.
     #[must_use]
     pub fn first_of(namespace: &Namespace) -> Self {
-        // "0" sorts before all other labels, because a label begins with a digit or a letter.
+        // "0" is the smallest valid name, because an RFC 1123 label begins with a digit or a letter.
         ServiceKey { namespace: namespace.clone(), name: ServiceName("0".into()) }
     }
 

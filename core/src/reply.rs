@@ -6,16 +6,16 @@ use crate::name::{ClusterName, ClusterUid, TrustDomain};
 /// The reply to a command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
-    /// Success, with no result.
+    /// The command succeeded and returns no data.
     Done,
     /// A join token was created. For a server token, includes the future server ID.
     TokenCreated {
         /// The id of the new server.
         server: Option<ServerId>,
     },
-    /// A join succeeded.
+    /// A cluster or server joined the federation.
     Joined(JoinOutcome),
-    /// A session was opened or refused.
+    /// The result of an agent's request to open a catalog session.
     Session(Result<(), SessionError>),
     /// A catalog write was applied or refused.
     Catalog(Result<CatalogResult, CatalogError>),
@@ -73,11 +73,12 @@ pub enum RefusalCode {
     Forbidden,
     /// The token or certificate expired.
     Expired,
-    /// The token was already used with another key.
+    /// The join token was already used with another public key.
     Consumed,
     /// The input violates a rule or a limit.
     Invalid,
-    /// The command is so old that its result is no longer cached.
+    /// The admin command was issued so long ago that its result is no longer cached, so it is unknown whether it already
+    /// ran.
     Forgotten,
 }
 
@@ -87,7 +88,8 @@ pub enum SessionError {
     /// The cluster was removed or never joined.
     #[error("the cluster is not a member of this federation")]
     NotMember,
-    /// Another agent instance holds the session, or took it over less than one lease TTL ago. Two agents share one identity.
+    /// Another agent instance holds the cluster's catalog session, or took it over less than one lease TTL ago. This means
+    /// that two agents run with the same identity.
     #[error(
         "another agent, instance {by}, opened a session for this cluster {since_ms} ms ago: two agents run with the \
          same identity, so stop one of them"
@@ -95,7 +97,7 @@ pub enum SessionError {
     Fenced {
         /// The agent instance that currently holds the session.
         by: InstanceId,
-        /// The age of the current session, in milliseconds.
+        /// How long ago the other instance opened its session, in milliseconds.
         since_ms: u64,
     },
     /// The agent runs in a different Kubernetes cluster than the member with this name.
@@ -113,9 +115,9 @@ pub enum SessionError {
 pub struct ClusterUidMismatch {
     /// The cluster name that both Kubernetes clusters claim.
     pub name: ClusterName,
-    /// The cluster UID recorded for the member.
+    /// The Kubernetes cluster UID that the servers recorded for the member with this name.
     pub known: ClusterUid,
-    /// The UID stated by the agent that uses the member's name.
+    /// The Kubernetes cluster UID that the refused agent reported under the same cluster name.
     pub stated: ClusterUid,
 }
 
@@ -132,18 +134,18 @@ pub enum CatalogError {
     /// The cluster is not a member.
     #[error("the cluster is not a member of this federation")]
     NotMember,
-    /// A newer session has taken over this catalog.
+    /// The write's session is fenced: a newer catalog session of the same cluster has replaced it.
     #[error("a newer session of the same cluster has replaced this one")]
     Fenced,
     /// The write's sequence number skips an earlier write.
     #[error("write {expected} was expected, but write {got} was received")]
     Gap {
-        /// The expected sequence number.
+        /// The sequence number that the next catalog write should have had.
         expected: u64,
-        /// The received sequence number.
+        /// The sequence number of the catalog write that arrived.
         got: u64,
     },
-    /// The write is older than the last one, and only the last result is cached.
+    /// The catalog write is older than the session's last one, and only the last write's result is cached for retries.
     #[error("this write is so old that its result is no longer stored")]
     Expired,
 }

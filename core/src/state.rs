@@ -61,7 +61,7 @@ pub struct State {
     pub exported: OrdSet<(ClusterId, ServiceKey)>,
     /// Index: the number and size of each cluster's exports. Derived from `shards`.
     pub tallies: OrdMap<ClusterId, ExportTally>,
-    /// Index: the estimated size of all exports. Derived from `tallies`.
+    /// The estimated size of all exports: a cached sum of the per-cluster sizes in `tallies`.
     pub exports_bytes: u64,
 }
 
@@ -180,7 +180,7 @@ pub enum TokenScope {
 pub struct TokenConsumption {
     /// SHA-256 of the public key of the certificate request.
     pub key: Hash,
-    /// The cluster that joined, for a cluster token.
+    /// The cluster that joined with the token; `None` for a server's token.
     pub cluster: Option<ClusterId>,
 }
 
@@ -252,7 +252,8 @@ pub struct Session {
     pub instance: InstanceId,
     /// The time when the session was opened.
     pub opened: Millis,
-    /// Whether the session has synced its first full catalog. Until then, nothing from the previous catalog is removed.
+    /// Whether the agent has sent its full catalog in this session. Until then, nothing from the previous catalog is
+    /// removed.
     pub synced: bool,
     /// The sequence of the last applied write, 0 before the first.
     pub sequence: u64,
@@ -260,7 +261,8 @@ pub struct Session {
     pub last_result: Arc<crate::reply::CatalogResult>,
     /// The agent instance that this session fenced, and when. Shown in the status API.
     pub fenced: Option<(InstanceId, Millis)>,
-    /// Whether the session's stream has ended. If so, another instance may open a session even though the lease is live.
+    /// Whether the catalog session's stream has ended. If so, another agent instance may open a session even though the
+    /// lease is live.
     pub closed: bool,
     /// The last agent instance that was refused because another holds the session, and since when. Shown in the status API.
     pub refused: Option<(InstanceId, Millis)>,
@@ -269,7 +271,7 @@ pub struct Session {
 /// A cluster's liveness lease, which its agent renews with heartbeats to the federation servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lease {
-    /// The cluster never opened a session.
+    /// The cluster's agent never opened a catalog session, so it never had a lease.
     Never,
     /// The lease is live, according to the log.
     Live {
@@ -324,14 +326,14 @@ pub struct Shard {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AdminKey(pub u64);
 
-/// The result of an administrative command, kept in a bounded ring.
+/// The cached result of an admin command, which makes retries idempotent. Only the most recent results are kept.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AdminResult {
     /// The administrator. Idempotency keys are scoped per administrator.
     pub by: ServiceAccount,
     /// The idempotency key that the caller chose.
     pub key: [u8; 16],
-    /// The cached reply.
+    /// The reply that a retry of the admin command gets.
     pub reply: crate::reply::Reply,
 }
 

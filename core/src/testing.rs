@@ -309,7 +309,7 @@ impl TestFederation {
         self.run(None, Action::Lapse { cluster, session });
     }
 
-    /// Closes the session stream of `east`.
+    /// Simulates the end of the catalog stream of the test cluster `east`, which closes its session.
     pub(crate) fn close(&mut self) {
         let member = self.state.cluster_named(&name("east")).unwrap();
         let (cluster, session) = (member.id, member.session.as_ref().unwrap().id);

@@ -39,7 +39,8 @@ pub fn is_likely_typo(one: &str, other: &str) -> bool {
 }
 
 fn is_terminal_control(c: char) -> bool {
-    // Bidi marks, embeddings and isolates, and the line and paragraph separators.
+    // Unicode characters that reorder or break text: bidi marks, embeddings and isolates, and the line and paragraph
+    // separators.
     let is_bidi_or_separator =
         matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     is_bidi_or_separator || c.is_control()

@@ -75,7 +75,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
 pub struct Revision {
     /// The federation's generation: 1 for a new federation. After a restore, the Unix time of the restore in seconds.
     pub generation: u64,
-    /// The raft index.
+    /// The raft log index at which the change was committed.
     pub index: u64,
 }
 

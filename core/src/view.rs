@@ -31,11 +31,11 @@ pub enum ViewKey {
 /// One item of a view. Items that share an `Arc` compare by pointer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ViewItem {
-    /// See [`ViewKey::Import`].
+    /// A service that the cluster imports; see [`ViewKey::Import`].
     Import(Arc<Import>),
-    /// See [`ViewKey::Export`].
+    /// The status of a service that the cluster exports; see [`ViewKey::Export`].
     Export(Arc<ExportStatus>),
-    /// See [`ViewKey::Peer`].
+    /// Another member cluster; see [`ViewKey::Peer`].
     Peer(Arc<Peer>),
 }
 
@@ -86,7 +86,7 @@ impl Import {
     }
 }
 
-/// The weight of one endpoint in the `milli_weights` of a [`CandidateRoute::Gateway`].
+/// The fixed-point scale of the `milli_weights` of a [`CandidateRoute::Gateway`]: one endpoint has this weight.
 pub const MILLI_WEIGHT: u32 = 1_000;
 
 /// One possible target for connections to an import. Candidates sort best tier first, with draining ones last.
@@ -137,7 +137,7 @@ pub enum CandidateRoute {
         /// The exact load-balancing weights, in units of 1/[`MILLI_WEIGHT`] endpoint, of the ports where some gateway's
         /// weight was rounded up to 1. With them, a cluster gets no more traffic for having more gateways than endpoints.
         milli_weights: BTreeMap<PortName, u32>,
-        /// The identities that may appear behind the gateway: those that its endpoints publish.
+        /// The SPIFFE IDs that the endpoints behind the gateway may present, as their cluster publishes them.
         identities: BTreeSet<SpiffeId>,
         /// For each Service port name, how many endpoints terminate TLS in their sidecar and how many at the gateway. Set
         /// only if the gateway has endpoints both with and without a sidecar.
@@ -186,23 +186,23 @@ pub struct Conflict {
 /// The properties that can conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConflictField {
-    /// Port lists differ.
+    /// The exports have different ports.
     Port,
     /// Some exports are headless and others are not.
     Type,
-    /// Session affinity differs.
+    /// The exports differ in `sessionAffinity`.
     SessionAffinity,
-    /// Session affinity configuration differs.
+    /// The exports differ in `sessionAffinityConfig`.
     SessionAffinityConfig,
-    /// Internal traffic policy differs.
+    /// The exports differ in `internalTrafficPolicy`.
     InternalTrafficPolicy,
-    /// Traffic distribution differs.
+    /// The exports differ in `trafficDistribution`.
     TrafficDistribution,
     /// Exported labels differ.
     Labels,
     /// Exported annotations differ.
     Annotations,
-    /// An IP family would reach only some of the backends.
+    /// The exports' IP families differ, so that an address of one family would reach only some of the backends.
     IpFamily,
 }
 
@@ -251,7 +251,8 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Whether either cluster imports from the other. Of other peers, the view shows only their membership.
+    /// Whether this cluster imports from the peer, or the peer from it. For any other peer, the view shows only that it is a
+    /// member.
     #[must_use]
     pub fn is_partner(&self) -> bool {
         self.exports_to_us || self.imports_from_us

@@ -74,7 +74,7 @@ pub enum BackupError {
     /// The signature is invalid.
     #[error("the backup was not made by a server of the federation, or was modified: {0}")]
     BadSignature(#[from] StatementError),
-    /// The signer is not a server.
+    /// The backup was signed by a member of the federation that is not a server.
     #[error("the backup was not made by a server of the federation: another member signed it")]
     Signer,
     /// The records do not form a valid state.
@@ -164,8 +164,8 @@ impl VerifiedBackup {
         input.finish()?;
         let roots = certificates(head.roots);
         if roots.len() > 1 {
-            // Reject several roots: the operator has the key of only one. A second root could be an attacker's, and could
-            // sign the whole backup.
+            // Reject a backup with several root certificates: the operator has the key of only one. A second root could be
+            // an attacker's, and could sign the whole backup.
             return Err(BackupError::Damaged("it has several root certificates"));
         }
         let bundle = Bundle::from_roots(roots.clone())?;

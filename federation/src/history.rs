@@ -57,7 +57,7 @@ pub struct HistoryQuery {
 pub struct HistoryPage {
     /// The time since which the history has no gaps; `None` before anything was written.
     pub complete_since: Option<Millis>,
-    /// The entries, in order.
+    /// The matching history entries, in order.
     pub entries: Vec<HistoryLogEntry>,
     /// Whether earlier entries were omitted because of the limit.
     pub more: bool,

@@ -33,8 +33,8 @@ const PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub enum LeaseAction {
     /// Expire the lease: the agent's session sent no heartbeat for a full TTL.
     Lapse(ClusterId, SessionId),
-    /// The session sent no heartbeat for a full TTL while lease expiry is suspended. Another agent instance may open a
-    /// session, and nothing is withdrawn.
+    /// Close an agent's session that sent no heartbeat for a full TTL while lease expiry is suspended. Another agent
+    /// instance may then open a session, and the cluster's endpoints are not withdrawn.
     Close(ClusterId, SessionId),
     /// Make an expired lease live again, because its session sent a heartbeat.
     Revive(ClusterId, SessionId),
@@ -66,7 +66,7 @@ impl StallDetector {
         late
     }
 
-    /// Whether a heartbeat read now is fresh.
+    /// Whether a heartbeat read now can be trusted to be recent. False during and just after a process stall.
     fn accepts_heartbeats(&self, now: MonotonicTime) -> bool {
         !self.late(now) && now >= self.ignore_until
     }
@@ -114,7 +114,7 @@ impl LeaseEntry {
 /// The leader's table of leases.
 #[derive(Debug, Default)]
 pub struct LeaseTable {
-    /// The term that this server leads. `None` on a follower.
+    /// The raft term in which this server is the leader. `None` on a follower.
     term: Option<u64>,
     last_tick: MonotonicTime,
     entries: BTreeMap<ClusterId, LeaseEntry>,
@@ -133,7 +133,7 @@ impl LeaseTable {
         *self = LeaseTable::default();
     }
 
-    /// The term that this server leads.
+    /// The raft term in which this server is the leader, if it is.
     #[must_use]
     pub fn leader_term(&self) -> Option<u64> {
         self.term
@@ -225,7 +225,8 @@ impl LeaseTable {
         let overdue = evidence().any(|k| k.live && now >= k.renewed_at + LEASE_TTL);
         let majority_silent = silent >= 2 && silent * 2 > counted;
         self.suspected = match (majority_silent, self.suspected) {
-            // The leader begins to suspect itself only when a lease would expire, not at the first late heartbeat.
+            // The leader begins to suspect that it is itself cut off only when a lease would expire, not at the first late
+            // heartbeat.
             (true, None) => overdue.then_some(now),
             (true, since) => since,
             (false, _) => None,
@@ -248,8 +249,8 @@ impl LeaseTable {
         .collect()
     }
 
-    /// Closes the sessions without heartbeats while lease expiry is suspended. Left open, they would lock out every agent
-    /// that restarted together with the servers.
+    /// Closes the agent sessions that send no heartbeats while lease expiry is suspended. Left open, the old sessions would
+    /// keep every agent that restarted together with the servers from opening a new one.
     fn closes(&mut self, now: MonotonicTime) -> Vec<LeaseAction> {
         let due = self.entries.iter_mut().filter(|(_, k)| !k.closed && k.overdue(now));
         due.map(|(id, entry)| {

@@ -72,9 +72,10 @@ struct PublisherShared {
 /// Which writes trigger a progress message to an idle watcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgressTrigger {
-    /// Writes of the watcher's own cluster, whose agent waits for a view that covers them.
+    /// Only catalog writes by the watcher's own cluster trigger a progress message. Its agent waits for a view revision that
+    /// includes them.
     Own,
-    /// Any write.
+    /// Any write to the replicated state triggers a progress message.
     Any,
 }
 
@@ -87,8 +88,8 @@ struct PublisherState {
     heads: PublishedRevisions,
 }
 
-/// The latest revisions at which this server published. One publish can skip several revisions, and a view may change and
-/// change back within them. So a watcher cannot resume from a skipped revision.
+/// The latest revisions at which this server published views. A watcher can resume only from one of these: one publish can
+/// skip several revisions, and a view may have changed and changed back within them.
 #[derive(Debug)]
 struct PublishedRevisions(VecDeque<Revision>);
 
@@ -109,7 +110,7 @@ impl PublishedRevisions {
 #[derive(Debug)]
 struct ViewChangeRevisions {
     touched: BTreeMap<ClusterId, Revision>,
-    /// The revision of the last view change that is assumed for clusters without an entry in `touched`.
+    /// For clusters without an entry in `touched`: the revision at which their view is assumed to have last changed.
     rest: Revision,
 }
 
@@ -281,7 +282,7 @@ impl ViewPublisher {
     }
 }
 
-/// The changes to the watched views for a newer state.
+/// The changes to apply to the watched clusters' views to bring them up to a newer replicated state.
 enum ViewUpdate {
     /// An incremental update: only the listed view items may have changed.
     Items {
@@ -315,8 +316,8 @@ impl ViewUpdate {
                 });
                 ViewUpdate::Items { touched, items: items.collect() }
             }
-            // Recompute whole views in two cases: without watchers, to skip the incremental analysis, and when the change
-            // journal has a gap, so that the changes are unknown.
+            // Recompute the watched views in full if the change journal has a gap, because the changes are then unknown.
+            // Also take this path if no view is watched, because it skips the incremental analysis.
             _ => {
                 let views = watched.iter().map(|cluster| {
                     let items = computation.view(*cluster).items.into_iter();
@@ -418,7 +419,7 @@ pub struct ViewSubscription {
     cluster: ClusterId,
     changed: watch::Receiver<()>,
     cursor: Option<ViewCursor>,
-    /// The cluster's latest catalog write that the view sent so far includes.
+    /// The latest catalog write by the watcher's own cluster that is reflected in the view sent so far.
     covered: Option<CatalogWriteId>,
 }
 
@@ -473,7 +474,7 @@ impl ViewSubscription {
     /// Like `pull`, but an idle watcher gets a progress message if there was a write of the kind that `of` selects.
     ///
     /// # Errors
-    /// As [`ViewSubscription::pull`].
+    /// Fails in the same cases as [`ViewSubscription::pull`].
     pub fn progress(&mut self, of: ProgressTrigger) -> Result<Option<Kind>, PullError> {
         self.next(Some(of))
     }

@@ -88,7 +88,7 @@ impl WebListenerConfig {
 #[derive(Debug)]
 pub(crate) struct WebListener {
     address: SocketAddr,
-    /// The socket and certificate, or the error if the certificate is unusable.
+    /// The web listener's bound socket and loaded certificate, or the error if the certificate is unusable.
     opened: anyhow::Result<(TcpListener, LoadedWebCertificate)>,
     config: WebListenerConfig,
     router: Router,

@@ -24,7 +24,8 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 pub(crate) struct EscapedJsonWriter<W>(pub(crate) W);
 
 impl<W: Write> Write for EscapedJsonWriter<W> {
-    /// Expects one whole line per call, which is how the formatter writes.
+    /// Redacts URLs, escapes control characters and writes the log line. Each call must pass one whole line, as the log
+    /// formatter does.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = escape_control(redact_urls(String::from_utf8_lossy(line).into_owned()));
         self.0.write_all(text.as_bytes())?;

@@ -93,7 +93,7 @@ pub enum FilterError {
          write `{0}=trace` to log everything from it"
     )]
     UnknownLevel(String),
-    /// The filter is not a valid list of directives.
+    /// The log filter is not a valid list of `tracing` filter directives.
     #[error("{0}")]
     Directives(#[from] ParseError),
 }
@@ -102,7 +102,7 @@ impl FromStr for LogFilter {
     type Err = FilterError;
 
     fn from_str(text: &str) -> Result<Self, FilterError> {
-        // An empty variable counts as unset.
+        // An empty log filter, as from an empty environment variable, means the default filter.
         let text = if text.is_empty() { DEFAULT_FILTER } else { text };
         let parts: Vec<&str> = text.split(',').map(str::trim).collect();
         let is_word = |part: &&&str| !part.contains(['=', '[']) && part.parse::<LevelFilter>().is_err();

@@ -29,7 +29,7 @@ pub fn last(lines: usize) -> Vec<String> {
 pub(crate) struct RecordingWriter<W>(pub(crate) W);
 
 impl<W: Write> Write for RecordingWriter<W> {
-    /// Expects one whole line per call, which is how the formatter writes.
+    /// Records the log line in the ring buffer and writes it. Each call must pass one whole line, as the log formatter does.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = strip_ansi(&String::from_utf8_lossy(line));
         RECENT_LINES.lock().unwrap_or_else(PoisonError::into_inner).add(&text);
@@ -46,9 +46,9 @@ impl<W: Write> Write for RecordingWriter<W> {
 struct LogRingBuffer {
     lines: VecDeque<Box<str>>,
     bytes: usize,
-    /// The maximum number of lines.
+    /// The maximum number of buffered log lines.
     max_lines: usize,
-    /// The maximum total size.
+    /// The maximum total size of the buffered log lines, in bytes.
     max_bytes: usize,
 }
 

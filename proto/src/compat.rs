@@ -17,7 +17,7 @@ pub fn downgrade_view(delta: &mut ViewDelta) {
     use wire::view_item::Kind;
     let mut removed_imports = Vec::new();
     delta.upserts.retain_mut(|bytes| {
-        // Leave undecodable items unchanged.
+        // Pass on a view item unchanged if it cannot be decoded.
         let Ok(mut item) = wire::ViewItem::decode(bytes.clone()) else { return true };
         let stays = match &mut item.kind {
             Some(Kind::Import(import)) => {

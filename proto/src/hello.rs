@@ -19,7 +19,7 @@ pub const FEATURE_GATEWAY_PORTS: &str = "gateway-ports";
 /// Feature: the proxy enforces access policies. A proxy without it is configured to deny all callers where a policy is
 /// enforced.
 pub const FEATURE_ACCESS_POLICIES: &str = "access-policies";
-/// Feature: accepts connection stats summaries, or answers diagnostic requests.
+/// Protocol feature: the peer accepts summaries of connection stats, or answers diagnostic requests.
 pub const FEATURE_SUMMARIES: &str = "summaries";
 /// Protocol feature: the agent reads the servers' addresses from its view stream.
 pub const FEATURE_SERVER_LIST: &str = "server-list";

@@ -21,7 +21,7 @@ const MIN_MESSAGE_BYTES: usize = 100;
 /// The step by which all error messages are shortened, repeatedly, until an agent's error report fits its size limit.
 const TRUNCATION_STEP: usize = 20;
 
-/// The prefix of a line about access decisions.
+/// The prefix of a line in an agent's error report that describes an AccessPolicy decision or a refused caller.
 const ACCESS_PREFIX: &str = "access ";
 /// The marker line that ends an agent's error report when not all lines about AccessPolicy decisions and refused callers
 /// fit.
@@ -89,8 +89,8 @@ pub fn access_messages<'a>(report: &'a str, service: &ServiceKey) -> impl Iterat
         .chain(report.lines().any(|line| line == ACCESS_TRUNCATED_LINE).then_some(ACCESS_TRUNCATED_NOTICE))
 }
 
-/// The messages about callers that an importing cluster's gateways refused, from its agent's error report. They precede the
-/// lines about AccessPolicy decisions, so truncation of those does not matter.
+/// The messages about callers that an importing cluster's gateways refused, from its agent's error report. They come before
+/// the lines about AccessPolicy decisions, so they are complete even if those lines were truncated.
 pub fn refusal_messages<'a>(report: &'a str, service: &ServiceKey) -> impl Iterator<Item = &'a str> {
     let start = format!("{ACCESS_PREFIX}{service}: ");
     report.lines().filter_map(move |line| line.strip_prefix(start.as_str()))

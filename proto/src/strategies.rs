@@ -619,7 +619,7 @@ fn candidate() -> impl Strategy<Value = Candidate> {
 pub fn import() -> impl Strategy<Value = Import> {
     let whys = select(UnreachableReason::ALL.to_vec());
     let unreached = btree_map(label(), whys, 0..3);
-    // Sorted, which puts draining candidates last.
+    // Generate the candidates as a sorted set, which puts draining ones last.
     let candidates = btree_set(candidate(), 0..3).prop_map(|set| set.into_iter().collect::<Vec<_>>());
     (service(), export_spec(), btree_set(label(), 0..3), candidates, unreached).prop_map(
         |(service, spec, clusters, candidates, unreached)| Import {

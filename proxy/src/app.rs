@@ -319,7 +319,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     listeners.traffic.open(&mut background, &context, &args, delegated_certs);
     port_listeners::wait_first_bind_attempt(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
-    // Cannot fail: the context is set only here.
+    // Setting the admin listener's proxy context cannot fail, because it is set only here.
     let _ = admin_state.context.set(context);
     tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)

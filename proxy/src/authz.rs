@@ -21,7 +21,7 @@ pub(crate) type PeersByDomain = BTreeMap<TrustDomain, Arc<PeerCluster>>;
 pub(crate) enum CallerFilter {
     /// Allows workloads of these clusters, as long as the clusters import from this one.
     Importers(BTreeSet<ClusterName>),
-    /// Any identity of a known cluster. Used for probes.
+    /// Accepts any identity from a known cluster. Used for health probes between clusters.
     AnyPeer,
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct ProxyContext {
     pub(crate) metrics: Arc<ProxyMetrics>,
     /// The shutdown state.
     pub(crate) drain: Drain,
-    /// The pipe pool for splicing.
+    /// The pool of pipes for forwarding with `splice(2)`.
     pub(crate) pipes: Arc<PipePool>,
     /// The mark for our own sockets, if capture is on and we have the permission to set it.
     pub(crate) mark: Option<u32>,

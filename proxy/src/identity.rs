@@ -138,7 +138,7 @@ pub(crate) struct IdentitySources {
     pub(crate) pod: Option<PodFiles>,
     /// The path of the workload token file.
     pub(crate) token: Option<PathBuf>,
-    /// Wait for the token file if it is needed and missing.
+    /// Whether to wait for the workload token file to appear, if it is needed and missing.
     pub(crate) wait: bool,
     /// The state directory.
     pub(crate) directory: Option<PathBuf>,
@@ -146,7 +146,7 @@ pub(crate) struct IdentitySources {
     pub(crate) agent: Vec<String>,
     /// The socket mark on connections to the agent.
     pub(crate) mark: Option<u32>,
-    /// Receives the reason for waiting, which `/readyz` shows.
+    /// Set to the reason why the proxy is still waiting for its identity, which `/readyz` shows.
     pub(crate) wait_reason: IdentityWaitReason,
 }
 
@@ -193,7 +193,7 @@ impl IdentityManager {
         sources: IdentitySources,
     ) -> Result<Self, ProxyIdentityError> {
         let IdentitySources { directory, agent: addresses, mark, wait_reason, .. } = sources;
-        // Fail at once if the token path is wrong.
+        // Read the ServiceAccount token now, so that a wrong path fails the start at once.
         files.token()?;
         let policy = policy(files.roots(None)?);
         let agent = AgentContact::new(addresses, &policy.bundle());
@@ -227,7 +227,8 @@ impl IdentityManager {
         let token = token.as_deref().map_or(Err(WorkloadTokenError::Absent), token_file::ProxyToken::read);
         let has_expired = |identity: &TlsIdentity| identity.current().is_expired(clock::now());
         let (saved, contact) = match (&token, saved, directory.as_deref()) {
-            // Prefer a new token to an expired identity.
+            // If the saved identity has expired and there is a new workload token, ignore the saved identity and enroll with
+            // the token.
             (Ok(token), Some(saved), Some(directory)) if has_expired(&saved) && token.is_new(directory) => {
                 (None, None)
             }
@@ -328,7 +329,8 @@ impl IdentityManager {
                             tracing::warn!(error, left_s, "cannot renew the proxy's certificate yet");
                         }
                     }
-                    // Retry sooner: peers reject this proxy until the agent has renewed its expired certificate.
+                    // Use a shorter maximum backoff if the certificate has expired but can be renewed: peers reject this
+                    // proxy until the agent renews it.
                     let max_backoff = match CertValidity::of(&svid, now) {
                         CertValidity::Renewable => MAX_RETRY_BACKOFF,
                         CertValidity::Valid | CertValidity::Unrenewable => Duration::from_secs(60),
@@ -405,7 +407,8 @@ impl IdentityManager {
         let (read, agent_roots) = (files.clone(), self.policy.bundle());
         let roots = run_blocking(move || read.roots(Some(&agent_roots)).map_err(|e| e.to_string())).await;
         let policy = policy(roots.flatten().map_err(IssueFailure::Transient)?);
-        // Present no client certificate: an agent with a new root would reject ours.
+        // Dial the agent without a client certificate: if the cluster has a new root CA, the agent would reject our old
+        // certificate.
         let channel = dial(&self.agent, None, &policy, self.mark);
         EnrollCredential::Pod(files)
             .request_cert(channel.map_err(|e| IssueFailure::Transient(e.to_string()))?, csr)
@@ -453,7 +456,8 @@ fn own_bundle(message: sealane_proto::types::v1::Bundle, own: &TrustDomain) -> O
 
 /// Waits until the token file exists, whatever it contains.
 async fn wait_for_token_file(token: &Path, wait_reason: &IdentityWaitReason) {
-    // Do not wait if the check itself fails: reading the file will report the error.
+    // Wait only if the token file is known to be missing. If the existence check fails, reading the file will report the
+    // error.
     let is_missing = || matches!(token.try_exists(), Ok(false));
     if !is_missing() {
         return;
@@ -565,7 +569,7 @@ async fn issue(
     Ok(identity)
 }
 
-/// Retries until the agent answers. A refusal is final.
+/// Requests a certificate, retrying until the agent answers. A refusal is not retried.
 async fn request_with_retry(
     channel: &Channel,
     proof: &EnrollCredential<'_>,

@@ -178,8 +178,8 @@ pub(crate) async fn terminate(
         }
     };
     permit.end_handshake();
-    // Use the peer cluster entry that verified the caller's certificate: the cluster's root may have been replaced during
-    // the handshake.
+    // Use the peer cluster's configuration that verified the caller's certificate, not the current one: the cluster's root
+    // may have been replaced during the handshake.
     let verified = |_| service.verifier.cluster_of(&tls::server::peer(&stream)?).cloned();
     let Some(peer) = identify(context, &stream, &connection).and_then(verified) else {
         let why = "the peer's cluster was removed during the handshake";
@@ -280,7 +280,7 @@ enum AppConnectError {
     /// The limit on application connections for unauthenticated callers is reached.
     #[error("the caller must authenticate first")]
     AuthRequired,
-    /// No backend answers.
+    /// No backend's application answers the connect.
     #[error("the application is not responding: {}", .0.why)]
     Unreachable(AttemptsFailed),
 }
@@ -369,8 +369,9 @@ async fn connect_once(to: SocketAddr, mark: Option<u32>) -> Option<io::Result<Tc
 
 /// Waits until the caller closes its connection or is evicted, while a slow application is being connected.
 async fn caller_gone(context: &ProxyContext, caller: &TcpStream, permit: &ConnectionPermit) -> io::Error {
-    // Wait first, so that a fast connect is never cancelled: the application would get an empty connection that the
-    // pre-authentication limit does not count.
+    // Start watching for the caller's disconnect only after a delay, so that a fast connect to the application is never
+    // cancelled. Cancelling it would give the application a connection without data that the pre-authentication limit does
+    // not count.
     sleep(APP_HEDGE_DELAY).await;
     tokio::select! {
         Err(error) = more_from_caller(caller) => error,
@@ -436,7 +437,7 @@ async fn relay_and_record(
                 RelaySide::Tls => reset_on_drop(application),
             }
             let why = broken.to_string();
-            // A caller that disconnects is not a failure.
+            // Report a failure only if the application's side broke. A caller that disconnects is not a failure.
             let failure = (broken.side == RelaySide::Plain)
                 .then(|| ConnectFailure::new(CallFailureReason::Broken, &why));
             connection.fail(ConnectionResult::Failed, why, failure.as_slice());

@@ -355,7 +355,7 @@ type CandidateAttempt<'a> = HedgedAttempt<(DialCandidate<'a>, AttemptKind)>;
 impl<'a> ConnectAttempts<'a> {
     fn new(call: &'a OutboundCall<'a>) -> Self {
         let choices = call.choices;
-        // A candidate that cannot be dialled counts as tried.
+        // Mark candidates without a valid dial configuration as already tried, so that they are never picked.
         let tried: Vec<bool> = choices.iter().map(|c| c.dial.is_err()).collect();
         let mut reasons = String::new();
         for choice in choices {
@@ -395,7 +395,7 @@ impl<'a> ConnectAttempts<'a> {
         let (candidate, prepared) = self.prepare(context, connection, None).await?;
         let (opened, DialCandidate { choice, dial, .. }) = match prepared {
             PreparedAttempt::Ready(opened) => (opened, candidate),
-            // Boxed, so that a connection does not keep memory for its attempts.
+            // Box the future, so that an open connection does not keep the memory for its connect attempts.
             prepared => Box::pin(self.race(context, connection, (candidate, prepared))).await?,
         };
         self.connect_time = opened.connect_time;
@@ -406,7 +406,8 @@ impl<'a> ConnectAttempts<'a> {
         Some((opened, choice, dial))
     }
 
-    /// Prepares the next attempt: the given one, or one with the next candidate. `None` when no attempt or no time is left.
+    /// Prepares the next connect attempt: to the preselected candidate if there is one, or else to the next candidate.
+    /// `None` if the retry limit or the deadline is reached.
     async fn prepare(
         &mut self,
         context: &ProxyContext,
@@ -440,13 +441,13 @@ impl<'a> ConnectAttempts<'a> {
         // The candidate whose pooled stream failed after a hedged attempt had started. It is retried when no other attempt
         // is running.
         let mut deferred: Option<(DialCandidate<'a>, String)> = None;
-        // When a gateway is slow and no other candidate is left, try another of its endpoint slots, once. Gateways of
-        // earlier releases do not hedge by themselves.
+        // When a gateway is slow and no other candidate is left, retry it once with another slot (the number in the SNI that
+        // selects an endpoint). Gateways of earlier releases do not hedge across endpoints by themselves.
         let (mut other_slot, mut has_changed_slot) = (None, false);
         loop {
             if let Some((candidate, prepared)) = next.take() {
-                // When a new session hedges a pooled stream that is still waiting, it wins only once the peer has accepted
-                // its stream, not at the end of the handshake.
+                // If a new session is opened as a hedge for a pooled stream that still waits, the new session wins only once
+                // the peer has accepted its stream, not at the end of its handshake.
                 let must_confirm = std::mem::take(&mut has_stream) && !self.needs_new_session;
                 match &prepared {
                     PreparedAttempt::Ready(_) => {}

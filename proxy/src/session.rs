@@ -45,7 +45,7 @@ pub(crate) const DEFAULT_SLOTS: usize = 3;
 const STREAM_WINDOW_SIZE: u32 = 512 * 1024;
 /// The stream window while a peer's streams buffer much unread data.
 const REDUCED_WINDOW_SIZE: u32 = STREAM_WINDOW_SIZE / 8;
-/// Room for all stream windows at once, so that an unread stream cannot block another.
+/// The HTTP/2 connection window. It has room for all stream windows at once, so that an unread stream cannot block another.
 const CONNECTION_WINDOW_SIZE: u32 = MAX_STREAMS * STREAM_WINDOW_SIZE;
 /// The largest frame, which equals the read buffer size.
 const MAX_FRAME_SIZE: u32 = MAX_PLAINTEXT_CHUNK as u32;

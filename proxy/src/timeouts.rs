@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Hedge delay from a proxy to an application.
 pub(crate) const APP_HEDGE_DELAY: Duration = Duration::from_millis(200);
-/// Hedge delay from a gateway to a sidecar, until the answer to the ClientHello.
+/// How long a gateway waits for a sidecar's answer to the ClientHello before it also tries the next endpoint (hedging).
 pub(crate) const SIDECAR_HEDGE_DELAY: Duration = Duration::from_millis(400);
 /// Hedge delay from a caller to one address of a gateway's DNS name, until the end of the handshake.
 pub(crate) const ADDRESS_HEDGE_DELAY: Duration = Duration::from_millis(800);

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The random part of a delay. It keeps many clients from retrying at the same moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Jitter {
-    /// The delay is exactly its upper bound.
+    /// No jitter: the delay is exactly the exponential backoff value.
     None,
     /// The delay is 0 to 100 % of the exponential backoff value.
     Full,
@@ -38,7 +38,8 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The bound starts at `first` and doubles with each failure up to `max`. The jitter is [`Jitter::FullWithFloor`].
+    /// Creates a backoff whose maximum delay starts at `initial` and doubles with each failure up to `max`. The jitter is
+    /// [`Jitter::FullWithFloor`].
     #[must_use]
     pub fn new(initial: Duration, max: Duration) -> Self {
         Backoff { initial, max, jitter: Jitter::FullWithFloor, failures: 0 }

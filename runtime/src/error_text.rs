@@ -98,7 +98,7 @@ pub fn describe_io_error(error: &io::Error) -> String {
 
 /// Prints a program's fatal error to stderr and returns the failure exit code.
 pub fn report_fatal_error(program: &str, error: &(dyn Error + 'static)) -> ExitCode {
-    // If stderr is closed, the exit code still reports the failure.
+    // Ignore a write error: if stderr is closed, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "{program}: {}", escape_control(redact_urls(error_chain(error))));
     ExitCode::FAILURE
 }
@@ -155,7 +155,7 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     translate_library_error(&text).map_or(text, str::to_owned)
 }
 
-/// Matches by text, for library errors whose types are private.
+/// Translates a library error into a message for users. Matches the error's text, because its type is private.
 fn translate_library_error(text: &str) -> Option<&'static str> {
     const TIMEOUT_TEXTS: [&str; 5] = [
         "Timeout expired",

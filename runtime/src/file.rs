@@ -93,7 +93,8 @@ pub fn write(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileEr
     let written = write_new(&temporary, bytes, access)
         .and_then(|()| std::fs::rename(&temporary, path).map_err(io_error("write", path)));
     if written.is_err() {
-        // The first error is the one to report; a temporary file left behind is never read.
+        // Ignore a failure to remove the temporary file: the write error is the one to report, and a leftover file is never
+        // read.
         let _ = std::fs::remove_file(&temporary);
         return written;
     }

@@ -86,7 +86,7 @@ where
     let http2 = versions == HttpVersions::Http2
         || stream.get_ref().1.alpn_protocol() == Some(sealane_trust::tls::ALPN_H2);
     let builder = builder(&limits, http2);
-    // HTTP/1.1 has its own timeout for each request head.
+    // Only HTTP/2 needs a deadline for the client's preface: HTTP/1.1 has its own timeout for each request head.
     let preface_len = if http2 { HTTP2_PREFACE } else { 0 };
     let stream = GuardedStream::new(
         GuardedStream::new(stream, read_tracker),

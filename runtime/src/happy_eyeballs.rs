@@ -28,7 +28,8 @@ where
             handshake(stream).await
         }
     };
-    // A forward proxy resolves the name itself.
+    // Do not race individual addresses if the host is an IP address, or if a forward proxy is used, which resolves the name
+    // itself.
     if target.host.parse::<IpAddr>().is_ok() || !matches!(egress.proxy(target), Ok(None)) {
         return by_name.await;
     }

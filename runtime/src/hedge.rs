@@ -36,7 +36,7 @@ pub enum HedgeEvent<K, T> {
     Finished(HedgedAttempt<K>, T),
     /// The newest attempt is slow: start another one.
     Slow,
-    /// No attempt is running.
+    /// No hedged connection attempt is running.
     Exhausted,
 }
 
@@ -64,7 +64,7 @@ impl<K, T> Default for HedgedAttempts<'_, K, T> {
 }
 
 impl<'a, K, T> HedgedAttempts<'a, K, T> {
-    /// Creates an empty set of attempts.
+    /// Creates an empty set of hedged connection attempts.
     pub fn new() -> Self {
         HedgedAttempts { running: Vec::new(), hedge_at: None }
     }

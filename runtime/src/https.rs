@@ -108,7 +108,7 @@ impl HttpsClient {
             .map_err(|_| HttpsError::ResponseTimeout(self.response_timeout))?
     }
 
-    /// Connects and builds the request.
+    /// Connects to the URL's server, and builds the HTTP request.
     async fn prepare_request(
         &self,
         url: &str,
@@ -173,7 +173,7 @@ impl HttpsClient {
 pub struct StreamingBody {
     body: Incoming,
     chunk_timeout: Duration,
-    // Dropping the sender could close the connection before the body arrives.
+    // The request sender is kept because dropping it could close the connection before the response body arrives.
     _sender: http1::SendRequest<Full<Bytes>>,
     _task: ConnectionTask,
 }
@@ -279,7 +279,7 @@ mod tests {
         }
         assert_eq!((status, &body[..]), (StatusCode::OK, &b"/longer-than-sixteen"[..]));
 
-        // The kernel accepts connections into the backlog, but nothing responds.
+        // An unresponsive server: the kernel accepts connections into the listen backlog, but nothing responds.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", silent.local_addr().unwrap());
         let hasty = HttpsClient { connect_timeout: Duration::from_secs(1), ..client.clone() };

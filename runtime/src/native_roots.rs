@@ -14,7 +14,7 @@ const MAX_CA_BUNDLE: u64 = 16 * 1024 * 1024;
 pub async fn load_system_roots() -> Vec<CertificateDer<'static>> {
     let read = tokio::task::spawn_blocking(system_roots);
     let found = read.await.unwrap_or_default();
-    // System stores contain some certificates that rustls cannot use.
+    // Skip the certificates in the system's trust store that rustls cannot use.
     found.into_iter().filter(|root| web_client(std::slice::from_ref(root)).is_ok()).collect()
 }
 

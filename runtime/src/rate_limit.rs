@@ -63,7 +63,7 @@ pub struct WindowCounter<T> {
 }
 
 impl<T: MonotonicTime> WindowCounter<T> {
-    /// An empty window that begins at `start`.
+    /// Creates a counter with no events, whose first window begins at `start`.
     #[must_use]
     pub fn new(length: Duration, start: T) -> Self {
         WindowCounter { length, start, count: 0 }
@@ -75,7 +75,7 @@ impl<T: MonotonicTime> WindowCounter<T> {
         now.elapsed_since(self.start) >= self.length
     }
 
-    /// The events in the current window.
+    /// The number of events counted in the current time window.
     pub fn count(&mut self, now: T) -> u32 {
         if self.is_expired(now) {
             (self.start, self.count) = (now, 0);

@@ -47,7 +47,7 @@ pub fn stripped(program: &Path, folder: &Path) -> PathBuf {
 fn profile() -> Result<PathBuf> {
     let own = std::env::current_exe().context("no path of this program itself")?;
     let folder = own.parent().context("this program is in no folder")?;
-    // Test binaries are in the subfolder `deps`.
+    // Test binaries are in the subfolder `deps` of the Cargo profile's directory, so use the parent in that case.
     let profile = if folder.ends_with("deps") { folder.parent().unwrap_or(folder) } else { folder };
     Ok(profile.to_owned())
 }

@@ -17,8 +17,8 @@ pub const CHARTS: [&str; 3] = ["sealane-crds", "sealane-federation", "sealane-cl
 /// The namespace in which the charts are installed.
 pub const NAMESPACE: &str = "sealane-system";
 
-/// The value that makes `sealane-cluster` render the pre-uninstall cleanup Job, which a release has but a plain render
-/// omits.
+/// The Helm value that makes the chart `sealane-cluster` render its pre-uninstall cleanup Job. An installed release has that
+/// Job, but `helm template` omits it by default.
 pub const RELEASE: &str = "cleanup.always=true";
 /// The value with which the chart `sealane-crds` renders the CRDs, and not the Job that installs them.
 pub const WITHOUT_JOB: &str = "job.enabled=false";

@@ -345,8 +345,8 @@ fn server_arguments(shape: &Shape, address: IpAddr, pki: &Path) -> Vec<String> {
     // Turn off the endpoint reconciler: the Service `kubernetes` is unused here, and a loopback endpoint would be rejected.
     let mut more = vec!["--endpoint-reconciler-type=none".to_owned()];
     if !shape.controllers {
-        // Without the controller manager there is no ServiceAccount `default`, which the ServiceAccount admission plugin
-        // requires for every pod.
+        // Disable the ServiceAccount admission plugin: it requires the ServiceAccount `default` for every pod, and without
+        // the controller manager there is none.
         more.push("--disable-admission-plugins=ServiceAccount".to_owned());
     }
     more.extend_from_slice(&shape.arguments);

@@ -124,9 +124,9 @@ pub fn skip(test: &str, reason: &str) {
 pub struct ClusterPair {
     /// The federation servers.
     pub federation: LocalFederation,
-    /// The client cluster.
+    /// The cluster that calls the test service.
     pub east: LabCluster,
-    /// The server cluster.
+    /// The cluster that serves the test service.
     pub west: LabCluster,
 }
 

@@ -31,7 +31,8 @@ pub fn run(test: &str, ignored: &str, prepared: &[&str]) {
             let text = String::from_utf8_lossy(&output.stdout);
             assert!(text.contains("1 passed"), "nothing ran in the namespace: {text}");
         }
-        // unshare exits with 1 if the kernel refuses a namespace. A failed test exits with 101.
+        // Tell a failed test from a missing namespace: unshare exits with 1 if the kernel refuses a namespace, and a failed
+        // test exits with 101.
         Ok(output) if !matches!(output.status.code(), Some(1 | UNSUPPORTED_EXIT_CODE)) => {
             panic!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         }

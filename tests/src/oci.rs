@@ -26,7 +26,7 @@ use std::path::Path;
 pub struct OciImage {
     /// The image's full names after import, such as `docker.io/library/sealane:0.1.0`.
     pub names: Vec<String>,
-    /// The program and its first arguments. Empty if the pod specifies the whole command.
+    /// The image's entrypoint: the program and its first arguments. Empty if the pod specifies the whole command.
     pub entrypoint: Vec<String>,
     /// The default arguments, which a pod's `args` replace.
     pub command: Vec<String>,
@@ -204,7 +204,7 @@ fn write_platforms_to(images: &[OciImage], out: &mut impl Write) -> Result<Strin
 
 /// The parts of an OCI archive for one image.
 struct ImageBlobs {
-    /// The manifest's descriptor for an index.
+    /// The OCI descriptor of the image's manifest, for use in an image index.
     entry: Value,
     manifest: Blob,
     config: Blob,
@@ -217,8 +217,8 @@ impl ImageBlobs {
     }
 }
 
-/// Repeats an index entry for each image name. containerd reads the name from the first annotation; other tools read the tag
-/// from the second.
+/// Repeats an OCI index entry for each image name, with two annotations: containerd reads the name from the first, and other
+/// tools read the tag from the second.
 fn named(names: &[String], entry: &Value) -> Vec<Value> {
     let with = |annotations: Value| {
         let mut entry = entry.clone();

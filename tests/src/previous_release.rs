@@ -26,7 +26,7 @@ pub enum ReleaseChoice {
     /// The first release. It has no multiplexed sessions, writes raft commands in format version 3, and runs its gateway as
     /// a StatefulSet.
     First,
-    /// The release that `tests/former-commit` names.
+    /// The latest earlier release, whose commit is named in the file `tests/former-commit`.
     Latest,
 }
 
@@ -42,7 +42,7 @@ pub struct PreviousRelease {
 }
 
 impl PreviousRelease {
-    /// The cache paths for a commit, which may not be built yet.
+    /// The paths in the tool cache for a release built from this commit. It may not be built yet.
     fn of(commit: &str) -> Result<Self> {
         let short = commit.get(..12).context("a hash is longer")?;
         let folder = tools::cache()?.join(format!("former-{short}"));
@@ -57,7 +57,7 @@ impl PreviousRelease {
 /// Why the release is unavailable, if it is neither built nor in the Git history.
 #[must_use]
 pub fn missing(release: ReleaseChoice) -> Option<String> {
-    // Ignore other errors here: `find()` returns them.
+    // Report only a commit that is missing from the Git history. Ignore other errors here: `find()` returns them.
     let commit = commit(release).ok()?;
     if PreviousRelease::of(&commit).ok()?.binary.exists() {
         return None;
@@ -120,7 +120,8 @@ fn git() -> Command {
 /// Builds a release. The binary is moved into place last, so its presence means that the build is complete.
 fn make(commit: &str, folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| format!("can not make {}", folder.display()))?;
-    // One lock for all releases: their crates have the same names in the build directory.
+    // Build only one earlier release at a time, under a common lock: their crates have the same names in the build
+    // directory.
     let lock = File::create(folder.with_file_name("former.lock")).context("can not make the lock")?;
     flock(&lock, FlockOperation::LockExclusive).context("can not lock the folder")?;
     let built = folder.join("sealane");
@@ -192,7 +193,8 @@ fn copy_profiles(source: &Path) -> Result<()> {
 fn cargo(source: &Path, target: &Path) -> Result<()> {
     let mut cargo = binary::cargo();
     cargo.current_dir(source);
-    // Cargo sets features only for the dependencies of the packages that are named.
+    // Name `sealane-trust` too, because Cargo's `--features` applies only to the dependencies of the packages selected with
+    // `-p`.
     cargo.args(["build", "--locked", "-p", "sealane", "-p", "sealane-trust", "--bin", "sealane"]);
     cargo.args(["--features", FEATURES]);
     cargo.env("CARGO_PROFILE_DEV_DEBUG", "line-directives-only").env("CARGO_INCREMENTAL", "0");

@@ -172,7 +172,7 @@ pub fn east() -> LabClusterSpec {
     LabClusterSpec::new("east", 1)
 }
 
-/// The spec of the serving cluster. It may not export from `bank`.
+/// The spec of `west`, the cluster that serves the calls. It may export from the namespace `shop`, but not from `bank`.
 #[must_use]
 pub fn west() -> LabClusterSpec {
     let split_args = |text: &str| text.split(' ').map(str::to_owned).collect();

@@ -19,10 +19,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tracing_subscriber::EnvFilter;
 
-/// Values for a gateway with its public address.
+/// Helm values that enable a gateway with a public address.
 const GATEWAY: &str = "gateway.enabled=true,cluster.gatewayAddresses={gw.example.org:15443}";
 
-/// Values for the web UI with sign-in.
+/// Helm values that enable the web UI with sign-in.
 const WEB: &[&str] = &[
     "web.enabled=true",
     "web.certificateSecret=pages",
@@ -394,7 +394,8 @@ fn every_rbac_rule_is_in_the_golden_list_with_its_reason() -> Result<()> {
     Ok(())
 }
 
-/// The test clusters do not enforce NetworkPolicies, so only users would notice a forgotten port.
+/// Checks that the NetworkPolicies allow exactly the served ports. The test clusters do not enforce NetworkPolicies, so
+/// otherwise only users would notice a forgotten port.
 #[test]
 fn network_policies_allow_exactly_the_served_ports() -> Result<()> {
     if !helm_available("network_policies_allow_exactly_the_served_ports") {

@@ -1,6 +1,6 @@
 //! Sealane's own tests for every row of the Multi-Cluster Services API conformance suite (R: required, O: optional), and for
 //! behaviour that the suite does not test (X). They run in real clusters with Sealane installed. See docs/conformance.md.
-#![allow(clippy::unwrap_used)] // tests
+#![allow(clippy::unwrap_used)] // tests may panic with `unwrap`
 
 #[path = "conformance/beyond.rs"]
 mod beyond;
@@ -37,7 +37,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The default number of concurrent specs. They mostly wait.
+/// The default number of conformance specs that run concurrently. They spend most of their time waiting.
 const DEFAULT_CONCURRENCY: usize = 4;
 /// The environment variable in which `./test` names the test tier that it runs. If it is unset, the specs run in every kind
 /// of cluster environment.
@@ -49,7 +49,7 @@ macro_rules! specs {
     };
 }
 
-/// All specs, slowest first.
+/// All conformance specs, slowest first.
 const SPECS: [(&str, SpecFn); 39] = specs![
     lifecycle::r14_unexported_is_inaccessible,
     traffic::o11_only_the_exporter_answers,

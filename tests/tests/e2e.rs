@@ -1,5 +1,5 @@
 //! The end-to-end tests: real processes of the real binary, one topology at a time.
-#![allow(clippy::unwrap_used)] // tests
+#![allow(clippy::unwrap_used)] // tests may panic with `unwrap`
 
 #[path = "e2e/agent.rs"]
 mod agent;

@@ -1,5 +1,5 @@
 //! The tests against real Kubernetes: API servers on loopback, or whole clusters.
-#![allow(clippy::unwrap_used)] // tests
+#![allow(clippy::unwrap_used)] // tests may panic with `unwrap`
 
 #[path = "kubernetes/access.rs"]
 mod access;

@@ -85,7 +85,8 @@ fn validate_and_test(workspace: &TerraformWorkspace, module: &str) -> Result<()>
     if module.starts_with("examples/") {
         workspace.terraform(module, &["init", "-backend=false"])?.success()?;
     }
-    // This module takes a provider alias, which Terraform validates only in callers and in the module's tests.
+    // Skip `terraform validate` for `cluster-join`: it takes a provider alias, which Terraform validates only in calling
+    // modules and in the module's tests.
     if module != "cluster-join" {
         workspace.terraform(module, &["validate"])?.success()?;
     }
@@ -218,8 +219,8 @@ fn charts_accept_the_values_from_modules() -> Result<()> {
         ensure!(!releases.is_empty(), "{example} installs nothing");
         for release in releases {
             std::fs::write(&file, &release.values)?;
-            // The chart path is relative to the release's example. Any example's directory works as the base, because all
-            // are equally deep.
+            // A Helm release's chart path is relative to its Terraform example's directory. Any example's directory works as
+            // the base, because all are at the same depth.
             let chart = modules().join("examples/two-clusters").join(&release.chart).display().to_string();
             helm(&["template", &release.name, &chart, "--namespace", NAMESPACE, "--values", &file])
                 .with_context(|| format!("{example}: {}", release.name))?;

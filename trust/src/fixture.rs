@@ -1,6 +1,6 @@
 //! Test fixture: a federation's root CA, a server's intermediate CA, and leaf certificates.
 
-#![allow(missing_docs, clippy::unwrap_used)] // only tests use it
+#![allow(missing_docs, clippy::unwrap_used)] // only tests use this fixture module
 
 use crate::bundle::Bundle;
 use crate::clock;
@@ -38,7 +38,7 @@ impl TestPki {
 
     pub fn of(domain: &TrustDomain) -> Self {
         let now = clock::now();
-        // Backdated, so that tests can issue certificates that have already expired.
+        // Backdate the CA certificates, so that tests can issue certificates that have already expired.
         let since = Millis(now.0 - clock::millis(100 * DAY));
         let lasting =
             |span: Duration| Validity { not_before: since, not_after: now.plus(clock::millis(span)) };

@@ -108,8 +108,8 @@ impl Validity {
         Some(Validity { not_before: svid::millis(not_before), not_after: svid::millis(not_after) })
     }
 
-    /// Whether less than a quarter of the lifetime and less than 90 days remain. A certificate that is renewed at half-life
-    /// should never reach that point.
+    /// Whether a certificate expires soon: less than a quarter of its lifetime and less than 90 days remain. A certificate
+    /// that is renewed at half-life should never reach that point.
     #[must_use]
     pub fn expires_soon(self, now: Millis) -> bool {
         let left = self.not_after.since(now);

@@ -150,8 +150,8 @@ impl PrivateKey {
 
 /// Wraps an `ECPrivateKey` (RFC 5915) in PKCS #8. Returns `None` if its length does not fit a P-256 key.
 fn sec1_to_pkcs8(sec1: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    // At a length of 102 to 127 bytes, the inner DER lengths take one byte and the outer length two, as the fixed header
-    // below assumes.
+    // Accept only a SEC1 key of 102 to 127 bytes. Then the inner DER lengths take one byte and the outer length two, as the
+    // fixed PKCS #8 header below assumes.
     let length = u8::try_from(sec1.len()).ok().filter(|length| (102..128).contains(length))?;
     let algorithm = &P256_PREFIX[2..23];
     let parts: [&[u8]; 4] = [&[0x30, 0x81, 26 + length, 0x02, 0x01, 0x00], algorithm, &[0x04, length], sec1];

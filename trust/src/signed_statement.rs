@@ -22,7 +22,7 @@ pub struct SignedStatement {
 /// Why a statement failed verification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StatementError {
-    /// The chain is invalid.
+    /// The signer's certificate chain is invalid.
     #[error(transparent)]
     Chain(#[from] VerifyError),
     /// The signature does not match the leaf's key, the statement or the purpose.

@@ -47,7 +47,7 @@ pub enum SvidError {
     /// The key usage lacks `digitalSignature`, which TLS 1.3 needs.
     #[error("its key usage lacks digitalSignature")]
     NoDigitalSignature,
-    /// The key is not on P-256.
+    /// The certificate's key is not on the curve P-256.
     #[error("its key is not on the curve P-256")]
     NotP256,
     /// The subject's `serialNumber` is not a cluster id, or its `generationQualifier` is not a number.

@@ -119,7 +119,7 @@ pub fn web_client(roots: &[CertificateDer<'_>]) -> Result<ClientConfig, rustls::
     if store.is_empty() {
         return Err(rustls::Error::General("no certificate authority is known".to_owned()));
     }
-    // Use the default versions and suites: some web servers support only TLS 1.2.
+    // Use rustls's default TLS versions and cipher suites: some web servers support only TLS 1.2.
     let builder = ClientConfig::builder_with_provider(Arc::new(tls_ring::default_provider()));
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(store).with_no_client_auth())
 }

@@ -40,7 +40,8 @@ pub fn idempotency_key() -> Result<Vec<u8>> {
     Ok(admin_key(clock::now(), sealane_trust::random()?).to_vec())
 }
 
-/// Makes one write, and retries while its outcome is unknown. The idempotency key makes retries safe.
+/// Sends one write request to the admin API, and retries while its outcome is unknown. The idempotency key makes retries
+/// safe.
 ///
 /// # Errors
 /// Fails if the write is refused, or its outcome stays unknown.

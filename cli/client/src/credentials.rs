@@ -59,7 +59,7 @@ pub struct MemberAddress {
     pub reach: ServerAddress,
 }
 
-/// Whether one of the members advertises this address.
+/// Whether one of the federation's member servers advertises this address.
 pub fn has_address(members: &[MemberAddress], reach: &ServerAddress) -> bool {
     members.iter().any(|member| member.reach == *reach)
 }
@@ -73,18 +73,21 @@ pub struct MemberUpdate {
     pub has_leader: bool,
     /// The server address that responded. The next command tries it first.
     pub answered: Option<ServerAddress>,
-    /// Unreachable addresses of former member servers, to remove from a context that has no `members` list yet.
+    /// Unreachable addresses of former member servers. They are removed from an administrator's context file that has not
+    /// recorded the members' addresses (`members`) yet.
     pub stale: Vec<ServerAddress>,
 }
 
 impl ContextFile {
-    /// Adds new members and removes those that left. The user's own entries stay.
+    /// Adds the addresses of new member servers to the context file, and removes those of servers that left. Addresses that
+    /// the user added stay.
     fn apply(&mut self, update: &MemberUpdate) {
         if update.members.is_empty() {
             return;
         }
         if update.has_leader {
-            // Match members by id: a user may have replaced an address everywhere in the file, also in `members`.
+            // Match member servers by id, not by address: a user may have replaced an address everywhere in the context
+            // file, also in `members`.
             let mut removed = std::mem::take(&mut self.members);
             removed.retain(|previous| update.members.iter().all(|member| member.id != previous.id));
             self.servers.retain(|server| {
@@ -208,14 +211,14 @@ impl Context {
         &self.file.servers
     }
 
-    /// Whether the context has recorded the members' advertised addresses.
+    /// Whether the administrator's context has recorded the addresses that the member servers advertise.
     #[must_use]
     pub fn knows_members(&self) -> bool {
         !self.file.members.is_empty()
     }
 
-    /// The server addresses that must be reachable from this machine: the user's own entries if there are any, otherwise
-    /// all.
+    /// The server addresses that must be reachable from this machine: those that the user added to the context (such as
+    /// tunnels) if there are any, otherwise all.
     #[must_use]
     pub fn required_servers(&self) -> Vec<&ServerAddress> {
         let own: Vec<&ServerAddress> =
@@ -223,7 +226,7 @@ impl Context {
         if own.is_empty() { self.servers().iter().collect() } else { own }
     }
 
-    /// Puts the servers with these gRPC addresses first.
+    /// Reorders the context's server list, so that the servers with these gRPC addresses are tried first.
     pub fn prefer(&mut self, grpc: &[String]) {
         self.file.servers.sort_by_key(|s| !grpc.contains(&s.grpc));
     }
@@ -269,7 +272,7 @@ impl Context {
         &self.egress
     }
 
-    /// The same context without a forward proxy, for use next to the servers.
+    /// Returns this administrator's context with the forward proxy disabled, for processes that run next to the servers.
     #[must_use]
     pub fn without_proxy(self) -> Self {
         Context { egress: Egress::default(), ..self }
@@ -356,7 +359,8 @@ mod tests {
     fn members_come_and_go_and_a_tunnel_stays() {
         let (federation, trust_domain) = (String::new(), String::new());
         let member = |id: &str, reach| MemberAddress { id: u64::from(id.as_bytes()[0]), reach };
-        // The user has replaced the address of server `a` in the whole file.
+        // In this test, the user has replaced the address of server `a` with a tunnel's address everywhere in the context
+        // file.
         let servers = addresses(&["tunnel"]);
         let members = vec![member("a", servers[0].clone())];
         let mut file = ContextFile { federation, trust_domain, servers, members };

@@ -60,8 +60,8 @@ impl ProblemReport {
 /// The key by which similar problems are grouped: severity, code, subject kind and cluster.
 type ProblemGroupKey<'a> = (Severity, &'a str, &'a str, Option<&'a str>);
 
-/// The key for grouping similar problems; `None` for a problem that is never grouped: there are few servers and clusters,
-/// and each manifest error is different.
+/// The key for grouping similar problems in the output. `None` for problems that are always listed individually: those about
+/// servers and clusters, which are few, and manifest errors, which all differ.
 fn group_key(problem: &Problem) -> Option<ProblemGroupKey<'_>> {
     let subject = &problem.subject;
     let is_one_of_many = matches!(subject.kind.as_str(), "service" | "pod");
@@ -80,7 +80,8 @@ fn write(text: &mut String, problem: &Problem, more_in_group: usize, now: Millis
         since.as_ref().map(|since| format!(", since {}", time_with_age(since, now))).unwrap_or_default();
     let head = format!("{}: {subject}: {code}{since}", severity.as_str());
     text.push_str(&format!("{}\n  {}\n", one_line(head), one_line(message.clone())));
-    // A newer server may report problem codes that this CLI cannot explain.
+    // Point to `sealane problem CODE` if this CLI knows the problem code, and to the server's documentation page otherwise:
+    // a newer server may report codes that this CLI cannot explain.
     let more = Code::from_name(code).map_or_else(|| docs.clone(), |code| format!("sealane problem {code}"));
     let others = match more_in_group {
         0 => String::new(),

@@ -38,7 +38,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size limit of a response, far above what any federation produces.
 const MAX_RESPONSE_SIZE: usize = 256 * 1024 * 1024;
 
-/// The advice for a server that does not respond.
+/// The troubleshooting hint that is shown when a server does not respond.
 pub const NO_RESPONSE_HINT: &str = "check that the server runs, and that this machine reaches its port";
 
 /// The size limit for the error body of a backup request.
@@ -126,8 +126,8 @@ impl StatusClient {
         let members: Vec<MemberAddress> = members.collect();
         let answered = self.last_responder().map(|(server, _)| server);
         let is_direct = answered.as_ref().is_some_and(|server| has_address(&members, server));
-        // If the context has no record of previous members, only a probe tells a removed server's address from a tunnel that
-        // the user added.
+        // If the context has not recorded the previous member servers, probe the addresses that no member advertises. Only a
+        // probe distinguishes a removed server's address from a tunnel that the user added.
         let stale = if is_direct && !self.context.knows_members() {
             self.unreachable_except(&members).await
         } else {
@@ -323,7 +323,8 @@ impl StatusClient {
         self.request(path, None).await
     }
 
-    /// Sends a request with failover. With a body it is a POST that changes nothing.
+    /// Sends a status API request, and fails over between servers. A request with a body is sent as a POST, but is still
+    /// read-only.
     async fn request<T: DeserializeOwned>(&self, path: &str, post_body: Option<Bytes>) -> Result<T> {
         let time_limit = Instant::now() + BUSY_RETRY_WINDOW;
         loop {
@@ -392,9 +393,9 @@ impl StatusClient {
 
 /// Why a request to one server failed, and whether to retry.
 enum ServerAttemptError {
-    /// Try the next server.
+    /// The request to this server failed: try the next server.
     TryNext(anyhow::Error),
-    /// Try the next server, and this one again later.
+    /// The server is busy: try the next server, and retry this one later.
     Busy(anyhow::Error),
     /// Do not retry: every server would give the same result.
     Final(anyhow::Error),

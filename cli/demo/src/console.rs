@@ -4,7 +4,7 @@ use sealane_client::output;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// Prints the demo's progress. Callers verify each claim before they print it.
+/// Prints the demo's progress. Callers must verify each claim (a statement about the mesh's behavior) before they print it.
 #[derive(Debug)]
 pub struct DemoConsole {
     start: Instant,

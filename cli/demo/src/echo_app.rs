@@ -1,5 +1,5 @@
-//! The sample application of the demo and the tests. It responds with its name and echoes the request's marker. The
-//! submodules call it and inspect its traffic in images that have no other tools.
+//! The sample application of the demo and the tests. It responds with its name and echoes the request's marker header. The
+//! submodules provide a client and a traffic recorder for container images that have no other tools.
 
 pub mod call;
 pub mod sniff;

@@ -79,13 +79,13 @@ async fn demo(args: &DemoArgs) -> Result<()> {
     }
     let result = run_steps(&lab, &mut console, args.keep).await;
     if result.is_err() {
-        // Show the logs now: they are deleted with the directory.
+        // Print the processes' logs now, because they are deleted with the run's temporary directory.
         show_logs(&lab);
     }
     result.map_err(with_advice)
 }
 
-/// Adds advice to a timeout error.
+/// If the error is a timeout, adds the hint that the machine may be too busy.
 fn with_advice(error: anyhow::Error) -> anyhow::Error {
     if !error.chain().any(|cause| cause.is::<WaitTimeout>() || cause.is::<Elapsed>()) {
         return error;

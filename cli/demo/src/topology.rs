@@ -32,7 +32,7 @@ pub struct DemoEnvironment {
     pub lab: LocalLab,
     /// The federation servers.
     pub federation: LocalFederation,
-    /// The cluster that calls the others.
+    /// The demo cluster `east`, which calls the other clusters.
     pub east: LabCluster,
     /// The cluster in another network, reached only through its gateway.
     pub west: LabCluster,
@@ -125,7 +125,7 @@ impl DemoEnvironment {
         [&self.east, &self.west, &self.edge]
     }
 
-    /// The clusters, mutably.
+    /// Mutable references to the three demo clusters.
     pub fn sites_mut(&mut self) -> [&mut LabCluster; 3] {
         [&mut self.east, &mut self.west, &mut self.edge]
     }

@@ -6,8 +6,8 @@ use clap::{Arg, ArgAction};
 const REJECTION_MESSAGE: &str = "this command does not query the federation's servers, so the option has no effect here (use \
      --kube-context for the context of a kubeconfig)";
 
-/// Hidden options that shadow the global ones and reject any value: clap omits a global option if a command has one of the
-/// same name.
+/// Hidden options that replace the global CLI options in commands that query no server, and reject any value. This works
+/// because clap omits a global option if a command has one of the same name.
 pub(super) fn none() -> [Arg; 5] {
     let [context, legacy_context, federation, consistent] = but_output();
     let output = Arg::new("output")
@@ -18,14 +18,15 @@ pub(super) fn none() -> [Arg; 5] {
     [context, legacy_context, federation, output, consistent]
 }
 
-/// Like `none`, for a command that supports `--output`.
+/// Hidden options that reject all global CLI options except `--output`, for a command that supports `--output`.
 pub(super) fn but_output() -> [Arg; 4] {
     [
         Arg::new("context")
             .long("credentials")
             .hide(true)
             .value_parser(|_: &str| Err::<std::path::PathBuf, _>(REJECTION_MESSAGE)),
-        // `--context` is a separate option, not an alias, so that the error names the flag that was typed.
+        // Define `--context` as a separate option, not as an alias of `--credentials`, so that the error names the flag that
+        // was typed.
         Arg::new("legacy_context")
             .long("context")
             .hide(true)

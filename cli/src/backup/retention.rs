@@ -23,7 +23,7 @@ fn timestamp(at: Millis) -> String {
     clock::rfc3339(Millis(at.0 / 1000 * 1000)).replace(['-', ':'], "")
 }
 
-/// The federation and the time in a name; `None` if it is not a backup's name.
+/// Parses the federation and the timestamp from a backup's file name; `None` if it is not a backup's name.
 fn parse_name(name: &str) -> Option<(&str, &str)> {
     let (federation, time) = name.strip_prefix(NAME_PREFIX)?.strip_suffix(NAME_SUFFIX)?.rsplit_once('-')?;
     let is_time = time.len() == TIMESTAMP_LEN && time.ends_with('Z') && time.is_ascii();

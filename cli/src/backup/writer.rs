@@ -128,7 +128,8 @@ impl BackupWriter {
         }
     }
 
-    /// Discards what was written, except on standard output.
+    /// Aborts the backup, and discards the partial file or upload. Data already written to standard output cannot be
+    /// discarded.
     pub(super) async fn abort(self) {
         if let BackupWriter::Bucket(_, upload, _) = self {
             upload.abort().await;

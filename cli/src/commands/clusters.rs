@@ -75,8 +75,7 @@ fn certificate(c: &Cluster) -> String {
     if c.certificate_expired { format!("{end} (expired)") } else { end.clone() }
 }
 
-/// Formats an age in milliseconds, such as the time since a lease changed state, as `12s ago`. This is not the time that
-/// remains.
+/// Formats an elapsed time in milliseconds, such as the time since a lease changed state, as `12s ago`.
 fn since(ms: u64) -> String {
     format!("{} ago", ago(Duration::from_millis(ms)))
 }

@@ -86,9 +86,9 @@ struct Diagnosis {
     made: String,
     /// The version of the CLI that created the bundle.
     version: &'static str,
-    /// The parts that could not be collected.
+    /// The parts of the support bundle that could not be collected.
     silent: Vec<MissingPart>,
-    /// The status API's responses, by the last part of each path.
+    /// The status API's responses in the support bundle, keyed by the last segment of each request path.
     answers: BTreeMap<&'static str, Value>,
     /// The metrics of each server, in the Prometheus text format.
     metrics: BTreeMap<String, Vec<String>>,
@@ -103,7 +103,7 @@ struct MissingPart {
     why: String,
 }
 
-/// The summary that the command prints.
+/// The summary that `sealane diagnose` prints: the support bundle's file, its size and its missing parts.
 #[derive(Debug, Serialize)]
 struct DiagnoseOutput<'a> {
     file: String,
@@ -199,7 +199,7 @@ async fn collect(client: &StatusClient, args: &DiagnoseArgs, deadline: Instant) 
     Ok(diagnosis)
 }
 
-/// Runs one step within the step timeout and the overall deadline.
+/// Runs one collection step of the support bundle. Fails at the step timeout or the overall deadline, whichever comes first.
 async fn with_timeout<T>(deadline: Instant, work: impl Future<Output = Result<T>>) -> Result<T, String> {
     match timeout_at(deadline.min(Instant::now() + STEP_TIMEOUT), work).await {
         Ok(done) => done.map_err(|error| format!("{error:#}")),

@@ -12,7 +12,8 @@ struct ConfirmLapsesOutput {
     lapsed: u32,
 }
 
-/// Confirms that the clusters that stopped sending heartbeats at once are really gone.
+/// Expires the leases of the clusters that all stopped sending heartbeats at once. The servers suspend lease expiry in that
+/// case, and this command confirms that the clusters are really gone.
 ///
 /// # Errors
 /// Fails if there is no leader, or it refuses.

@@ -1,5 +1,5 @@
-//! `sealane explain`: every candidate, chosen or not, and why; the liveness evidence for each exporter; and the callers that
-//! its policies deny.
+//! `sealane explain`: shows every endpoint and gateway of a service, and why it was chosen or not. Also shows each exporting
+//! cluster's liveness evidence, and the callers that its policies deny.
 
 use crate::options::ServiceFromArgs;
 use anyhow::Result;

@@ -98,7 +98,8 @@ async fn unknown_cluster_message(client: &StatusClient, args: &HistoryArgs) -> O
     }
 }
 
-/// The entries that `--watch` has printed and a later response could repeat.
+/// The history entries that `sealane history --watch` has already printed, kept so that a later response does not print them
+/// again.
 #[derive(Default)]
 struct HistoryDedup {
     /// The `since` time of the next history query.
@@ -109,7 +110,7 @@ struct HistoryDedup {
 }
 
 impl HistoryDedup {
-    /// Returns the entries that were not printed yet, and marks them as printed.
+    /// Returns the history entries that were not printed yet, and marks them as printed.
     fn take_new<'a>(&mut self, entries: &'a [HistoryEntry]) -> Vec<&'a HistoryEntry> {
         let new_entries = entries.iter().filter(|entry| !self.has(entry)).collect();
         if let Some(last) = entries.last() {
@@ -127,8 +128,9 @@ impl HistoryDedup {
         new_entries
     }
 
-    /// Whether an entry was printed. Server events match by time: a server can be lost twice at one revision, and each
-    /// server reports the loss with its own timestamp.
+    /// Whether a history entry was already printed. Server events (the loss or return of a server) are matched by
+    /// approximate time: a server can be lost twice at one revision, and each server reports the loss with its own
+    /// timestamp.
     fn has(&self, entry: &HistoryEntry) -> bool {
         match server_event(entry) {
             Some((what, at)) => self
@@ -213,7 +215,7 @@ fn parse_since(text: &str) -> Result<Timestamp, String> {
         None if parse_positive_duration(text).is_err() => {
             "expected a time such as 02:50 or 2026-11-21T02:50:00Z, or an age such as 30m, 2h or 3d"
         }
-        // A duration can reach back before the earliest representable time.
+        // Also reject a `--since` duration so long that it reaches back before the earliest representable time.
         Some(_) | None => "this is before 1970: omit --since to see all changes that the servers retain",
     };
     Err(refusal.to_owned())

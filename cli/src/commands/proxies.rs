@@ -27,7 +27,7 @@ a tag stands for another image than before.";
 
 /// The agent's flag for the sidecar image.
 const SIDECAR_IMAGE_FLAG: &str = "--sidecar-image=";
-/// The advice for pods that no rollout replaces.
+/// The hint for outdated pods that `kubectl rollout restart` cannot replace, such as those of a Job.
 const NO_ROLLOUT_HINT: &str = "\n\nno command replaces some of these pods, such as those of a Job: they get the version of today \
      when they are recreated";
 /// The labels of all gateway pods.
@@ -76,7 +76,7 @@ struct ProxyEntry {
     image: Option<String>,
     /// Whether a new pod would get the same proxy version as this pod runs; absent if a new pod would get no proxy.
     current: Option<bool>,
-    /// The command that updates the pod to the current version, if there is one.
+    /// The kubectl command for updating the pod to the current proxy version, if there is one.
     command: Option<String>,
 }
 
@@ -122,7 +122,7 @@ async fn once(args: &ProxiesArgs, format: OutputFormat) -> Result<()> {
 }
 
 impl ProxyImages {
-    /// Reads the images from Sealane's workloads; `None` if there is no agent.
+    /// Reads the sidecar and gateway images from Sealane's Kubernetes workloads; `None` if the agent is not installed.
     fn of(workloads: &Value) -> Option<Self> {
         let find = |kind: &str, name: &str| {
             let items = workloads["items"].as_array()?;
@@ -132,7 +132,8 @@ impl ProxyImages {
         let arguments = find("StatefulSet", "sealane-agent")?["args"].as_array();
         let arguments = arguments.into_iter().flatten().filter_map(Value::as_str);
         let sidecar = arguments.filter_map(|argument| argument.strip_prefix(SIDECAR_IMAGE_FLAG)).next_back();
-        // The first release runs gateways as a StatefulSet, which is removed once the Deployment is ready.
+        // Look for both workload kinds: Sealane's first release runs gateways as a StatefulSet, which an upgrade removes
+        // once the gateway Deployment is ready.
         let gateway = ["Deployment", "StatefulSet"].iter().find_map(|kind| find(kind, "sealane-gateway"));
         Some(ProxyImages {
             sidecar: sidecar.map(str::to_owned),
@@ -203,7 +204,7 @@ impl ProxyInventory {
 }
 
 impl ProxyEntry {
-    /// The proxy of a pod, if it has or should have one.
+    /// Builds a pod's entry in the proxy list; `None` unless the pod has a sidecar or gateway, or should have a sidecar.
     fn of(
         new: &ProxyImages,
         pod: &KubectlPod,

@@ -92,7 +92,7 @@ pub async fn create(servers: ServerAccess<'_>, args: &CreateReaderArgs, format: 
     })
 }
 
-/// Like `create`, without output. Returns the expiry time.
+/// Creates a read-only user's context like `create`, but prints nothing. Returns the expiry time.
 pub(crate) async fn write(servers: ServerAccess<'_>, who: &ReaderIdentityArgs, out: &Path) -> Result<String> {
     prepare_directory(out)?;
     let key = PrivateKey::generate()?;

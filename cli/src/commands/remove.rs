@@ -33,7 +33,7 @@ pub async fn confirm(servers: ServerAccess<'_>, name: &ClusterName) -> Result<()
     Ok(())
 }
 
-/// The confirmation prompt, if the cluster is live.
+/// The prompt that asks the user to confirm a cluster's removal; `None` unless the cluster is live.
 fn question(cluster: &Cluster) -> Option<String> {
     let Cluster { name, exports, imports, .. } = cluster;
     (cluster.standing == Standing::Live).then(|| {

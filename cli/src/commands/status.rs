@@ -111,8 +111,8 @@ impl StatusOverview {
     /// Fetches the status overview, from the leader if it responds. With `needs_problems`, fails if the list of problems is
     /// unavailable.
     async fn fetch(client: &mut StatusClient, needs_problems: bool) -> Result<Self> {
-        // Start with the server list, which returns at once. A status request can take half a second, because the server
-        // waits for unresponsive peers.
+        // Request the server list first, because it returns at once. A status request can take half a second, because the
+        // server waits for unresponsive peers.
         let answer = client.servers().await?;
         let (responder, took) = client.last_responder().unzip();
         let [min, max] = LEADER_TIMEOUT;
@@ -123,7 +123,8 @@ impl StatusOverview {
 
         let (has_leader, leader) =
             (freshness.leader.is_some(), leader_elsewhere(&servers, responder.as_ref()));
-        // A partitioned server knows no leader, but another server may.
+        // If the responding server knows no leader, query all servers: it may be partitioned, and another server may know
+        // the leader.
         let others = match has_leader {
             true => leader.iter().map(|(_, leader)| leader.clone()).collect(),
             false => client.context().servers().to_vec(),
@@ -167,7 +168,7 @@ impl StatusOverview {
         Ok(overview)
     }
 
-    /// The failure to exit with, if any problem is at least this severe.
+    /// The error that `sealane status` exits with, if any problem is at least this severe.
     fn verdict(&self, worst: Option<Severity>) -> Option<CommandFailure> {
         let count = self.found.as_ref()?.count(worst?);
         let noun = if count == 1 { "problem" } else { "problems" };

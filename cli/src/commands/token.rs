@@ -69,7 +69,7 @@ pub struct CreateTokenArgs {
     pub out: Option<PathBuf>,
 }
 
-/// The output for a token that was written to a file.
+/// The output of `sealane token create` when the join token is written to a file.
 #[derive(Debug, Serialize)]
 struct TokenFileOutput {
     file: PathBuf,
@@ -99,7 +99,7 @@ pub async fn run(context: &AdminContext, command: TokenCommand, format: OutputFo
     let CreatedToken { token, expires_ms, member } = create(context, &args).await?;
     let text = token.to_text();
     if let Some(name) = args.cluster.as_ref().filter(|_| member) {
-        // Use standard error, since standard output may be just the token.
+        // Print the notice to standard error, since standard output may have to contain only the token.
         let _ = writeln!(std::io::stderr(), "{}", readmission_notice(name));
     }
     let Some(path) = args.out else {
@@ -112,7 +112,7 @@ pub async fn run(context: &AdminContext, command: TokenCommand, format: OutputFo
     })
 }
 
-/// The notice for a token that admits an existing member again.
+/// The notice that is printed when a join token is created for a cluster that is already a member.
 fn readmission_notice(name: &ClusterName) -> String {
     format!(
         "cluster {name} is a member: this token admits it again, as the same cluster, and revokes the old \

@@ -70,7 +70,7 @@ struct UiOutput {
 /// # Errors
 /// Fails if no server responds, or the port is in use.
 pub async fn run(client: StatusClient, args: UiArgs, format: OutputFormat) -> Result<()> {
-    // Report unreachable servers in the terminal, not in the browser.
+    // Query the servers before serving the UI, so that unreachable servers are reported in the terminal, not in the browser.
     client.status().await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
     let listener = listener.with_context(|| format!("--port: cannot listen on 127.0.0.1:{}", args.port))?;
@@ -111,7 +111,7 @@ pub async fn run_via_port_forward(hub: &HubCluster, args: UiArgs, format: Output
 async fn serve(listener: TcpListener, auth: Arc<UiAuth>, upstream: Arc<UiUpstream>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        // The semaphore is never closed.
+        // Acquiring a connection permit cannot fail, because the semaphore is never closed.
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -65,7 +65,7 @@ async fn once(servers: ServerAccess<'_>, format: OutputFormat) -> Result<()> {
     output::print(format, &plan::plan(federation, &own, COMMAND_VERSION), text)
 }
 
-/// The version of every server that responds, and the active command version.
+/// The build version of every server that responds, and the active command version (the version of the raft command format).
 async fn server_versions(client: &StatusClient) -> Result<(Vec<ComponentVersion>, u32)> {
     let status = client.status().await?;
     let servers = client.servers().await?.servers;

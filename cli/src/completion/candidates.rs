@@ -13,14 +13,14 @@ pub(super) struct CompletionTarget {
     pub(super) prefix: String,
     /// The part of the value that is already typed.
     pub(super) typed: String,
-    /// The kind of value.
+    /// The kind of value that shell completion should offer for the word.
     pub(super) kind: CompletionKind,
 }
 
 /// The kind of value that completes a word.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CompletionKind {
-    /// One of these words, each with its description.
+    /// Completes one of these fixed words, each given with its description.
     Words(Vec<(String, String)>),
     /// Completes a file or directory path.
     Path,
@@ -60,7 +60,7 @@ pub(super) fn next(root: &Command, words: &[String]) -> CompletionTarget {
     }
     let whole = |kind| CompletionTarget { prefix: String::new(), typed: last.to_owned(), kind };
     if let Some(option) = pending_option {
-        // Bash: the cursor is right after the `=`.
+        // Bash passes the `=` of `--option=` as its own word. If it is the last word, nothing of the value is typed yet.
         let typed = if last == "=" { "" } else { last };
         return CompletionTarget { typed: typed.to_owned(), ..whole(values(option)) };
     }
@@ -81,13 +81,14 @@ pub(super) fn next(root: &Command, words: &[String]) -> CompletionTarget {
     }
 }
 
-/// Finds the option that a word names.
+/// Finds the command's option that a command-line word such as `--name` or `-n` refers to.
 fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let is_it = |arg: &&Arg| match word.strip_prefix("--") {
         Some(long) => {
             arg.get_long() == Some(long) || arg.get_all_aliases().is_some_and(|all| all.contains(&long))
         }
-        // If more characters follow a short option, they are its value.
+        // Match a short option only if it stands alone, as in `-o`. Any further characters in the word are the option's
+        // value.
         None => {
             arg.get_short().is_some_and(|short| word.strip_prefix('-') == Some(short.to_string().as_str()))
         }

@@ -37,7 +37,8 @@ const JOIN_TOKEN_TTL: Duration = Duration::from_secs(300);
 /// How long to probe the other servers before restoring a backup. If none responds in this time, all count as lost.
 const SURVIVOR_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Prepares the disk as a server of the recorded federation, and writes an administrator's context.
+/// Bootstraps this pod's disk as a server of the federation that the Kubernetes Secret records, and writes an
+/// administrator's context.
 ///
 /// # Errors
 /// Fails on a timeout, or if the disk belongs to another federation.
@@ -75,13 +76,15 @@ impl Bootstrapper {
         Ok(Bootstrapper { args, me, ordinal, records })
     }
 
-    /// Runs until the disk is ready, or returns the federation that must be restored from the backup.
+    /// Runs bootstrap actions until the server's disk is ready. Returns the federation's record instead if the federation
+    /// must be restored from the backup.
     async fn run(&self) -> Result<Option<FederationRecord>> {
         loop {
             let secret_state = self.records.read().await?;
             let named = || format!("the Secret {}", self.args.at.secret);
             let recorded = secret_state.recorded().with_context(named)?;
-            // Restore each backup only once. A server that loses its disk later joins instead.
+            // Restore each backup only once. A server that loses its disk after the restore joins the federation instead of
+            // restoring again.
             let requested = self.args.restore.as_ref().map(ToString::to_string);
             let backup = requested.filter(|from| secret_state.restored() != Some(from.as_str()));
             let bootstrap_source =
@@ -321,7 +324,7 @@ fn record_from_disk(dir: &Path) -> Result<FederationRecord> {
     Ok(FederationRecord { federation, root })
 }
 
-/// Removes a directory that holds no server, only leftovers of an interrupted attempt.
+/// Removes a server directory that holds only leftovers of an interrupted bootstrap. Fails if it holds a server's data.
 fn clear(dir: &Path) -> Result<()> {
     ensure!(!has_server(dir)?, "{} already contains a server's data", dir.display());
     match std::fs::remove_dir_all(dir) {

@@ -1,4 +1,5 @@
-//! Decides the next bootstrap action, from the disk and the Secret.
+//! Decides the next bootstrap action of a server's pod, from its disk and the Secret that records the federation's id and
+//! root CA.
 
 use super::federation_secret::UNUSED_ANNOTATION;
 use sealane_core::identity::FederationId;
@@ -6,8 +7,8 @@ use sealane_core::identity::FederationId;
 /// The state of the server's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServerDiskState {
-    /// The disk is empty, or has only leftovers of an interrupted creation or join: a server's identity file is written
-    /// last.
+    /// The disk holds no server: it is empty, or has only leftovers of an interrupted creation or join. A server's identity
+    /// file is written last, so leftovers lack it.
     NoServer,
     /// The disk holds a server of the federation with this id.
     Server(FederationId),
@@ -45,14 +46,14 @@ pub(super) enum BootstrapAction {
     Join(FederationId),
     /// Restore the federation with this id from the backup, then decide the next bootstrap action.
     Restore(FederationId),
-    /// Nothing to do: the disk belongs to a server of the recorded federation.
+    /// No bootstrap action is needed: the disk already holds a server of the federation that the Secret records.
     Ready,
 }
 
-/// The state recorded in the Secret.
+/// The state of the Kubernetes Secret that records the federation's id and root CA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SecretState {
-    /// The Secret records this federation.
+    /// The Secret holds the record (id and root CA) of the federation with this id.
     Federation(FederationId),
     /// The Secret's annotation names this federation, but the federation record (id and root CA) is gone from the Secret's
     /// data.
@@ -97,7 +98,7 @@ pub(super) enum BootstrapError {
     Unknown,
 }
 
-/// Decides the next action.
+/// Decides a server's next bootstrap action: create, record, join or restore the federation, wait, or nothing.
 pub(super) fn decide(
     disk: ServerDiskState,
     recorded: SecretState,

@@ -1,8 +1,8 @@
 //! The Secret that records the federation: its id, its root certificate and the root key.
 //!
-//! Invariant: the record is written completely and only once, with the resourceVersion that was read, so a concurrent write
-//! is never overwritten. An annotation marks that a record was written, and survives if the Secret's data is emptied. The
-//! chart marks a new Secret as unused.
+//! Invariant: the federation record (id and root CA) is written to the Secret completely and only once. The write uses the
+//! resourceVersion that was read, so a concurrent write is never overwritten. An annotation marks that a record was written,
+//! and survives if the Secret's data is emptied. The chart marks a new Secret as unused.
 
 use super::bootstrap_plan::SecretState;
 use crate::k8s::with_api_timeout;
@@ -71,7 +71,7 @@ impl RecordSecret {
         })
     }
 
-    /// Whether the Secret has the federation annotation, which older servers do not write.
+    /// Whether the Secret has the annotation with the federation's id, which older servers do not write.
     pub(super) fn is_marked(&self) -> bool {
         let annotations = self.secret.metadata.annotations.as_ref();
         annotations.is_some_and(|a| a.contains_key(FEDERATION_ANNOTATION))
@@ -99,7 +99,7 @@ pub(super) enum RecordWriteOutcome {
     Conflict,
 }
 
-/// Reads and writes the record's Secret.
+/// Reads and writes the Kubernetes Secret that holds the federation record (id and root CA).
 #[derive(Debug)]
 pub(super) struct RecordStore {
     secrets: Api<Secret>,
@@ -111,7 +111,7 @@ impl RecordStore {
         RecordStore { secrets: Api::namespaced(client, namespace), name: name.to_owned() }
     }
 
-    /// Reads the Secret. An empty one has no record.
+    /// Reads the Secret with the federation record (id and root CA). An empty Secret has no record.
     pub(super) async fn read(&self) -> Result<RecordSecret> {
         let secret = with_api_timeout(self.secrets.get_opt(&self.name)).await?;
         let secret = secret.with_context(|| format!("cannot read the Secret {}", self.name))?;
@@ -122,7 +122,8 @@ impl RecordStore {
         Ok(RecordSecret { record, secret })
     }
 
-    /// Writes the record and its annotation, unless the Secret records another federation.
+    /// Writes the federation record (id and root CA) and the annotation with its id to the Secret, unless the Secret records
+    /// another federation.
     pub(super) async fn write(
         &self,
         found: RecordSecret,
@@ -215,8 +216,8 @@ mod tests {
         let (unused, mark) = ((UNUSED_ANNOTATION, "true"), (FEDERATION_ANNOTATION, text.as_str()));
         assert_eq!(recorded(&[], None), (Ok(SecretState::Unmarked), false));
         assert_eq!(recorded(&[unused], None), (Ok(SecretState::Unused), false));
-        // The chart's `sealane.dev/unused` annotation stays in rendered manifests, so a rollback puts it back on a Secret
-        // that is in use.
+        // A Secret that is in use can also have the `sealane.dev/unused` annotation: the annotation stays in the chart's
+        // rendered manifests, so a rollback puts it back.
         assert_eq!(recorded(&[unused, mark], None), (Ok(SecretState::Lost(id)), true));
         assert_eq!(recorded(&[unused, mark], Some(id)), (Ok(SecretState::Federation(id)), true));
         assert_eq!(recorded(&[mark], Some(id)), (Ok(SecretState::Federation(id)), true));

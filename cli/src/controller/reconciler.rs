@@ -1,5 +1,6 @@
 //! `sealane kubernetes attend`: the controller that runs next to every server, and is active while that server is the
-//! leader. It reconciles Admissions, and renews the identity for backups.
+//! leader. It reconciles Admission objects (permissions for clusters to join), and renews the client certificate for
+//! backups.
 //!
 //! Invariant: the controller needs no more than a federation administrator's permissions. The federation server itself never
 //! talks to a Kubernetes API server.

@@ -37,8 +37,8 @@ impl HubCluster {
         );
         let mut backup = None;
         if matches!(command, Command::Backup(_)) {
-            // Check the output locally: the backup command in the pod cannot see whether it goes to a terminal, or arrives
-            // complete.
+            // Check the backup's output on this machine: the backup command in the server's pod cannot see whether its
+            // output goes to a terminal, or arrives complete.
             refuse_terminal()?;
             backup = Some(VerifyingWriter::new(io::stdout().lock()));
         }

@@ -200,7 +200,7 @@ impl DnsCluster {
         Ok(unless_conflict(&format!("read the {} {name}", kind.kind), api.get_opt(name)).await?.flatten())
     }
 
-    /// Applies a change. Returns false on a write conflict.
+    /// Applies one DNS configuration change to the cluster. Returns false on a write conflict.
     async fn apply_change(&self, change: &DnsChange) -> Result<bool> {
         match change {
             DnsChange::ConfigMap(write) => self.write(write).await,

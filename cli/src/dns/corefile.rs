@@ -66,7 +66,7 @@ impl Corefile {
         Ok(file)
     }
 
-    /// Whether a block or a plugin in the file answers for a zone.
+    /// Whether the Corefile serves a DNS zone, with a server block or with the `kubernetes` or `forward` plugin.
     pub(super) fn serves(&self, name: &str) -> bool {
         self.blocks.iter().any(|block| {
             block.port(name).is_some()
@@ -88,7 +88,7 @@ impl Corefile {
 }
 
 impl ServerBlock {
-    /// The port at which the block serves a zone by plain DNS, such as `:53`; empty for the default port.
+    /// The port at which this Corefile server block serves a zone by plain DNS, such as `:53`; empty for the default port.
     pub(super) fn port(&self, of: &str) -> Option<&str> {
         self.keys.iter().find_map(|key| {
             let key = match key.split_once("://") {
@@ -170,7 +170,7 @@ fn tokenize(source: &str) -> Result<Vec<CorefileToken>, CorefileError> {
             // CoreDNS skips carriage returns, also within a word, and a leading byte-order mark.
             _ if c == '\r' || (at == 0 && c == '\u{feff}') => {}
             _ if c.is_whitespace() => {
-                // A comment that starts inside a token ends with that token, not with the line.
+                // In a Corefile, a `#` comment that starts inside a token ends with that token, not with the line.
                 comment &= c != '\n' && open.is_none();
                 found.extend(open.take());
             }
@@ -202,7 +202,7 @@ fn line_end(tokens: &[CorefileToken], at: usize) -> usize {
     (at + 1..tokens.len()).find(|next| begins_line(tokens, *next)).unwrap_or(tokens.len())
 }
 
-/// Parses the block that starts at this token. Also returns the index after it.
+/// Parses the Corefile server block that starts at this token. Also returns the index of the first token after the block.
 fn block(tokens: &[CorefileToken], first: usize) -> Result<(ServerBlock, usize), CorefileError> {
     let mut keys: Vec<String> = Vec::new();
     let (mut at, mut more) = (first, true);
@@ -233,7 +233,8 @@ fn block(tokens: &[CorefileToken], first: usize) -> Result<(ServerBlock, usize),
     Ok((ServerBlock { keys, directives, span: tokens[first].span.start..close.span.end }, at + 1))
 }
 
-/// The index after a directive, which ends with its line or with the brace that closes its body.
+/// The index of the first token after a Corefile directive. A directive ends with its line, or with the brace that closes
+/// its body.
 fn directive_end(tokens: &[CorefileToken], first: usize) -> usize {
     let mut depth = 0_usize;
     for (at, token) in tokens.iter().enumerate().skip(first) {

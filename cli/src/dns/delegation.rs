@@ -9,7 +9,7 @@ use std::ops::Range;
 
 /// The DNS zone of imported services.
 pub(super) const ZONE: &str = "clusterset.local";
-/// The start of the marker comment.
+/// The prefix of the comment that marks Sealane's server block in a Corefile.
 const MARKER_PREFIX: &str = "# sealane-dns:";
 const MARKER_TEXT: &str = "`sealane dns apply` added this block, and `sealane dns undo` removes it";
 
@@ -33,7 +33,7 @@ pub(super) struct CorefileListener {
 /// The result of editing a DNS server's configuration text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TextEdit {
-    /// The new text. If it equals the old one, there is nothing to do.
+    /// The edited DNS configuration text. If it equals the original, nothing needs to be written.
     Text(String),
     /// No edit: another writer configured `clusterset.local`, or changed Sealane's block.
     Unmanaged,

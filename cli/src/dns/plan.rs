@@ -88,12 +88,12 @@ pub struct ConfigMapWrite {
     pub(super) last: bool,
 }
 
-/// The difference between the old and the new value.
+/// The difference between the old and the new value of a key in a DNS ConfigMap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ValueDiff {
-    /// This text is added.
+    /// The DNS change adds this text to the ConfigMap key's value.
     Added(String),
-    /// This part of the value, which Sealane wrote, is removed.
+    /// The DNS change removes this text, which Sealane wrote, from the ConfigMap key's value.
     Removed(String),
 }
 

@@ -38,7 +38,7 @@ pub(super) fn undo(value: &str, mark: &str) -> Result<TextEdit, StubDomainsError
     Ok(TextEdit::Text(left))
 }
 
-/// Whether `stubDomains` has an entry for the zone, from Sealane or anyone else.
+/// Whether kube-dns's `stubDomains` has an entry for `clusterset.local`, from Sealane or anyone else.
 pub(super) fn serves(value: &str) -> bool {
     domains(value).is_ok_and(|domains| domains.contains_key(ZONE))
 }

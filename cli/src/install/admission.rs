@@ -18,7 +18,7 @@ use sealane_core::state::NamespaceGrant;
 use sealane_proto::federation::v1::add_cluster_request::Issuer;
 use serde_json::{Value, json};
 
-/// The resource name for kubectl.
+/// The resource name of Admission objects, for kubectl.
 pub(super) const ADMISSION_RESOURCE: &str = "admissions.sealane.dev";
 /// Makes kubectl show an object's field managers.
 const SHOW_MANAGED_FIELDS: &str = "--show-managed-fields";
@@ -113,7 +113,8 @@ async fn put(hub: &KubectlCluster, name: &ClusterName, mut object: Value) -> Res
             ));
             return Ok(());
         }
-        // Recreate a refused Admission: the servers refuse a cluster that was removed after its Admission was created.
+        // Delete and recreate an Admission object that the servers refused. They refuse an Admission if its cluster was
+        // removed after the object was created.
         Some(existing) if is_refused(&existing) => delete(hub, name).await?,
         _ => {}
     }
@@ -241,7 +242,7 @@ mod tests {
         Issuer::Keys(GivenKeys { name: name.to_owned(), jwks: b"{\"keys\":[]}".to_vec() })
     }
 
-    /// The servers' cluster list, with a cluster that may export these namespaces.
+    /// Builds a cluster list as the servers return it, in which the cluster `east` may export from these namespaces.
     fn known(members: &[&str], exports: &[&str]) -> Clusters {
         let added = Added {
             name: "east".to_owned(),

@@ -84,8 +84,8 @@ impl AwsPlatform {
     /// The default annotations of a new load balancer, except those that the user sets.
     fn defaults(self, stated: &MetadataMap) -> MetadataMap {
         let has_nlb = self.has_nlb_controller();
-        // If the user chose the load balancer type, the legacy controller may handle it, and it rejects some of Sealane's
-        // annotations.
+        // Omit the Network Load Balancer annotations if the user chose another load balancer type: the legacy AWS controller
+        // may handle that type, and it rejects some of Sealane's annotations.
         let has_nlb =
             has_nlb && stated.get(TYPE_ANNOTATION).is_none_or(|kind| kind == "external" || kind == "nlb-ip");
         let defaults = [
@@ -126,8 +126,8 @@ fn aws_annotations(service: &Value) -> MetadataMap {
         .collect()
 }
 
-/// Empties the type annotation in the values of a LoadBalancer Service that is to become a NodePort. With the type `external`, the
-/// controller would keep its load balancer.
+/// Clears the AWS load balancer type annotation in the chart values of a LoadBalancer Service that is to become a NodePort.
+/// With the type `external`, the AWS Load Balancer Controller would keep its load balancer.
 pub(super) fn clear_load_balancer_type(service: &mut Value) {
     if service["type"] == "LoadBalancer" && service["annotations"][TYPE_ANNOTATION] == "external" {
         service["annotations"][TYPE_ANNOTATION] = json!("");

@@ -79,8 +79,8 @@ async fn predict_overlap(
     }
 }
 
-/// The clusters of the network that the cluster `name` is about to enter. Empty if it is already in that network, since the
-/// command then creates no new overlap.
+/// The clusters that are already in the network that the cluster `name` is about to enter. Empty if `name` is itself in that
+/// network, since the command then creates no new overlap of pod addresses.
 fn neighbours<'a>(members: &'a [Member], name: &str, network: &str) -> Vec<&'a Member> {
     let all: Vec<&Member> = members.iter().filter(|member| member.network == network).collect();
     if all.iter().any(|member| member.name == name) { Vec::new() } else { all }

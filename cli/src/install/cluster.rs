@@ -121,7 +121,8 @@ pub async fn run(
     )
 }
 
-/// Waits for the gateways, if there are any. Returns the clusters that they reach, and why this one is not callable.
+/// Waits until the new cluster's gateways are ready, if it has any. Returns the clusters that their probes reach, and the
+/// reason, if any, why other clusters cannot call the new one.
 async fn start_gateways(
     servers: ServerAccess<'_>,
     cluster: &KubectlCluster,
@@ -145,7 +146,8 @@ async fn start_gateways(
     Ok((step("test the connection to other clusters", test).await?, not_callable))
 }
 
-/// Adds what the platform's load balancer needs to the values. Returns the labels that the namespace needs.
+/// Adds the AWS annotations for the gateways' load balancer to the chart values. Returns the labels that Sealane's namespace
+/// needs.
 async fn configure_load_balancer(
     release: &ChartRelease<'_>,
     common: &InstallOptions,
@@ -186,13 +188,14 @@ async fn network(
     .await
 }
 
-/// The network of `--network`, or else the one that the release keeps from an earlier installation.
+/// The cluster's network name: the value of `--network`, or else the one that the Helm release keeps from an earlier
+/// installation.
 fn stated_network(requested: Option<&NetworkName>, values: &Value) -> Option<String> {
     let current = values["cluster"]["network"].as_str().filter(|network| !network.is_empty());
     requested.map(NetworkName::as_str).or(current).map(str::to_owned)
 }
 
-/// The agent's `--network` in rendered manifests.
+/// Extracts the value of the agent's `--network` flag from rendered Helm manifests.
 fn rendered_network(manifests: &str) -> Option<&str> {
     manifests.lines().find_map(|line| line.trim().strip_prefix("- --network="))
 }

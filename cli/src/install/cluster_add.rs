@@ -176,7 +176,7 @@ async fn add_in_pod(hub: &HubCluster, args: &AddArgs, issuer: &Issuer, dry_run: 
     serde_json::from_str(&stdout).context(OTHER_VERSION_MESSAGE)
 }
 
-/// The command line for a server's pod, and its standard input.
+/// Builds the `sealane cluster add` command line to run in a server's pod, and the data for its standard input.
 fn pod_command(args: &AddArgs, issuer: &Issuer, dry_run: bool) -> (Vec<String>, Vec<u8>) {
     let mut command = ["--output=json", "cluster", "add"].map(str::to_owned).to_vec();
     command.extend([args.name.to_string(), format!("--subject={}", args.subject)]);
@@ -299,8 +299,8 @@ mod tests {
         assert!(parse(&[]).is_err());
         assert!(parse(&["--jwks", "f", "--oidc-ca", "c"]).is_err());
         assert!(parse(&["--jwks", "f", "--oidc-issuer", "https://a"]).is_ok());
-        // The issuer's keys can also be read from the cluster, with `--kube-context`. Without that option nothing is
-        // installed.
+        // With `--kube-context`, the token issuer's keys can be read from the cluster. Without that option nothing is
+        // installed, so installation options such as `--network` are rejected.
         assert!(parse(&["--kube-context", "east", "--network", "flat"]).is_ok());
         assert!(parse(&["--jwks", "f", "--network", "flat"]).is_err());
         assert!(parse(&["--jwks", "f", "--values", "v"]).is_err());

@@ -16,7 +16,7 @@ const LOAD_BALANCER_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of node addresses to advertise.
 const MAX_NODE_ADDRESSES: usize = 3;
-/// The node providers that have no load balancers.
+/// The Kubernetes node providers, such as kind and k3s, that are assumed to offer no cloud load balancers.
 const PROVIDERS_WITHOUT_LOAD_BALANCER: [&str; 3] = ["", "kind", "k3s"];
 
 /// The first server's node ports, for gRPC and status. Each further server's are ten higher.
@@ -166,7 +166,7 @@ pub(super) fn placeholder_hosts(count: u8) -> Vec<String> {
 pub(super) async fn create_load_balancers(release: &ChartRelease<'_>, values: &Value) -> Result<Vec<String>> {
     let services = load_balancer_services(&release.render(values).await?, release.chart)?;
     for service in &services {
-        // Use Helm's field manager name, so that Helm later owns these fields.
+        // Apply the Service under Helm's field manager name, so that Helm owns its fields once the release is installed.
         release.cluster.apply("helm", service).await?;
     }
     let mut hosts = Vec::new();

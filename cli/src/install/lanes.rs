@@ -44,7 +44,7 @@ enum ProbeProgress {
     Ran,
     /// No gateway probe between the new cluster and another has run yet.
     Pending,
-    /// No probe will run: the clusters share no service, and the new one may export none.
+    /// No gateway probe will run: the clusters share no service, and the new cluster is not allowed to export one.
     NotExpected,
 }
 
@@ -58,7 +58,8 @@ pub(super) async fn verify_lanes(
     registration_timeout: Duration,
 ) -> Result<Vec<String>> {
     let reached = wait_for_lanes(servers, cluster, name, not_callable, registration_timeout).await;
-    // Always delete the test export: an interrupted earlier run may have left one.
+    // Always delete the temporary ServiceExport that triggers the gateway probes: an interrupted earlier run may have left
+    // one.
     let cleanup = delete_test_export(cluster).await;
     let reached = reached?;
     cleanup.map(|()| reached)
@@ -104,7 +105,8 @@ pub(super) fn is_managed(object: &Value) -> bool {
     writers.peek().is_some() && writers.all(|entry| entry["manager"] == FIELD_MANAGER)
 }
 
-/// Like `is_managed` for kubectl's output, which is empty if there is no object.
+/// Whether this command is the only field manager of the object that kubectl printed (see `is_managed`). False for empty
+/// output, which means that there is no object.
 fn is_managed_output(stdout: &str) -> Result<bool> {
     if stdout.trim().is_empty() {
         return Ok(false);
@@ -287,7 +289,8 @@ pub(super) mod tests {
         let entry = |manager: &str| json!({"manager": manager, "operation": "Apply"});
         let status = json!({"manager": "sealane-agent", "operation": "Apply", "subresource": "status"});
         assert!(ours(json!([entry("sealane"), status])).unwrap());
-        // Applying an object that another writer created adds a second field manager entry.
+        // An object that another writer created does not count as ours, even after this command applied it and so added a
+        // second field manager entry.
         for others in
             [json!([entry("kubectl")]), json!([entry("kubectl"), entry("sealane")]), json!([status])]
         {
@@ -312,7 +315,7 @@ pub(super) mod tests {
             not_up(&["west to east: not probed yet", "east to west: not probed yet"], ProbeProgress::Pending);
         assert_eq!(evaluate(&[member("east", &[]), member("west", &[])]), expected);
 
-        // The cluster should be callable, but its gateways have no address.
+        // Test case: other clusters should be able to call the new cluster, but its gateways have no address.
         let unreached = Member { gateways: Vec::new(), ..member("west", &[("east", "up")]) };
         let why = ["west to east: passes", "east to west: the gateways of west have no address yet"];
         assert_eq!(evaluate(&[member("east", &[]), unreached]), not_up(&why, ProbeProgress::Ran));

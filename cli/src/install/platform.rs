@@ -15,7 +15,7 @@ use std::time::Duration;
 const VERSION_PATH: &str = "/version";
 const API_GROUPS: &str = "/apis";
 const OIDC_DISCOVERY: &str = "/.well-known/openid-configuration";
-/// The `kubernetes` Service, which has the cluster's primary IP family.
+/// The API path of the `kubernetes` Service, whose address shows the cluster's primary IP family.
 const API_SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
 const FARGATE_NODES: &str = "/api/v1/nodes?limit=1&labelSelector=eks.amazonaws.com/compute-type%3Dfargate";
 const OTHER_NODES: &str = "/api/v1/nodes?limit=1&labelSelector=eks.amazonaws.com/compute-type!%3Dfargate";
@@ -42,7 +42,7 @@ const DETECTION_PATHS: [&str; 10] = [
     UNIQUE_SELECTOR_CONSTRAINTS,
 ];
 
-/// The API server's responses, by path.
+/// The Kubernetes API server's responses that platform detection evaluates, by request path.
 #[derive(Debug, Default)]
 struct ApiResponses(BTreeMap<&'static str, Value>);
 
@@ -171,7 +171,8 @@ impl Platform {
         let version = responses.get(VERSION_PATH)["gitVersion"].as_str().unwrap_or_default();
         let issuer = responses.get(OIDC_DISCOVERY)["issuer"].as_str();
         let rotating_issuer = issuer.filter(|issuer| is_eks_issuer(issuer)).map(str::to_owned);
-        // EKS Anywhere has the same version strings as EKS, but a different issuer.
+        // Detect EKS by its token issuer, and by its version string only if the issuer is unknown: EKS Anywhere has the same
+        // version strings as EKS, but a different issuer.
         let is_eks = rotating_issuer.is_some() || (issuer.is_none() && version.contains("-eks-"));
         let is_aks = issuer
             .and_then(issuer_host)
@@ -252,7 +253,8 @@ fn detect_aws(responses: &ApiResponses, is_eks: bool) -> Option<AwsPlatform> {
 
 fn fargate_limitation(responses: &ApiResponses, aws: Option<AwsPlatform>) -> Option<PlatformLimitation> {
     responses.items(FARGATE_NODES).first()?;
-    // Karpenter often runs on Fargate itself, and starts EC2 nodes for other pods.
+    // A cluster with only Fargate nodes can still get EC2 nodes: Karpenter often runs on Fargate itself, and starts EC2
+    // nodes for other pods.
     let gets_ec2_nodes = !responses.items(OTHER_NODES).is_empty()
         || responses.has_api_group("karpenter.sh")
         || aws.is_some_and(|aws| aws.auto_mode);

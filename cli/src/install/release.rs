@@ -20,7 +20,7 @@ pub(super) struct ChartRelease<'a> {
     pub(super) cluster: &'a KubectlCluster,
     pub(super) charts: &'a UnpackedCharts,
     pub(super) chart: &'static str,
-    /// The user's values files, which take precedence.
+    /// The user's Helm values files, which take precedence over the values that this command sets.
     pub(super) files: &'a [PathBuf],
 }
 

@@ -120,8 +120,8 @@ async fn install(args: InstallArgs) -> Result<()> {
     output::print(args.output, &installed, text)
 }
 
-/// Adds advice if the chart reports that there is not one address for each server. The command plans addresses for
-/// `--servers`, and does not read the values files.
+/// Adds advice to the chart's error that the number of addresses differs from the number of servers. This happens because
+/// the command plans addresses for `--servers`, and does not read a replica count from the values files.
 fn explain_address_count(error: anyhow::Error) -> anyhow::Error {
     if !format!("{error:#}").contains(ADDRESS_COUNT_ERROR) {
         return error;
@@ -169,7 +169,8 @@ fn exposure(values: &Value) -> Expose {
     }
 }
 
-/// Rejects flags that would change installed servers, which recorded their addresses when they joined.
+/// Rejects `--servers` or `--expose` if they would change servers that are already installed, since those recorded their
+/// addresses when they joined.
 fn ensure_unchanged(current_values: &Value, args: &InstallArgs) -> Result<()> {
     let count = current_values["servers"]["replicas"].as_u64().unwrap_or(DEFAULT_SERVER_COUNT.into());
     let expose = exposure(current_values);

@@ -20,7 +20,7 @@ pub(crate) const KUBECTL_EXEC_ARGS: [&str; 3] =
 pub(crate) const SEALANE_COMMAND_ARGS: [&str; 2] = ["--", "/sealane"];
 /// The delay between attempts while the servers start.
 const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The error for unparsable output of a server's pod.
+/// The error message for when the output of a command run in a server's pod cannot be parsed.
 pub(crate) const OTHER_VERSION_MESSAGE: &str =
     "cannot parse the output of the server's pod, which may run a different version than this command";
 
@@ -29,7 +29,7 @@ pub(crate) const OTHER_VERSION_MESSAGE: &str =
 pub enum ServerAccess<'a> {
     /// Reach the servers directly, with a local administrator's context.
     Direct(&'a AdminContext),
-    /// By `kubectl exec` in the servers' pods.
+    /// Reach the servers by `kubectl exec` in their pods.
     Kubernetes(&'a HubCluster),
 }
 

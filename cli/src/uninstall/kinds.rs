@@ -15,7 +15,8 @@ pub(super) struct UninstallKind {
     pub(super) versions: &'static [&'static str],
     pub(super) kind: &'static str,
     pub(super) plural: &'static str,
-    /// The only name that agents use for this kind. RBAC may allow listing only with this name as a field selector.
+    /// The only name that agents give objects of this kind. RBAC may allow listing the kind only with this name as a field
+    /// selector.
     pub(super) name: Option<&'static str>,
 }
 
@@ -59,7 +60,7 @@ const ROOTS: UninstallKind = UninstallKind {
     name: Some("sealane-roots"),
 };
 
-/// The kinds that are found by a label. Owners come before the objects that they own.
+/// The object kinds that `sealane uninstall` finds by a label. Owners come before the objects that they own.
 pub(super) const LABELLED_KINDS: [(UninstallKind, &str); 4] = [
     (SERVICE_IMPORT, MANAGED_BY),
     (SERVICE, MANAGED_BY),
@@ -70,7 +71,7 @@ pub(super) const LABELLED_KINDS: [(UninstallKind, &str); 4] = [
 /// The kinds of user-owned objects on which agents write status conditions.
 pub(super) const WITH_OUR_CONDITIONS: [UninstallKind; 2] = [SERVICE_EXPORT, ACCESS_POLICY];
 
-/// The objects that are found by name, each with its ownership check.
+/// The objects that `sealane uninstall` finds by name, each with the check that Sealane owns it.
 pub(super) const FIXED_NAME_OBJECTS: [(UninstallKind, &str, OwnershipCheck); 5] = [
     (CLUSTER_PROPERTY, "clusterset.k8s.io", OwnershipCheck::Written),
     (CLUSTER_PROPERTY, "cluster.clusterset.k8s.io", OwnershipCheck::Written),
@@ -80,14 +81,14 @@ pub(super) const FIXED_NAME_OBJECTS: [(UninstallKind, &str, OwnershipCheck); 5] 
 ];
 
 impl UninstallKind {
-    /// The API resource in one version.
+    /// Builds this kind's Kubernetes API resource for one API version.
     pub(super) fn resource(&self, version: &str) -> ApiResource {
         ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(self.group, version, self.kind), self.plural)
     }
 
     /// The API resource in the most preferred served version; `None` if the API server does not have the kind.
     pub(super) async fn served(&self, client: &Client) -> Result<Option<ApiResource>> {
-        // Built-in kinds need no discovery.
+        // Built-in Kubernetes kinds are always served as `v1`, so skip API discovery.
         if let ["v1"] = self.versions {
             return Ok(Some(self.resource("v1")));
         }

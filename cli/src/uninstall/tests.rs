@@ -127,7 +127,7 @@ fn agents_that_linger_for_as_long_as_the_chart_allows_are_waited_for() {
     let schema = include_str!("../../../charts/sealane-cluster/values.schema.json");
     let schema: Value = serde_json::from_str(schema).unwrap();
     let linger = schema.pointer("/properties/agent/properties/lingerSeconds/maximum").unwrap();
-    // After the shutdown delay (linger time), the chart gives the agents 10 s to stop.
+    // The longest time that agents can take to stop: the shutdown delay (linger time), plus the 10 s that the chart adds.
     let longest = Duration::from_secs(linger.as_u64().unwrap() + 10);
     assert!(longest < AGENT_STOP_TIMEOUT, "{longest:?}");
 }

@@ -133,7 +133,8 @@ impl EnrollError {
     }
 }
 
-// A manual conversion instead of `#[from]`: as an error source, the status would be printed again, with its gRPC code.
+// Convert the gRPC status manually instead of with `#[from]`: that would make it the error's source, so it would be printed
+// a second time, with its gRPC code.
 impl From<Box<tonic::Status>> for EnrollError {
     fn from(status: Box<tonic::Status>) -> Self {
         EnrollError::Call(status)
@@ -236,7 +237,8 @@ fn membership(
     Ok(membership)
 }
 
-/// The federation's roots from the reply. They must include the root that verified the server.
+/// Extracts the federation's root certificates from a server's reply. They must include the root with which that server was
+/// verified.
 fn roots(
     received: Vec<Vec<u8>>,
     verified: &Bundle,

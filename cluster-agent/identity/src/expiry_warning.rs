@@ -23,11 +23,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How often an unchanged warning is repeated. An API server keeps Events for an hour.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The monitored certificates and the Event recorder.
+/// The inputs of the certificate expiry monitor: the certificates to check, and the Event recorder for warnings.
 pub struct ExpiryMonitor {
     /// The federation client, which holds the certificate that the agent presents to the servers.
     pub store: Arc<FederationClient>,
-    /// The agent's identity towards its proxies.
+    /// The TLS identity that the agent presents to its proxies.
     pub serving: TlsIdentity,
     /// The cluster's certificate authority.
     pub ca: Arc<ClusterCa>,

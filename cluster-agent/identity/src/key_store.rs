@@ -35,7 +35,7 @@ pub struct AgentCredentials {
 /// The result of polling the stored roots.
 #[derive(Debug, Default)]
 pub struct RootUpdates {
-    /// The roots, if another replica changed them.
+    /// The cluster's root CAs, if another agent replica changed them.
     pub roots: Option<CaRoots>,
     /// The pending rotation request.
     pub request: Option<RotationRequest>,
@@ -174,7 +174,7 @@ impl AgentKeyStore {
     /// Fails if the root is missing, unreadable, or belongs to another cluster.
     pub async fn stored_ca(&self, domain: &TrustDomain) -> Result<ClusterCa, AgentKeyStoreError> {
         match self {
-            // Only read the roots here, because the running agent may be writing them concurrently.
+            // Load the stored root CAs without writing anything, because the running agent may be writing them concurrently.
             AgentKeyStore::Directory(state) => match state.roots()? {
                 Some(text) => Ok(ClusterCa::new(CaRoots::from_json(&text)?, domain)?),
                 None => Ok(ClusterCa::open(state, domain, None)?),
@@ -241,7 +241,7 @@ fn save_credential_files(state: &StateDir, credentials: &AgentCredentials) -> Re
     file::write(&state.identity(), &credentials.identity, FileAccess::Private)?;
     file::write(&state.federation_roots(), credentials.roots.as_bytes(), FileAccess::Public)?;
     if state.membership()?.as_ref() != Some(&credentials.membership) {
-        // Write the membership file last: it commits the join.
+        // Write the membership file last: the cluster counts as joined only once that file exists.
         state.set_membership(&credentials.membership)?;
     }
     let joining = state.joining_key();

@@ -36,11 +36,11 @@ const CREATE_ONLY_VERSION: &str = "1";
 /// The action for one ConfigMap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum RootsMapAction {
-    /// Write the ConfigMap, conditional on the resource version `over`.
+    /// Write the `sealane-roots` ConfigMap, provided that its resource version is still `over`.
     Write { namespace: String, over: String },
-    /// Delete the object with this UID: its namespace no longer needs it.
+    /// Delete the `sealane-roots` ConfigMap with this UID, because its namespace no longer needs it.
     Delete { namespace: String, uid: Option<String> },
-    /// An unmanaged ConfigMap has the name. Report it and leave it alone.
+    /// A ConfigMap named `sealane-roots` exists that Sealane does not manage. Report it and leave it alone.
     Conflict { namespace: String },
 }
 

@@ -73,7 +73,7 @@ impl ClusterMembership {
     /// Serializes the stored form.
     #[must_use]
     pub fn to_json(&self) -> String {
-        // Serializing strings and a number cannot fail.
+        // Ignore the error: the membership record has only strings and a number, so serializing it cannot fail.
         serde_json::to_string_pretty(&self.to_file()).unwrap_or_default()
     }
 
@@ -252,7 +252,7 @@ impl StateDir {
         self.0.join("manifests")
     }
 
-    /// The path of the cached view.
+    /// The path of the agent's cached view: the imports and peer clusters last received from the servers.
     #[must_use]
     pub fn view(&self) -> PathBuf {
         self.0.join("view")

@@ -70,7 +70,7 @@ pub enum RedeemOutcome {
     Granted(ValidatedSubject),
     /// The token is rejected. The reason is returned to the client.
     Refused(&'static str),
-    /// An internal error. The reason goes to the log.
+    /// Redeeming the workload token failed with an internal error. The reason goes to the log.
     Failed(String),
 }
 

@@ -29,7 +29,7 @@ pub(super) enum DryRunError {
     /// The namespace does not exist.
     #[error("namespace {0} does not exist")]
     NoNamespace(Namespace),
-    /// The reviewed object is not a pod.
+    /// The object in the admission review is not a valid pod.
     #[error("cannot build the pod for a dry run: {0}")]
     Malformed(String),
 }
@@ -120,7 +120,7 @@ pub(super) async fn create(
     pods.create(&params, pod).await
 }
 
-/// The pod without the fields that the API server sets, or that the agent may not set.
+/// Builds the body of a dry-run request: the pod without the fields that the API server sets, or that the agent may not set.
 fn request_body(pod: &Value) -> serde_json::Result<DynamicObject> {
     let body = json!({"apiVersion": "v1", "kind": "Pod", "metadata": pod["metadata"], "spec": pod["spec"]});
     let mut body: DynamicObject = serde_json::from_value(body)?;
@@ -150,7 +150,8 @@ fn without_pod_name(message: &str) -> &str {
 
 /// Returns the reason why an admitted pod would never start, if any.
 fn unsupported(sent: &Value, admitted: &Value) -> Option<String> {
-    // An API server without sidecar containers drops `restartPolicy`, and the pod waits for the proxy to exit.
+    // Detect a Kubernetes version without native sidecars: its API server drops the init container's `restartPolicy`, and
+    // the pod would wait for the proxy to exit.
     let is_sidecar = patch::init_container(admitted, PROXY_CONTAINER)
         .is_some_and(|proxy| proxy["restartPolicy"] == "Always");
     if patch::has_sidecar(sent) && !is_sidecar {

@@ -30,7 +30,7 @@ const MAX_PROBE_BYTES: usize = 16 * 1024;
 struct RewrittenProbe {
     /// The probe's JSON pointer in the pod.
     path: String,
-    /// The rewritten probe.
+    /// The kubelet probe, rewritten to go through the sidecar.
     probe: Value,
     /// The sidecar argument that describes the original probe.
     argument: String,
@@ -78,7 +78,7 @@ impl InboundCapturePlan {
         Ok(InboundCapturePlan { excluded_ports: open.to_vec(), probes: rewritten })
     }
 
-    /// The JSON patch operations for the pod's own containers.
+    /// The JSON patch operations that rewrite the application containers' probes to go through the sidecar.
     pub(super) fn changes(&self) -> impl Iterator<Item = Value> {
         self.probes
             .iter()
@@ -95,7 +95,7 @@ impl InboundCapturePlan {
         [format!("{INBOUND_TO_PORT_FLAG}{INBOUND_CAPTURE_PORT}")].into_iter().chain(excluded)
     }
 
-    /// The arguments for the sidecar.
+    /// The sidecar's arguments for inbound capture: its listen ports, and the application probes that it runs.
     pub(super) fn proxy_args(&self) -> impl Iterator<Item = String> {
         let listeners = [
             format!("{CAPTURE_INBOUND_FLAG}[::]:{INBOUND_CAPTURE_PORT}"),

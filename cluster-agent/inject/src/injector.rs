@@ -197,8 +197,8 @@ impl SidecarInjector {
         let state = self.cache().namespaces.get(&review.namespace)?;
         let options = match review.inject_options(&state) {
             Ok(options) => options,
-            // The API server sends the webhook only pods that request a sidecar. If this pod seems not to, the cached
-            // namespace labels are stale, so do not use the cache.
+            // Do not use the cache if the pod seems to request no sidecar. The API server sends the webhook only pods that
+            // request one, so the cached namespace labels must be stale.
             Err(outcome) => return (!outcome.changes.is_empty()).then_some(outcome),
         };
         let (labels, verdict) = self.cache().verdicts.get(&verdict_key(review, &options))?;

@@ -122,7 +122,7 @@ pub struct InjectionWebhook {
     pub roots: watch::Receiver<PublishedRoots>,
     /// This replica's leadership state. Only the leader writes the webhook's configuration.
     pub leadership: Leadership,
-    /// Publishes why injection does not work yet. The agent is not ready until it does.
+    /// Publishes why sidecar injection does not work yet. The agent stays unready until injection works.
     pub not_ready_reason: watch::Sender<Option<String>>,
 }
 

@@ -145,7 +145,8 @@ fn check_supported(pod: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the pod can resolve the cluster's Service names. The agent's name needs a search domain.
+/// Whether the pod can resolve the cluster's Service names. The sidecar needs a DNS search domain to resolve the agent's
+/// Service name.
 fn uses_cluster_dns(spec: &Value) -> bool {
     let searches = spec["dnsConfig"]["searches"].as_array();
     !matches!(spec["dnsPolicy"].as_str(), Some("Default" | "None"))
@@ -185,7 +186,7 @@ fn outbound(text: &str) -> Result<ExplicitOutboundPort, String> {
         let (import, local) = text.split_once('=')?;
         let (service, port) = import.split_once(':')?;
         let service = ServiceKey::parse(service).ok()?;
-        // The sidecar cannot bind privileged ports.
+        // Require a local port of at least 1024, because the sidecar cannot bind privileged ports.
         let local = local.parse::<u16>().ok().filter(|local| *local >= 1024)?;
         Some(ExplicitOutboundPort { service, port: port.parse().ok()?, local })
     };

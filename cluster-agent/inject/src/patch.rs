@@ -95,7 +95,7 @@ pub(super) fn inject(
     if pod["spec"]["serviceAccountName"].is_null() {
         changes.push(json!({"op": "add", "path": "/spec/serviceAccountName", "value": "default"}));
     }
-    // Rewrite the probes first, while the containers still have their original indices.
+    // Rewrite the probes before adding init containers: the patch paths use the containers' original indices.
     if let CapturePlan::Redirect(_, Some(inbound)) = capture {
         changes.extend(inbound.changes());
     }
@@ -197,8 +197,8 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
     args.push(format!("--admin=[::]:{SIDECAR_ADMIN_PORT}"));
     if let CapturePlan::Redirect(_, inbound) = capture {
         args.push(format!("--capture=[::]:{OUTBOUND_CAPTURE_PORT}"));
-        // Test capture against the `kubernetes` Service: every container has these variables, and the kubelet expands them
-        // in arguments.
+        // The sidecar tests traffic capture by connecting to the `kubernetes` Service. Every container has that Service's
+        // address in environment variables, and the kubelet expands them in arguments.
         args.push(format!(
             "--test-capture={CAPTURE_TEST_PORT}=[$(KUBERNETES_SERVICE_HOST)]:$(KUBERNETES_SERVICE_PORT)"
         ));

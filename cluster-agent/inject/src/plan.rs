@@ -42,7 +42,8 @@ pub(super) enum InjectionVerdict {
 }
 
 impl InjectionVerdict {
-    /// Chooses the fallback after the requested sidecar was refused, based on the dry-run results of the other variants.
+    /// Chooses which sidecar to inject, if any, after a dry run refused the pod with the requested sidecar. Uses the dry-run
+    /// results with a sidecar without capture, with one under the pod's UID, and with none.
     pub(super) fn fallback(requested: String, [explicit, pod_uid, bare]: [Option<String>; 3]) -> Self {
         match (explicit, pod_uid, bare) {
             (None, _, _) => InjectionVerdict::Explicit(requested),
@@ -59,8 +60,8 @@ impl InjectionVerdict {
     }
 }
 
-/// Whether two refusal messages have the same cause. Ignores the amounts that a quota lists, and the list indexes, which
-/// adding the sidecar shifts.
+/// Whether two admission refusal messages from the API server have the same cause. Ignores quota amounts, and list indexes,
+/// because adding the sidecar shifts those.
 fn is_same_cause(one: &str, other: &str) -> bool {
     let cause = |refusal: &str| {
         let text = refusal.split(", requested: ").next().unwrap_or_default();
@@ -81,7 +82,7 @@ pub(super) struct AdmissionOutcome {
 #[derive(Debug)]
 pub(super) struct PodReview {
     pub(super) namespace: Namespace,
-    /// The pod without a sidecar.
+    /// The pod under review, with any previously injected sidecar removed.
     pub(super) pod: Value,
     /// The patch that removes a previously injected sidecar, as in a pod created from a saved manifest.
     pub(super) removal: Vec<Value>,
@@ -115,7 +116,8 @@ impl PodReview {
         Ok(PodReview { pod: patch::apply(&self.pod, &removal)?, removal, ..self })
     }
 
-    /// The injection options for the pod and its namespace, or the final outcome if the pod gets no sidecar.
+    /// Returns the sidecar injection options for the pod and its namespace. If the pod gets no sidecar, returns the
+    /// admission outcome as the error.
     pub(super) fn inject_options(
         &self,
         namespace: &NamespaceState,
@@ -168,7 +170,8 @@ impl PodReview {
         }
     }
 
-    /// Adds the sidecar. `no_capture` is the reason why capture is forbidden.
+    /// Builds the admission outcome that adds the sidecar. `no_capture`, if set, is the reason why traffic capture is
+    /// forbidden.
     fn inject(&self, options: &InjectOptions, no_capture: Option<&str>) -> AdmissionOutcome {
         let is_captured = options.mode == SidecarCaptureMode::Redirect && no_capture.is_none();
         let mut notes = Vec::new();

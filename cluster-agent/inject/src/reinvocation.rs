@@ -56,8 +56,8 @@ pub(super) fn reinvocation_patch(pod: &Value) -> (Vec<Value>, Option<String>) {
                 changes.push(proxy.set_args_patch(&inbound.merge_args(&proxy.args)));
             }
             if inbound.has_probe_before(proxy.index) {
-                // Then move the init container that installs the nftables rules, which must run before the sidecar. Moving
-                // the sidecar may have shifted its index.
+                // Move the sidecar to the front, and then the init container that installs the nftables rules, which must
+                // run before the sidecar. The first move may have shifted that container's index.
                 changes.extend([
                     move_to_front(proxy.index),
                     move_to_front(rules.index + usize::from(rules.index < proxy.index)),

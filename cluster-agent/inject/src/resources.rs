@@ -70,7 +70,8 @@ pub(super) fn quantity(text: &str) -> Option<u128> {
     (amount <= u128::from(u64::MAX) * 1_000).then_some(amount)
 }
 
-/// An amount from an option or annotation, in thousandths of its unit. Very long numbers are taken for typos.
+/// Parses a resource quantity from an option or annotation, in thousandths of its unit. Rejects very long numbers as likely
+/// typos.
 fn thousandths(amount: &str) -> Option<u128> {
     let number = amount.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let (whole, part) = number.split_once('.').unwrap_or((number, "0"));

@@ -128,7 +128,8 @@ pub(super) async fn serve(
     };
     let acceptor = BoundedAcceptor {
         listener,
-        // By default an API server presents no client certificate.
+        // Do not require client authentication: by default the Kubernetes API server presents no client certificate to a
+        // webhook.
         tls: tls::server_config(&identity, ClientAuth::None, &[tls::ALPN_HTTP1]),
         limits,
         revocations: Revocations::none(),

@@ -14,7 +14,8 @@ const MIB: u128 = 1_000 << 20;
 /// A kind of resource that a sidecar can request or limit.
 struct SidecarResourceKind {
     name: &'static str,
-    /// Whether the resource counts for the QoS class, can be set at pod level, and must be specified under a quota.
+    /// Whether this is CPU or memory. Only these count for the QoS class, can be set at pod level, and must be specified
+    /// under a ResourceQuota.
     is_compute: bool,
     /// The resource limit to use if one is required and none is configured.
     default_limit: u128,
@@ -74,13 +75,15 @@ struct ResourceBounds {
     /// Constraints from LimitRange limit-to-request ratios, as (ratio, slack) pairs. Each means:
     /// `limit <= request * ratio / 1000 + slack`.
     ratios: Vec<(u128, u128)>,
-    /// The defaults that a LimitRange would fill in. Setting them explicitly keeps the request below the limit.
+    /// The default request and limit that a LimitRange would fill in. Setting them explicitly on the sidecar keeps its
+    /// request below its limit.
     defaults: RequestLimitPair,
     needs_request: bool,
     needs_limit: bool,
 }
 
-/// The resources closest to `wanted` that keep the pod valid, and a Guaranteed pod Guaranteed.
+/// The sidecar requests and limits closest to `wanted` with which the pod stays valid, and keeps the QoS class Guaranteed if
+/// it has that class.
 ///
 /// # Errors
 /// Fails if the pod or its namespace leaves too few resources for a working sidecar.
@@ -224,7 +227,8 @@ impl ResourceBounds {
         };
         let mut limit = limit.max(request).min(max_limit);
         for (ratio, slack) in self.ratios.iter().copied().chain(is_guaranteed.then_some((1_000, 0))) {
-            // The API server compares the limit-to-request ratio as a float, so a fractional ratio needs a margin.
+            // Lower a fractional LimitRange limit-to-request ratio by a small margin, because the API server compares the
+            // ratio as a float.
             let ratio = if ratio.is_multiple_of(1_000) { ratio } else { ratio - 1 };
             limit = limit.min(floor(scale(max_request, ratio).saturating_add(slack)));
             let needed = limit.saturating_sub(slack).saturating_mul(1_000).div_ceil(ratio);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// The JSON patch that undoes an injection; empty for a pod without a sidecar.
 pub(super) fn sidecar(pod: &Value) -> Vec<Value> {
     let Some(proxy) = patch::init_container(pod, PROXY_CONTAINER) else { return Vec::new() };
-    // Restore the probes first: their JSON paths contain container indexes.
+    // Restore the original probes before removing the injected containers: the probes' JSON paths contain container indexes.
     let mut changes = inbound::restore_probes(pod, proxy);
     let remove = |path: String| json!({"op": "remove", "path": path});
     for (list, names) in [

@@ -24,7 +24,7 @@ impl Default for ProxyUid {
 }
 
 impl ProxyUid {
-    /// The UID that `annotation` sets, or else a free one that the namespace allows.
+    /// Chooses the sidecar's Unix UID: the one in `annotation`, or else one that no container uses and the namespace allows.
     pub(super) fn choose(
         pod: &Value,
         namespace: &NamespaceMetadata,
@@ -47,12 +47,14 @@ impl ProxyUid {
             .annotations
             .get(OPENSHIFT_UID_RANGE_ANNOTATION)
             .filter(|_| pod["spec"]["hostUsers"] != false);
-        // Search from the end of the range: OpenShift gives its first UID to containers that set none.
+        // Search for a free UID from the end of the namespace's range: OpenShift gives the range's first UID to containers
+        // that set none.
         let assigned = range.and_then(|range| parse_range(range)?.rev().find(is_free));
         Ok(ProxyUid(assigned.or_else(|| (DEFAULT_PROXY_UID..=MAX_UID).find(is_free))))
     }
 
-    /// The UID of the pod's first container, for clusters that allow no other. Never root.
+    /// Runs the sidecar with the Unix UID of the pod's first container, for clusters that allow no other UID. Never chooses
+    /// root.
     pub(super) fn of_pod(pod: &Value) -> Self {
         match uid_of(pod, &pod["spec"]["containers"][0]) {
             Some(0) => ProxyUid::default(),

@@ -29,7 +29,8 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 pub const API_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one watch lasts. The next one resumes where it ended.
 pub const WATCH_TIMEOUT: Duration = Duration::from_secs(50);
-/// How long a connection may be silent while a response is due. A watch sends a bookmark by its end at the latest.
+/// The read timeout of API server connections. It exceeds the duration of a watch, because a watch sends at least a bookmark
+/// event by its end.
 const READ_TIMEOUT: Duration = WATCH_TIMEOUT.saturating_add(API_REQUEST_TIMEOUT);
 
 /// The agent's settings for a Kubernetes cluster.
@@ -103,7 +104,8 @@ pub async fn client(args: &Kubernetes) -> Result<Client, KubeClientError> {
     config.read_timeout = Some(READ_TIMEOUT);
     // Do not count a connection's idle time towards the read timeout.
     config.reset_reader_on_write = true;
-    // kube uses the process-wide crypto provider. It may be installed already, and there is only one kind.
+    // The `kube` crate uses the process-wide TLS crypto provider. Ignore the error if one is already installed: Sealane uses
+    // only one kind.
     let _ = rustls::crypto::CryptoProvider::clone(&tls::provider()).install_default();
     Ok(build_client(&config, egress)?)
 }
@@ -206,7 +208,7 @@ mod tests {
         assert!(matches!(client(&args(&path, Some("west"))).await, Err(KubeClientError::Kubeconfig { .. })));
     }
 
-    /// A proxy that refuses each CONNECT and reports the request.
+    /// A mock forward proxy that refuses each CONNECT and reports the request to the test.
     async fn refusing_proxy() -> (std::net::SocketAddr, tokio::sync::mpsc::Receiver<String>) {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

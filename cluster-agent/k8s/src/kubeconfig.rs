@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 pub struct DecodedKubeconfig {
     /// The parsed kubeconfig.
     pub config: Kubeconfig,
-    /// Whether kubectl and Helm can use the original file.
+    /// Whether kubectl and Helm can use the original kubeconfig file, without a conversion to UTF-8.
     pub is_readable_by_kubectl: bool,
 }
 
@@ -36,7 +36,8 @@ pub fn read(path: &Path) -> Result<DecodedKubeconfig, KubeconfigError> {
     for user in config.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
         converted |= normalize_user(user, directory);
     }
-    // The YAML parser of kubectl detects the encoding by a leading byte-order mark. Its PEM parser does not.
+    // kubectl can read a non-UTF-8 kubeconfig only if it starts with a byte-order mark, by which its YAML parser detects the
+    // encoding. Its PEM parser does no such detection.
     let has_bom = Zeroizing::new(encoding::transcode(&bytes)).starts_with(encoding::BOM);
     let is_readable_by_kubectl = !converted && (has_bom || encoding::is_plain_utf8(&bytes));
     Ok(DecodedKubeconfig { config, is_readable_by_kubectl })
@@ -54,13 +55,13 @@ fn normalize_user(user: &mut AuthInfo, directory: &Path) -> bool {
     for path in [&mut user.client_certificate, &mut user.client_key, &mut user.token_file] {
         resolve(path, directory);
     }
-    // A command without a slash is looked up in PATH.
+    // Resolve the credential plugin's command as a path only if it contains a slash. Otherwise it is looked up in PATH.
     if let Some(exec) = &mut user.exec
         && exec.command.as_ref().is_some_and(|command| command.contains('/'))
     {
         resolve(&mut exec.command, directory);
     }
-    // The kube crate exposes a secret field only through serde.
+    // Read the client key through serde: the kube crate exposes this secret field in no other way.
     let key = serde_json::to_value(&*user).ok();
     let mut key = key.and_then(|user| Some(user.get("client-key-data")?.as_str()?.to_owned()));
     let key_converted = convert_pem(&mut key, &mut user.client_key);

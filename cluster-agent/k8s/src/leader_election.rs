@@ -8,8 +8,8 @@
 //! a resource version or only creates a missing object. This covers requests that the API server is still processing, and a
 //! leader that was paused between its time check and its write.
 //!
-//! The *term* lasts until another holder is seen, even after the permission to write expired. So an API server outage does
-//! not end the catalog session.
+//! The leadership *term* lasts until the replica sees another Lease holder, even after its permission to write expired. So
+//! an API server outage does not end the catalog session, in which the leader sends the cluster's exports to the servers.
 
 mod runner;
 
@@ -88,7 +88,7 @@ impl Leadership {
     /// The leadership handle of an agent without replicas, which is always the leader.
     #[must_use]
     pub fn single_replica() -> Self {
-        // A watch receiver keeps the last value after the sender is dropped.
+        // Dropping the channel's sender is fine: a watch receiver keeps the last value.
         Leadership(watch::Sender::new(ReplicaRole::Leader { term: 0, until: None, agent: None }).subscribe())
     }
 
@@ -298,8 +298,8 @@ impl LeaderElection {
         }
     }
 
-    /// Acquires the Lease with a leadership term number one higher than any known, so that a number is not reused after the
-    /// Lease is deleted. The first term is 0, as `leaseTransitions` is counted.
+    /// Builds the write that acquires the Lease. Its leadership term number is one higher than any known, so that a number
+    /// is not reused after the Lease is deleted. Terms start at 0, like the Lease's `leaseTransitions`.
     fn begin_term(&self, over: Option<&KubeLeaseRecord>) -> ElectionStep {
         let last_term = over.map(|record| record.transitions).max(self.term.as_ref().map(|held| held.number));
         let term = last_term.map_or(0, |last_term| last_term.saturating_add(1));
@@ -334,13 +334,13 @@ impl LeaderElection {
         self.observed = LeaseObservation::Present { record, since };
     }
 
-    /// Records a successful write that was sent at `began`.
+    /// Records a successful Lease write that was sent at `began`.
     pub fn on_written(&mut self, began: Instant, record: KubeLeaseRecord) {
         self.term = Some(HeldTerm { number: record.transitions, lease: record.uid.clone(), renewed: began });
         self.observed = LeaseObservation::Present { record, since: began };
     }
 
-    /// Records a write conflict.
+    /// Records that a Lease write conflicted, so that the Lease is read again.
     pub fn on_conflict(&mut self) {
         self.observed = LeaseObservation::Unknown;
     }

@@ -14,7 +14,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A restore takes at least this long: the API server and etcd both stop and start again.
+/// The shortest API server outage that could be a restore from a backup: the API server and etcd must both stop and start
+/// again.
 const MIN_RESTORE_OUTAGE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A counter that is incremented whenever all watched objects must be relisted. Each watcher holds a receiver.
@@ -29,12 +30,12 @@ pub struct RestoreDetector {
     last_response: Option<Instant>,
 }
 
-/// Why everything must be relisted.
+/// Why the agent must relist all the Kubernetes objects that it watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RelistReason {
-    /// The API server reports an earlier revision than before.
+    /// The API server reports a lower `resourceVersion` than before, as after a restore from a backup.
     VersionWentBack,
-    /// The API server was down long enough to have been restored.
+    /// The API server was down long enough that it may have been restored from a backup.
     Outage,
 }
 
@@ -93,7 +94,7 @@ mod tests {
         let answers = [
             (0, Some("100"), None),
             (2, Some("104"), None),
-            // A write conflict still shows that the server is up.
+            // A write conflict returns no resource version, but still shows that the API server is up.
             (4, None, None),
             (6, Some("61"), Some(RelistReason::VersionWentBack)),
             (8, Some("63"), None),

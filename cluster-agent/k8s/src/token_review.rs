@@ -22,7 +22,7 @@ pub struct TokenReviewClient {
 }
 
 impl TokenReviewClient {
-    /// Creates the client.
+    /// Creates the TokenReview client.
     #[must_use]
     pub fn new(client: Client) -> Self {
         TokenReviewClient { api: Api::all(client), slots: Arc::new(Semaphore::new(MAX_CONCURRENT_REVIEWS)) }
@@ -36,7 +36,7 @@ impl TokenReviewClient {
         let spec = TokenReviewSpec { audiences: Some(vec![audience.to_owned()]), token: token.to_owned() };
         let review = TokenReview { spec, ..TokenReview::default() };
         let request = async {
-            // The semaphore is never closed.
+            // Acquiring a concurrency permit cannot fail, because the semaphore is never closed.
             let _slot = self.slots.acquire().await;
             self.api.create(&PostParams::default(), &review).await
         };

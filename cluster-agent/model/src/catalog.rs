@@ -262,7 +262,7 @@ fn report_over_limit(what: &str, count: usize, limit: u32, diagnostics: &mut Exp
     }
 }
 
-/// The IP families of a service's slices, for a service that states none.
+/// The IP families of a Service's EndpointSlices, used if the Service itself states none.
 fn families(index: &ClusterIndex, key: &ServiceKey) -> Vec<IpFamily> {
     let found: BTreeSet<IpFamily> = index.slices_of(key).map(|(_, slice)| slice.family).collect();
     found.into_iter().collect()

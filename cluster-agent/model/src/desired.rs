@@ -29,7 +29,8 @@ use std::sync::Arc;
 /// The inputs from which the desired ServiceImports, EndpointSlices and ServiceExport conditions are built.
 #[derive(Debug, Clone, Default)]
 pub struct DesiredInputs {
-    /// The shared proxy configuration: the imports with their addresses and the paths that they avoid, and the catalog.
+    /// The configuration that all proxies share: the imports with their addresses and the routes to avoid, and the catalog
+    /// of this cluster's exports.
     pub common: Arc<SharedProxyConfig>,
     /// The items of the servers' view for this cluster, which include the status of its exports.
     pub exports: OrdMap<ViewKey, ViewItem>,
@@ -39,12 +40,12 @@ pub struct DesiredInputs {
     pub confirmed: ExportVersions,
 }
 
-/// The unit of reconciliation. The objects of one key are built together.
+/// The key of one unit of reconciliation: an import or an export. All Kubernetes objects of one key are built together.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReconcileKey {
-    /// An import: its ServiceImport and EndpointSlices.
+    /// The key for reconciling an import: its ServiceImport and EndpointSlices.
     Import(ServiceKey),
-    /// An export: the conditions of its ServiceExport.
+    /// The key for reconciling an export: the status conditions of its ServiceExport.
     Export(ServiceKey),
 }
 
@@ -80,11 +81,12 @@ impl DesiredInputs {
         let imports = shared_map::changed(&before.common.outbound, &self.common.outbound);
         let mut changed: BTreeSet<ReconcileKey> = imports.cloned().map(ReconcileKey::Import).collect();
         if before.common.catalog.interest != self.common.catalog.interest {
-            // An added or removed namespace may affect any import.
+            // Reconcile all imports when a namespace was added or removed, since any of them may be affected.
             changed.extend(self.common.outbound.keys().cloned().map(ReconcileKey::Import));
         }
         if before.common.catalog.zones != self.common.catalog.zones {
-            // Topology hints depend on the zones.
+            // The cluster's zones changed, so reconcile the imports with zone-aware routing: their topology hints depend on
+            // the zones.
             let by_zone = |o: &OutboundService| {
                 o.traffic == TrafficPolicy::Zone || o.import.traffic_distribution.is_some()
             };
@@ -96,7 +98,8 @@ impl DesiredInputs {
         let peers = shared_map::changed(&before.common.peers, &self.common.peers);
         let flipped: BTreeSet<&ClusterName> = peers.filter(flipped).collect();
         if !flipped.is_empty() {
-            // Whether a cluster has gateways affects whether clients can reach its endpoints.
+            // Reconcile the imports from clusters that gained or lost their gateways, since that affects whether clients can
+            // reach those clusters' endpoints.
             let affected = self
                 .common
                 .outbound

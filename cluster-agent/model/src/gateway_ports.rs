@@ -158,16 +158,16 @@ impl GatewayPortAllocator {
         }
     }
 
-    /// The number of endpoints with their own gateway ports.
+    /// The number of headless service endpoints that have their own gateway ports.
     fn endpoint_count(&self) -> usize {
         let keys = self.recorded.keys().chain(self.granted.keys());
         let endpoints = keys.filter_map(|key| Some((&key.service, key.endpoint.as_ref()?)));
         endpoints.collect::<BTreeSet<_>>().len()
     }
 
-    /// Allocates the wanted ports of a service, keeping existing ones. A key is missing from the result if the range is
-    /// exhausted, or if `max_endpoints` headless endpoints already have ports. Each such endpoint also uses a Service
-    /// address.
+    /// Allocates the `wanted` gateway ports of a service, and keeps existing allocations. A destination is missing from the
+    /// result if the port range is exhausted, or if `max_endpoints` headless endpoints already have ports. That limit exists
+    /// because each such endpoint also uses a Service address.
     pub fn grant(
         &mut self,
         service: &ServiceKey,

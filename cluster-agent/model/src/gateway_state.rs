@@ -15,7 +15,8 @@ pub enum GatewayState {
     Ready,
 }
 
-/// Gateways by the address that each reports; `None` for those that do not know their address.
+/// The state of each gateway, keyed by the address that it reports; the key is `None` for gateways that do not know their
+/// address.
 pub type GatewayStates = BTreeMap<Option<SocketAddr>, GatewayState>;
 
 /// The gateways that are alive. By default nothing is known, and every address counts as ready.
@@ -36,8 +37,8 @@ impl GatewayLiveness {
         };
         let behind = self.gateways.iter().filter(|(gateway, _)| match gateway {
             Some(at) if is_at(address, at) => true,
-            // A gateway that reports another address may still be behind `address`, unless it matches another configured
-            // address or has the same IP with a different port.
+            // Count a gateway that reports another address as possibly reachable through `address`. Exclude it only if it
+            // reports another configured gateway address, or the same IP with a different port.
             Some(at) => address.host != GatewayHost::Ip(at.ip()) && !all.iter().any(|other| is_at(other, at)),
             None => true,
         });

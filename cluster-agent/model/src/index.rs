@@ -211,12 +211,12 @@ pub struct AffectedKeys {
     pub namespaces: bool,
     /// Whether the set of nodes, or their locality, changed.
     pub nodes: bool,
-    /// Whether a policy changed, or the labels by which policies select a pod.
+    /// Whether an AccessPolicy changed, or the pod labels that AccessPolicies select on.
     pub policies: bool,
 }
 
 impl AffectedKeys {
-    /// Whether the change affects nothing.
+    /// Whether the index change affects no service, namespace, node or policy.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.services.is_empty() && !self.namespaces && !self.nodes && !self.policies
@@ -267,7 +267,7 @@ impl ClusterIndex {
         ClusterIndex { system: SystemNamespace(namespace), ..ClusterIndex::default() }
     }
 
-    /// Applies a change and returns what it can affect; empty for a no-op.
+    /// Applies a change to the cluster index. Returns the services and object kinds that it may affect; empty for a no-op.
     pub fn apply(&mut self, change: IndexChange) -> AffectedKeys {
         match change {
             IndexChange::Put(part) => self.put(part),
@@ -356,7 +356,7 @@ impl ClusterIndex {
         touched
     }
 
-    /// Removes a slice from the by-service index. Returns its service as affected.
+    /// Removes an EndpointSlice from the by-service index. Returns the slice's service as affected by the change.
     fn forget_slice(&mut self, key: &SliceKey) -> AffectedKeys {
         let mut touched = AffectedKeys::default();
         if let Some(old) = self.slices.get(key) {
@@ -463,8 +463,8 @@ impl ClusterIndex {
     #[must_use]
     pub fn pod_at(&self, namespace: &Namespace, address: IpAddr) -> Option<(&PodKey, &PodInfo)> {
         let pods = self.pods_at.get(&address)?.iter().filter_map(|key| self.pods.get_key_value(key));
-        // Several pods may share the address until the old ones are seen to end. Prefer a ready one, then one in
-        // `namespace`, then the newest.
+        // Several pods may have this IP address until the agent learns that the old ones ended. Prefer a ready pod, then one
+        // in `namespace`, then the newest.
         pods.max_by_key(|(key, pod)| (pod.ready, key.namespace == *namespace, pod.started))
     }
 }

@@ -37,7 +37,7 @@ impl AddressRange {
         (1u64 << host) - 2
     }
 
-    /// The address at a zero-based index.
+    /// The allocatable address at this zero-based index in the range.
     fn address(self, number: u64) -> IpAddr {
         let offset = number + 1;
         match self.base {
@@ -161,7 +161,7 @@ impl AddressAllocator {
     /// the range is exhausted or saving fails; existing imports keep their addresses. Returns the imports that got an
     /// address.
     pub fn update<'a>(&mut self, changed: impl Iterator<Item = (&'a ServiceKey, bool)>) -> Vec<ServiceKey> {
-        // Retry a failed save even if no import changed.
+        // If the last save of the address file failed, retry it even if no import changed.
         let mut is_due = self.save_error.is_some();
         for (service, lives) in changed {
             if lives == self.live.contains(service) {
@@ -181,7 +181,8 @@ impl AddressAllocator {
         if is_due { self.allocate_waiting() } else { Vec::new() }
     }
 
-    /// Allocates addresses to waiting imports while any are free. Allocates none if saving fails.
+    /// Allocates virtual IPs to the imports that wait for one, while any are free. Allocates none if the address file cannot
+    /// be saved.
     fn allocate_waiting(&mut self) -> Vec<ServiceKey> {
         let mut next = AddressAllocator { save_error: None, ..self.clone() };
         let mut assigned = Vec::new();
@@ -271,7 +272,7 @@ impl AddressAllocator {
         let failed = |why: String| format!("cannot write {}: {why}", self.path.display());
         let text = serde_json::to_vec_pretty(&records).map_err(|error| failed(error.to_string()))?;
         file::write(&self.path, &text, FileAccess::Public).map_err(|error| match &error {
-            // Omit the temporary file's name, which differs on each attempt.
+            // Leave the temporary file's name out of the error message, because it differs on each attempt.
             FileError::Io { source, .. } => failed(describe_io_error(source)),
             _ => failed(error.to_string()),
         })

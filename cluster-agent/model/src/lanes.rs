@@ -1,10 +1,11 @@
 //! Active health checking of lanes. A lane is the path from this cluster to another cluster; probes decide whether it is up
 //! or down.
 //!
-//! Pure. Results are grouped in rounds. A round ends when every gateway has reported, or after a second; a report of the
-//! agent itself is a whole round. One success makes a round good. Three bad rounds mark a lane down and two good ones mark
-//! it up; an unknown lane is up after its first success. A lane without reports for three rounds is forgotten, so that a
-//! dead gateway's last report does not count forever. All timing uses the monotonic clock.
+//! No I/O. Probe results are grouped in rounds, each with one result per gateway. A round ends when every gateway has
+//! reported, or after a second; a result from the agent itself is a whole round. A round succeeds if any probe in it does.
+//! Three failed rounds mark a lane down, and two successful ones mark it up; an unknown lane is up after its first success.
+//! A lane without reports for three rounds is forgotten, so that a dead gateway's last report does not count forever. All
+//! timing uses the monotonic clock.
 
 mod report;
 
@@ -203,7 +204,7 @@ impl LaneHealth {
     }
 }
 
-/// An exponentially weighted moving average with weight 1/8, as in TCP.
+/// Smooths round-trip times with an exponentially weighted moving average. A new sample has weight 1/8, as in TCP.
 fn smooth(old: u32, new: u32) -> u32 {
     u32::try_from((u64::from(old) * 7 + u64::from(new)) / 8).unwrap_or(u32::MAX)
 }
@@ -235,7 +236,8 @@ mod tests {
         u64::try_from(VERDICT_TTL.as_millis()).unwrap()
     }
 
-    /// Replays one result per second: `+` good and `-` bad from gateway 1, `P` and `M` the same from gateway 2.
+    /// Feeds the lane health tracker a script of probe results, one per second: `+` is a success and `-` a failure from
+    /// gateway 1; `P` and `M` are the same from gateway 2.
     fn play(gateways: u64, script: &str) -> String {
         let mut lanes = LaneTracker::default();
         (1..=gateways).for_each(|g| lanes.join(ProbeReporterId(g)));

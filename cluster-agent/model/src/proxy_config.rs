@@ -56,14 +56,15 @@ pub struct OutboundService {
 pub struct AssignedAddresses {
     /// The current addresses.
     pub addresses: Vec<IpAddr>,
-    /// Whether `addresses` is final. If it is empty and final, no address will be assigned.
+    /// Whether the import's `addresses` are final. If they are empty and final, the import will get no address.
     pub settled: bool,
     /// The addresses of a headless import's endpoints in other networks, while a gateway routes to them.
     pub instances: BTreeMap<EndpointId, IpAddr>,
 }
 
 impl AssignedAddresses {
-    /// Wraps an import's `addresses`. An empty list means that its addresses are still to be assigned.
+    /// Creates the address assignment of an import from `addresses`. An empty list means that its addresses are still to be
+    /// assigned.
     #[must_use]
     pub fn provisional(addresses: Vec<IpAddr>) -> Self {
         let settled = !addresses.is_empty();
@@ -165,7 +166,7 @@ pub struct SharedProxyConfig {
     pub outbound: SharedMap<ServiceKey, OutboundService>,
     /// Every export with all its endpoints, as gateways need them.
     pub inbound: SharedMap<ServiceKey, InboundService>,
-    /// Every cluster to verify or probe, this one included.
+    /// Every cluster whose certificates the proxies verify or that they probe, including this cluster.
     pub peers: SharedMap<ClusterName, TrustedPeer>,
     /// The imports that pods without a proxy call through gateways.
     pub gateway_imports: GatewayImports,
@@ -224,7 +225,8 @@ impl ProxyConfigChanges {
         changed
     }
 
-    /// The changed imports, and whether each needs an address: it exists and is not headless.
+    /// The changed imports, each with whether it needs a virtual IP. An import needs one if it still exists and is not
+    /// headless.
     pub fn addressed<'a>(
         &'a self,
         cached_view: &'a CachedView,
@@ -253,7 +255,8 @@ impl SharedProxyConfig {
         self.gateway_imports.update(&own.cluster, &self.outbound, gateway_ports)
     }
 
-    /// Builds the next configuration; `None` if nothing changed. Unchanged parts are shared with this one.
+    /// Builds the next version of the shared proxy configuration; `None` if nothing changed. Unchanged parts are shared with
+    /// the current version.
     #[must_use]
     pub fn next(
         &self,
@@ -325,9 +328,10 @@ pub fn apply_lane_verdicts(import: &Arc<Import>, verdicts: &LaneVerdicts) -> Arc
     Arc::new(import)
 }
 
-/// Replaces the import's local endpoints with those of the catalog, so that they stay correct while the servers are
-/// unreachable. If the catalog lacks the service (before the initial sync), the servers' version stays. `strict` says
-/// whether stray endpoints (see `is_strict`) must be avoided.
+/// Replaces the import's endpoints in this cluster with those from the agent's own catalog of exports, so that they stay
+/// correct while the servers are unreachable. If the catalog lacks the service (before the initial sync), the servers'
+/// version stays. `strict` says whether to avoid stray endpoints: addresses that belong to no pod and are in no allowed
+/// range (see `is_strict`).
 #[must_use]
 pub fn with_local_endpoints(
     import: &Arc<Import>,
@@ -353,7 +357,8 @@ pub fn with_local_endpoints(
     Arc::new(Import { candidates, ..Import::clone(import) })
 }
 
-/// Removes values for which an API server would reject the whole Service. First-version agents export them from manifests.
+/// Removes an import's invalid `appProtocol` and session affinity timeout values, for which an API server would reject the
+/// whole Service. Agents of the first version export such values from manifest files.
 fn sanitize_import(mut import: Arc<Import>) -> Arc<Import> {
     let is_bad = |protocol: &String| !is_protocol(protocol);
     if import.ports.iter().any(|port| port.app_protocol.as_ref().is_some_and(is_bad)) {

@@ -4,7 +4,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use std::sync::Arc;
 
-/// A map of shared values. Values with the same pointer are equal without a comparison.
+/// A persistent map with `Arc` values. Values with the same pointer count as equal, without comparing their contents.
 pub type SharedMap<K, V> = OrdMap<K, Arc<V>>;
 
 /// Sets or removes a key. An equal value keeps its existing pointer. Returns whether the map changed.

@@ -12,7 +12,7 @@ pub struct TruncatedList {
 }
 
 impl TruncatedList {
-    /// Adds a name.
+    /// Adds a name to the list. Beyond the limit, it is only counted.
     pub fn add(&mut self, name: impl Display) {
         if self.named.len() < MAX_LISTED_NAMES {
             self.named.push(name.to_string());

@@ -30,8 +30,8 @@ const MAX_ITEMS: usize = 1_000_000;
 /// The size limit of the item digests in a resync request, below the servers' 4 MiB message limit. A view with more digests
 /// is resent in full.
 const MAX_DIGEST_BYTES: usize = 3 * 1024 * 1024;
-/// The maximum clock skew of a bundle's sequence number, which is its creation time. A number further in the future came
-/// from a wrong clock, and the servers let a lower one replace it.
+/// How far in the future a trust bundle's sequence number, which is its creation time, may be. A larger number came from a
+/// wrong clock, and the servers let a bundle with a lower one replace it.
 const MAX_SEQUENCE_SKEW_MS: u64 = 86_400_000;
 
 /// Where the agent's cached view came from: the disk, a server, or nowhere yet.
@@ -66,7 +66,7 @@ pub struct CachedView {
 }
 
 impl CachedView {
-    /// The placeholder before the first view.
+    /// An empty view, used until the agent has loaded or received its first view (imports and peer clusters).
     #[must_use]
     pub fn empty() -> Self {
         let (revision, changed) = (Revision::default(), Revision::default());
@@ -101,7 +101,8 @@ impl CachedView {
         })
     }
 
-    /// The peers, in reverse order. They sort last in a view, so this does not scan the imports.
+    /// Iterates over the peer clusters in the view, in reverse order. They sort last among the view's items, so this does
+    /// not scan the imports.
     pub fn peers(&self) -> impl Iterator<Item = &Arc<Peer>> {
         self.items.values().rev().map_while(|item| match item {
             ViewItem::Peer(peer) => Some(peer),
@@ -137,7 +138,7 @@ impl CachedView {
     }
 }
 
-/// A message was rejected. The last view stays in effect.
+/// Why a message on the view stream from the server was rejected. The agent's last view stays in effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ViewError {
     /// The server belongs to another federation.
@@ -165,7 +166,7 @@ pub enum ViewError {
     /// A message failed validation.
     #[error(transparent)]
     Invalid(#[from] InvalidMessage),
-    /// The two sides have no protocol version in common.
+    /// The agent and the server have no protocol version in common.
     #[error(transparent)]
     Incompatible(#[from] hello::IncompatibleProtocol),
 }
@@ -173,7 +174,7 @@ pub enum ViewError {
 /// The action to take after a view stream message.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ViewReceiverStep {
-    /// Wait for more messages.
+    /// Wait for more messages on the view stream.
     Wait,
     /// Publish the new view.
     Publish(Arc<CachedView>),
@@ -192,10 +193,10 @@ pub struct ViewReceiver {
     cluster: ClusterName,
     cached_view: Arc<CachedView>,
     scope: Option<Vec<u8>>,
-    /// Pending changes, until the rest of the delta or the resync arrives.
+    /// Received changes to the view that are not applied yet, because the rest of the delta or resync has not arrived.
     upserts: BTreeMap<ViewKey, Option<ViewItem>>,
     resync: bool,
-    /// Whether the server resends the whole view, because no digests were sent.
+    /// Whether the server resends the whole view, because the agent sent no digests of its cached items.
     full_resync: bool,
     /// A received checkpoint (a signed record of the federation's members), to be stored with the next view.
     checkpoint: Option<Arc<wire::SignedCheckpoint>>,
@@ -275,7 +276,7 @@ impl ViewReceiver {
                 Ok(ViewReceiverStep::Wait)
             }
             Kind::CheckpointRequest(_) => Ok(ViewReceiverStep::Report(self.checkpoint_report())),
-            // These messages do not affect the view.
+            // Diagnostic queries and server list updates arrive on the view stream too, but do not change the view.
             Kind::Ask(_) | Kind::Servers(_) => Ok(ViewReceiverStep::Wait),
             Kind::Synced(synced) => {
                 let revision: Revision = field::required(synced.revision, "synced.revision")?;

@@ -35,7 +35,7 @@ const MCS_API_VERSION: &str = "multicluster.x-k8s.io/v1beta1";
 /// File contents by their path in the output directory.
 pub type OutputFiles = BTreeMap<String, String>;
 
-/// Sets the transition times of conditions.
+/// Sets the `lastTransitionTime` of Kubernetes status conditions in the output files.
 #[derive(Debug, Clone, Copy)]
 struct ConditionStamper<'a> {
     /// The previously written conditions.

@@ -67,11 +67,12 @@ use writer::{ReconcileResult, SinkEffectExecutor};
 
 /// The initial and maximum backoff for API discovery and preflight checks.
 const PREFLIGHT_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
-/// How often API discovery is repeated. While a kind cannot be read, it is repeated after the maximum preflight backoff.
+/// How often Kubernetes API discovery is repeated. While an object kind cannot be read, the interval is instead the maximum
+/// backoff of the preflight check.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 /// The minimum interval between status updates.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// How many watch events are applied before planning.
+/// The maximum number of Kubernetes watch events that are applied to the cache in one batch, before writes are planned.
 const MAX_EVENTS_PER_BATCH: usize = 256;
 /// Limit on concurrent cleanup writes. They belong to no service, because they are for ServiceExports with invalid names.
 const MAX_CONCURRENT_CLEANUPS: usize = 4;
@@ -138,7 +139,7 @@ impl KubernetesSinkInputs {
         let cached_view = self.cached_view.borrow_and_update().clone();
         let mut confirmed = self.confirmed.update(&acknowledged, cached_view.revision);
         let mut refused = self.refused.borrow_and_update().clone();
-        // The desired state is incomplete until the shared configuration exists.
+        // Return `None` until the shared proxy configuration exists: the desired Kubernetes objects are built from it.
         let common = self.common.borrow_and_update().clone()?;
         let revisions = [common.revision, common.changed];
         self.removed = cached_view.is_removed();
@@ -249,7 +250,7 @@ struct KubernetesSink {
     /// Tracks the grace period after this replica becomes leader. During it, ready gateways that are already listed in
     /// EndpointSlices stay listed.
     trust_window: SliceTrustWindow,
-    /// The preflight check in flight.
+    /// The running preflight check, which verifies that no other multi-cluster controller manages this cluster.
     preflights: JoinSet<Result<(), SinkPreflightError>>,
     /// The API discovery in flight.
     discoveries: JoinSet<Result<ClusterCapabilities, SinkPreflightError>>,
@@ -361,8 +362,8 @@ impl KubernetesSink {
             match self.wake(&mut events, wakes, is_leader, stop).await {
                 SinkWakeup::Stop => break,
                 SinkWakeup::Observed(None) | SinkWakeup::Done(Err(_)) | SinkWakeup::PreflightDone(Err(_)) => {
-                    // A sink task panicked, which was logged. Stop, because a replica that cannot write must not hold the
-                    // Lease.
+                    // A task of the Kubernetes reconciler (sink) panicked, and the panic was already logged. Stop, because a
+                    // replica that cannot write must not hold the leader election Lease.
                     stop.cancel();
                     break;
                 }
@@ -378,7 +379,7 @@ impl KubernetesSink {
                     );
                     break;
                 }
-                // The cluster's capabilities are unchanged, or discovery failed. Discovery repeats later.
+                // Nothing to do: API discovery found the cluster's capabilities unchanged, or failed. It is repeated later.
                 SinkWakeup::DiscoveryDone(_) => {}
                 SinkWakeup::Sources => self.update_sources(),
                 SinkWakeup::Gateways => self.update_open_ports(),
@@ -490,7 +491,7 @@ impl KubernetesSink {
     }
 
     fn finish_preflight(&mut self, found: Result<(), SinkPreflightError>) {
-        // Check again: another multi-cluster controller may have appeared while the preflight check ran.
+        // Check once more for another multi-cluster controller, which may have appeared while the preflight check ran.
         let found = found.and_then(|()| preflight::other_controller(&self.reconciler.observed));
         match self.write_guard.finish_check(found, Instant::now()) {
             PreflightVerdict::Cleared => {
@@ -515,7 +516,8 @@ impl KubernetesSink {
         while let Some((service, effects)) = self.reconciler.next(&self.plan_context, Instant::now()) {
             self.workers.spawn(self.writer.clone().execute(service, effects));
         }
-        // Ignore the results of cleanups: the watch shows their effect, and failed ones are retried.
+        // Ignore the results of cleanup writes (for ServiceExports with invalid names): the watch shows their effect, and
+        // failed ones are retried.
         while self.cleanups.try_join_next().is_some() {}
         let free_slots = MAX_CONCURRENT_CLEANUPS - self.cleanups.len();
         for (key, effects) in self.reconciler.misnamed.due(&self.plan_context, Instant::now(), free_slots) {

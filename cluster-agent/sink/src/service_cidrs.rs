@@ -35,7 +35,7 @@ const DOCUMENTATION_ADDRESSES: [(&str, &str); 2] = [("IPv4", "192.0.2.1"), ("IPv
 /// exhaust this cluster's addresses.
 #[must_use]
 pub(crate) fn remote_endpoint_budget(ranges: &[Cidr]) -> usize {
-    // Skip a range that another one contains.
+    // Skip a CIDR that another one contains, so that no address is counted twice.
     let is_counted = |(index, range): &(usize, &Cidr)| {
         let holds = |(other_index, other): (usize, &Cidr)| {
             (other.bits(), other_index) < (range.bits(), *index) && other.contains(range.network())
@@ -120,7 +120,7 @@ async fn discover_ranges(client: &Client) -> Result<Vec<Cidr>, String> {
     Ok(found)
 }
 
-/// Extracts the range from the API server's error message.
+/// Extracts the Service CIDR from the error with which the API server rejects an out-of-range cluster IP.
 fn range_in_error(refusal: &str) -> Option<Cidr> {
     let (_, rest) = refusal.split_once("The range of valid IPs is ")?;
     rest.split(|c: char| c.is_whitespace() || c == ',' || c == ')').next()?.trim_end_matches('.').parse().ok()
@@ -150,7 +150,7 @@ mod tests {
             (&["::/0"], GATEWAY_PORT_RANGE.len()),
             // The IP family with fewer addresses sets the limit, in whichever order the ranges are listed.
             (&["fd00::/108", "10.96.0.0/22"], 128),
-            // Several ranges add up, and overlaps count once.
+            // The addresses of several Service CIDRs add up, and overlapping ones count once.
             (&["10.96.0.0/22", "10.97.0.0/22"], 256),
             (&["10.96.1.0/24", "10.96.0.0/22"], 128),
             (&["10.96.0.0/22", "10.96.0.0/22"], 128),

@@ -35,7 +35,7 @@ pub async fn run(client: Client, restored: watch::Receiver<u64>, events: mpsc::S
             batch = watch_events.next() => batch,
             () = events.closed() => return,
         };
-        // The watch streams never end.
+        // The watch streams never end, so `batch` is never `None` in practice.
         let Some(batch) = batch else { return };
         for (kind, watch_events) in batch {
             core.on(kind, watch_events);

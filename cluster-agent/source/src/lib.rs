@@ -85,7 +85,7 @@ impl SourceProblem {
 }
 
 impl ProblemOutcome {
-    /// The consequence as text for messages.
+    /// Says, for error messages, what the agent does with the invalid object.
     fn description(self) -> &'static str {
         match self {
             ProblemOutcome::Refused => "last valid version applies",

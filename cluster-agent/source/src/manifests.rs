@@ -83,7 +83,7 @@ async fn watch_with_retry(
             Err(reason) => Err(reason),
         };
         let Err(reason) = watched else { return };
-        // Log once per distinct reason.
+        // Log that the directory is unreadable only when the reason changes, not on every retry.
         if last_reason.as_ref() != Some(&reason) {
             tracing::warn!(
                 directory = %directory.display(), reason,

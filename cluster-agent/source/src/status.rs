@@ -60,7 +60,7 @@ impl SourceStatusPublisher {
         self.sync_state.subscribe()
     }
 
-    /// Subscribes to the errors.
+    /// Subscribes to the errors that the source found in the cluster's objects.
     #[must_use]
     pub fn errors(&self) -> watch::Receiver<Arc<SourceErrors>> {
         self.errors.subscribe()

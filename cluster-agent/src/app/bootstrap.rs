@@ -209,7 +209,8 @@ enum JoinMethod {
 }
 
 impl JoinMethod {
-    /// The current join credential, unless it is the one that was rejected.
+    /// The current credential for joining the federation; `None` if the token is unreadable or is the one that was already
+    /// rejected (`refused` is its hash).
     fn credential(&self, refused: Option<[u8; 32]>, waiting: &StartupStatus) -> Option<JoinCredential> {
         let join_token = match self {
             JoinMethod::Projected(projected) => {
@@ -230,7 +231,8 @@ impl JoinMethod {
         None
     }
 
-    /// Advice for the operator after a rejection; `None` if the agent cannot wait for a fix.
+    /// Advice for the operator after a join request was rejected; `None` unless the join token can be replaced while the
+    /// agent waits.
     fn advice_after(&self, error: &EnrollError) -> Option<String> {
         match (self, error) {
             (JoinMethod::Token(join_token), EnrollError::Call(_)) if join_token.may_change() => {

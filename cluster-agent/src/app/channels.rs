@@ -59,12 +59,12 @@ pub(super) struct AgentChannels {
     pub(super) cluster_watches: PodInfoPublisher,
     /// The cluster's root certificates, for the servers and the proxies.
     pub(super) roots: watch::Sender<PublishedRoots>,
-    /// The progress of the root rotation.
+    /// The progress of the cluster's root certificate rotation.
     pub(super) root: watch::Sender<RootReport>,
     pub(super) outcome: watch::Sender<SinkStatus>,
     /// Service errors found in the cluster's objects.
     pub(super) service_errors: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
-    /// The effect of access policies on the callers of exports.
+    /// Descriptions of how AccessPolicies affect the callers of this cluster's exported services.
     pub(super) access: watch::Sender<Arc<AccessLines>>,
     pub(super) dns: watch::Sender<Option<DnsReport>>,
     /// The reason why sidecar injection is not working yet.

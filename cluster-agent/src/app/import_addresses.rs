@@ -21,7 +21,7 @@ pub(super) enum AddressSource {
 }
 
 impl AddressSource {
-    /// Uses the addresses that the API server assigns.
+    /// Creates a source that takes import addresses from the API server's assignments.
     pub(super) fn cluster(receiver: watch::Receiver<ImportAddresses>) -> Self {
         AddressSource::ApiServer(receiver, ImportAddresses::new())
     }
@@ -47,7 +47,7 @@ impl AddressSource {
         }
     }
 
-    /// The addresses of an import.
+    /// The virtual IP addresses assigned to an import.
     pub(super) fn addresses_of(&self, service: &ServiceKey) -> AssignedAddresses {
         match self {
             AddressSource::LocalRange(addresses, _) => {
@@ -59,7 +59,7 @@ impl AddressSource {
         }
     }
 
-    /// Whether saving addresses failed and must be retried.
+    /// Whether saving the import addresses that the agent assigned from its own range failed and must be retried.
     pub(super) fn is_unsaved(&self) -> bool {
         matches!(self, AddressSource::LocalRange(addresses, _) if addresses.is_unsaved())
     }

@@ -27,7 +27,7 @@ struct ProcessHistory {
 /// Fails if the directory cannot be written.
 pub(super) fn take(state: &StateDir, replica: &str) -> Result<HolderIdentity, StateError> {
     let boot = std::fs::read_to_string(BOOT_ID_PATH).map(|boot| boot.trim().to_owned()).unwrap_or_default();
-    // Ignore an unreadable process history: it is rewritten, and no predecessor counts as dead.
+    // Ignore an unreadable record of earlier agent processes: it is rewritten, and no earlier Lease holder counts as dead.
     let stored = read_json(&state.processes_path()).ok().flatten();
     let name = HolderIdentity {
         own: format!("{replica}_{:08x}", rand::random::<u32>()),

@@ -101,7 +101,7 @@ impl LegacyGatewayReaper {
         // Delete only the observed UID and resource version: Helm may be rolling back right now.
         let ObjectMeta { uid, resource_version, .. } = set.metadata;
         let this = Preconditions { uid, resource_version };
-        // The pod terminates as in a rollout, and its volume is deleted with it.
+        // The legacy gateway's pod terminates as in a rollout, and its volume is deleted with it.
         let params = DeleteParams { preconditions: Some(this), ..DeleteParams::background() };
         let deleted = leader_request(
             "delete the StatefulSet sealane-gateway",
@@ -242,7 +242,8 @@ mod tests {
         assert_eq!(workloads.reconcile(&leadership).await, Ok(false), "one that is made anew stays as long");
     }
 
-    /// An unannotated StatefulSet is, for example, the first chart version's gateway after a rollback.
+    /// A StatefulSet without the legacy gateway annotation must stay. It is, for example, the first chart version's gateway
+    /// after a rollback.
     #[test]
     fn gateway_without_annotation_is_not_deleted() {
         let with = |annotations: Value| {

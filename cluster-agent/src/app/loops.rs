@@ -30,14 +30,15 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often to check that the written files still exist.
+/// How often to check that the files written to the output directory still exist.
 const OUTPUT_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum interval between updates of the output directory, and the delay after a change so that related changes are
 /// batched.
 const OUTPUT_DEBOUNCE_DELAY: Duration = Duration::from_millis(20);
 /// `status.json` is written at most this often.
 const STATUS_WRITE_INTERVAL: Duration = Duration::from_millis(250);
-/// How often the lane tracker closes finished rounds of health probes to peer clusters.
+/// How often the lane tracker, which decides whether each peer cluster is reachable, closes finished rounds of health
+/// probes.
 const PROBE_ROUND_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to check whether the agent's own certificate needs renewal.
 const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -148,8 +149,8 @@ pub(super) async fn write_output(
         if resync {
             last_resync = Instant::now();
         }
-        // The servers' rejections of exports are published before their acknowledgement, so read `refused` after
-        // `acknowledged`.
+        // Read `refused` after `acknowledged`: the servers' rejections of exports are published before their acknowledgement
+        // of the exports.
         let acknowledged = inputs.acknowledged.borrow_and_update().clone();
         let cached_view = inputs.cached_view.borrow_and_update().clone();
         let confirmed = inputs.confirmed.update(&acknowledged, cached_view.revision);
@@ -211,7 +212,7 @@ fn report_write_result(
     writer: &OutputWriter,
     result: Result<Vec<String>, String>,
 ) -> Option<()> {
-    // Always notify, so that a deleted `status.json` is rewritten.
+    // Notify subscribers even if the write result is unchanged, so that a deleted `status.json` is rewritten.
     let report = |foreign, error| {
         outcome.send_modify(|outcome| {
             outcome.record_write(writer.files(), foreign, error);
@@ -257,7 +258,7 @@ pub(super) async fn write_status(mut reporter: StatusReporter, path: PathBuf, st
             changed = reporter.catalog.changed() => if changed.is_err() { return },
         }
         tokio::select! {
-            // Still write the final status on shutdown.
+            // On shutdown, skip the throttle but still write `status.json` one last time.
             () = stop.cancelled() => {}
             () = throttle.wait(OUTPUT_DEBOUNCE_DELAY) => {}
         }

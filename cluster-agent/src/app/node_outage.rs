@@ -13,7 +13,7 @@ const NODE_RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// How long to wait for the node controller's verdict after an API server outage. The controller checks every 5 s.
 const API_RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
-/// Holds the time until which node status is distrusted.
+/// Detects API server and node outages, and holds the time until which Kubernetes node status is not trusted.
 #[derive(Debug, Default)]
 pub(super) struct OutageDetector(Option<Instant>);
 

@@ -53,7 +53,8 @@ fn resolve_path(path: &Path) -> PathBuf {
 }
 
 impl AgentPlatform {
-    /// Opens the platform for an agent that keeps its state in `state`.
+    /// Opens the agent's platform: its manifest and output directories, or the Kubernetes API server. `state` is the agent's
+    /// state directory.
     pub(super) async fn open(source: SourceConfig, state: &Path) -> anyhow::Result<Self> {
         Ok(match source {
             SourceConfig::Manifests { manifests, recursive, out } => {

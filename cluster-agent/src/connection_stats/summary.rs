@@ -61,7 +61,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     };
     let (unhealthy, mut healthy): (Vec<ProxySummary>, Vec<ProxySummary>) =
         window.proxies(now).into_iter().partition(is_unhealthy);
-    // Gateways first: their health must be visible however many sidecars there are.
+    // List gateways first, so that their health fits into the size-limited summary however many sidecars there are.
     healthy.sort_by_key(|proxy| proxy.role != ProxyRole::Gateway);
     let mut failures = window.failures.snapshot(now);
     failures.sort_by_key(|failure| Reverse(failure.count));
@@ -98,8 +98,8 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     }
 }
 
-/// Keeps the busiest pairs of service and cluster, and sums up all others in one total each for the calling and the called
-/// side.
+/// Keeps the traffic stats of the busiest (service, cluster) pairs that fit the byte budget. Sums all others into two
+/// totals: one for the calling side and one for the called side.
 fn busiest(left: &mut usize, budget: usize, all: Vec<TrafficStats>) -> Vec<TrafficStats> {
     let (mut named, mut rest): (Vec<_>, Vec<_>) = all.into_iter().partition(|t| t.service.is_some());
     named.sort_by_key(|t| {
@@ -116,7 +116,8 @@ fn busiest(left: &mut usize, budget: usize, all: Vec<TrafficStats>) -> Vec<Traff
     named
 }
 
-/// Splits `all` into the entries that fit the budget and the rest.
+/// Splits `all` into the entries that fit the summary section's byte budget and the rest. Subtracts the used bytes from
+/// `left`.
 fn take_within_budget<T: Wire>(left: &mut usize, budget: usize, mut all: Vec<T>) -> (Vec<T>, Vec<T>) {
     let budget = budget.min(*left);
     let (mut used, mut count) = (0, 0);

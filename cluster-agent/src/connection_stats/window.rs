@@ -124,7 +124,8 @@ impl StatsWindow {
         sum
     }
 
-    /// The connected and lost proxies, as last seen.
+    /// The last known state of each connected proxy, and of each that disconnected and did not reconnect within the grace
+    /// period.
     pub(super) fn proxies(&self, now: u64) -> Vec<ProxySummary> {
         let lost = self.lost.iter().map(|(since, tracked)| (tracked, Some(now.saturating_sub(*since))));
         let lost = lost.filter(|(_, ms)| ms.is_some_and(|ms| ms >= PROXY_GRACE_PERIOD_MS));

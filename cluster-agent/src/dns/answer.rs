@@ -218,7 +218,7 @@ fn is_address_pending(node: &ZoneNode<'_>, kind: RecordType) -> bool {
     }
 }
 
-/// Resolves the labels at and below a service's name.
+/// Resolves a DNS name at or below a service's name. `rest` holds the labels below the service's name.
 fn below_service<'a>(key: &'a ServiceKey, entry: &'a ZoneEntry, rest: &[&str]) -> Option<ZoneNode<'a>> {
     match rest {
         [] => Some(ZoneNode::Service(key, entry)),

@@ -35,9 +35,9 @@ pub struct NamedPort {
 pub enum DnsTargets {
     /// The import's virtual addresses; empty until assigned.
     ClusterSet {
-        /// The assigned addresses.
+        /// The virtual IP addresses that the import already has.
         addresses: Vec<IpAddr>,
-        /// The IP families for which an address is pending.
+        /// The IP families in which the import is still waiting for a virtual address.
         pending_families: Vec<IpFamily>,
     },
     /// The ready endpoints, sorted by cluster and host. Never empty: a headless service without ready endpoints has no name.

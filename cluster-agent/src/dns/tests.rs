@@ -148,7 +148,7 @@ fn a_service_answers_its_own_addresses() {
     let cart = "cart.shop.svc.clusterset.local";
     assert_eq!(ask(&zone, &format!("{cart} A")), format!("NoError\nan {cart}. A 127.9.0.7"));
     assert_eq!(ask(&zone, &format!("{cart} AAAA")), format!("NoError\nan {cart}. AAAA fd00:9::7"));
-    // Two ports with the same number yield one record.
+    // Two service ports with the same number yield one SRV record.
     let glue = format!("ad {cart}. A 127.9.0.7\nad {cart}. AAAA fd00:9::7");
     assert_eq!(
         ask(&zone, &format!("{cart} SRV")),
@@ -398,7 +398,8 @@ fn the_longest_names_are_answered() {
     assert_eq!(ask(&zone, &format!("{target} A")), format!("NoError\nan {target}. A 10.1.0.1"));
 }
 
-/// A cluster's name may be so long that DNS has no name for its endpoints.
+/// With a long cluster name, an endpoint's own DNS name may exceed the length limit. The service's name still resolves to
+/// the endpoint.
 #[test]
 fn endpoints_without_a_name_of_their_own_are_found_by_the_service() {
     let long = "a".repeat(63);

@@ -25,7 +25,7 @@ impl DnsZone {
         empty.next(common)
     }
 
-    /// The zone for `common`. Unchanged entries are shared with this one.
+    /// Builds the DNS zone for the new proxy configuration `common`. It shares unchanged entries with this zone.
     #[must_use]
     pub fn next(&self, common: Arc<SharedProxyConfig>) -> Self {
         let mut entries = self.entries.clone();
@@ -39,7 +39,7 @@ impl DnsZone {
         let mut changed: BTreeSet<ServiceKey> =
             shared_map::changed(&self.common.outbound, &now.outbound).cloned().collect();
         if self.common.catalog.interest != now.catalog.interest {
-            // An added or removed namespace may affect any import.
+            // A namespace was added or removed, which may affect any import's DNS names, so rebuild all entries.
             changed.extend(now.outbound.keys().cloned());
         }
         changed

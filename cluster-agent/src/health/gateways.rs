@@ -39,9 +39,9 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The source of gateway liveness.
 #[derive(Debug, Clone)]
 pub enum GatewayLivenessSource {
-    /// The gateways' connections to this agent.
+    /// Gateway liveness comes from the gateways' connections to this agent.
     Connections(watch::Receiver<BTreeMap<u64, ProxyStatus>>),
-    /// The endpoints of the gateways' Service.
+    /// Gateway liveness comes from the endpoints of the gateways' Kubernetes Service.
     Service(Arc<RwLock<ClusterIndex>>, ServiceKey),
 }
 

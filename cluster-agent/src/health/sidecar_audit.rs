@@ -82,7 +82,8 @@ impl SidecarAudit {
                 }
             }
         }
-        // Sort oldest first, so that pods created before the cluster rejoined survive truncation on every replica.
+        // List the oldest disconnected sidecars first, so that every replica's size-limited list includes the pods created
+        // before the cluster rejoined.
         overdue.sort();
         let overdue = overdue.into_iter().take(MAX_FAULTS);
         faults.extend(overdue.map(|(_, key)| fault(key, SidecarFaultKind::Disconnected, "")));

@@ -308,7 +308,7 @@ impl ConfigService {
         let (mut drain, mut stated) = (self.drain.clone(), (wire::Mtls::Unspecified, None));
         let (mut version, mut last) = (0, Instant::now());
         loop {
-            // Reserve capacity before reading the values, so that the latest ones are sent.
+            // Wait for room in the proxy's send queue before reading the configuration, so that the latest one is sent.
             let Ok(permit) = sender.reserve().await else { return Ok(()) };
             let Ok(now) = common.wait_for(Option::is_some).await.map(|c| c.clone()) else { return Ok(()) };
             let Some(now) = now else { return Ok(()) };

@@ -66,7 +66,7 @@ impl ProxyQueries {
         self.lock().pods.insert(proxy, pod);
     }
 
-    /// The pod recorded for a proxy.
+    /// The pod that the agent recorded for a proxy that does not report its own.
     pub(crate) fn pod(&self, proxy: u64) -> Option<String> {
         self.lock().pods.get(&proxy).cloned()
     }
@@ -92,14 +92,14 @@ impl ProxyQueries {
         tokio::spawn(async move {
             let question = wire::ProxyReply { kind: Some(Reply::Ask(ask)) };
             if !matches!(timeout(SEND_TIMEOUT, stream.send(Ok(question))).await, Ok(Ok(()))) {
-                // Dropping the entry closes the requester's channel.
+                // Removing the pending query closes the channel on which its requester waits.
                 questions.lock().pending.remove(&last);
             }
         });
         Ok(answers)
     }
 
-    /// Delivers a proxy's answer. Ignores unsolicited ones.
+    /// Delivers a proxy's answer to the pending diagnostic query. Ignores an answer without a matching query.
     pub(crate) fn on_answer(&self, proxy: u64, mut answer: Answer) {
         let mut inner = self.lock();
         let number = answer.number;

@@ -68,7 +68,7 @@ impl ProxyRegistry {
         askable.into_iter().map(|(id, proxy)| (*id, name(*id, proxy))).collect()
     }
 
-    /// Sends a query to the proxy of this connection.
+    /// Sends a diagnostic query to the proxy with this connection ID.
     pub(crate) fn query_connection(&self, id: u64, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
         self.1.send_query(id, ask)
     }

@@ -106,7 +106,7 @@ impl AdminState {
 
     /// Marks the agent as running.
     pub fn set_running(&self, running: RunningAdminState) {
-        // Ignore the result: nothing else sets this value, so setting it cannot fail.
+        // Ignore the result: the running state can be set once, and only this method sets it.
         let _ = self.running.set(running);
     }
 

@@ -27,7 +27,7 @@ pub struct AgentMetrics {
     pub proxies: Gauge,
     /// Whether a catalog session is open.
     pub session: Gauge,
-    /// Whether the view stream is up.
+    /// Whether the stream on which the agent receives its view from a federation server is connected.
     pub watching: Gauge,
     /// The number of exported services.
     pub exports: Gauge,

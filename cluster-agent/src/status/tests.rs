@@ -203,7 +203,8 @@ fn the_document_has_these_fields_in_this_order() {
 fn incremental_text_equals_full_report() {
     let catalogs = [
         vec![],
-        // Service keys sort differently from their string forms.
+        // Service keys sort differently from their `namespace/name` strings, so include `shop` and `shop-a` to test the
+        // order in the JSON.
         vec![("shop/web", shard(&["web-0"])), ("shop-a/web", shard(&[])), ("shop/api", shard(&[]))],
         vec![("shop/web", shard(&[])), ("shop/api", shard(&[]))],
         vec![("shop/api", shard(&[]))],

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// are indented further.
 const EMPTY_EXPORTS_LINE: &str = "\n  \"exports\": {}";
 
-/// The inputs and cached fragments of the last rendering.
+/// The cache for rendering `status.json`: the last inputs, and the JSON fragments built from them.
 #[derive(Debug, Default)]
 pub struct StatusJsonCache {
     shards: SharedMap<ServiceKey, ExportShard>,

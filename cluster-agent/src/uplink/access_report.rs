@@ -39,7 +39,7 @@ pub type AccessLines = Vec<(ServiceKey, String)>;
 pub struct AccessReporter {
     /// The index of the cluster's objects.
     pub index: Arc<RwLock<ClusterIndex>>,
-    /// The catalog. It changes when policies do.
+    /// The cluster's catalog, which also changes when AccessPolicies do.
     pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     /// This replica's proxies.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
@@ -89,7 +89,7 @@ struct DeniedCaller {
     name: String,
 }
 
-/// Callers, each with the policies that it does not match.
+/// Denied callers, each with the AccessPolicies that it does not match.
 type DeniedCallerMap = BTreeMap<DeniedCaller, BTreeSet<String>>;
 
 /// The denials that proxies reported recently.
@@ -195,7 +195,7 @@ impl<'a> ServiceAccessSummary<'a> {
                 callers.entry(caller.clone()).or_default().extend(policies.iter().cloned());
             }
         }
-        // Drop reports about policies that do not exist or no longer apply.
+        // Drop reported denials by AccessPolicies that do not exist or no longer apply to this service.
         callers.retain(|_, policies| {
             policies.retain(|policy| applying.contains_key(policy.as_str()));
             !policies.is_empty()
@@ -213,7 +213,7 @@ impl<'a> ServiceAccessSummary<'a> {
         line
     }
 
-    /// The line that lists the policies; `None` if there are none.
+    /// The access report line that lists the AccessPolicies that apply to the service; `None` if there are none.
     fn policies(&self) -> Option<String> {
         let all: TruncatedList =
             self.applying.iter().map(|(name, policy)| format!("{name}{}", policy_suffix(policy))).collect();

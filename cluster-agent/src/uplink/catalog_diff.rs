@@ -114,7 +114,7 @@ impl CatalogUpload {
             out.push(CatalogChange::PutGateways { gateways: self.gateways.clone() });
         }
         let changed: Vec<&ServiceKey> = shared_map::changed(&old.shards, &new.shards).collect();
-        // Removals come first, to free quota.
+        // Send export removals first, to free quota on the servers for the other changes.
         for service in changed.iter().filter(|service| !new.shards.contains_key(**service)) {
             refused.remove(*service);
             out.push(CatalogChange::RemoveExport { service: (*service).clone() });
@@ -146,7 +146,7 @@ impl CatalogUpload {
         CatalogChange::PutInterest { namespaces: BTreeSet::clone(&self.catalog.interest) }
     }
 
-    /// Resends in full the refused services that may fit the quota now.
+    /// Returns the catalog changes that resend, in full, each refused service that may now fit the cluster's quota.
     pub fn retry_refused(&self, refused: &mut BTreeMap<ServiceKey, Refusal>) -> Vec<CatalogChange> {
         let mut out = Vec::new();
         for (service, _) in refused.extract_if(.., |_, refusal| is_retryable(refusal)) {
@@ -158,7 +158,7 @@ impl CatalogUpload {
     }
 }
 
-/// Whether a refused change may be accepted later. A forbidden one stays forbidden.
+/// Whether the servers may accept a refused catalog change later. One refused as `Forbidden` is never retried.
 pub(super) fn is_retryable(refusal: &Refusal) -> bool {
     refusal.code != RefusalCode::Forbidden
 }
@@ -171,7 +171,7 @@ fn put_lanes<'a>(
 
 fn whole_shard(service: &ServiceKey, shard: &ExportShard, out: &mut Vec<CatalogChange>) {
     out.push(CatalogChange::PutExport { service: service.clone(), export: shard.export.clone() });
-    // Remove stale endpoints first, because a service has an endpoint limit.
+    // Remove stale endpoints before adding new ones, so that the service stays within its endpoint limit.
     out.push(CatalogChange::RetainEndpoints {
         service: service.clone(),
         ids: shard.backends.keys().cloned().collect(),

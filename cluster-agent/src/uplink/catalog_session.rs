@@ -29,15 +29,15 @@ const MAX_ROUNDS_BETWEEN_RETRIES: u32 = 16;
 pub(super) struct CatalogWriteAck {
     /// The revision of the servers' replicated state when they acknowledged the write.
     pub(super) revision: Revision,
-    /// For each service whose changes were all sent: the refusal, or `None` if accepted.
+    /// For each service whose catalog changes were all sent: the servers' refusal, or `None` if they accepted them.
     pub(super) services: BTreeMap<ServiceKey, Option<Refusal>>,
     /// For each cluster-wide catalog part in the write, such as the trust bundle: the server's refusal, or `None` if
     /// accepted.
     pub(super) parts: BTreeMap<&'static str, Option<Refusal>>,
     /// Whether the servers now have the whole catalog.
     pub(super) synced: bool,
-    /// Set on the write that completes the sync: all services with a refusal. It supersedes the refusals of earlier
-    /// sessions.
+    /// All services that the servers refused. Set only for the write that completes the initial catalog sync. It replaces
+    /// the refusals of earlier sessions.
     pub(super) all_refused: Option<BTreeSet<ServiceKey>>,
 }
 
@@ -70,7 +70,7 @@ pub(super) struct CatalogUploadSession {
     retry_due: bool,
     /// Whether the servers refused the last sent trust bundle.
     bundle_refused: bool,
-    /// The backoff counter for changes that exceeded a quota: the retry timer's ticks while any is outstanding. It resets
+    /// Counts retry timer ticks while a catalog change is refused for exceeding a quota, to back off its retries. It resets
     /// when a removal frees quota.
     rounds: u32,
 }
@@ -95,8 +95,8 @@ impl CatalogUploadSession {
         })
     }
 
-    /// Counts a retry round for changes that exceeded a quota. They are resent after new changes, with backoff: after 1, 2,
-    /// 4, 8 and 16 calls, then every 16, until a removal frees quota.
+    /// Handles a retry timer tick for catalog changes that exceeded a quota. They are resent after new changes, with
+    /// backoff: at ticks 1, 2, 4, 8 and 16, then every 16, until a removal frees quota.
     pub(super) fn retry_due(&mut self) {
         let idle = self.in_flight.is_none() && self.queue.is_empty();
         if idle && !self.interest_over_quota && !self.refused.values().any(is_retryable) {
@@ -152,7 +152,7 @@ impl CatalogUploadSession {
         Some(wire::Write { sequence: self.sequence, changes })
     }
 
-    /// The fully acknowledged catalog and its revision, if not yet returned.
+    /// Returns the catalog and its revision once the servers have acknowledged all of it. Returns each catalog only once.
     pub(super) fn take_acknowledged(&mut self) -> Option<(Arc<LocalCatalog>, Revision)> {
         let sent = &self.sent.catalog;
         let is_settled = self.settled.as_ref().is_some_and(|settled| Arc::ptr_eq(settled, sent));
@@ -163,7 +163,7 @@ impl CatalogUploadSession {
         Some((sent.clone(), self.revision))
     }
 
-    /// The servers' revision, if they are known to have this trust bundle.
+    /// A revision at which the federation servers are known to have this trust bundle; `None` if that is not certain.
     pub(super) fn stored_revision(&self, bundle: &Bundle) -> Option<Revision> {
         let is_settled = self.synced && self.queue.is_empty() && self.in_flight.is_none();
         (is_settled && !self.bundle_refused && self.sent.own.bundle == *bundle).then_some(self.revision)
@@ -193,7 +193,7 @@ impl CatalogUploadSession {
                 }
             }
         }
-        // Report no result yet for a service whose remaining changes are in the next write.
+        // Report no result (accepted or refused) yet for a service whose remaining changes are in the next catalog write.
         let next = self.queue.front().map(ChangeSubject::of);
         let unfinished = next.as_ref().and_then(ChangeSubject::service);
         for service in

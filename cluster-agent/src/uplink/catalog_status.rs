@@ -178,7 +178,7 @@ impl CatalogStreamPublisher {
     pub(super) fn on_heartbeat(&self) {
         self.stream.send_if_modified(|stream| {
             stream.last_received = Some(clock::now());
-            // A heartbeat does not wake subscribers.
+            // Do not notify the watch channel's subscribers of a mere heartbeat response.
             false
         });
     }

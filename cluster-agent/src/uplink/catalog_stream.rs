@@ -77,9 +77,9 @@ pub struct ExportLoop {
     pub gateways: watch::Receiver<GatewayLiveness>,
     /// The cluster's published root certificates.
     pub roots: watch::Receiver<PublishedRoots>,
-    /// Publishes the server's responses.
+    /// Publishes the server's responses on the catalog stream to the rest of the agent.
     pub publisher: CatalogStreamPublisher,
-    /// Publishes whether this cluster was removed.
+    /// Signals to the rest of the agent that this cluster was removed from the federation.
     pub removal: RemovalSignal,
 }
 
@@ -102,7 +102,8 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
             () = stop.cancelled() => return,
             term = leadership.wait_for_term() => term,
         };
-        // The servers treat all agent replicas as one instance, and order its sessions by leader election term.
+        // The servers treat all agent replicas as one agent instance, and order its catalog sessions by leader election
+        // term.
         inner.instance = leadership.agent().unwrap_or(inner.instance);
         inner.last_session_number = inner.last_session_number.max(u64::from(term) << TERM_SHIFT_BITS);
         let began = Instant::now();
@@ -162,7 +163,8 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
     }
 }
 
-/// Tracks since when the servers have rejected this leader in favor of a higher-numbered session of the same instance.
+/// Detects a stale leader election term. Holds since when the servers have refused this leader's catalog session in favor of
+/// a higher-numbered one of the same agent instance.
 #[derive(Debug, Default)]
 struct StaleTermDetector(Option<Instant>);
 

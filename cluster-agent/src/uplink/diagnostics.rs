@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// The name of the agent's own log.
 pub const AGENT_LOG: &str = "agent";
-/// Selects all logs of the cluster.
+/// The selector in a log query that requests the logs of the agent and all its proxies.
 pub const ALL_LOGS_SELECTOR: &str = "*";
 
 const MAX_CONCURRENT_QUERIES: usize = 8;
@@ -55,14 +55,14 @@ impl QueryHandler {
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             let busy =
                 format!("the agent handles at most {MAX_CONCURRENT_QUERIES} queries at a time: try again");
-            // Drop the rejection if the client's queue is full.
+            // Drop the "busy" answer to the query if the reply channel is full.
             let _ = reply.try_send(refused(ask.number, busy));
             return;
         };
         let answers = self.clone();
         tokio::spawn(async move {
             let _turn = permit;
-            // A closed receiver needs no answer.
+            // Ignore the error: it only means that the requester has stopped waiting for the answer.
             let _ = answers.answer(ask, &reply).await;
         });
     }
@@ -180,7 +180,7 @@ fn missing_log(number: u64, program: String, reason: String) -> Answer {
     Answer { number, more: false, kind: Some(kind) }
 }
 
-/// The receiver of the answer was closed.
+/// The requester of a diagnostic query closed the channel for the answer.
 #[derive(Debug)]
 struct ReceiverClosed;
 
@@ -204,7 +204,7 @@ fn newest(mut lines: Vec<String>) -> Vec<String> {
     lines.split_off(lines.len() - count)
 }
 
-/// Sends one program's log. `more` means that other logs follow.
+/// Sends the log of the agent or of one proxy as an answer to a query. `more` means that other logs follow.
 async fn send_log(
     program: &str,
     lines: Vec<String>,

@@ -14,11 +14,11 @@ use tokio::sync::watch;
 /// The channels with this cluster's service errors.
 #[derive(Debug, Clone)]
 pub struct ServiceErrorReceivers {
-    /// Errors in the services' objects.
+    /// Errors that the source found in the services' Kubernetes objects.
     pub source_errors: watch::Receiver<Arc<SourceErrors>>,
     /// Errors of exported services, including those in their objects.
     pub exports: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
-    /// Errors that block imports, from the cluster's objects.
+    /// Errors that block imports, which the sink found in the cluster's objects.
     pub sink_errors: watch::Receiver<Arc<BTreeMap<ServiceKey, String>>>,
     /// Exports that the servers reject.
     pub refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
@@ -27,8 +27,8 @@ pub struct ServiceErrorReceivers {
 }
 
 impl ServiceErrorReceivers {
-    /// Clones the receivers for a new stream. The stream's server knows no errors yet, so all existing errors are marked as
-    /// changed.
+    /// Clones the error channels for a new stream to a server. That server knows no errors yet, so all existing errors are
+    /// marked as changed.
     pub(super) fn for_new_stream(&self) -> Self {
         let mut receivers = self.clone();
         mark_changed_if_nonempty(&mut receivers.source_errors);
@@ -59,7 +59,7 @@ impl ServiceErrorReceivers {
         let refused = refused.iter().map(|(service, why)| (service.clone(), refusal(&why.message)));
         let sink_errors = BTreeMap::clone(&self.sink_errors.borrow_and_update());
         for (service, why) in refused.chain(sink_errors) {
-            // Errors that block the service come first.
+            // In a service's message, put the errors that block the service before its other errors.
             let message = all.entry(service).or_default();
             *message = if message.is_empty() { why } else { format!("{why}; {message}") };
         }

@@ -284,7 +284,7 @@ impl UplinkFixture {
         tokio::time::timeout(Duration::from_secs(10), self.watches.recv()).await.unwrap().unwrap()
     }
 
-    /// Acknowledges a write for `shop/a`.
+    /// Simulates the server's response to a catalog write for `shop/a`, with an optional refusal.
     fn answered(&self, revision: Revision, refusal: Option<Refusal>) {
         let services = BTreeMap::from([(name("shop/a"), refusal)]);
         self.answers.on_write_ack(CatalogWriteAck {
@@ -395,7 +395,7 @@ async fn agent_fails_over_from_silent_server_before_lease_expires() {
     let last = tokio::time::Instant::now();
     script.export().await;
     assert_eq!(*script.answers.expiring().borrow(), ["its certificate expires"], "it stays as said last");
-    // The lease TTL may count from one heartbeat earlier: the raft leader may have missed the last heartbeat that a server
+    // Subtract one heartbeat interval from the lease TTL: the raft leader may have missed the last heartbeat that a server
     // answered.
     let left = CLUSTER_LEASE_TTL.saturating_sub(Duration::from_secs(1)).checked_sub(last.elapsed());
     assert!(left.is_some(), "the lease lapsed: it took {:?}", last.elapsed());

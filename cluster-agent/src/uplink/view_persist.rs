@@ -16,7 +16,7 @@ const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The state of the cached view on disk, for `/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ViewDiskStatus {
-    /// The last saved revision.
+    /// The revision of the view that was last saved to disk.
     pub revision: Option<Revision>,
     /// Whether the storage is ephemeral and lost with this pod.
     pub ephemeral: bool,
@@ -48,7 +48,8 @@ struct PersistedView {
     view: Arc<CachedView>,
     /// The revision up to which the view on disk is known to be valid.
     valid_until: Revision,
-    /// The change log that this process appended to the snapshot; `None` if a new snapshot is needed first.
+    /// The log of view changes that this process appended after the snapshot on disk; `None` if a new snapshot is needed
+    /// first.
     changes: Option<ViewChangeLog>,
 }
 
@@ -58,7 +59,7 @@ impl PersistedView {
         now.origin != ViewOrigin::Store || (self.has_same_content(now) && now.revision == self.valid_until)
     }
 
-    /// Whether a view has the same content as the files, at any revision.
+    /// Whether a view has the same content as the one on disk, ignoring its revision.
     fn has_same_content(&self, now: &CachedView) -> bool {
         self.view.origin != ViewOrigin::Nothing
             && now.items.ptr_eq(&self.view.items)
@@ -81,7 +82,7 @@ impl PersistedView {
         Ok(self)
     }
 
-    /// Appends the changes that lead to this view.
+    /// Appends the difference between the stored view and `now` to the change log on disk.
     fn append(&self, changes: ViewChangeLog, now: &CachedView) -> Result<ViewChangeLog, ViewFileError> {
         if changes.is_empty() && self.has_same_content(now) {
             view::advance_revision(&self.path, now.revision)?;
@@ -100,7 +101,7 @@ pub async fn persist(
     stop: CancellationToken,
 ) {
     let found = cached_view.borrow_and_update().clone();
-    // Force a first check: a view received before this task started is not on disk yet.
+    // Mark the view as changed so that the loop checks it once: a view received before this task started is not on disk yet.
     cached_view.mark_changed();
     let is_on_disk = found.origin == ViewOrigin::Disk;
     let changes = if is_on_disk { ViewChangeLog::after_start(&path) } else { None };
@@ -130,7 +131,7 @@ pub async fn persist(
                 persisted.valid_until
             });
             disk_status.send_modify(|on_disk| on_disk.record_save(seen));
-            // On shutdown, skip the wait and loop once more.
+            // Wait between saves. On shutdown, cut the wait short and run the loop once more to save the last view.
             let _ = tokio::time::timeout(MIN_SAVE_INTERVAL, stop.cancelled()).await;
         }
         if stopped {
@@ -189,7 +190,7 @@ mod tests {
         let found = view::load(&state.view(), FEDERATION).unwrap().unwrap();
         assert_eq!(found, CachedView { origin: ViewOrigin::Disk, ..second });
 
-        // A new process does not append to a log that it did not write.
+        // A restarted agent does not append to a change log that an earlier process wrote; it writes a new snapshot.
         let third = held(15, vec![exported("shop/a", &["west"]), exported("shop/b", &["west"])]);
         let views = [third.clone(), later(&third, 16)];
         assert_eq!(save_all(&state.view(), found, &views).await, [true, false]);

@@ -43,7 +43,7 @@ const MIN_ACK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct ViewWatchLoop {
     /// The federation client.
     pub store: Arc<FederationClient>,
-    /// Publishes the view, and holds the initial one.
+    /// The channel that publishes the received view. It starts with the agent's initial view.
     pub cached_view: watch::Sender<Arc<CachedView>>,
     /// The leader election state. Only the leader replica reports how the view was applied, since only it writes objects and
     /// sees conflicts.
@@ -52,7 +52,7 @@ pub struct ViewWatchLoop {
     pub service_errors: ServiceErrorReceivers,
     /// Publishes the state of the stream.
     pub stream_state: watch::Sender<ViewStreamState>,
-    /// Publishes whether this cluster was removed.
+    /// Signals to the rest of the agent that this cluster was removed from the federation.
     pub removal: RemovalSignal,
     /// The inputs of the health summaries about this cluster's proxies, which the agent sends to the server.
     pub summaries: SummarySources,
@@ -86,7 +86,7 @@ pub struct ViewReport {
     pub ephemeral: bool,
     /// The number of imports.
     pub imports: usize,
-    /// The number of peers.
+    /// The number of peer clusters in the view.
     pub peers: usize,
     /// The error that ended the view stream, if any.
     pub error: Option<String>,
@@ -117,7 +117,7 @@ impl ViewStreamState {
         (self.connected, self.error) = (false, Some(error));
     }
 
-    /// Why the stream is down, if known.
+    /// Why the view stream to the federation server is down, if known.
     #[must_use]
     pub fn why_down(&self) -> Option<String> {
         self.error.clone()
@@ -202,7 +202,8 @@ impl ViewWatchLoop {
         let mut forwarding = pin!(forward_answers(answers, sender.clone()));
         loop {
             if ack_pending && Instant::now() >= next {
-                // If the outgoing queue is full, the `Applied` message stays pending and is retried.
+                // If the outgoing queue is full, the `Applied` message (the acknowledgement of the view) stays pending and
+                // is retried.
                 let revision = self.cached_view.borrow().revision;
                 ack_pending = term.is_some() && !try_send_applied(&sender, revision, service_errors.render());
                 next = Instant::now() + MIN_ACK_INTERVAL;
@@ -257,7 +258,7 @@ impl ViewWatchLoop {
                 }
                 Err(error) => {
                     try_send_applied(&sender, self.cached_view.borrow().revision, error.to_string());
-                    // Yield so that the view's rejection can reach the server before the stream is dropped.
+                    // Yield, so that the message that rejects the view can reach the server before the stream is dropped.
                     tokio::task::yield_now().await;
                     return Err(error.into());
                 }

@@ -52,8 +52,8 @@ fn cache_result(draft: &mut StateDraft, result: AdminResult) {
     while draft.state.admin_results.len() > MAX_ADMIN_RESULTS {
         let Some(oldest) = draft.state.admin_results.get_min().map(|(key, _)| *key) else { return };
         if let Some(evicted) = draft.state.admin_results.remove(&oldest) {
-            // Cap the issue time: a client clock that is far ahead must not make other administrators' commands look too old
-            // to run.
+            // Cap the evicted command's issue time, which becomes the cutoff for old commands. A client clock that is far
+            // ahead must not make other administrators' commands look too old to run.
             let issued = issued_at(&evicted.key).min(draft.now().plus(ADMIN_CLOCK_SKEW_WINDOW_MS));
             let floor = draft.state.meta.admin_floor.max(issued.plus(1));
             draft.state.meta.admin_floor = floor;
@@ -141,7 +141,7 @@ fn prune_expired_tokens(draft: &mut StateDraft) {
     drop_tokens(draft, |token| token.expires.plus(TOKEN_RETENTION_PERIOD_MS) < now);
 }
 
-/// Deletes the matching tokens and returns their count.
+/// Deletes the join tokens for which `gone` is true, and returns their count.
 pub(super) fn drop_tokens(draft: &mut StateDraft, gone: impl Fn(&JoinTokenRecord) -> bool) -> usize {
     let hashes: Vec<Hash> = draft.state.tokens.values().filter(|t| gone(t)).map(|t| t.hash).collect();
     for hash in &hashes {

@@ -8,7 +8,7 @@ use crate::reply::{Refusal, RefusalCode, Reply};
 use crate::state::{RecordKey, ServerRecord, State};
 use std::sync::Arc;
 
-/// Records a server's capacity. Lowering it evicts nothing.
+/// Records how many bytes of state a server can hold. Lowering that removes nothing from the state.
 pub(super) fn put(draft: &mut StateDraft, id: ServerId, bytes: u64) -> Result<Reply, Refusal> {
     let Some(existing) = draft.state.servers.get(&id).cloned() else {
         return Err(Refusal::new(RefusalCode::NotFound, format!("there is no server {id}")));

@@ -38,7 +38,8 @@ pub(super) fn write(
     }
 }
 
-/// Returns `None` for the next expected write, the cached result for a retry, and an error for any other sequence number.
+/// Checks a catalog write's sequence number. Returns `None` for the next expected write, the cached result for a retry, and
+/// an error for any other number.
 fn check_sequence(session: &Session, sequence: u64) -> Result<Option<CatalogResult>, CatalogError> {
     let expected = session.sequence.saturating_add(1);
     match sequence {

@@ -25,7 +25,7 @@ impl StateDraft {
         self.state.meta.now
     }
 
-    /// Runs a step atomically: if it is refused, the draft is unchanged.
+    /// Runs `step` atomically on the uncommitted state: if it is refused, nothing changes.
     pub(super) fn attempt<T>(
         &mut self,
         step: impl FnOnce(&mut StateDraft) -> Result<T, Refusal>,

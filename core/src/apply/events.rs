@@ -36,7 +36,7 @@ pub enum ClusterFact {
     Network,
     /// The cluster's default locality.
     Locality,
-    /// The cluster's probe endpoints.
+    /// The addresses at which other clusters health check this cluster.
     Probes,
     /// The cluster's gateways.
     Gateways,

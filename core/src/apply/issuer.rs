@@ -245,8 +245,8 @@ pub(super) fn check_same_cluster(
 pub(super) fn record_uid(draft: &mut StateDraft, id: ClusterId, stated: Option<&ClusterUid>) {
     let unknown = draft.state.clusters.get(&id).is_some_and(|cluster| cluster.uid.is_none());
     if let Some(stated) = stated.filter(|_| unknown) {
-        // Emit a view event: a UID marks the member as a Kubernetes cluster, which cannot use loopback or link-local
-        // addresses of other clusters.
+        // Emit a change event so that views are recomputed: a UID marks the member as a Kubernetes cluster, which cannot use
+        // loopback or link-local addresses of other clusters.
         draft.edit(id, Some(ClusterFact::Membership), |cluster| cluster.uid = Some(stated.clone()));
     }
 }

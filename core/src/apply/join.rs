@@ -82,7 +82,8 @@ fn retry(
     }
     match (&token.scope, consumed.cluster) {
         (TokenScope::Cluster { name, trust_domain, .. }, Some(id)) => {
-            // The certificate issued for this retry has its own expiry. Record it, unless the agent has renewed since.
+            // A retried join gets a new certificate with its own expiry. Record it, unless the agent has renewed its
+            // certificate since.
             let certificate = CertificateRecord { key, not_after };
             let current = draft.cluster(id).filter(|cluster| cluster.certificate.key == key);
             if current.as_ref().is_some_and(|cluster| cluster.certificate != certificate) {

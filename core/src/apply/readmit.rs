@@ -43,8 +43,8 @@ pub(super) fn readmit(
 ) -> Result<Reply, Refusal> {
     let token = join::find_token(&draft.state, token)?;
     let TokenScope::Member { id } = token.scope else {
-        // The message must not advise deleting the agent's identity: readmission needs it, and the original join token may
-        // simply still be configured.
+        // The error must not advise deleting the agent's identity: readmission needs that identity, and the agent may simply
+        // still be configured with its original join token.
         let rule = "this join token is not for a cluster that is a member already, but this agent has the identity of one";
         return Err(Refusal::new(RefusalCode::Forbidden, rule));
     };
@@ -58,7 +58,7 @@ pub(super) fn readmit(
         return Err(Refusal::new(RefusalCode::Forbidden, rule));
     }
     match &token.consumed {
-        // A retry after a lost reply: return the same reply.
+        // The same key already used this token, so this is a retry after a lost reply: return the same reply.
         Some(consumed) if consumed.key == certificate.key && member.certificate.key == certificate.key => {
             draft.edit(id, None, |cluster| cluster.certificate = certificate);
             return Ok(joined(&member, member.generation));
@@ -73,12 +73,13 @@ pub(super) fn readmit(
         None => join::check_not_expired(draft, &token)?,
     }
     check_generation(&member, previous.generation)?;
-    // A state recovered from an old disk may record a lower key generation than the agent's previous key has.
+    // Go above both key generations (counters that revoke older keys): a state recovered from an old disk may record a lower
+    // one than the agent's previous key has.
     let generation = member.generation.max(previous.generation).saturating_add(1);
     draft.edit(id, None, |cluster| {
         cluster.certificate = certificate;
         cluster.generation = generation;
-        // Close the session, because its holder uses a revoked key.
+        // Close the cluster's catalog session, because the agent that holds it uses a key that is now revoked.
         cluster.session = cluster.session.take().map(|session| Session { closed: true, ..session });
     });
     join::consume(draft, &token, TokenConsumption { key: certificate.key, cluster: Some(id) });

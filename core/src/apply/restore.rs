@@ -31,7 +31,7 @@ impl State {
         status_address: String,
     ) -> ServerId {
         self.start_generation(now);
-        // No older server remains, so the newest command version is safe.
+        // The restore leaves no server of an older version, so the federation can use the newest command version.
         self.meta.cluster_version = COMMAND_VERSION;
         let id = ServerId(self.meta.next_server);
         self.meta.next_server = id.0.saturating_add(1);
@@ -63,7 +63,7 @@ mod tests {
         let backup = TestFederation::of(&["east"]).state;
         let begun = |now| backup.clone().restore_to_new_server(now, "a:1".to_owned(), "a:2".to_owned());
         assert_eq!((begun(NOW), begun(NOW.plus(60_000))), (ServerId(1_797_000_000), ServerId(1_797_000_060)));
-        // Server ids are not reused either if the clock jumped backwards.
+        // A second restore does not reuse a server id even if the clock jumped backwards.
         let mut later = backup.clone();
         later.restore_to_new_server(NOW, "a:1".to_owned(), "a:2".to_owned());
         assert_eq!(

@@ -39,8 +39,8 @@ pub(super) fn put(
 }
 
 pub(super) fn remove(draft: &mut StateDraft, id: ServerId) -> Result<Reply, Refusal> {
-    // Drop the server's join tokens, even if it never ran: they would admit it again, and its certificate is valid for
-    // years.
+    // Drop the removed server's join tokens, even if it never ran: they would admit it again, and its certificate is valid
+    // for years.
     let dropped = admin::drop_tokens(draft, |token| token.scope == TokenScope::Server { id });
     if draft.state.servers.remove(&id).is_none() && dropped == 0 {
         return Err(Refusal::new(RefusalCode::NotFound, format!("there is no server {id}")));

@@ -32,8 +32,8 @@ pub(super) fn open(
     }
     let now = draft.now();
     if let Some(current) = cluster.session.as_ref().filter(|c| c.instance == instance && session < c.id) {
-        // This is a delayed duplicate of the same agent instance's request for an older session. No client waits for the
-        // reply.
+        // This request to open a session is a delayed duplicate of an older one from the same agent instance. Refuse it; no
+        // client waits for the reply.
         let since_ms = now.since(current.opened);
         return Ok(Reply::Session(Err(SessionError::Fenced { by: instance, since_ms })));
     }

@@ -173,7 +173,7 @@ fn admin_command_runs_once_per_idempotency_key() {
     for who in [None, agent("east")] {
         assert_eq!(code(&world.run(who, removal([202; 16])).reply), RefusalCode::Forbidden);
     }
-    // An unauthorized attempt caches nothing, so it cannot occupy an idempotency key or evict other results.
+    // An unauthorized admin command caches no result, so it cannot occupy an idempotency key or evict other results.
     assert!(world.state.admin_results.values().all(|result| result.key != [202; 16]));
 }
 

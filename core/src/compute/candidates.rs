@@ -14,7 +14,7 @@ use crate::state::{Cluster, Shard, State};
 use crate::view::{Candidate, Import, UnreachableReason};
 use std::collections::BTreeMap;
 
-/// One exporter of the service.
+/// One cluster that exports the service, with its export and whether the importer may use it.
 pub(super) struct ServiceExporter<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) shard: &'a Shard,
@@ -149,7 +149,8 @@ pub(super) fn report(
     }
 }
 
-/// The importer's data plane. Only agents in Kubernetes report a cluster UID, so a UID implies kube-proxy.
+/// How the importing cluster routes calls to imports: kube-proxy, or sidecars only. Only agents in Kubernetes report a
+/// cluster UID, so a UID implies kube-proxy.
 fn front(importer: &Cluster) -> ImportDataplane {
     if importer.uid.is_some() { ImportDataplane::KubeProxy } else { ImportDataplane::Sidecars }
 }
@@ -159,7 +160,7 @@ pub(super) fn reach_context(state: &State, importer: &Cluster, import: &Import) 
     let has_gateway =
         |other: &Cluster| other.probes.iter().any(|probe| !is_unusable_address(importer, probe));
     let stands_in = |name: &ClusterName| state.cluster_named(name).is_some_and(|other| has_gateway(other));
-    // The importer's own gateways call other networks for its clients without a sidecar.
+    // Clients without a sidecar reach other networks through their own cluster's gateways, so check for a ready one.
     let has_gateway_ports = importer.gateways.iter().any(|gateway| gateway.ready && gateway.weight > 0);
     ReachContext::of(import, front(importer), stands_in).with_gateway_ports(has_gateway_ports)
 }

@@ -120,8 +120,8 @@ fn merged_value(field: ConflictField, merged: &ExportSpec) -> String {
     }
 }
 
-/// Returns a field's name and the phrase for the source of its value. Merged fields do not come from the oldest export
-/// alone.
+/// Returns a conflicting field's name, and the phrase that says in the conflict message where its value comes from. Merged
+/// fields do not come from the oldest export alone.
 fn field_wording(field: ConflictField) -> (&'static str, &'static str) {
     const OLDEST: &str = "from oldest service export in";
     match field {
@@ -137,7 +137,7 @@ fn field_wording(field: ConflictField) -> (&'static str, &'static str) {
     }
 }
 
-/// Formats the first few sentences to append to a message, and a count of the rest.
+/// Formats the first three sentences for a conflict message, followed by "And N more." if there are others.
 fn truncated_sentences(sentences: &[String]) -> impl Iterator<Item = String> {
     const MOST: usize = 3;
     let more = sentences.len().saturating_sub(MOST);

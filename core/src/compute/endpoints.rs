@@ -41,7 +41,7 @@ struct GatewayBackends<'a> {
 /// Whether an endpoint or gateway is draining, and so used only while nothing else is ready.
 type IsDraining = bool;
 
-/// The context for evaluating one exporter for one importer.
+/// The inputs for selecting which endpoints and gateways of one exporting cluster an importing cluster uses.
 struct ImporterExporterPair<'a> {
     importer: &'a Cluster,
     exporter: &'a Cluster,
@@ -175,13 +175,13 @@ fn serving<'a>(importer: &Cluster, gateways: &'a [Gateway]) -> BTreeMap<&'a Netw
 /// The ports of a service that one exporter exposes.
 #[derive(Debug)]
 struct ExposedPorts<'a> {
-    /// The merged ports that the exporter has, keyed by its own port names.
+    /// The import's ports that the exporting cluster also has, keyed by that cluster's own port names.
     ports: BTreeMap<&'a PortName, &'a Port>,
     /// Whether the service is headless. Its endpoints are then selected regardless of their ports, because its DNS names
     /// resolve to hosts.
     headless: bool,
-    /// Whether session affinity applies. The remote gateway cannot see the client's address, so the calling proxy picks the
-    /// endpoint by name.
+    /// Whether the import has client IP session affinity. The remote gateway cannot see the client's address, so the calling
+    /// proxy picks the endpoint by name.
     sticky: bool,
 }
 
@@ -198,7 +198,7 @@ impl<'a> ExposedPorts<'a> {
         }
     }
 
-    /// The exposed ports that the endpoint serves, with their target ports.
+    /// The import's ports that the endpoint serves, with their target ports.
     fn of_endpoint(&self, endpoint: &Endpoint) -> impl Iterator<Item = (&'a Port, u16)> {
         endpoint.ports.iter().filter_map(|(name, target)| Some((*self.ports.get(name)?, *target)))
     }

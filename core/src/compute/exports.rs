@@ -15,7 +15,8 @@ pub(super) fn status(
     let state = computation.state();
     let shard = state.shard(service, own.id)?;
     let ready = shard.export.spec.as_ref().map(|_| ()).map_err(|reason| refusal(*reason, service));
-    // Compute conflicts over every valid export, regardless of importer lists: the exporters must resolve the conflict.
+    // Compute conflicts over every valid export, even if its importer list hides it from some clusters: the exporters must
+    // resolve the conflict.
     let conflicts = match &ready {
         Ok(()) => computation.merged(service).map(|merged| merged.conflicts).unwrap_or_default(),
         Err(_) => Vec::new(),

@@ -12,7 +12,8 @@ pub(super) struct GatewayShare {
     pub(super) milli: Option<u32>,
 }
 
-/// The share of the gateway at `index`. It is never 0: callers do not fail over to a gateway without a share.
+/// The load-balancing weight of the gateway at `index`: its share of the endpoints. It is never 0, because callers do not
+/// fail over to a gateway without a share.
 pub(super) fn share(endpoints: u32, weights: &[u32], index: usize) -> GatewayShare {
     let whole = split(endpoints, weights);
     let milli =
@@ -28,7 +29,7 @@ fn split(total: u32, weights: &[u32]) -> Vec<u32> {
         return vec![0; weights.len()];
     }
     let exact = |w: &u32| u64::from(total) * u64::from(*w);
-    // A share is at most `total`, so it fits in a `u32`.
+    // Each gateway's share is at most `total`, so the conversion to `u32` cannot fail.
     let mut shares: Vec<u32> =
         weights.iter().map(|w| u32::try_from(exact(w) / sum).unwrap_or(total)).collect();
     let assigned: u32 = shares.iter().sum();

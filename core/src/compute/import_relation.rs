@@ -62,7 +62,7 @@ pub(crate) fn imports_from(state: &State, importer: &Cluster, exporter: ClusterI
     if importer.id == exporter || importer.interest.is_empty() {
         return false;
     }
-    // Services are sorted, so each namespace is checked once.
+    // Services are sorted by namespace, so caching the last result checks each namespace only once.
     let mut last_namespace: Option<(&Namespace, bool)> = None;
     state.services_of(exporter).any(|service| {
         let wanted = match last_namespace {

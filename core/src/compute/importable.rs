@@ -27,12 +27,13 @@ pub struct ImportCounter<'a> {
 struct NamespaceServices<'a> {
     /// The number of services that any cluster may import.
     open: usize,
-    /// The exports of each service not counted in `open`. These exports are invalid or restricted to certain clusters.
+    /// The exports of each service that not every cluster may import, because they are invalid or restricted to certain
+    /// clusters.
     others: Vec<Vec<(ClusterId, &'a Shard)>>,
 }
 
 impl<'a> ImportCounter<'a> {
-    /// Builds the index from a state.
+    /// Builds the index of importable services from the replicated state.
     #[must_use]
     pub fn of(state: &'a State) -> Self {
         let mut namespaces: BTreeMap<&'a Namespace, NamespaceServices<'a>> = BTreeMap::new();

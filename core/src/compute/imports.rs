@@ -17,14 +17,14 @@ pub struct MergedExport {
     pub oldest: ClusterName,
     /// All clusters with a valid export of the service.
     pub clusters: BTreeSet<ClusterName>,
-    /// The conflicts. Each one applies to every merged export.
+    /// The conflicts between the service's exports. Each conflict applies to all of the merged exports.
     pub conflicts: Vec<Conflict>,
 }
 
 /// A valid export to merge, with its cluster's name.
 pub(super) type ValidExport<'a> = (&'a ClusterName, &'a ExportSpec);
 
-/// Merges the exports of a service that pass `counted`, oldest first. `None` if none is valid.
+/// Merges those exports of a service that the filter `counted` accepts, oldest first. `None` if none is valid.
 pub(super) fn merge_all(
     state: &State,
     service: &ServiceKey,

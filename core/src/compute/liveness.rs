@@ -76,7 +76,7 @@ fn decide_standing(lease: Lease, up: u32, down: u32) -> Standing {
     match lease {
         Lease::Live { .. } => Standing::Live,
         Lease::Lapsed { .. } if down > 0 && down > up => Standing::Withdrawn,
-        // A cluster that never opened a session has no exports to withdraw.
+        // A cluster that never opened a session is only suspect, never withdrawn: it has no exports to withdraw.
         Lease::Lapsed { .. } | Lease::Never => Standing::Suspect,
     }
 }

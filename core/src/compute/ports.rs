@@ -6,7 +6,7 @@ use crate::model::service::{Port, Protocol};
 use crate::name::{ClusterName, PortName};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The identity of a port across clusters.
+/// The protocol and number, which identify a service port across clusters.
 pub(super) type ProtocolPort = (Protocol, u16);
 
 /// The protocol and number of a port.
@@ -113,7 +113,7 @@ fn format_port((protocol, port): ProtocolPort) -> String {
     format!("{port}/{protocol}")
 }
 
-/// The merged ports that an exporter has, keyed by its own port names.
+/// The import's merged ports that one exporting cluster also has, keyed by that cluster's own port names.
 pub(super) fn exposed<'a>(merged: &'a [Port], own: &'a [Port]) -> BTreeMap<&'a PortName, &'a Port> {
     let merged: BTreeMap<ProtocolPort, &Port> = merged.iter().map(|port| (number(port), port)).collect();
     own.iter().filter_map(|port| Some((&port.name, *merged.get(&number(port))?))).collect()

@@ -14,16 +14,16 @@ pub const NO_READY_ENDPOINT: &str = "NoReadyEndpoint";
 /// The data plane that accepts connections at the addresses of a cluster's imports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImportDataplane {
-    /// kube-proxy, plus sidecars for the pods that have one.
+    /// kube-proxy routes calls to imports, as do sidecars in the pods that have one.
     KubeProxy,
-    /// Only sidecars, as in a cluster that is configured by manifest files instead of Kubernetes.
+    /// Only sidecars route calls to imports, as in a cluster that is configured by manifest files instead of Kubernetes.
     Sidecars,
 }
 
 /// The facts besides the import itself that decide its reachability.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReachContext {
-    /// The importer's data plane.
+    /// How the importing cluster routes calls to imports: with kube-proxy, or only with sidecars.
     pub dataplane: ImportDataplane,
     /// The import's clusters that have gateways, which terminate TLS for endpoints without a sidecar.
     pub terminating_gateways: BTreeSet<ClusterName>,
@@ -32,8 +32,8 @@ pub struct ReachContext {
 }
 
 impl ReachContext {
-    /// Builds the context for an import, without gateway ports for clients that have no sidecar. `has_gateway` says whether
-    /// a cluster has gateways.
+    /// Builds the reachability context of an import, assuming that no local gateway forwards calls for clients without a
+    /// sidecar. `has_gateway` says whether a cluster has gateways.
     #[must_use]
     pub fn of(
         import: &Import,
@@ -58,7 +58,7 @@ impl ReachContext {
 /// How a sidecar reaches an endpoint in its own network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EndpointIngress {
-    /// Through the endpoint's sidecar, at this inbound port.
+    /// The caller connects to the endpoint's sidecar, at this inbound port.
     Inbound(u16),
     /// Through a gateway of the endpoint's cluster, which terminates TLS for it.
     TerminatingGateway,
@@ -85,7 +85,7 @@ pub struct ClientAccess {
 /// A group of clients in an importing cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ClientGroup {
-    /// All clients.
+    /// All clients in the importing cluster, with or without a sidecar.
     All,
     /// Clients with a sidecar.
     WithSidecar,
@@ -94,7 +94,7 @@ pub enum ClientGroup {
 }
 
 impl ClientGroup {
-    /// The start of a sentence that says these clients cannot reach something.
+    /// The opening words of an unreachability message for this client group, such as "clients with a sidecar do not get".
     #[must_use]
     pub fn unreachable_phrase(self) -> &'static str {
         match self {
@@ -118,7 +118,7 @@ impl ClientAccess {
         }
     }
 
-    /// Which clients can reach at least one of two candidates.
+    /// Combines the reachability of two endpoints or gateways: a client group can connect if it reaches either one.
     fn or(self, other: ClientAccess) -> ClientAccess {
         let better = |a: Result<(), UnreachableReason>, b: Result<(), UnreachableReason>| match (a, b) {
             (Err(a), Err(b)) => Err(a.min(b)),
@@ -214,9 +214,9 @@ fn access_from_sidecar(
 /// Why no client can reach an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnreachableImport {
-    /// The condition reasons, separated by commas.
+    /// The reasons for the import's status condition, separated by commas.
     pub reason: String,
-    /// For users: the clusters, the cause and the fix.
+    /// A message for users that names the unreachable clusters, the cause and the fix.
     pub message: String,
 }
 
@@ -268,8 +268,8 @@ pub fn reach(import: &Import, context: &ReachContext) -> Result<ReachabilityGaps
     if reached { Ok(ReachabilityGaps(gaps)) } else { Err(unreachable_import(import, gaps)) }
 }
 
-/// For a headless import in another network, reports the root cause: without a gateway in this cluster, a remote gateway or
-/// TCP port would not help.
+/// Picks the root cause for an unreachable headless import in another network. Its endpoints have no address without a
+/// gateway in this cluster, so a remote gateway or a TCP port would not help.
 fn of_headless(import: &Import, why: UnreachableReason) -> UnreachableReason {
     match why {
         UnreachableReason::NoGateway | UnreachableReason::NotTcp

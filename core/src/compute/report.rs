@@ -30,7 +30,7 @@ pub struct ServiceReport {
     pub traffic: Option<TrafficPolicy>,
     /// Whether the import is headless, so that callers choose among all endpoints themselves.
     pub headless: bool,
-    /// The importer's data plane.
+    /// How the importing cluster routes calls to imports: with kube-proxy, or only with sidecars.
     pub front: ImportDataplane,
     /// Whether the importer's clients can connect. `None` if it does not import the service. The ServiceImport's `Ready`
     /// condition reports the same.
@@ -70,12 +70,12 @@ pub struct ExportReport {
     pub liveness: Liveness,
 }
 
-/// The decision on one endpoint or gateway.
+/// Whether one endpoint or gateway was selected for an importer's view, as `explain` reports it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TargetDecision {
     /// The exporting cluster.
     pub cluster: ClusterName,
-    /// The endpoint or gateway.
+    /// The endpoint or gateway that was selected or rejected.
     pub subject: DecisionSubject,
     /// Whether the endpoint or gateway was chosen as a candidate.
     pub outcome: SelectionOutcome,
@@ -86,7 +86,7 @@ pub struct TargetDecision {
 /// The endpoint or gateway that a decision applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DecisionSubject {
-    /// The decision applies to an endpoint.
+    /// The selected or rejected target is an endpoint.
     Endpoint {
         /// The endpoint's ID.
         id: EndpointId,
@@ -99,7 +99,7 @@ pub enum DecisionSubject {
         /// The inbound port of the endpoint's sidecar, if it has one.
         inbound_port: Option<u16>,
     },
-    /// The decision applies to a gateway.
+    /// The selected or rejected target is a gateway.
     Gateway {
         /// The gateway's address, as `host:port`.
         address: String,
@@ -108,7 +108,7 @@ pub enum DecisionSubject {
     },
 }
 
-/// The outcome for an endpoint or gateway.
+/// Whether an endpoint or gateway is listed in the importer's view, reached through gateways, or rejected.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
@@ -147,7 +147,7 @@ pub enum RejectionReason {
     NoWeight,
     /// The service has no endpoints behind the gateway.
     NoEndpoint,
-    /// The export is not valid (see the report's exports).
+    /// The export is invalid. The export's own entry in the `explain` report gives the reason.
     Invalid,
     /// The export's importer list does not include this cluster.
     NotAdmitted,
@@ -168,7 +168,7 @@ pub const STRAY_ENDPOINT_MESSAGE: &str = "no pod there has its address, and the 
                          add the address to this option there";
 
 impl RejectionReason {
-    /// The message for users.
+    /// Explains to users why the endpoint or gateway is not in the view.
     #[must_use]
     pub fn message(&self) -> &'static str {
         match self {

@@ -113,7 +113,7 @@ kinds! {
 }
 
 impl Kind {
-    /// The kinds that no command causes. Each server observes them on its own.
+    /// The kinds of history entries that no raft command causes. Each server observes these events on its own.
     pub const OBSERVED: [Kind; 4] =
         [Kind::ServerStarted, Kind::ServerLost, Kind::ServerReturned, Kind::LeaderElected];
 }
@@ -127,7 +127,7 @@ impl fmt::Display for Kind {
 /// One change in the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryChange {
-    /// The kind of change.
+    /// The kind of change that this history entry records.
     pub kind: Kind,
     /// The resource that changed.
     pub subject: AffectedObject,
@@ -209,7 +209,7 @@ fn author(command: &Command, after: &State, events: &StateEvents) -> String {
     }
 }
 
-/// The author of the servers' own decisions.
+/// The author name that the history shows for commands that the federation servers issue themselves.
 pub const SERVERS_AUTHOR: &str = "the servers";
 
 /// Lists the first few names and counts the rest.

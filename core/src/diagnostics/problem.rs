@@ -47,9 +47,9 @@ use std::sync::Arc;
 pub struct Problem {
     /// The problem code.
     pub code: Code,
-    /// The severity.
+    /// Whether the problem is a notice, a warning or an error.
     pub severity: ProblemSeverity,
-    /// The affected object.
+    /// The object that the problem affects, such as a cluster, a service or a pod.
     pub subject: AffectedObject,
     /// When the problem began, if known.
     pub since: Option<Millis>,
@@ -88,7 +88,7 @@ pub enum ProblemSeverity {
 }
 
 impl ProblemSeverity {
-    /// The name used in API responses.
+    /// The severity's name in API responses.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -306,7 +306,7 @@ pub struct ServerHealthReport {
     pub ui_error: Option<String>,
 }
 
-/// The servers' observations of a cluster, outside the replicated state.
+/// What the federation servers know about a cluster's agent outside the replicated state, such as when it was last seen.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterObservation {
     /// Milliseconds since the agent was last seen.

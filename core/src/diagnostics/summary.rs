@@ -200,7 +200,7 @@ pub struct TrafficStats {
 /// A manifest or object that the agent cannot use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidObjectReport {
-    /// The manifest or object.
+    /// Names the manifest or object that the agent cannot use.
     pub subject: String,
     /// Why the agent cannot use the object, and how to fix it.
     pub why: String,

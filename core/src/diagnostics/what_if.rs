@@ -28,7 +28,7 @@ pub enum WhatIfError {
     /// The named cluster does not exist.
     #[error("there is no cluster {0}; `sealane clusters` lists all clusters")]
     NoCluster(ClusterName),
-    /// The cluster has no catalog yet.
+    /// The cluster's agent has never connected, so the cluster has no catalog yet.
     #[error("the agent of cluster {0} has never connected, so nothing depends on that cluster yet")]
     NeverConnected(ClusterName),
     /// A cluster does not export a service.
@@ -51,12 +51,12 @@ pub enum WhatIfError {
         /// The gateway or endpoint addresses that the cluster does have.
         known: String,
     },
-    /// The servers would refuse the change.
+    /// The federation servers would refuse the catalog change that the what-if assumption implies.
     #[error("the servers would refuse this change for cluster {cluster}: {why}")]
     Refused {
         /// The cluster whose change would be refused.
         cluster: ClusterName,
-        /// The refusal message.
+        /// Why the servers would refuse the change.
         why: String,
     },
 }
@@ -135,8 +135,8 @@ impl WhatIfState {
         Ok(())
     }
 
-    /// The lane verdicts (health check results for other clusters) that a simulated write must repeat for a cluster, because
-    /// the first verdicts of a session replace all earlier ones.
+    /// The cluster's existing lane verdicts (health check results for other clusters) that a simulated write must include.
+    /// The first verdicts of a session replace all earlier ones, so omitted ones would be lost.
     fn lanes_to_repeat(&self, cluster: &ClusterName) -> Vec<(ClusterName, LaneVerdict, Option<u32>)> {
         let is_first =
             |cluster: &&Arc<Cluster>| cluster.session.as_ref().is_some_and(|session| !session.synced);
@@ -151,7 +151,7 @@ impl WhatIfState {
         self.state.cluster_named(name).cloned().ok_or_else(|| WhatIfError::NoCluster(name.clone()))
     }
 
-    /// Applies a catalog write as the cluster's agent.
+    /// Applies a catalog write to the simulated state, as if the cluster's agent had sent it.
     fn write(&mut self, name: &ClusterName, changes: Vec<CatalogChange>) -> Result<(), WhatIfError> {
         let member = self.member(name)?;
         let session = member.session.as_ref().ok_or_else(|| WhatIfError::NeverConnected(name.clone()))?;

@@ -75,7 +75,7 @@ impl Cidr {
         Cidr { network, bits }
     }
 
-    /// The union of two ranges that are the halves of one larger range.
+    /// Joins two CIDRs that are the two halves of one larger CIDR; `None` otherwise.
     fn joined(&self, other: &Cidr) -> Option<Cidr> {
         let bits = self.bits.checked_sub(1)?;
         let are_halves = self.bits == other.bits && self.prefix(bits) == other.prefix(bits);
@@ -90,7 +90,7 @@ pub fn merge(ranges: impl IntoIterator<Item = Cidr>) -> Vec<Cidr> {
     all.sort_unstable_by_key(|range| (range.network, range.bits));
     let mut merged: Vec<Cidr> = Vec::new();
     for mut range in all {
-        // If two sorted ranges overlap, the first contains the second.
+        // CIDRs overlap only by nesting, so after sorting, a range that overlaps the previous one is contained in it.
         if merged.last().is_some_and(|last| last.overlaps(&range)) {
             continue;
         }
@@ -103,7 +103,7 @@ pub fn merge(ranges: impl IntoIterator<Item = Cidr>) -> Vec<Cidr> {
     merged
 }
 
-/// The first range covered by both lists. Both must come from [`merge`].
+/// The first CIDR that both lists cover, if they overlap. Both must come from [`merge`].
 #[must_use]
 pub fn first_overlap(mut one: &[Cidr], mut other: &[Cidr]) -> Option<Cidr> {
     while let ([a, after_a @ ..], [b, after_b @ ..]) = (one, other) {

@@ -17,7 +17,8 @@ pub const PROBE_SUFFIX: &str = ".sealane.internal";
 /// The maximum length of a DNS name, and so of an SNI name.
 const MAX_LENGTH: usize = 253;
 
-/// A numbered slot that a gateway maps to an endpoint, for callers that do not know the endpoints.
+/// A slot: a number in the SNI name that a gateway maps to one of a service's endpoints, for callers that do not know the
+/// endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndpointSlot {
     number: u16,
@@ -28,8 +29,8 @@ impl EndpointSlot {
     /// Maximum number of slots (SNI numbers that a gateway maps to endpoints) per service.
     pub const MAX_SLOTS: u16 = 256;
 
-    /// Creates slot `number` (from 0) out of `of` slots, which a gateway maps to a service's endpoints. `None` if out of
-    /// range.
+    /// Creates the SNI endpoint slot `number` (from 0) out of `of`. A gateway maps each slot to one of the service's
+    /// endpoints. `None` if out of range.
     #[must_use]
     pub fn new(number: u16, of: u16) -> Option<Self> {
         (number < of && of <= Self::MAX_SLOTS).then_some(EndpointSlot { number, of })
@@ -60,7 +61,7 @@ impl fmt::Display for EndpointSlot {
 pub enum EndpointSelector {
     /// Any endpoint of the service.
     Any,
-    /// Exactly this endpoint.
+    /// The client requests exactly the endpoint with this ID.
     Endpoint(EndpointId),
     /// The endpoint that the gateway maps to this slot (a number in the SNI name), or another if that one is not serving.
     Slot(EndpointSlot),

@@ -31,7 +31,7 @@ pub struct Admission {
     pub imports: NamespaceGrant,
     /// The issuer that must sign the tokens.
     pub issuer: TokenIssuer,
-    /// The subject that the tokens must have.
+    /// The subject (`sub` claim) that the cluster's tokens must have.
     pub subject: Subject,
     /// The log index of the admission's last update. A token verified against an older version of the admission is refused.
     pub put: u64,
@@ -74,7 +74,7 @@ pub enum TokenIssuer {
 /// A public key of an issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IssuerKey {
-    /// The key id that tokens refer to.
+    /// The key id (`kid`) by which a JWT refers to this key.
     pub kid: Option<String>,
     /// The signature algorithm.
     pub algorithm: SignatureAlgorithm,
@@ -103,7 +103,7 @@ impl TokenIssuer {
         }
     }
 
-    /// Why the issuer is invalid. `None` if it is valid.
+    /// Why the token issuer's keys, URL or CA certificates are invalid. `None` if they are valid.
     #[must_use]
     pub fn validation_error(&self) -> Option<String> {
         match self {

@@ -16,7 +16,7 @@ pub struct ExportTally {
 /// The estimated size of an export or endpoint record without its strings.
 const EXPORT_OVERHEAD_BYTES: u64 = 512;
 const ENDPOINT_OVERHEAD_BYTES: u64 = 384;
-/// The size of a port or a list entry, including its text.
+/// The estimated memory size of one port or other list entry of an export, including its text.
 const LIST_ENTRY_BYTES: u64 = 96;
 
 impl ExportTally {

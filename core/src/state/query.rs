@@ -112,7 +112,7 @@ impl Cluster {
     }
 }
 
-/// The lower bound of one cluster's range in the `exported` index.
+/// The lower bound for a range scan over one cluster's services in the `exported` index.
 fn cluster_start(cluster: ClusterId) -> Bound<(ClusterId, ServiceKey)> {
     Bound::Included((cluster, ServiceKey::first()))
 }

@@ -35,9 +35,9 @@ pub(crate) enum HistoryStep {
     Revive(usize),
     Close(usize),
     Renew(usize),
-    /// Repeats the last command.
+    /// Applies the previous command again.
     RepeatLast,
-    /// A write from a stale session.
+    /// A catalog write from a session that is not the cluster's current one.
     Stale(usize),
     Write(usize, Vec<CatalogChangeSpec>),
     /// Advances the time by this many milliseconds.
@@ -115,7 +115,7 @@ impl TestFederation {
                 world.put(cluster, vec![change]);
             }
         }
-        // The fourth cluster is still joining: it cannot be verified until it publishes its bundle.
+        // The fourth cluster is still joining: its endpoints cannot be verified until it publishes its trust bundle.
         world.join(CLUSTERS[3]);
         world.open(CLUSTERS[3], instance(1)).unwrap();
         world.put(CLUSTERS[3], vec![interest(&["shop"]), put("shop/cart", http())]);
@@ -123,7 +123,7 @@ impl TestFederation {
         world
     }
 
-    /// The command for a step. `None` if the step does not apply in this state.
+    /// Builds the command for one generated test step. `None` if the step does not apply in this state.
     pub(crate) fn next(&mut self, step: &HistoryStep, last: Option<&Command>) -> Option<Command> {
         let member = |at: &usize| self.state.cluster_named(&name(CLUSTERS[*at])).cloned();
         let (principal, action) = match step {

@@ -9,7 +9,7 @@ pub const BOM: char = '\u{feff}';
 /// Ctrl-Z, the end-of-file character of DOS. `copy a+b c` leaves one behind.
 pub const DOS_EOF: char = '\u{1a}';
 
-/// Replaces bytes that are not valid in the encoding. It is a Unicode noncharacter, so no real text has it.
+/// The character that replaces invalid bytes in decoded text. It is a Unicode noncharacter, so no real text has it.
 const INVALID_BYTES_MARKER: char = '\u{fdd0}';
 
 /// The input has an unsupported encoding or is corrupt.

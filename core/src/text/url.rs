@@ -8,7 +8,7 @@ pub const REDACTED: &str = "(removed)";
 /// The placeholder credentials in the example proxy URLs of Sealane's own messages.
 const EXAMPLE_USER_INFO: &str = "USER:PASSWORD";
 
-/// Characters at the end of a word that belong to the sentence, not to the URL.
+/// Punctuation at the end of a word that belongs to the surrounding sentence, so URL redaction keeps it.
 const TRAILING_PUNCTUATION: [char; 8] = ['.', ',', ':', ';', ')', '\'', '`', '>'];
 
 /// Redacts the user info, the query, and `name=value` fragments and path parameters of every URL and request path.
@@ -46,7 +46,8 @@ fn without_user_info(word: &str) -> String {
     for url in parts {
         let authority = url.split('/').next().unwrap_or_default();
         match authority.rfind('@') {
-            // The `@` is inside a query, or the `?` inside a password. Either way the rest may be secret.
+            // A `?` or `#` precedes the `@`: either the `@` is inside a query, or the password contains that character.
+            // Redact the whole rest of the URL, since it may be secret.
             Some(at) if authority[..at].contains(['?', '#']) => return format!("{redacted}://{REDACTED}"),
             Some(at) if &authority[..at] != EXAMPLE_USER_INFO => {
                 redacted.extend(["://", REDACTED, &url[at..]])

@@ -9,14 +9,14 @@ pub enum UnreachableReason {
     NoGateway,
     /// The endpoints serve none of the import's ports.
     NoPort,
-    /// The exporter is withdrawn.
+    /// The exporting cluster is withdrawn: its agent is silent, and other clusters cannot reach it.
     ClusterWithdrawn,
     /// The endpoints are in another network and serve no TCP port.
     NotTcp,
     /// The exporter has not published a trust bundle yet.
     NoBundle,
-    /// The endpoints are in another network, and the headless name has no address for them. Only this cluster's gateways can
-    /// provide one.
+    /// The import is headless and its endpoints are in another network, so DNS has no local address for them. Only this
+    /// cluster's gateways can provide one.
     NoAddress,
     /// The endpoints have no sidecar, and their cluster has no gateway that could terminate TLS for them.
     NoProxy,

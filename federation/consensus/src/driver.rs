@@ -52,7 +52,7 @@ pub(crate) struct RaftDriver<M: StateMachine, L: RaftLog> {
     pub(crate) last_tick: Instant,
     /// The retry state while the disk is full.
     pub(crate) disk_full: DiskFullState,
-    /// A deliberate defect, for the simulator to find.
+    /// An injected fault, which only the simulator sets to prove that it detects the defect.
     pub(crate) fault: Option<InjectedFault>,
     /// The storage directory's lock, if there is one.
     pub(crate) _lock: Option<std::fs::File>,
@@ -102,7 +102,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         }
     }
 
-    /// The only voter campaigns at once, without waiting for an election timeout.
+    /// If this server is the only raft voter, starts an election at once instead of waiting for the election timeout.
     pub(crate) fn campaign_if_alone(&mut self) -> Result<(), FatalReplicaError> {
         if self.node.applied().get_conf_state().voters == [self.status.id.0] {
             self.round(vec![NodeInput::Campaign])?;
@@ -281,7 +281,8 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         status.progress = progress.collect();
         status.disk_full = self.node.waits_for_space().map(ToOwned::to_owned);
         if status.disk_full.is_some() {
-            // A server with a full disk neither leads nor follows, whatever its role was.
+            // While the disk is full, report this server as a follower without a leader, whatever its raft role was: it
+            // takes no part in replication.
             (status.role, status.leader) = (RaftRole::Follower, None);
             status.progress.clear();
         }

@@ -5,13 +5,13 @@ use sealane_core::identity::ServerId;
 /// Maximum size of one command.
 pub const MAX_COMMAND_BYTES: usize = 1 << 20;
 
-/// Why a proposal was not acknowledged.
+/// Why a command proposed to raft was not acknowledged as applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This server is not the leader; the command was not appended.
     #[error("this server is not the leader")]
     NotLeader {
-        /// The leader, if known.
+        /// The current raft leader, if known.
         leader: Option<ServerId>,
     },
     /// Leadership was lost while the command was in flight. It may or may not be applied.
@@ -26,7 +26,7 @@ pub enum ProposeError {
     /// The disk is full; the command was not appended.
     #[error("the disk of this server is full")]
     Full,
-    /// The replica stopped.
+    /// The raft replica has stopped, for the given reason.
     #[error("the replica stopped: {0}")]
     Stopped(String),
 }
@@ -40,7 +40,7 @@ pub enum ReadIndexError {
     /// Too many reads are pending.
     #[error("too many reads are waiting")]
     Busy,
-    /// The replica stopped.
+    /// The raft replica has stopped, for the given reason.
     #[error("the replica stopped: {0}")]
     Stopped(String),
 }
@@ -51,7 +51,7 @@ pub enum MembershipChangeError {
     /// This server is not the leader.
     #[error("this server is not the leader")]
     NotLeader {
-        /// The leader, if known.
+        /// The current raft leader, if known.
         leader: Option<ServerId>,
     },
     /// Leadership was lost. The change may or may not be applied.
@@ -66,13 +66,13 @@ pub enum MembershipChangeError {
     /// The server to be added has not caught up in time; it stays a learner.
     #[error("server {server} did not catch up in time, so it is not a voter yet")]
     NotCaughtUp {
-        /// The learner's id.
+        /// The id of the server that stays a raft learner.
         server: ServerId,
     },
-    /// The deadline passed.
+    /// The raft membership change timed out.
     #[error("the membership change timed out")]
     Expired,
-    /// The replica stopped.
+    /// The raft replica has stopped, for the given reason.
     #[error("the replica stopped: {0}")]
     Stopped(String),
 }

@@ -2,22 +2,22 @@
 //!
 //! No server flag or configuration enables these. `open` always passes `None`; only the simulator can set a fault.
 
-/// A deliberate defect.
+/// A deliberate defect in the raft implementation, injected to prove that the simulator detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum InjectedFault {
-    /// Log writes are acknowledged without an fsync.
+    /// Injected fault: log writes are acknowledged without an fsync.
     NoFsync,
-    /// The replica replies with a vote or a new term without persisting it.
+    /// Injected fault: the replica replies with a vote or a new term without persisting it.
     VoteNotPersisted,
-    /// Votes and append responses are sent before their data is persisted.
+    /// Injected fault: votes and append responses are sent before their data is persisted.
     PromisedBeforePersisted,
-    /// A command is acknowledged before it is committed and applied.
+    /// Injected fault: a command is acknowledged before it is committed and applied.
     AnsweredBeforeApplied,
-    /// The follow-up work that raft returns after a batch is persisted (`LightReady`) is dropped.
+    /// Injected fault: the follow-up work that raft returns after a batch is persisted (`LightReady`) is dropped.
     LightReadyDropped,
-    /// A read is served without quorum confirmation.
+    /// Injected fault: a read is served without quorum confirmation.
     ReadUnconfirmed,
-    /// A snapshot omits the voter configuration.
+    /// Injected fault: a snapshot omits the voter configuration.
     SnapshotWithoutConfState,
 }
 

@@ -35,13 +35,13 @@ pub(crate) struct QueuedProposal<R> {
 
 /// A request to the raft thread other than a proposal, a read or a peer's message, such as a membership change.
 pub(crate) enum ControlRequest {
-    /// Change the membership.
+    /// Changes the raft group's membership, and returns the result on the channel.
     Change(ConfChangeType, u64, oneshot::Sender<Result<u64, MembershipChangeError>>),
     /// An input that is passed to the raft node unchanged.
     Input(NodeInput),
 }
 
-/// Everything queued since the last drain.
+/// All proposals, reads, messages and control requests queued since the raft thread last drained its inbox.
 pub(crate) struct InboxBatch<R> {
     pub(crate) proposals: Vec<QueuedProposal<R>>,
     pub(crate) reads: Vec<oneshot::Sender<Result<u64, ReadIndexError>>>,

@@ -77,7 +77,7 @@ impl Default for NodeConfig {
 pub(crate) struct NodeStart<L> {
     pub(crate) id: u64,
     pub(crate) log: L,
-    /// The applied position, and the membership at that position.
+    /// The index and term of the last applied log entry, and the raft membership at that entry.
     pub(crate) applied: SnapshotMetadata,
     /// The latest verified snapshot file.
     pub(crate) snapshot: Option<SnapshotMetadata>,
@@ -125,9 +125,9 @@ pub(crate) enum NodeInput {
 /// The outcome of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RequestOutcome {
-    /// Never appended: this node is not the leader. Holds the leader, if known.
+    /// The proposal was not appended to the log, because this node is not the leader. Holds the leader's id, if known.
     NotLeader(Option<u64>),
-    /// Never appended: too many entries are pending.
+    /// The proposal was not appended to the log, because too many entries are pending.
     Busy,
     /// The command may or may not be applied.
     Unknown,
@@ -146,7 +146,7 @@ pub(crate) enum RequestOutcome {
 pub(crate) struct CommittedEntry {
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// `None` for raft's internal entries.
+    /// The command that the log entry carries. `None` for raft's internal entries.
     pub(crate) command: Option<Bytes>,
     /// The request token that identifies the caller who proposed this entry and waits for its result, if any.
     pub(crate) token: Option<RequestToken>,
@@ -196,7 +196,7 @@ pub(crate) struct RaftNode<L: RaftLog> {
     covered: u64,
     catching_up: CatchUpTracker,
     ticks: u64,
-    /// No snapshot is requested before this tick.
+    /// The node does not request a new snapshot before this raft tick.
     build_after: u64,
     bytes_since_snapshot: u64,
     seed: u64,
@@ -217,7 +217,7 @@ pub(crate) fn run<L: RaftLog>(
     execute_effects(node, effects, act)
 }
 
-/// Retries the batch that failed on a full disk, and continues from there.
+/// Retries the log write that failed on a full disk, then executes the raft node's resulting effects.
 pub(crate) fn resume<L: RaftLog>(
     node: &mut RaftNode<L>,
     act: &mut impl FnMut(NodeEffect) -> Result<(), FatalReplicaError>,
@@ -448,7 +448,8 @@ impl<L: RaftLog> RaftNode<L> {
             && raft.state == StateRole::Leader
             && !raft.has_pending_conf();
         if stuck {
-            // The append fails only while too many entries are uncommitted; the next tick retries.
+            // Ignore a failed append: it fails only while too many entries are uncommitted, and the next tick tries again to
+            // leave the joint configuration.
             let _ = self.append(vec![change_entry(Vec::new())]);
         }
     }
@@ -647,7 +648,8 @@ impl<L: RaftLog> RaftNode<L> {
             let (command, token) = if normal && !entry.data.is_empty() {
                 (Some(entry.data), token)
             } else {
-                // Raft puts an empty entry where it refuses a change of membership.
+                // When raft refuses a proposed membership change, it appends an empty normal entry instead. Reply `Busy` to
+                // the proposer in that case.
                 let outcome = if normal { RequestOutcome::Busy } else { self.apply_change(&entry) };
                 answers.extend(token.map(|t| NodeEffect::Answer(t, outcome)));
                 (None, None)
@@ -729,7 +731,8 @@ impl<L: RaftLog> RaftNode<L> {
         (to > self.raw.store().log.truncated().index).then_some(to)
     }
 
-    /// The start of the log tail of at most `entries` entries and about `bytes` bytes.
+    /// The log index at which the retained tail of the log starts. The tail has at most `entries` entries and about `bytes`
+    /// bytes.
     fn tail(&self, entries: u64, bytes: u64) -> u64 {
         let log = &self.raw.store().log;
         let stored = log.last().index - log.truncated().index;
@@ -759,7 +762,7 @@ impl<L: RaftLog> RaftNode<L> {
         &mut self.raw.mut_store().log
     }
 
-    /// The applied position, and the membership at that position.
+    /// The index and term of the last applied log entry, and the raft membership at that entry.
     pub(crate) fn applied(&self) -> SnapshotMetadata {
         let mut metadata = SnapshotMetadata::default();
         (metadata.index, metadata.term) = (self.applied.index, self.applied.term);

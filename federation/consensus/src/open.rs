@@ -193,7 +193,7 @@ pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Erro
 /// The paths inside a storage directory.
 #[derive(Debug, Clone)]
 pub struct StorageLayout {
-    /// The directory of the store.
+    /// The server's storage directory, which holds the raft log, snapshots and restart image.
     pub dir: PathBuf,
 }
 
@@ -217,7 +217,7 @@ impl StorageLayout {
     }
 }
 
-/// The initial contents of new storage.
+/// The initial snapshot and raft hard state that are written into a new storage directory.
 pub(crate) struct StorageSeed<'a, R: IntoIterator<Item = crate::state_machine::KeyValueRecord>> {
     pub(crate) header: &'a SnapshotFileHeader,
     pub(crate) hard_state: &'a HardState,

@@ -46,7 +46,7 @@ pub struct RecoveryReport {
 /// A command that recovery skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SkippedCommand {
-    /// The log index.
+    /// The log index of the skipped command.
     pub index: u64,
     /// A description of the command.
     pub what: String,
@@ -169,8 +169,8 @@ fn entries_after_base(entries: Vec<Entry>, base: &SnapshotMetadata) -> Vec<Entry
     retained
 }
 
-/// Applies the commands and returns those that failed. Aborts at an entry that needs a newer build, which may be able to
-/// apply it.
+/// Applies the commands in the recovered log entries, and returns those that failed and were skipped. Aborts recovery at an
+/// entry that needs a newer build, because that build may be able to apply it.
 fn apply_all<M: StateMachine>(
     machine: &mut M,
     entries: &[Entry],
@@ -208,7 +208,8 @@ fn swap(layout: &StorageLayout, new: &StorageLayout) -> Result<PathBuf, OpenRepl
     durable::create_dir(&kept_in).map_err(io_error("create", &kept_in))?;
     for part in STORAGE_PARTS {
         let (from, to) = (layout.dir.join(part), kept_in.join(part));
-        // If the recovered file has already left the staging directory, the live path holds it and must not be moved aside.
+        // If the recovered file is no longer in the staging directory, an interrupted run already moved it into place. Do
+        // not move it aside as an old file.
         let is_old = part == "state" || new.dir.join(part).exists();
         if is_old && from.exists() && !to.exists() {
             move_durably(&from, &to)?;

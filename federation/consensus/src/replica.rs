@@ -40,7 +40,8 @@ pub struct AppliedRound<M: StateMachine> {
     pub machine: M,
     /// The commands' indexes and replies, in order. Raft's internal entries are not listed.
     pub replies: Vec<(u64, M::Reply)>,
-    /// Whether a snapshot replaced the state. The skipped entries are not reported.
+    /// Whether an installed snapshot replaced the state. The log entries that the snapshot covers are not reported to
+    /// subscribers.
     pub reset: bool,
 }
 
@@ -205,7 +206,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Makes a learner a voter, unless it was removed before the entry `as_of`. Only on the leader; may be repeated.
+    /// Promotes a learner to voter, after this replica has applied log index `as_of`. Fails if the server was removed by
+    /// then. Works only on the leader, and is safe to repeat.
     pub async fn promote(
         &self,
         server: ServerId,

@@ -1,7 +1,7 @@
 //! The simulator's interface: a replica without thread, clock, disk or network. The server does not use it.
 //!
-//! Everything else is the production code: link, inbox, driver, node and effect executor. One [`SimReplica::step`] is one
-//! round of the driver.
+//! Everything else is the production code: the peer link, the input queue, the raft loop (driver), the raft node and its
+//! effect executor. One [`SimReplica::step`] is one iteration of the raft loop.
 
 pub use crate::driver::{SnapshotRecords, SnapshotStore};
 pub use crate::fault_injection::InjectedFault;
@@ -71,7 +71,7 @@ pub struct SimReplica<M: StateMachine, L: RaftLog> {
     replica: Replica<M>,
 }
 
-/// The initial snapshot metadata and hard state of every founder.
+/// The snapshot metadata and raft hard state that every initial voter of a new federation starts with.
 pub fn founding(voters: &BTreeSet<ServerId>) -> (SnapshotMetadata, HardState) {
     open::founding(voters)
 }
@@ -111,7 +111,7 @@ impl<M: StateMachine, L: RaftLog> SimReplica<M, L> {
         now: Instant,
         before: &mut dyn FnMut(&'static str) -> Result<(), FatalReplicaError>,
     ) -> Result<(), FatalReplicaError> {
-        // Drain without blocking: the deadline has already passed.
+        // Take the queued inputs without blocking, by passing a deadline that has already passed.
         let work = self.driver.shared.inbox.take(Instant::now());
         self.driver.step(work, now, &mut |effect| before(effect_name(effect)))
     }
@@ -140,7 +140,7 @@ impl<M: StateMachine, L: RaftLog> SimReplica<M, L> {
         self.driver.shared.inbox.control(ControlRequest::Input(NodeInput::Transfer(to.0)));
     }
 
-    /// The link that receives peer messages and loss reports.
+    /// The handle through which the simulated transport delivers peer messages to this replica and reports lost messages.
     pub fn link(&self) -> &ReplicaLink {
         &self.replica.link
     }

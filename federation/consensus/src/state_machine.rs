@@ -23,7 +23,7 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         command: &[u8],
     ) -> Result<AppliedCommand<Self::Reply>, FatalReplicaError>;
 
-    /// The command version that a command needs, as far as it can be decoded.
+    /// The lowest version of the command set that can apply this command, as far as its bytes can be decoded.
     fn required_version(_command: &[u8]) -> u32 {
         1
     }
@@ -36,16 +36,16 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
     /// All records of the state.
     fn records(&self) -> Box<dyn Iterator<Item = KeyValueRecord> + Send + '_>;
 
-    /// Builds the machine from exactly these records. With none, returns the initial machine.
+    /// Rebuilds the state machine from exactly these key-value records. With no records, returns the initial state machine.
     fn restore<I>(records: I) -> Result<Self, FatalReplicaError>
     where
         I: Iterator<Item = Result<KeyValueRecord, FatalReplicaError>>;
 
-    /// The lowest version of the command set that can read this content.
+    /// The lowest version of the command set that a build must support to read this state machine's records.
     fn min_version(&self) -> u32;
 
-    /// Starts a new revision generation at `now` after a recovery, because later revisions already sent to clients may be
-    /// lost.
+    /// After a recovery, starts a new generation (epoch) of state revisions at `now`, because revisions that clients already
+    /// received may have been lost.
     fn start_generation(&mut self, _now: Millis) {}
 }
 
@@ -54,7 +54,7 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
 pub struct AppliedCommand<R> {
     /// The reply to the command's proposer.
     pub reply: R,
-    /// The records that changed; `None` deletes.
+    /// The key-value records that the command changed. A value of `None` deletes the key.
     pub dirty: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
@@ -62,7 +62,7 @@ pub struct AppliedCommand<R> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}{advice}")]
 pub struct FatalReplicaError {
-    /// The cause.
+    /// What went wrong and forced the replica to stop.
     pub(crate) what: String,
     /// Advice on how to fix the error, if `what` does not include it. It starts with the full stop that separates it from
     /// `what` in the message.

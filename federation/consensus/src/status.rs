@@ -108,7 +108,8 @@ impl RaftStatus {
         self.voters.contains(&server) || self.learners.contains(&server)
     }
 
-    /// Whether another status differs in a field that watchers wait for.
+    /// Whether another raft status differs in a field that watchers wait for: role, term, leader, stall count, disk-full
+    /// error or membership.
     pub(crate) fn differs_notably(&self, other: &Self) -> bool {
         (self.role, self.term, self.leader, self.stalls)
             != (other.role, other.term, other.leader, other.stalls)

@@ -124,7 +124,7 @@ fn check_shape(m: &pb::RaftMessage, kind: pb::MessageType) -> Result<(), RaftWir
     }
     bounded("entries", m.entries.len(), MAX_ENTRIES)?;
     bounded("context", m.context.len(), MAX_CONTEXT_BYTES)?;
-    // Raft treats term 0 as a local message.
+    // Reject term 0, except in a read index request: raft treats a message with term 0 as locally generated.
     if m.term == 0 && kind != T::ReadIndex {
         return Err(out_of_range("term", 0));
     }
@@ -242,7 +242,8 @@ pub(crate) fn entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, RaftWireEr
     Ok(eraft_entry(kind, e))
 }
 
-/// Converts the entry that carries a read-index context. It is not part of any log, so its index and term must be 0.
+/// Converts the pseudo log entry in which raft carries the context (id) of a read index request. It is not part of any log,
+/// so its index and term must be 0.
 fn read_entry_from_wire(e: pb::Entry) -> Result<eraftpb::Entry, RaftWireError> {
     if e.r#type != i32::from(pb::EntryType::Normal) || e.index != 0 || e.term != 0 {
         return Err(RaftWireError::Unknown("read context"));

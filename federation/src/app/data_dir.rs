@@ -129,7 +129,8 @@ pub(super) fn ensure_empty_dir(path: &Path, allowed: Option<&Path>) -> anyhow::R
     for entry in fs::read_dir(path).with_context(|| format!("cannot read {}", path.display()))? {
         let name = entry?.file_name();
         if allowed.is_none_or(|s| s.as_os_str() != name) {
-            // `server.json` is written last, so without it no server ever ran here.
+            // `server.json` is written last, so keys without it are left from an unfinished setup, and no server ever ran in
+            // this directory.
             let unfinished = path.join("pki").exists() && !path.join(IDENTITY_FILE).exists();
             let advice = match unfinished {
                 true => {

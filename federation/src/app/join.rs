@@ -133,7 +133,7 @@ async fn join_via_each_server(token: &JoinToken, csr: &Csr) -> anyhow::Result<Jo
             JoinRequest { secret: token.secret().to_vec(), csr: csr.der().to_vec(), projected: None };
         match timeout(JOIN_REQUEST_TIMEOUT, EnrollClient::new(channel).join(request)).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
-            // A transport error already names the server.
+            // Do not prefix a transport error with the endpoint, because its text already names the server.
             Ok(Err(status)) if status.source().is_some() => refusals.push(error_chain(&status)),
             Ok(Err(status)) => refusals.push(format!("{endpoint}: {}", error_chain(&status))),
             Err(_) => {

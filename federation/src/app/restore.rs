@@ -36,8 +36,8 @@ pub async fn restore(args: RestoreArgs, backup: VerifiedBackup) -> Result<()> {
     let root = root_authority(&args, &backup)?;
     let VerifiedBackup { mut machine, taken, .. } = backup;
     ensure_empty_dir(&args.dir, None)?;
-    // The administrator's old context directory usually outlives the servers. A context of this federation is overwritten;
-    // any other non-empty directory is refused.
+    // After a restore, the directory with the administrator's old credentials (their context) usually still exists.
+    // Overwrite it if it belongs to this federation; refuse any other non-empty directory.
     if args.new_identity || !is_context_of(&args.admin_out, machine.state.meta.federation) {
         ensure_empty_dir(&args.admin_out, None)?;
     }

@@ -347,8 +347,8 @@ async fn renew_admin_loop(pki: Arc<ServerPki>, context: PathBuf) {
 /// Keeps the listeners' certificate revocation check in sync with the membership. The check closes the connections of
 /// removed clusters and servers.
 async fn update_revocations_loop(serving: ServerContext, revocations: Revocations) {
-    // Detect membership changes by these counts and next ids. Every change alters at least one of them, because ids are
-    // never reused.
+    // Detect membership changes by comparing the numbers of clusters, servers and tokens, and the next ids to assign. Every
+    // change alters at least one of them, because ids are never reused.
     let shape = |s: &State| {
         let used = s.tokens.values().filter(|t| t.consumed.is_some()).count();
         let next = (s.meta.next_cluster, s.meta.next_server);

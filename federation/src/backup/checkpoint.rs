@@ -56,7 +56,8 @@ pub(crate) fn missing_revocations(
     }
     let members: BTreeMap<u64, &CheckpointMember> = checkpoint.members.iter().map(|m| (m.id, m)).collect();
     let mut missing = Vec::new();
-    // Skip clusters that joined after the checkpoint was made, even if a restore gave them an id that the checkpoint covers.
+    // Skip clusters that joined after the membership checkpoint (a signed member list) was made, even if a restore gave them
+    // an id that was already assigned at that time.
     let is_known = |c: &&Arc<Cluster>| c.id.0 < checkpoint.next_cluster && c.joined.0 <= checkpoint.time_ms;
     for cluster in state.clusters.values().filter(is_known) {
         match members.get(&cluster.id.0) {
@@ -82,7 +83,8 @@ fn newer_roots(
     time_ms: u64,
     bundles: &[Bundle],
 ) -> Option<MissingRevocation> {
-    // Skip a cluster whose agent opened a session after the checkpoint was made: that agent publishes its own trust bundle.
+    // Do not restore the trust bundle of a cluster whose agent opened a session after the membership checkpoint was made:
+    // that agent publishes its bundle itself.
     let session = cluster.session.as_ref().filter(|session| session.opened.0 <= time_ms)?;
     let bundle = bundles.iter().find(|bundle| {
         bundle.trust_domain == cluster.trust_domain

@@ -12,7 +12,7 @@ pub struct BackupChecksumVerifier {
 }
 
 impl BackupChecksumVerifier {
-    /// Feeds the next chunk.
+    /// Adds the next chunk of the backup to the running checksum.
     pub fn update(&mut self, piece: &[u8]) {
         self.last.extend_from_slice(piece);
         let before = self.last.len().saturating_sub(DIGEST_BYTES);

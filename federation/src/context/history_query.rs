@@ -26,7 +26,7 @@ const MAX_HISTORY_REPLY_BYTES: usize = 32 << 20;
 pub(crate) struct MergedHistory {
     /// The server whose history was used.
     pub(crate) server: ServerId,
-    /// The entries.
+    /// The history entries that match the query.
     pub(crate) page: HistoryPage,
     /// The servers that did not respond.
     pub(crate) unresponsive: Vec<ServerId>,

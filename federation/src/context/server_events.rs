@@ -27,7 +27,8 @@ pub(crate) async fn follow_leaders(serving: ServerContext) {
         let elected =
             status.wait_for(|status| status.leader.is_some() && Some(status.term) != previous).await;
         let Ok((Some(leader), term)) = elected.map(|status| (status.leader, status.term)) else { return };
-        // Do not record the first leader found as an election, unless it is this server: it may have led for a long time.
+        // The first leader that this server sees after starting may have led for a long time, so do not record it as an
+        // election, unless it is this server.
         if previous.replace(term).is_some() || leader == serving.id {
             serving.observe([leader_elected(leader, term)]);
         }

@@ -69,7 +69,8 @@ pub(super) struct HistoryLedger {
     withdrawn: WithdrawnClusters,
     pending_standings: PendingStandingChecks,
     sums: BTreeMap<(ServiceKey, ClusterName), EndpointAggregate>,
-    /// The number of outage entries per service and cluster that bypassed aggregation since the last flush.
+    /// Per service and cluster: how many starts and ends of outages were written as separate history entries, instead of
+    /// aggregated, since the last flush.
     outage_entries: BTreeMap<(ServiceKey, ClusterName), u8>,
     ready: Vec<HistoryLogEntry>,
     marked: Option<HistoryWatermark>,
@@ -79,8 +80,8 @@ pub(super) struct HistoryLedger {
 /// command, because in a mass failure every cluster that probes them sends its own commands.
 #[derive(Debug, Default)]
 struct PendingStandingChecks {
-    /// The clusters to check because of replayed commands. Those commands are already in the history, so these checks add no
-    /// entries.
+    /// The clusters whose withdrawal status must be rechecked because of commands replayed from the raft log. Those commands
+    /// are already in the history, so these checks add no entries.
     replayed: BTreeSet<ClusterId>,
     fresh: BTreeSet<ClusterId>,
     /// The revision of the latest command that may have changed whether a cluster is withdrawn.
@@ -90,7 +91,7 @@ struct PendingStandingChecks {
     lost: bool,
 }
 
-/// One minute's endpoint changes of a service in a cluster.
+/// The endpoint changes of one service in one cluster during one minute, aggregated into a single history entry.
 #[derive(Debug)]
 struct EndpointAggregate {
     first: Revision,
@@ -143,7 +144,8 @@ impl HistoryLedger {
         self.ready.extend(entries);
     }
 
-    /// Handles a new state machine, after a start or a snapshot install.
+    /// Continues the history from a newly loaded state, after a start or a snapshot install. Records a gap if changes were
+    /// missed.
     fn begin(&mut self, state: &State) {
         let (revision, at) = (state.meta.revision, state.meta.now);
         let generation = self.reached.map(|reached| reached.revision.generation);
@@ -155,7 +157,8 @@ impl HistoryLedger {
             true => "this server was so far behind that it was sent the whole state",
         };
         match self.reached {
-            // Record a gap in the history only if it was last written for a non-empty state (generation above 0).
+            // Record a gap in the change history, unless the history so far covers only the empty initial state (revision
+            // generation 0).
             Some(reached) if reached.revision.generation > 0 => self.gap(revision, at, why),
             _ => self.reached = Some(HistoryWatermark { revision, at, complete_since: at }),
         }
@@ -241,8 +244,8 @@ impl HistoryLedger {
     /// been processed.
     pub(super) fn advance_to(&mut self, state: &State) {
         let (revision, at) = (state.meta.revision, state.meta.now);
-        // If a command newer than `state` was already processed, wait for the next state before checking which clusters are
-        // withdrawn.
+        // Check which clusters are withdrawn only if `state` includes the latest command that may have changed that.
+        // Otherwise wait for the next state.
         if self.pending_standings.latest <= revision {
             let PendingStandingChecks { mut replayed, fresh, lost, .. } =
                 std::mem::take(&mut self.pending_standings);
@@ -260,7 +263,7 @@ impl HistoryLedger {
         }
     }
 
-    /// The number of services with changed endpoints.
+    /// The number of services whose endpoint changes are being aggregated for the history.
     pub(super) fn sums(&self) -> usize {
         self.sums.len().max(self.outage_entries.len())
     }

@@ -231,7 +231,8 @@ impl HistorySegments {
         Arc::clone(&self.observed)
     }
 
-    /// Returns since when the history is complete, allowing for deleted files, and the start of the retention period.
+    /// Returns two times: since when the history has no gaps, given that old files may have been deleted, and the start of
+    /// the retention period.
     pub(super) fn since(&self, mark: HistoryWatermark) -> (Millis, Millis) {
         let first = self.all.front().filter(|first| first.number > 1).map_or(Millis(0), |first| first.begun);
         let cutoff = Millis(mark.at.0.saturating_sub(RETENTION_PERIOD_MS));
@@ -277,10 +278,10 @@ pub(super) fn read(
         }
     }
     let mut found = Vec::from(found);
-    // Sort, because aggregates are written after later entries.
+    // Sort the history entries by time, because aggregated endpoint changes are written late, after newer entries.
     let order = |entry: &HistoryLogEntry| (entry.at, entry.revision.parse::<Revision>().unwrap_or_default());
     found.sort_by_key(order);
-    // Commands replayed after a restart may be recorded twice.
+    // Remove duplicate entries: commands replayed after a restart may be recorded twice.
     found.dedup_by(|later, earlier| later == earlier && later.code != GAP_CODE);
     (found, more)
 }

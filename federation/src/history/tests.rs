@@ -82,7 +82,7 @@ fn new_federation_is_recorded_from_its_creation() {
 
 #[test]
 fn restart_records_no_duplicates_and_marks_gaps() {
-    // The machine starts from its stored state and replays the rest of the log.
+    // Simulate a restart: the state machine loads its stored state and replays the rest of the raft log.
     let mut machine = FederationMachine::restore(founded().records().map(Ok)).unwrap();
     server(&mut machine, 2);
     server(&mut machine, 3);

@@ -140,7 +140,7 @@ fn expiry_text(end: Millis, now: Millis, left: Duration) -> Option<String> {
     }
 }
 
-/// Warns about an agent's expiring or expired certificate. `added` means that the cluster can rejoin with a token from its
+/// Warns about an agent's expiring or expired certificate. `added` is true if the cluster can rejoin with a token from its
 /// own OIDC issuer.
 fn agent_warning(
     name: &ClusterName,

@@ -23,7 +23,8 @@ const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of cached issuers. The least recently fetched is evicted.
 const MAX_CACHED_ISSUERS: usize = 256;
 
-/// An issuer, and the only CAs (DER) trusted for it. With none, the system roots are used.
+/// An OIDC issuer, and the only CA certificates (DER) trusted for its HTTPS endpoint. If there are none, the system roots
+/// are used.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JwksSource {
     /// The issuer's HTTPS URL.

@@ -40,7 +40,7 @@ pub enum PkiError {
     /// A directory cannot be created.
     #[error("cannot create {path}: {}", describe_io_error(.source), path = .path.display())]
     Directory {
-        /// The directory.
+        /// The directory that could not be created.
         path: PathBuf,
         /// The OS error.
         source: std::io::Error,
@@ -203,7 +203,8 @@ impl ServerPki {
         Ok(true)
     }
 
-    /// Issues a certificate to a cluster's agent, for a key of this generation.
+    /// Issues a certificate to a cluster's agent. `generation` is the cluster's key generation, which rises when the cluster
+    /// is readmitted.
     ///
     /// # Errors
     /// Fails if the issuer has expired.

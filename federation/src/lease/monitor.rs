@@ -43,7 +43,7 @@ pub struct LastAgentContact {
     pub applied: Option<(Revision, String)>,
     /// The agent's build version. Empty if unreported.
     pub version: String,
-    /// When the agent reported `applied`, by this process's clock.
+    /// When the agent reported its applied view revision, by this process's clock.
     pub reported_at: Option<Instant>,
 }
 
@@ -106,7 +106,7 @@ impl fmt::Debug for LeaseManager {
 }
 
 impl LeaseManager {
-    /// Creates a manager with no contacts.
+    /// Creates a lease manager that has not heard from any agent yet.
     #[must_use]
     pub fn new(parts: LeaseManagerParts) -> Self {
         LeaseManager(Arc::new(LeaseManagerInner { parts, start: Instant::now(), state: Mutex::default() }))
@@ -302,7 +302,7 @@ impl LeaseManager {
                         let (me, done) = (self.clone(), done.clone());
                         tokio::spawn(async move {
                             me.report_to_leader(leader, batch).await;
-                            // The send fails only if the loop has ended.
+                            // Ignore a send error: it only means that the lease loop has ended.
                             let _ = done.send(()).await;
                         });
                     }
@@ -319,7 +319,7 @@ impl LeaseManager {
         let state = &state.1.state;
         let mut tracker = self.lock_state();
         if tracker.stall_detector.tick(self.now()) {
-            // Discard heartbeats from before the stall.
+            // The process stalled, so discard the heartbeats that were queued for the leader before the stall.
             tracker.pending_heartbeats.clear();
         }
         tracker.own.retain(|id, _| state.clusters.contains_key(id));
@@ -438,14 +438,15 @@ impl LeaseManagerState {
         contact
     }
 
-    /// On becoming leader, adopts the previous leader's contact table.
+    /// On becoming leader, merges the previous leader's table of last agent contacts into this server's own.
     fn adopt_leader_table(&mut self) {
         for (cluster, theirs) in std::mem::take(&mut self.from_leader) {
             merge_contact(&mut self.own, cluster, theirs);
         }
     }
 
-    /// On a new term, queues all agent reports again, because the new leader may have missed them.
+    /// In a new raft term, queues every agent's applied revision for relaying again, because the new leader may have missed
+    /// them.
     fn follow(&mut self, term: u64) {
         if self.term != term {
             self.term = term;
@@ -476,7 +477,8 @@ impl LeaseManagerState {
             return;
         }
         let rows = reply.table.into_iter().map(|row| {
-            // An older leader does not send the report's age, so use the age of the last heartbeat.
+            // A leader of an older version does not say when the agent reported its applied revision, so use the time of the
+            // agent's last heartbeat.
             let reported_at = row.applied.as_ref().and_then(|a| a.age_ms.or(row.heard_ms)).and_then(ago);
             let version = row.applied.as_ref().map(|a| a.version.clone()).unwrap_or_default();
             let applied = row.applied.and_then(|a| Some((Revision::from_wire(a.revision?).ok()?, a.error)));

@@ -165,7 +165,8 @@ fn staggered_heartbeats_do_not_bypass_self_suspicion() {
     assert!(bench.leases.suspected().is_some());
 }
 
-/// Servers and agents come back from the same power cut: every agent is a new process, and no lease may lapse.
+/// Servers and agents restart after the same power cut. Every agent is a new process and must be able to open a session,
+/// although no lease expires.
 #[test]
 fn agents_restarted_together_with_the_servers_get_in_though_nothing_lapses() {
     let mut bench = LeaseFixture::new(2);
@@ -213,7 +214,7 @@ fn a_new_session_and_a_removed_cluster_start_afresh() {
     let mut bench = LeaseFixture::new(3);
     bench.run(LEASE_TTL - ms(250), &[1, 2]);
     bench.open(3, session(7));
-    // The next tick notices the change.
+    // The lease table notices the new session only at its next tick, so the TTL counts from there.
     assert_eq!(bench.run(LEASE_TTL, &[1, 2]), []);
     assert_eq!(bench.run(ms(250), &[1, 2]), [LeaseAction::Lapse(ClusterId(3), session(7))]);
 }
@@ -249,7 +250,8 @@ fn heartbeats_read_after_a_stall_are_ignored() {
     };
     beats(&mut pulse, 250, 5_000);
     assert!(pulse.accepts_heartbeats(ms(6_250)), "a late beat is no stall yet");
-    // Old heartbeats are ignored whether the lease loop ticks or the socket backlog is read first after the stall.
+    // After a process stall, old heartbeats are ignored in either order: if they are read from the socket before the lease
+    // loop's next tick, or after it.
     assert!(!pulse.accepts_heartbeats(ms(9_000)));
     assert!(pulse.tick(ms(9_001)));
     assert!(!pulse.accepts_heartbeats(ms(9_002)));

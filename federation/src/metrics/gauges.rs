@@ -23,7 +23,7 @@ const ADMIN_ACTIVITY_WINDOW: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum number of tracked administrators.
 const MAX_TRACKED_ADMINS: usize = 1_000;
 
-/// The result of one health check.
+/// The values of the gauges from one federation-wide health check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FederationHealthSample {
     pub(crate) problems: BTreeMap<(Code, ProblemSeverity), i64>,
@@ -119,7 +119,8 @@ impl FederationGauges {
     }
 
     pub(super) fn set(&self, sample: &FederationHealthSample) {
-        // Emit every series, so that alerts and dashboards also find the zeros.
+        // Emit a series for every problem code and severity, even with a count of zero, so that alerts and dashboards always
+        // find it.
         let severities = [ProblemSeverity::Notice, ProblemSeverity::Warning, ProblemSeverity::Error];
         let kinds = Code::ALL.iter().flat_map(|code| severities.map(|severity| (*code, severity)));
         let counted = kinds.map(|kind| {

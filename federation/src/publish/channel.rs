@@ -79,7 +79,7 @@ impl ViewChannel {
         self.head = self.head.max(to);
     }
 
-    /// Sets or deletes an item at a revision. Returns whether it changed.
+    /// Sets or deletes a view item at a revision. Returns whether the item changed.
     pub fn put(&mut self, at: Revision, key: &ViewKey, value: Option<Arc<EncodedViewItem>>) -> bool {
         let existing = self.slots.get(key);
         let same = match (existing.and_then(|k| k.value.as_deref()), &value) {
@@ -121,7 +121,8 @@ impl ViewChannel {
 /// Why a watcher cannot resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ResumeError {
-    /// Deletions since the requested revision were pruned, or this server started the view at a later revision.
+    /// The watcher cannot resume: the deletions since the requested revision were pruned, or this server began to track the
+    /// view at a later revision.
     #[error("revision {asked} is older than {oldest}, the oldest that this server can resume from")]
     Compacted {
         /// The revision that the client asked to resume from.
@@ -149,7 +150,7 @@ pub enum ResumeError {
 #[derive(Debug)]
 pub struct ViewCursor {
     sent: ChangePosition,
-    /// The revision that the current series of deltas leads to.
+    /// The revision that the watcher will be at once the current series of delta messages is sent.
     target: Option<Revision>,
     /// During a full sync: the sorted positions of the items that the watcher already holds, judged by their digests. An
     /// item that changes later gets a later position, and so is sent.
@@ -246,7 +247,8 @@ impl ViewCursor {
         pb::watch_reply::Kind::Synced(pb::Synced { revision: Some(self.announced.to_wire()), full })
     }
 
-    /// Fills a delta. Returns whether all changes up to `target` are in this delta or an earlier one.
+    /// Fills a delta message with the next changes for the watcher. Returns whether all changes up to revision `target` are
+    /// in this delta or an earlier one.
     fn fill(&mut self, channel: &ViewChannel, target: Revision, delta: &mut pb::ViewDelta) -> bool {
         let now = self.deletes.len().min(MAX_DELTA_ITEMS);
         delta.deletes.extend(self.deletes.drain(..now));

@@ -128,7 +128,7 @@ fn watcher_matches_compute_after_every_change_and_gap() {
         drain(&mut watcher, &mut items);
         assert_eq!(items, bench.computed_view(1), "step {step}");
     }
-    // Replace the machine as a snapshot would, so that its journal lacks the intermediate changes.
+    // Replace the state machine as a snapshot install would, so that its change journal lacks the intermediate changes.
     bench.export(1, "shop/late");
     bench.machine = FederationMachine::restore(bench.machine.records().map(Ok)).unwrap();
     bench.admin(99, AdminAction::RemoveCluster { name: PublisherFixture::name(2) });
@@ -208,7 +208,8 @@ fn idle_watcher_gets_progress_for_own_writes_and_rarely_for_others() {
     bench.export(2, "other/x");
     bench.publish();
     assert_eq!(watcher.progress(ProgressTrigger::Own).unwrap(), None);
-    // This write does not change the view, but the agent waits for a view that covers it.
+    // This write does not change the view, but the agent waits for a revision that includes it, so it gets a progress
+    // message.
     bench.write(1, CatalogChange::Synced { services: BTreeSet::new() });
     bench.publish();
     assert_eq!(watcher.progress(ProgressTrigger::Own).unwrap(), synced(&bench));
@@ -253,8 +254,8 @@ fn resume_from_skipped_revision_is_refused() {
     bench.export(1, "shop/a");
     bench.publish();
     let before = bench.machine.revision();
-    // Another server published the revision in which the export was absent. This server skips that revision and sees no
-    // change.
+    // Remove the export and add it back between two publishes. Another server may have published the revision without the
+    // export, but this server skips it and sees no change.
     let service = ServiceKey::parse("shop/a").unwrap();
     bench.write(1, CatalogChange::RemoveExport { service });
     let between = bench.machine.revision();

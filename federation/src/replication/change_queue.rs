@@ -1,5 +1,5 @@
-//! The queue that carries notes of applied commands from the state machine to the change history. It never blocks: on
-//! overflow, notes are dropped and only counted.
+//! The queue that carries notes (the changes that each applied command made) from the state machine to the change history.
+//! It never blocks: on overflow, notes are dropped and only counted.
 
 use sealane_core::apply::events::StateEvents;
 use sealane_core::command::Command;
@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// changes.
 const MAX_QUEUED_CHANGES: usize = 32_768;
 
-/// The notes of applied commands that one state machine has queued for the change history.
+/// One state machine's queue of notes (the changes that each applied command made) for the change history.
 #[derive(Debug)]
 pub(crate) struct NoteQueue(Mutex<NoteQueueState>);
 
@@ -42,7 +42,7 @@ pub(crate) struct CommandNote {
 pub(crate) struct DroppedNotes {
     /// The number of commands whose changes were dropped.
     pub(crate) commands: u64,
-    /// The revision after the last dropped command.
+    /// The revision produced by the last command whose changes were dropped from the history queue.
     pub(crate) to: Revision,
     /// The timestamp of the last dropped command in the replicated log.
     pub(crate) at: Millis,
@@ -55,7 +55,8 @@ pub(crate) struct DrainedNotes {
     pub(crate) begun: Option<State>,
     /// The changes of each applied command, in order.
     pub(crate) notes: Vec<CommandNote>,
-    /// The commands after those in `notes` whose changes were dropped instead of queued.
+    /// The commands, later than those in `notes`, that will be missing from the history because their changes could not be
+    /// queued.
     pub(crate) missed: Option<DroppedNotes>,
 }
 

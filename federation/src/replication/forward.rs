@@ -43,7 +43,7 @@ struct ForwardedCommand {
 }
 
 impl ForwardedCommand {
-    /// Fails a command that was never sent.
+    /// Fails a command that was never sent to the leader: its writer gets `NoLeader`.
     fn refuse(self) {
         // Ignore send errors: they only mean that the writer has stopped waiting.
         let _ = self.answer.send(Err(WriteError::NoLeader));

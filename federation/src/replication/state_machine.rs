@@ -44,11 +44,11 @@ struct ChangeJournal(Mutex<JournalState>);
 #[derive(Debug, Default)]
 struct JournalState {
     entries: VecDeque<ChangeJournalEntry>,
-    /// The log index up to which changes have been drained from the journal.
+    /// The log index up to which the view publisher has taken events from the change journal.
     taken: u64,
 }
 
-/// The merged events of the commands from `first` to `last`.
+/// One entry of the change journal: the merged change events of the commands at log indexes `first` to `last`.
 #[derive(Debug)]
 struct ChangeJournalEntry {
     first: u64,
@@ -103,7 +103,7 @@ impl FederationMachine {
         self.state.meta.revision
     }
 
-    /// The queue of notes for the change history.
+    /// The queue that passes each applied command's changes to the change history.
     pub(crate) fn notes(&self) -> Arc<NoteQueue> {
         self.notes.clone()
     }
@@ -135,8 +135,9 @@ impl ChangeJournal {
         }
     }
 
-    /// Takes the events after log index `after` up to `to`. `None` if either index falls inside a merged journal entry.
-    /// Entries up to `to` are removed even then, or they would be merged with later ones.
+    /// Removes and returns the change events after log index `after`, up to `to`. `None` if either index falls inside a
+    /// journal entry that merges several commands. Entries up to `to` are removed even then, or they would be merged with
+    /// later ones.
     fn take(&self, after: u64, to: u64) -> Option<StateEvents> {
         let mut journal = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut is_known = journal.taken <= after;

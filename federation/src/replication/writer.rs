@@ -181,7 +181,8 @@ impl CommandWriter {
     /// Checks that the federation's command version supports the action.
     fn check_command_version(&self, action: &Action) -> Result<(), WriteError> {
         let (needs, at) = (action.version(), self.replica.0.state().1.state.meta.cluster_version);
-        // Version 0 means that this server has not yet applied the federation's initialization. The leader has.
+        // Skip the check at command version 0: it only means that this server has not yet applied the federation's
+        // initialization, which the leader has.
         if at == 0 || needs <= at {
             return Ok(());
         }

@@ -39,7 +39,8 @@ pub(super) async fn backup(reading: ReadContext) -> Result<Response, ApiErrorRes
         let message = "this server has not received the state of the federation yet".to_owned();
         return Err(ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable, message));
     }
-    // Drop the read context, because it holds a read permit.
+    // Drop the read context now, so that the long download does not hold a permit of the status API's read concurrency
+    // limit.
     let serving = reading.serving.clone();
     drop(reading);
     let Ok(permit) = Arc::clone(&serving.backups).try_acquire_owned() else {
@@ -105,7 +106,7 @@ mod tests {
         let (runtime, deadline) = (Handle::current(), Instant::now());
         let mut pieces = ChunkedBodyWriter { runtime, to, buffer: Vec::new(), deadline };
         let made = tokio::task::spawn_blocking(move || {
-            // The first chunk fits the buffer.
+            // The first chunk fits in the buffer. The second blocks until the deadline, because the client does not read.
             pieces.write_all(&vec![1; CHUNK_BYTES])?;
             pieces.write_all(&vec![2; CHUNK_BYTES])
         });

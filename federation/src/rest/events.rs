@@ -52,7 +52,7 @@ pub(super) struct EventFeed {
     traffic: Arc<Mutex<Option<(Instant, traffic::TrafficFingerprint)>>>,
 }
 
-/// The last problems found, and their encoded event.
+/// The problems found by the last check, and the server-sent event that encodes them.
 #[derive(Debug, Default)]
 struct CachedProblemsEvent {
     checked_at: Option<Instant>,
@@ -90,8 +90,8 @@ impl EventFeed {
     async fn problems(&self, serving: &ServerContext) -> Option<Arc<str>> {
         let mut found = self.found.lock().await;
         if found.checked_at.is_none_or(|at| at.elapsed() >= EVENT_POLL_INTERVAL) {
-            // Set `checked_at` before the check, so that a subscriber that disconnects midway does not trigger another check
-            // at once.
+            // Set `checked_at` before checking for problems, so that a subscriber that disconnects midway does not cause the
+            // next subscriber to repeat the check at once.
             found.checked_at = Some(Instant::now());
             found.put(problems::all(serving, None).await.iter().map(problems::to_api_problem).collect());
         }
@@ -277,7 +277,8 @@ mod tests {
         let at = |index| Some(Some(Revision { generation: 1, index }));
         assert_eq!(after(None, None), Some(None));
         assert_eq!(after(None, Some("1.7")), at(7));
-        // A browser reconnects to the same URL and adds its last event id.
+        // A browser reconnects to the same URL and adds a `Last-Event-ID` header, which takes precedence over the URL's
+        // `after` parameter.
         assert_eq!(after(Some("1.9"), Some("1.7")), at(9));
         assert_eq!(after(Some(""), Some("1.7")), at(7));
         assert_eq!(after(None, Some("yesterday")), None);

@@ -241,7 +241,8 @@ pub(super) fn in_use(report: &ServiceReport) -> Vec<(&Candidate, bool)> {
     used
 }
 
-/// The candidates currently in use, each with the clients that can reach it.
+/// The candidates (endpoints or gateways) currently in use, each with whether clients with and without a sidecar can reach
+/// it.
 fn used(
     report: &ServiceReport,
     served: ReadyAccess,
@@ -254,7 +255,7 @@ fn used(
     })
 }
 
-/// The clusters whose pods callers dial by the pods' own addresses.
+/// The clusters whose pods callers dial directly by pod IP, not through a gateway.
 fn directly_dialled_clusters(report: &ServiceReport) -> BTreeSet<&ClusterName> {
     in_use(report)
         .into_iter()
@@ -325,7 +326,8 @@ fn decision(
     }
 }
 
-/// Explains why a candidate in the view is used (`Ok`) or currently unused (`Err`).
+/// Explains why a candidate (an endpoint or gateway in the importer's view) gets traffic (`Ok`), or currently gets none
+/// (`Err`).
 fn why_used(
     candidate: &Candidate,
     access: Option<ClientAccess>,
@@ -338,7 +340,7 @@ fn why_used(
     Ok(why_chosen(candidate, report) + &access_gap_suffix(access, report.front))
 }
 
-/// Why an endpoint is reached through gateways.
+/// The text that explains why an endpoint is reached through its cluster's gateways instead of directly.
 fn why_behind(endpoint: &DecisionSubject, access: Option<ClientAccess>, front: ImportDataplane) -> String {
     let alone = matches!(endpoint, DecisionSubject::Endpoint { inbound_port: None, .. });
     let ends = if alone {
@@ -408,8 +410,8 @@ fn why_drained(
 fn access_gap_suffix(access: Option<ClientAccess>, front: ImportDataplane) -> String {
     let gap = access.and_then(|access| access.gap(front));
     gap.map_or_else(String::new, |(clients, why)| {
-        // Among chosen candidates, `NotAllowed` can only mean an endpoint address that belongs to no pod and that
-        // `--allow-endpoints` does not allow.
+        // For an endpoint that routing chose, `NotAllowed` has only one cause: its address belongs to no pod, and
+        // `--allow-endpoints` does not permit it.
         let why = if why == UnreachableReason::NotAllowed { STRAY_ENDPOINT_MESSAGE } else { why.cause() };
         format!("; {} there: {why}", clients.unreachable_phrase())
     })
@@ -560,7 +562,7 @@ mod tests {
         assert_eq!(agent_text(behind("west", true, Ok(()))), (vec![(behind_it, false), (chosen, false)], 1));
         let nobody = Err(UnreachableReason::NoAddress);
         assert_eq!(agent_text(behind("west", false, nobody)), (vec![(behind_it, true), (chosen, true)], 1));
-        // A ready candidate in another cluster replaces the draining gateway.
+        // Once another cluster has a ready gateway, the draining gateway and the endpoint behind it are no longer used.
         let elsewhere = behind("north", false, Ok(())).remove(1);
         let both = [behind("west", true, Ok(())), vec![elsewhere]].concat();
         assert_eq!(agent_text(both), (vec![(rejected, false), (rejected, false), (chosen, false)], 1));

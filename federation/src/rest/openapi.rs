@@ -82,7 +82,7 @@ fn add_security_schemes(document: &mut Document) {
     document.security = Some(either.into());
 }
 
-/// Adds each example to its route.
+/// Adds each example response to its route in the OpenAPI document.
 fn add_examples(document: &mut Document) {
     let mut examples: BTreeMap<String, Value> = serde_json::from_str(RESPONSE_EXAMPLES).unwrap_or_default();
     for (path, item) in &mut document.paths.paths {

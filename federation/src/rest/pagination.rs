@@ -20,7 +20,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryParams<T>
     type Rejection = ApiErrorResponse;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiErrorResponse> {
-        // Parsing optional strings fails only if a parameter is repeated.
+        // All parameters are optional strings, so the query string can fail to parse only if a parameter is repeated.
         let twice = "a parameter is repeated: pass it once, with comma-separated values";
         let Query(params) = Query::try_from_uri(&parts.uri).map_err(|_| ApiErrorResponse::invalid(twice))?;
         Ok(QueryParams(params))
@@ -86,7 +86,8 @@ impl<K: Ord + Clone> PageRequest<K> {
 }
 
 impl<K: Ord + Display> PageKeys<K> {
-    /// Whether a key falls in this page's range, so that a second list in the same response is cut at the same keys.
+    /// Whether a key falls in this page's key range. Used to paginate a second list in the same response at the same
+    /// boundaries.
     pub(super) fn spans(&self, key: &K) -> bool {
         self.after.as_ref().is_none_or(|after| key > after)
             && self.last.as_ref().is_none_or(|last| key <= last)
@@ -119,7 +120,7 @@ impl<T: FromStr<Err: Display> + Ord> ValueFilter<T> {
         self.0.is_none()
     }
 
-    /// Whether a value passes. `value` is only called if the filter is set.
+    /// Whether the filter accepts a value. The closure `value` is called only if the filter is set.
     pub(super) fn admits(&self, value: impl FnOnce() -> T) -> bool {
         self.0.as_ref().is_none_or(|values| values.contains(&value()))
     }
@@ -146,7 +147,7 @@ mod tests {
         assert_eq!(cut(&all, None, None), (all.map(str::to_owned).to_vec(), None));
         let (first, next) = cut(&all, Some("2"), None);
         assert_eq!((first, next.as_deref()), (vec!["a".to_owned(), "b".to_owned()], Some("b")));
-        // The last key of the first page was removed, and a new key was added before it.
+        // Between the two page requests, the first page's last key was removed and a new key was added before it.
         let (second, next) = cut(&["a", "aa", "c", "d"], Some("2"), next.as_deref());
         assert_eq!((second, next), (vec!["c".to_owned(), "d".to_owned()], None));
         assert_eq!(cut(&all, Some("2"), Some("x")), (Vec::new(), None));

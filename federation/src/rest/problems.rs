@@ -60,7 +60,7 @@ pub(super) async fn problems_with_input(
     (problems, collected)
 }
 
-/// The problems common to all callers. One caller runs the diagnosis while the others wait.
+/// The federation's problems that are the same for every API caller. One request computes them while concurrent ones wait.
 async fn shared_problems(serving: &ServerContext, collected: &Arc<CollectedObservations>) -> Vec<Problem> {
     let mut latest = serving.problem_cache.latest.lock().await;
     if Arc::ptr_eq(&latest.from, collected) {
@@ -70,7 +70,7 @@ async fn shared_problems(serving: &ServerContext, collected: &Arc<CollectedObser
     // Use a blocking thread, because there may be many services and clusters.
     let problems = match tokio::task::spawn_blocking(move || diagnose(&serving_clone, &from)).await {
         Ok(problems) => problems,
-        // Propagate a panic: reporting no problems would be worse than no response.
+        // Propagate a panic in the diagnosis: an empty problem list would be worse than no response.
         Err(error) => match error.try_into_panic() {
             Ok(panic) => resume_unwind(panic),
             // The task was cancelled because the process is exiting.

@@ -111,8 +111,8 @@ fn reachable(id: ServerId, reading: &ReadContext) -> Option<bool> {
         return Some(true);
     }
     let progress = raft.progress.get(&id).filter(|_| raft.is_leader())?;
-    // Also use the time of the server's last report: raft resets its `active` flag at each quorum check, so the flag alone
-    // would flap.
+    // A server also counts as reachable if it recently reported to the leader: raft resets its `active` flag at each quorum
+    // check, so the flag alone would flap.
     let lately =
         reading.serving.leasing.server_last_seen(id).is_some_and(|at| at.elapsed() < SERVER_SILENCE_TIMEOUT);
     Some(progress.active || lately)

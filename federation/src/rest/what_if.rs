@@ -85,7 +85,7 @@ pub(super) async fn suppose(
     run_what_if(ReadContext::begin(&serving, &uri).await?, request).await
 }
 
-/// The parsed assumptions of a request.
+/// The parsed assumptions of a what-if request: clusters that are down, and other simulated changes.
 #[derive(Debug, Default, PartialEq)]
 struct WhatIfRequest {
     down: BTreeSet<ClusterName>,

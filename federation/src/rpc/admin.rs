@@ -33,7 +33,8 @@ pub(super) const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait before a quorum check, so that raft has reset its record of active peers. It is three election timeouts,
 /// because raft's clock pauses while its disk is slow.
 const ACTIVITY_RESET_DELAY: Duration = Duration::from_millis(1_500);
-/// How long to wait, after `ACTIVITY_RESET_DELAY`, for live servers to show as active.
+/// How long the quorum check before a server's removal waits, after `ACTIVITY_RESET_DELAY`, for raft to mark the live
+/// servers as active.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves [`Admin`].
@@ -43,7 +44,7 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// Creates the service.
+    /// Creates the `Admin` gRPC service.
     #[must_use]
     pub fn new(serving: ServerContext) -> Self {
         AdminService { serving }
@@ -111,9 +112,10 @@ impl ServerContext {
     /// Checks that the other voters have an active majority without server `id`. Returns an active voter that could become
     /// the leader.
     async fn check_quorum_without(&self, id: ServerId) -> Result<Option<ServerId>, Status> {
-        // Wait before checking, because a server that just died still counts as active in raft.
+        // Wait before checking the quorum, because raft still marks a server that just died as active.
         tokio::time::sleep(ACTIVITY_RESET_DELAY).await;
-        // Collect the active servers over time, because right after raft resets its `active` flags no server is active.
+        // Accumulate the active servers over several raft status updates, because right after raft resets its `active` flags
+        // no server appears active.
         let mut active = BTreeSet::new();
         let silent = |status: &RaftStatus, active: &BTreeSet<ServerId>| {
             let others = status.voters.iter().copied().filter(|v| *v != id && !active.contains(v));

@@ -41,7 +41,8 @@ pub fn is_member_server(state: &State, id: ServerId) -> bool {
         // Accept a server that has a join token: its certificate proves that it used the token, though a lagging state may
         // not show that yet.
         || state.tokens.values().any(|t| admitted(&t.scope))
-        // A lagging server does not know the newest members yet. Ids are never reused.
+        // Accept an id that this state has not assigned yet: a lagging server does not know the newest members. It cannot be
+        // a removed server, because ids are never reused.
         || id.0 >= state.meta.next_server
 }
 

@@ -24,7 +24,7 @@ pub struct CatalogService {
 }
 
 impl CatalogService {
-    /// Creates the service.
+    /// Creates the `Catalog` gRPC service.
     #[must_use]
     pub fn new(serving: ServerContext) -> Self {
         CatalogService { serving, streams: ClusterStreamLimiter::default() }

@@ -26,8 +26,8 @@ use tonic::{Status, Streaming};
 
 /// How long an agent may take to send its checkpoint, and this server to apply a replayed command.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum attempts to replay a checkpoint's revocations. A replay can lose a race with that of another agent's checkpoint,
-/// and is then retried.
+/// Maximum attempts to reapply, after a restore, the revocations in an agent's membership checkpoint (a signed member list).
+/// An attempt can lose a race with the replay of another agent's checkpoint.
 const MAX_REPLAY_ATTEMPTS: usize = 3;
 /// The lifetime of the join token that is used to replay a cluster's readmission after a restore. Its secret is never known
 /// to anyone.
@@ -43,7 +43,8 @@ pub(super) struct CheckpointCache(Arc<Mutex<Option<CacheEntry>>>);
 #[derive(Debug)]
 struct CacheEntry {
     index: u64,
-    /// The id, key generation and bundle sequence number of each member at signing, to detect membership changes cheaply.
+    /// Each member cluster's id, key generation and trust bundle sequence number when the checkpoint was signed. Comparing
+    /// them detects membership changes cheaply.
     members: Vec<(ClusterId, u32, Option<u64>)>,
     signed: Arc<pb::SignedCheckpoint>,
 }
@@ -141,8 +142,8 @@ impl ServerContext {
                 let (cluster, what) = self.describe(&revocation);
                 tracing::warn!(cluster, what, known_by = %agent.name, "replaying a revocation that the backup lacks");
                 match self.replay(revocation).await {
-                    // Retrying a rejected command cannot help. Revocations that are still missing after all attempts are
-                    // logged.
+                    // Ignore a rejected revocation command, because retrying cannot help. Revocations that are still missing
+                    // after all attempts are logged.
                     Ok(()) | Err(WriteError::Refused(_)) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -202,8 +203,8 @@ impl ServerContext {
                 let expires = self.writer.clock().now().plus(REPLAY_TOKEN_TTL_MS);
                 self.write_as_admin(AdminAction::CreateToken { hash, scope, expires }).await?;
                 let former = PreviousKey { cluster, generation: generation.saturating_sub(1) };
-                // Record a random key hash that matches no real key. Otherwise the holder of the revoked agent key could
-                // retry its join token and get a new certificate.
+                // Record the replayed readmission with a random key hash that matches no real key. Otherwise the holder of
+                // the revoked agent key could retry its join token and get a new certificate.
                 self.writer.write(None, Action::Readmit { token: hash, former, key: hash, not_after }).await?
             }
         };

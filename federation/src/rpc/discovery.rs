@@ -47,7 +47,7 @@ pub struct DiscoveryService {
 }
 
 impl DiscoveryService {
-    /// Creates the service.
+    /// Creates the `Discovery` gRPC service.
     #[must_use]
     pub fn new(serving: ServerContext) -> Self {
         DiscoveryService {
@@ -125,7 +125,7 @@ impl WatchStreamHandler {
         }
     }
 
-    /// Builds a reply and counts it in the metrics.
+    /// Builds a reply for the agent's watch stream, and counts it in the view metrics.
     fn reply(&self, mut kind: Kind) -> Result<pb::WatchReply, Status> {
         if let Kind::Delta(delta) = &mut kind
             && !self.supports_long_names
@@ -204,8 +204,8 @@ impl WatchStreamHandler {
                     // Send the membership checkpoint before the view delta, so that the agent stores both together.
                     if let Some(checkpoint) = checkpoints.take_new(&self.serving) {
                         permit.send(self.reply(Kind::Checkpoint(checkpoint)));
-                        // Send the next progress message early: if no view delta follows, that message makes the agent store
-                        // the membership checkpoint.
+                        // Send the next progress message early. The agent stores a membership checkpoint only on a view
+                        // delta or progress message, and no delta may follow.
                         ticks = TICKS_PER_GLOBAL_PROGRESS - 1;
                         continue;
                     }
@@ -242,7 +242,7 @@ impl WatchStreamHandler {
         }
     }
 
-    /// The server list, if it differs from the one that was sent last.
+    /// A message with the federation servers' addresses, if they differ from those last sent to the agent.
     fn changed_servers(&self, sent: &mut Vec<String>) -> Option<Kind> {
         let machine = self.serving.replica.state();
         let state = &machine.1.state;
@@ -319,8 +319,8 @@ impl WatchStreamHandler {
         let (cluster, scope) = (self.agent.name.to_string(), self.scope());
         let subscribed = Kind::Subscribed(pb::Subscribed { hello, cluster, scope });
         let Some(token) = subscribe.resume else {
-            // Consume the agent's item digests before sending, so that they do not stay in memory while a stalled client
-            // blocks the send.
+            // Process and free the digests of the view items that the agent holds before replying, so that they do not stay
+            // in memory while a stalled client blocks the send.
             watcher.restart(parse_held_digests(subscribe.held)?).map_err(|gone| self.removed(gone))?;
             return self.send(subscribed).await;
         };
@@ -366,7 +366,8 @@ impl WatchStreamHandler {
                     waited = true;
                     self.wait_published(after.index).await;
                 }
-                // Never move a client to an older revision. Another server may be further ahead.
+                // The agent has a newer revision than this server. Fail as unavailable instead of moving it back to an older
+                // one: another server may be further ahead.
                 Err(error @ ResumeError::Ahead { .. }) => return Err(Status::unavailable(error.to_string())),
             }
         }

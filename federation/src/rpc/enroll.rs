@@ -43,7 +43,7 @@ pub struct EnrollService {
 }
 
 impl EnrollService {
-    /// Creates the service.
+    /// Creates the `Enroll` gRPC service.
     #[must_use]
     pub fn new(serving: ServerContext) -> Self {
         EnrollService { serving, rate_limiter: Arc::default() }

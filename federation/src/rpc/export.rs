@@ -51,7 +51,7 @@ pub(super) struct ExportStreamHandler {
     leaderless: LeaderlessTimer,
 }
 
-/// The session that a stream opened, shared with the task that closes it.
+/// The id of the agent session that an export stream opened, shared with the task that closes the session.
 pub(super) type OpenedSessionCell = Arc<OnceLock<SessionId>>;
 
 /// A write's sequence number, its encoded command, and the result of its attempt.
@@ -85,7 +85,7 @@ impl ExportStreamHandler {
     pub(super) async fn run(mut self) -> Result<(), Status> {
         let session = self.open().await?;
         let mut window = InFlightWrites::new();
-        // The retry, if one is in progress, of the oldest unanswered write.
+        // The retry, if one is in progress, of the oldest catalog write that the agent has no reply to yet.
         let mut retrying: Option<BoxFuture<'static, WriteAttempt>> = None;
         let mut last_received = Instant::now();
         loop {
@@ -157,7 +157,7 @@ impl ExportStreamHandler {
         let action = Action::OpenSession { cluster: self.agent.id, session, instance, uid };
         let written = self.serving.writer.write(Some(self.agent.principal()), action).await?;
         match written.reply {
-            // A stream opens only one session, so setting the cell cannot fail.
+            // An export stream opens only one session, so storing its id in the `OnceLock` cannot fail.
             Reply::Session(Ok(())) => self.opened.set(session).unwrap_or_default(),
             Reply::Session(Err(error @ SessionError::NotMember)) => {
                 return Err(Status::permission_denied(error.to_string()));
@@ -173,7 +173,8 @@ impl ExportStreamHandler {
             Reply::Refused(refusal) => return Err(refused(&refusal)),
             _ => return Err(unexpected()),
         }
-        // Wait for the local apply: digests are compared with this server's state, which must have the new session.
+        // Wait until this server has applied the command that opened the session. The agent's catalog digests are compared
+        // with this server's state, which must include the session.
         let seen =
             self.serving.replica.wait_applied(written.index, Instant::now() + LOCAL_APPLY_TIMEOUT).await;
         seen.map_err(|_| {
@@ -288,7 +289,7 @@ impl ExportStreamHandler {
         })
     }
 
-    /// Replies to a completed write.
+    /// Sends the agent the result of a completed catalog write.
     async fn reply_to_write(&self, attempt: WriteAttempt) -> Result<(), Status> {
         let written = attempt.result?;
         match written.reply {

@@ -24,7 +24,7 @@ pub(super) type QueryResponsePart = Result<Answer, Status>;
 /// Why a query was not sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AgentQueryError {
-    /// Too many queries are open.
+    /// Too many diagnostic queries are in progress.
     #[error("too many queries are in progress: try again in a moment")]
     Busy,
     /// No responsive server is connected to an agent that supports queries.
@@ -43,7 +43,7 @@ pub(super) struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    /// Counts a part, and fails if the response exceeds its limits.
+    /// Counts one part of an agent's response to a diagnostic query. Fails if the response now has too many parts or bytes.
     pub(super) fn take(&mut self, part: Answer) -> QueryResponsePart {
         self.parts += 1;
         self.bytes = self.bytes.saturating_add(prost::Message::encoded_len(&part));
@@ -82,7 +82,7 @@ impl AgentQueryRouter {
         receiver
     }
 
-    /// Unregisters a connection and fails its open queries.
+    /// Unregisters an agent's connection, and fails the diagnostic queries that still wait for its response.
     pub(super) fn on_disconnect(&mut self, key: AgentConnectionKey) {
         self.agents.remove(&key);
         self.open.retain(|_, open| {

@@ -33,7 +33,8 @@ const MAX_SUMMARIES_PER_SERVER: usize = 16_000;
 pub(super) struct CollectionResult {
     /// The agent summaries and server health reports of all servers, merged.
     pub(super) collected: Arc<CollectedObservations>,
-    /// For each cluster, the servers connected to its agent, with the summary received there.
+    /// For each cluster: the servers that its agent is connected to, each with the health summary that the agent sent to
+    /// that server.
     pub(super) holders: BTreeMap<ClusterId, Vec<(ServerId, Arc<ClusterHealthSummary>)>>,
     /// The summaries cached from each peer server, which that server need not resend.
     cached: BTreeMap<ServerId, PeerSummaryCache>,
@@ -58,7 +59,7 @@ struct ServerCollectReply {
 /// How a collect request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum CollectStatus {
-    /// The reply was complete.
+    /// The server's reply, with its health report and agent summaries, arrived completely.
     Complete,
     /// The server is of an older version and lacks the RPC.
     Unsupported,
@@ -67,8 +68,8 @@ enum CollectStatus {
     Unresponsive,
 }
 
-/// When a server last responded, or when it first failed to. Its silence counts from that first failure, because one late
-/// reply does not mean that the server is gone.
+/// When a peer server last responded or, if it is failing to respond, when it first failed. Its downtime counts from that
+/// first failure, because one late reply does not mean that the server is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LastResponse {
     at: Instant,
@@ -106,7 +107,7 @@ impl ServerCollectReply {
                 self.behind.extend(summary.behind_ms.map(|ms| (ClusterId(summary.cluster), ms)));
                 self.take_summary(summary);
             }
-            // Ignore summaries beyond the limit, and unknown parts from a newer server.
+            // Ignore agent summaries beyond the per-server limit, and unknown reply parts from a newer server.
             Some(Kind::Summary(_)) | None => {}
         }
     }
@@ -129,8 +130,8 @@ impl ServerCollectReply {
         self.summaries.push((key.0, ReplicaSummary { summary, number, age_ms, clock_ms }));
     }
 
-    /// Whether the server responded at all. A clock reading alone does not count, because it means that the two servers
-    /// reject each other's certificates.
+    /// Whether the peer server responded to the request for its health and summaries at all. Getting only its clock reading
+    /// does not count, because that means that the two servers reject each other's certificates.
     fn is_alive(&self) -> bool {
         self.ended != CollectStatus::Unresponsive || self.health.is_some()
     }
@@ -152,7 +153,7 @@ impl SummaryService {
             let before = last.as_ref().map(|(_, cached)| cached.clone()).unwrap_or_default();
             let began = Instant::now();
             let reply = all.gather(&before).await;
-            // Merge on a blocking thread, because many replicas' summaries take a while.
+            // Merge the servers' replies on a blocking thread, because merging the summaries of many agent replicas is slow.
             let merging = all.clone();
             let gathered = Arc::new(spawn_blocking(move || merging.merge_replies(reply)).await?);
             *last = Some((began, gathered.clone()));
@@ -295,8 +296,8 @@ impl SummaryService {
             } else {
                 cached.insert(id, reply.known);
             }
-            // On the leader, prefer the time of the server's last report, which arrives every second. Otherwise use its last
-            // collect response.
+            // When the server was last seen: on the leader, at its last report, which arrives every second; otherwise at its
+            // last reply to a request for summaries and health.
             let at = parts
                 .leasing
                 .server_last_seen(id)

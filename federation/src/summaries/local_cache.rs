@@ -35,12 +35,12 @@ struct StoredSummary {
     weight: usize,
 }
 
-/// The summaries, by connection.
+/// The latest health summary from each agent connection to this server.
 #[derive(Debug, Default)]
 pub(super) struct SummaryStore {
     held: BTreeMap<AgentConnectionKey, StoredSummary>,
     weight: usize,
-    /// The sequence number of the latest summary.
+    /// The sequence number that was assigned to the most recently stored agent summary.
     last: u64,
 }
 

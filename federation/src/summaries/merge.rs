@@ -24,7 +24,7 @@ pub(super) const MAX_REPLICA_SUMMARY_AGE_MS: u64 = 15_000;
 pub(super) struct ReplicaSummary {
     /// The agent replica's summary.
     pub(super) summary: Arc<ClusterHealthSummary>,
-    /// The summary's number, unique on the server that received it.
+    /// The sequence number that the receiving server assigned to this agent summary, unique on that server.
     pub(super) number: u64,
     /// Milliseconds since the summary was received.
     pub(super) age_ms: u64,
@@ -85,8 +85,8 @@ struct SummaryMerger {
 }
 
 impl SummaryMerger {
-    /// Adds a summary that is `earlier` milliseconds older than the newest, which must be added first. `are_known` says
-    /// whether the other replicas list all their proxies.
+    /// Merges in one agent replica's summary, which is `earlier` milliseconds older than the newest summary. The newest must
+    /// be added first. `are_known` is true if the other replicas' proxy lists are complete.
     fn add(&mut self, summary: &ClusterHealthSummary, earlier: u64, are_known: bool) {
         let counts = |proxy: &&ProxySummary| {
             are_known || proxy.disconnected_ms.is_none() || proxy.role == ProxyRole::Gateway
@@ -140,7 +140,7 @@ impl SummaryMerger {
         }
     }
 
-    /// Builds the summary, sorted like a single replica's.
+    /// Builds the cluster's merged summary, with its lists sorted as in a single agent replica's summary.
     fn into_summary(self) -> ClusterHealthSummary {
         let mut proxies: Vec<ProxySummary> = self.proxies.into_values().collect();
         proxies.sort_by_key(is_healthy);

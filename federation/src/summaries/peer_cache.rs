@@ -49,7 +49,7 @@ impl PeerSummaryCache {
     }
 }
 
-/// The local summaries that a peer says it has cached.
+/// The agent summaries of this server that a peer server says it has cached, by connection and sequence number.
 pub(super) fn cached_by_peer(holds: &[pb::Holding]) -> BTreeSet<(AgentConnectionKey, u64)> {
     holds.iter().map(|one| ((ClusterId(one.cluster), one.connection), one.number)).collect()
 }

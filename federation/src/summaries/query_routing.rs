@@ -175,7 +175,7 @@ fn relay_answer(
                 answer_timeout.as_secs()
             )),
         };
-        // A requester that has stopped reading does not get the error.
+        // Send the error with a timeout, so that a requester that has stopped reading cannot block this task.
         let _ = timeout(FORWARD_TIMEOUT, to.send(Err(why))).await;
     });
     ReceiverStream::new(passed)

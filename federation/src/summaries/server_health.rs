@@ -78,7 +78,7 @@ pub(super) fn from_wire(health: pb::ServerHealth) -> ServerHealthReport {
 pub(super) struct DiskSpace {
     /// The space available to this process.
     free: u64,
-    /// The total size.
+    /// The total size of the file system, in bytes.
     size: u64,
 }
 

@@ -18,7 +18,7 @@ const MAX_ENTRIES_PER_CONNECTION: usize = 60;
 pub(super) struct SentRevisionTracker(BTreeMap<AgentConnectionKey, VecDeque<(Revision, Instant)>>);
 
 impl SentRevisionTracker {
-    /// Records that everything up to `revision` was sent over a connection.
+    /// Records that the view up to `revision` was sent over an agent's connection.
     pub(super) fn record(&mut self, now: Instant, key: AgentConnectionKey, revision: Revision) {
         let sent = self.0.entry(key).or_default();
         let is_full = sent.len() >= MAX_ENTRIES_PER_CONNECTION;
@@ -75,7 +75,7 @@ mod tests {
         }
         assert_eq!(sent.lagging_since(|_| None), BTreeMap::new(), "nobody says what it applied");
         assert_eq!(sent.lagging_since(|_| Some(revision(4))), BTreeMap::from([(EAST, at(5))]));
-        // A second replica connects later and receives the whole view.
+        // A second agent replica connects later and receives the whole view.
         sent.record(at(20), (EAST, 2), revision(9));
         assert_eq!(sent.lagging_since(|_| Some(revision(4))), BTreeMap::from([(EAST, at(20))]));
         assert_eq!(sent.lagging_since(|_| Some(revision(9))), BTreeMap::new());

@@ -57,7 +57,7 @@ impl PageError {
     }
 }
 
-/// The `Authenticator`'s result for a request.
+/// The request extensions that identify the caller, as returned by the `Authenticator`.
 #[derive(Clone)]
 pub(super) struct CallerIdentity(pub(super) Extensions);
 
@@ -87,7 +87,7 @@ impl PageApiClient {
         let mut request =
             request.map_err(|error| PageError::new(StatusCode::BAD_REQUEST, error.to_string()))?;
         *request.extensions_mut() = self.credentials.clone();
-        // The router is infallible.
+        // Calling the in-process API router cannot fail: errors come back as HTTP responses.
         let Ok(response) = self.pages.0.api.clone().oneshot(request).await;
         let status = response.status();
         let body = to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await;

@@ -142,8 +142,8 @@ fn service_pages_escape_user_input() {
         traffic: Ok(traffic_of(&evil)),
         explanation: Some(Ok(answer(&fresh(explanation)))),
     };
-    // Pass a harmless name as the calling cluster. The user types this name, so the escaping of API responses does not apply
-    // to it, and browsers ignore control characters in an input field.
+    // Use a harmless name for the calling cluster here. That name is typed by the user into an input field, where browsers
+    // ignore control characters, so it is not escaped like the text of API responses.
     assert_escaped("service", service::render(&answers, "east", NOW));
 }
 

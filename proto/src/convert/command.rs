@@ -121,7 +121,8 @@ impl Wire for TokenScope {
                 exports: required(m.exports, "cluster.exports")?,
                 imports: required(m.imports, "cluster.imports")?,
             }),
-            // Accept server id 0 here: a command carries 0, because `apply` assigns the id.
+            // Accept server id 0 in a join token's scope: the command that creates the token carries 0, and the id is
+            // assigned when the command is applied.
             Kind::Server(number) => Ok(TokenScope::Server { id: ServerId(number) }),
             Kind::Member(number) => Ok(TokenScope::Member { id: ClusterId(number) }),
         }

@@ -25,7 +25,8 @@ use std::sync::Arc;
 /// Version 4 added admissions managed by Admission objects.
 pub(super) const RECORD_VERSION: u32 = 4;
 
-/// The lowest version that can represent the record, so that older builds can read records without new fields.
+/// The lowest record format version that can represent this record. Using it lets older builds read every record that needs
+/// no newer field.
 fn min_record_version(record: &Record) -> u32 {
     match record {
         Record::Cluster(cluster) if cluster.generation > 0 => 3,

@@ -1,4 +1,4 @@
-//! Conversions of command replies.
+//! Protobuf conversions for the state machine's replies to commands.
 
 use super::command::server_id;
 use super::field::{id, inner, name};

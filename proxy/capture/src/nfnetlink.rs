@@ -54,7 +54,7 @@ fn pad(bytes: &mut Vec<u8>) {
 /// A message that creates or deletes one nftables object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NftMessage {
-    /// A description for error messages.
+    /// A description of this nftables message, shown if the kernel rejects it.
     pub(super) name: &'static str,
     /// The nftables message type.
     pub(super) kind: u8,
@@ -71,7 +71,7 @@ pub(super) struct NftMessage {
 pub(super) struct NftBatch {
     /// The encoded bytes.
     pub(super) bytes: Vec<u8>,
-    /// The sequence number of the last message that is acknowledged.
+    /// The sequence number of the batch's last message for which the kernel sends an acknowledgement.
     pub(super) last: u32,
     /// The description of each message, by sequence number.
     pub(super) names: BTreeMap<u32, &'static str>,
@@ -117,7 +117,8 @@ fn append_message(
 pub(super) struct NetlinkAck {
     /// The errno; 0 on success.
     pub(super) error: i32,
-    /// The sequence number of the acknowledged message. The number of the batch's begin message refers to the whole batch.
+    /// The sequence number of the acknowledged netlink message. If it is that of the message that begins the batch, the
+    /// acknowledgement is for the whole batch.
     pub(super) sequence: u32,
 }
 

@@ -72,7 +72,8 @@ pub(super) struct CaptureRules<'a> {
     pub(super) excluded_ranges: &'a [Cidr],
     /// The ports that are not captured.
     pub(super) excluded_ports: &'a [NonZeroU16],
-    /// The source port of the sidecar's capture test. Connections from it are captured although they are the sidecar's own.
+    /// The source port from which the sidecar tests that traffic capture works. Connections from this port are redirected,
+    /// although the sidecar's other traffic is not.
     pub(super) test_port: Option<u16>,
     /// The inbound capture, if enabled.
     pub(super) inbound: Option<InboundRules<'a>>,

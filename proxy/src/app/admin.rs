@@ -288,7 +288,7 @@ mod tests {
         let request = format!("{request} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
         stream.write_all(&[prefix, request.as_bytes()].concat()).await.unwrap();
         let mut response = Vec::new();
-        // A rejected connection may be reset.
+        // Ignore a read error: the admin listener may reset a connection that it rejects.
         let _ = stream.read_to_end(&mut response).await;
         String::from_utf8(response).unwrap().split(' ').nth(1)?.parse().ok()
     }

@@ -238,7 +238,8 @@ impl Args {
     pub(crate) fn runtime(&self) -> io::Result<Runtime> {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from).min(2);
         let mut builder = match self.workers.map_or_else(cores, usize::from) {
-            // One worker uses the current-thread runtime, which avoids work-stealing overhead on every message.
+            // With a single worker, use Tokio's current-thread runtime, which avoids work-stealing overhead on every
+            // message.
             1 => Builder::new_current_thread(),
             workers => {
                 let mut several = Builder::new_multi_thread();

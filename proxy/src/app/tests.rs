@@ -577,7 +577,8 @@ async fn gateway_gets_delegated_certificate_from_agent() {
     let background = serve(args, Drain::default()).await.unwrap();
     assert!(crate::role::tests::read_response(gateway_addr).await.is_err());
     let connections: serde_json::Value = serde_json::from_str(&get(admin, "/connections").await.1).unwrap();
-    // This reason shows that the gateway got its delegated certificate, and failed only for lack of an endpoint.
+    // The connection's failure reason shows that the gateway got the certificate to call on the workload's behalf, and
+    // failed only because the service has no endpoint.
     assert_eq!(connections[0]["reason"], "this cluster has no route to any of its endpoints");
     assert_eq!(connections[0]["service"], "shop/cart");
     drop(background);
@@ -644,7 +645,7 @@ async fn a_certificate_is_renewed_at_half_life() {
 async fn a_certificate_that_cannot_be_saved_is_used_all_the_same() {
     let setup = AppFixture::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
     let state = setup.directory.path().join("state");
-    // A directory at this path makes the write fail, even for root.
+    // Create a directory in place of the certificate file, so that saving the certificate fails, even for root.
     std::fs::create_dir_all(state.join("svid.pem")).unwrap();
     let (args, admin) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
@@ -678,7 +679,8 @@ async fn a_certificate_that_expired_while_the_agent_was_away_is_renewed_when_it_
     assert_eq!(get(admin, "/readyz").await, (200, "ok\n".into()), "its application lives");
     drop(background);
 
-    // A proxy that restarts while the agent is down has only a used token, and does not need a new one.
+    // Restart the proxy while the agent is down. Its single-use workload token is already spent, and it must start from its
+    // saved identity without a new one.
     let (args, admin) = setup.args(&[]).await;
     let background = serve(args, Drain::default()).await.unwrap();
     measured(admin, "sealane_proxy_certificate_expired 1").await;

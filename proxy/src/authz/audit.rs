@@ -89,7 +89,7 @@ impl AuthzAudit {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a call once for each policy.
+    /// Counts a denied or audited call, once for each policy that it violates.
     pub(crate) fn record(&self, call: AuditEvent<'_>, now: Millis) {
         match call.outcome {
             AuditOutcome::Refused => self.refused.inc(),

@@ -29,7 +29,7 @@ pub(crate) enum MtlsMode {
     Strict,
 }
 
-/// The callers that may reach the selected pods.
+/// An access policy: which callers may reach the pods that it selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AccessPolicy {
     /// The policy's namespace and name.
@@ -44,8 +44,8 @@ pub(crate) struct AccessPolicy {
 /// access.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct AccessRule {
-    /// The SPIFFE IDs that the rule matches; `*` matches any run of characters. The ID that a gateway attests for a workload
-    /// differs from that workload's own ID.
+    /// The SPIFFE IDs that the rule matches; `*` matches any run of characters. When a gateway calls on behalf of a workload
+    /// without a proxy, it presents a different ID from that workload's own.
     pub(crate) identities: Vec<String>,
     /// The caller clusters that the rule matches.
     pub(crate) clusters: Vec<String>,
@@ -70,7 +70,7 @@ pub(crate) enum AccessDecision {
     Allowed,
     /// The caller is allowed, but these audit policies would deny it if enforced.
     Audited(Vec<String>),
-    /// None of these enforced policies matches the caller.
+    /// The caller is denied: it matches none of the enforced policies, which are listed.
     Denied(Vec<String>),
 }
 
@@ -84,7 +84,7 @@ impl MtlsMode {
         }
     }
 
-    /// Converts to the wire value.
+    /// Converts the mTLS mode to its protobuf enum number.
     pub(crate) fn wire_value(self) -> i32 {
         let mode_on_wire = match self {
             MtlsMode::Permissive => wire::Mtls::Permissive,

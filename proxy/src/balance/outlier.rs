@@ -95,7 +95,8 @@ impl EndpointHealth {
 
     /// Records a success, which ends the ejection.
     pub(crate) fn record_success(&self) {
-        // The endpoint is almost always healthy already. Avoid writing to a cache line that all connections share.
+        // Write only if the endpoint was ejected. It is almost always healthy already, and the write would invalidate a
+        // cache line that all connections share.
         if self.ejected_until.load(Ordering::Relaxed) != 0 {
             self.failures.store(0, Ordering::Relaxed);
             self.last_ejection_end.store(0, Ordering::Relaxed);
@@ -103,7 +104,7 @@ impl EndpointHealth {
         }
     }
 
-    /// The consecutive failures, and the remaining ejection time in milliseconds.
+    /// The endpoint's number of consecutive failures, and its remaining ejection time in milliseconds.
     pub(crate) fn stats(&self, now: u64) -> (u32, u64) {
         (
             self.failures.load(Ordering::Relaxed),
@@ -142,7 +143,7 @@ mod tests {
         let failed: Vec<bool> = (0..12).map(|n| health.record_failure(900 + n, 1_000 + n)).collect();
         assert_eq!((failed[0], failed[1..].contains(&true)), (true, false));
         assert_eq!(health.stats(1_000), (1, 1_000));
-        // A failed last-resort attempt during the ejection does not extend the ejection either.
+        // A last-resort attempt on the ejected endpoint that fails does not extend the ejection either.
         health.record_failure(1_500, 1_600);
         assert_eq!(health.stats(1_000), (1, 1_000));
     }

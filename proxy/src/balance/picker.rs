@@ -19,7 +19,7 @@ pub(crate) struct CandidateState {
     pub(crate) affinity_hash: u64,
 }
 
-/// The input that selects one candidate.
+/// The seed that decides which candidate the load balancer picks: a random number or a client's hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PickSeed {
     /// A random number, for a weighted random choice.
@@ -89,7 +89,7 @@ fn weighted(
 /// its own clients. The distance is exponentially distributed with the weight as its rate, so each candidate is nearest in
 /// proportion to its weight.
 fn distance(client: u64, candidate: &CandidateState) -> f64 {
-    // The upper 53 bits, which a float holds exactly, as a number above 0 and up to 1.
+    // Map the hash to a uniform float above 0 and up to 1, using its upper 53 bits, which a float holds exactly.
     let uniform = ((mix(client ^ candidate.affinity_hash) >> 11) + 1) as f64 / (1u64 << 53) as f64;
     -uniform.ln() / f64::from(candidate.weight)
 }
@@ -147,7 +147,7 @@ mod tests {
         CandidateState { priority, weight, state, tried, affinity_hash: 0 }
     }
 
-    /// Candidates with these weights and distinct hashes.
+    /// Builds load balancing candidates with these weights and distinct affinity hashes.
     fn candidates(weights: &[u32]) -> Vec<CandidateState> {
         let place = |(at, weight): (usize, &u32)| CandidateState {
             affinity_hash: stable_hash(format!("west gateway 192.0.2.{at}:15443").as_bytes()),

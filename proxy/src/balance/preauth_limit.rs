@@ -32,7 +32,8 @@ struct PreauthCounts {
 }
 
 impl PreauthCounts {
-    /// Counts a new connection; `None` if the caller must authenticate first.
+    /// Counts a new connection to the application. `None` if the caller is unauthenticated and the pre-authentication limit
+    /// is reached.
     fn enter(self, caller: CallerAuth) -> Option<Self> {
         match caller {
             CallerAuth::Authenticated => Some(self),
@@ -41,7 +42,7 @@ impl PreauthCounts {
         }
     }
 
-    /// Counts the outcome of a connection.
+    /// Updates the pre-authentication counts with the outcome of a connection to the application.
     fn leave(self, caller: CallerAuth, preauth_permit: ConnectOutcome) -> Self {
         let unknown = u32::from(caller == CallerAuth::Unauthenticated);
         let empty = match preauth_permit {
@@ -53,13 +54,13 @@ impl PreauthCounts {
     }
 }
 
-/// How a connect to the application ended, as the application saw it.
+/// The outcome of a connection from the proxy to the application, from the application's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ConnectOutcome {
-    /// The caller was authorized, or the application is not listening. Either resets the application's count of empty
-    /// connections.
+    /// The caller was authorized, or the application is not listening. Either resets the count of connections to the
+    /// application that closed without data.
     Harmless,
-    /// The connection closed without any data.
+    /// The connection to the application closed without any data.
     Empty,
     /// The application has not accepted the connection yet.
     Connecting,
@@ -71,14 +72,14 @@ pub(crate) struct PreauthLimiter {
     count: Mutex<PreauthCounts>,
     /// The number of pending connects.
     connecting: AtomicU32,
-    /// The number of successful connects; the counter wraps.
+    /// The number of successful connects to the application. The counter wraps.
     connected: AtomicU32,
     connect_ended: Notify,
 }
 
 impl PreauthLimiter {
     fn count(&self) -> MutexGuard<'_, PreauthCounts> {
-        // Both counts are replaced in one assignment, so a poisoned lock holds a consistent value.
+        // Ignore lock poisoning: both counts are replaced in one assignment, so they are always consistent.
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -95,9 +96,9 @@ impl PreauthLimiter {
         })
     }
 
-    /// Like `try_acquire`, but while other connects to the application are pending, waits for one to succeed before
-    /// returning `None`. A finished handshake ties the caller to this endpoint, so the handshake must not finish while the
-    /// application may be dead or hung.
+    /// Like `try_acquire`, but if the limit is reached while other connects to the application are pending, waits for one to
+    /// succeed before returning `None`. `None` makes the TLS handshake finish first, after which the caller cannot retry
+    /// elsewhere, so it must not be returned while the application may be dead or hung.
     pub(crate) async fn acquire(self: &Arc<Self>, caller: CallerAuth) -> Option<PreauthPermit> {
         let connected = self.connected.load(Ordering::SeqCst);
         loop {

@@ -55,7 +55,8 @@ mod tests {
     const HEDGE_DELAY: Duration = Duration::from_secs(1);
     const LATER: Duration = Duration::from_secs(600);
 
-    /// An ejected endpoint, and a sender for its probe results: `None` means no response.
+    /// Creates an ejected endpoint with a background probe. The returned sender sets the probe's result; `None` means no
+    /// response.
     fn ejected() -> (Arc<EndpointHealth>, watch::Sender<Option<bool>>) {
         let (health, (answer, answers)) = (Arc::<EndpointHealth>::default(), watch::channel(None));
         health.record_failure(1, 1);

@@ -29,11 +29,11 @@ pub(crate) enum FailureCause {
 /// Whether the data already read from the application can be replayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplayState {
-    /// No data has been read.
+    /// No data has been read from the application, so a retry has nothing to replay.
     NothingRead,
-    /// All data read is still in the replay buffer.
+    /// All data read from the application is still in the replay buffer, so a retry can resend it.
     Buffered,
-    /// The data exceeded the replay buffer, or the peer has responded.
+    /// The application's data cannot be resent: it exceeded the replay buffer, or the peer has already responded.
     Unreplayable,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum RetryDecision {
     EjectAndRetry,
     /// Retry the same endpoint on another session, without ejecting it.
     RetrySameEndpoint,
-    /// Eject the endpoint. It is too late to retry.
+    /// Eject the endpoint and fail the connection, because it is too late for a retry.
     EjectAndFail,
     /// Fail the connection, and eject no endpoint.
     Fail,

@@ -205,7 +205,7 @@ impl SnapshotBuilder {
     fn upsert_peer(&mut self, item: PeerItem, dirty: &mut DirtySet) {
         let previous = self.peers.get(&item.name).filter(|p| p.trust_domain == item.trust_domain);
         if let Some(replaced) = self.peers.get(&item.name).filter(|p| p.trust_domain != item.trust_domain) {
-            // A new cluster reuses the name of a removed one.
+            // A new cluster has taken the name of a removed one, so terminate the removed cluster's connections.
             replaced.removed.cancel();
         }
         let bundle = item.bundle.as_ref().and_then(bundle);
@@ -369,8 +369,8 @@ impl SnapshotBuilder {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
                 let existing = self.affinity_choices(item, port, candidate);
-                // Add the gateway as a last resort without naming an endpoint, so that it picks one itself: it also knows
-                // pods that started while no federation server was reachable.
+                // Also add the gateway as a last resort with no endpoint named in the SNI, so that the gateway picks the
+                // endpoint. It may know pods that started while no federation server was reachable.
                 let rest = (!existing.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
                 choices.extend(existing);
                 let candidate = rest.as_ref().unwrap_or(candidate);
@@ -392,7 +392,8 @@ impl SnapshotBuilder {
         }
     }
 
-    /// For each endpoint with its own gateway port for this service port, the choices that reach only that endpoint.
+    /// For each endpoint that has its own gateway port for this service port, returns the upstreams that lead only to that
+    /// endpoint.
     fn endpoints(
         &mut self,
         item: &OutboundItem,
@@ -518,8 +519,9 @@ impl SnapshotBuilder {
         locality.zone.is_some() && *locality == self.locality
     }
 
-    /// Adds the upstream choices for a gateway. If the gateway terminates TLS for only some endpoints, the gateway's
-    /// identity is accepted as the server only for those endpoints' share of the calls.
+    /// Adds the upstream choices for a gateway. If the gateway terminates TLS for only some endpoints (those without a
+    /// proxy), the calls are split by weight, and only those endpoints' share accepts the gateway's own identity as the
+    /// server.
     fn gateway_choices(
         &self,
         candidate: &Candidate,

@@ -57,7 +57,7 @@ pub(crate) struct OutboundItem {
 pub(crate) struct InboundItem {
     /// The service's namespace and name.
     pub(crate) service: ServiceKey,
-    /// The targets of each port.
+    /// The endpoints that serve each port of the service.
     pub(crate) ports: BTreeMap<u16, Vec<TargetItem>>,
     /// The clusters that may call the service.
     pub(crate) importers: BTreeSet<ClusterName>,
@@ -116,9 +116,9 @@ pub(crate) struct ConfigDelta {
     pub(crate) gateway_drain: Option<u32>,
     /// New and changed items, with their original messages.
     pub(crate) upserts: Vec<(ConfigKey, ConfigItem, wire::ProxyItem)>,
-    /// Deleted items.
+    /// The keys of the config items that this delta deletes.
     pub(crate) deletes: Vec<ConfigKey>,
-    /// Invalid items. They are deleted, and the rest is applied.
+    /// The config items that failed to parse. They are treated as deleted, and the rest of the delta is applied.
     pub(crate) rejected: Vec<(Option<ConfigKey>, InvalidMessage)>,
     /// Changes to the mapping of source addresses to workloads, if any.
     pub(crate) origins: Option<OriginsUpdate>,
@@ -354,7 +354,7 @@ fn peer(message: wire::TrustedPeer) -> Result<(ConfigKey, ConfigItem), InvalidMe
 mod tests {
     use super::*;
 
-    /// A service whose only target refers to a policy.
+    /// Builds an inbound service whose only endpoint refers to an access policy.
     fn guarded(mode: i32, access: u32) -> wire::ProxyItem {
         let policy = wire::AccessPolicy { name: "shop/callers".to_owned(), mode, rules: Vec::new() };
         let target = wire::InboundTarget {

@@ -140,12 +140,12 @@ pub(crate) struct DialConfig {
     pub(crate) target: SniTarget,
     /// The SNI target as a rustls server name.
     pub(crate) server_name: rustls::pki_types::ServerName<'static>,
-    /// The server identities that are accepted.
+    /// The SPIFFE IDs that the upstream may present as its server identity.
     pub(crate) accepted: BTreeSet<SpiffeId>,
     /// The TLS client configuration. It accepts only the identities in `accepted`, verified against the upstream cluster's
     /// roots.
     pub(crate) tls: Arc<rustls::ClientConfig>,
-    /// Cancelled when the cluster is removed.
+    /// Cancelled when the upstream's cluster is removed from the configuration.
     pub(crate) cluster_removed: CancellationToken,
     /// The session pool of this upstream.
     pub(crate) pool: Arc<SessionPool>,
@@ -163,7 +163,7 @@ pub(crate) enum UndialableReason {
     /// The endpoint has published no identity to verify.
     #[error("the endpoint has no published identity")]
     NoIdentity,
-    /// The endpoint has neither an inbound proxy nor a terminating gateway, and plaintext is never sent.
+    /// Neither an inbound proxy nor a gateway terminates TLS for the endpoint, and plaintext is never sent.
     #[error("the endpoint has no inbound proxy, and no gateway of its cluster decrypts the traffic for it")]
     NoProxy,
     /// The server name is too long for a ClientHello.
@@ -220,7 +220,7 @@ pub(crate) fn share(endpoints: u32, part: u32, of: u32) -> u32 {
     let share = u128::from(endpoints) * u128::from(ENDPOINT_SHARE) * u128::from(part) / u128::from(of.max(1));
     match (endpoints, part) {
         (0, _) | (_, 0) => 0,
-        // At least 1, since a choice with weight 0 is never tried.
+        // Return a weight of at least 1, because an upstream with weight 0 is never tried.
         _ => u32::try_from(share).unwrap_or(u32::MAX).max(1),
     }
 }
@@ -245,7 +245,7 @@ impl Backend {
 }
 
 impl UpstreamRoute {
-    /// The label for the config dump.
+    /// The name of this route type in the config dump.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             UpstreamRoute::Direct(_) => "direct",
@@ -304,7 +304,7 @@ pub(crate) fn tls_name(name: &ServerName) -> Option<rustls::pki_types::ServerNam
     rustls::pki_types::ServerName::try_from(name.to_string()).ok()
 }
 
-/// The trust domain's gateway identity.
+/// The SPIFFE ID of a peer cluster's gateways.
 pub(crate) fn gateway_identity(peer: &PeerCluster) -> SpiffeId {
     SpiffeId::gateway(&peer.trust_domain)
 }
@@ -316,7 +316,7 @@ pub(crate) struct SharedConfig {
     version: watch::Sender<u64>,
     /// The mapping of source addresses to workloads. It is separate because it changes with every pod.
     pub(crate) origins: OriginTable,
-    /// The bind status of the gateway ports.
+    /// Whether the gateway ports (the listeners for pods without a proxy) are bound, and why not.
     pub(crate) gateway_port_status: watch::Sender<GatewayPortStatus>,
 }
 
@@ -351,7 +351,8 @@ impl SharedConfig {
 /// The bind status of the gateway ports, for the agent and for `/readyz`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct GatewayPortStatus {
-    /// Whether some gateway port of the proxy's first configuration has never been bound.
+    /// Whether some gateway port (a listener for pods without a proxy) from the proxy's first configuration has not been
+    /// bound yet.
     pub(crate) is_pending: bool,
     /// The ports that cannot be bound, and why; empty if all are bound.
     pub(crate) error: String,
@@ -360,7 +361,7 @@ pub(crate) struct GatewayPortStatus {
 /// One port of an imported service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ImportPort {
-    /// The service.
+    /// The imported service.
     pub(crate) service: ServiceKey,
     /// The service port.
     pub(crate) port: u16,

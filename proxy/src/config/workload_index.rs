@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 /// an agent restart, and shorter than a cluster usually takes to reuse a pod's address.
 const STALE_ORIGIN_TTL: Duration = Duration::from_secs(60);
 
-/// A namespace and a ServiceAccount in it.
+/// A calling workload, identified by its namespace and ServiceAccount.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SourceWorkload {
     /// The workload's namespace.
@@ -52,14 +52,14 @@ pub(crate) struct AddressOwner {
     pub(crate) revoked: CancellationToken,
 }
 
-/// The address changes in a delta.
+/// The changes that a config delta makes to the mapping of source addresses to workloads.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct OriginsUpdate {
     /// Whether the agent currently watches the pods.
     pub(crate) watched: bool,
-    /// Addresses with their workloads.
+    /// The new or changed source addresses, each with the workload that owns it.
     pub(crate) upserts: Vec<(IpAddr, Option<SourceWorkload>)>,
-    /// Addresses that were released.
+    /// The source addresses that no longer belong to a pod.
     pub(crate) deletes: Vec<IpAddr>,
 }
 
@@ -77,7 +77,8 @@ pub(crate) enum UnknownSource {
          pod can call within seconds"
     )]
     PodGone,
-    /// The agent has not watched the pods for too long.
+    /// The agent has not been watching the cluster's pods for a minute, so the mapping of addresses to workloads is no
+    /// longer trusted.
     #[error(
         "the agent has not reported the pods for a minute: check that it runs and reaches its API server"
     )]
@@ -87,8 +88,8 @@ pub(crate) enum UnknownSource {
 #[derive(Debug, Clone, Default)]
 struct OriginMap {
     current: OrdMap<IpAddr, Arc<AddressOwner>>,
-    /// Address mappings from before the last full config delta that this delta omitted. They stay valid until the agent
-    /// watches the pods, since only then can it tell that a pod is gone.
+    /// Older address-to-workload mappings that the last full config delta did not contain. They stay valid until the agent's
+    /// pod watch works, because only then can the agent tell that a pod is gone.
     previous: OrdMap<IpAddr, Arc<AddressOwner>>,
     /// When each address lost its pod. Entries are kept for `STALE_ORIGIN_TTL`.
     removed_at: OrdMap<IpAddr, Instant>,

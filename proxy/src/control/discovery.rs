@@ -163,7 +163,8 @@ impl DiscoveryClient {
         }
     }
 
-    /// Runs the stream forever, reconnecting as needed, and forwards probe results.
+    /// Runs the config stream from the agent forever, reconnecting as needed, and sends the agent the results of probing
+    /// other clusters.
     pub(crate) async fn run(mut self, mut probes: mpsc::Receiver<ProbeRound>) {
         let mut backoff =
             Backoff::new(INITIAL_RECONNECT_BACKOFF, MAX_RECONNECT_BACKOFF).with_jitter(Jitter::Full);
@@ -360,7 +361,7 @@ struct ReportThrottle {
     applied: Option<wire::ProxyApplied>,
     /// The error text of the last status report sent to the agent.
     error: String,
-    /// The earliest time of the next report.
+    /// The earliest time at which the next status report may be sent to the agent.
     next: Instant,
 }
 

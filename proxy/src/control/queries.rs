@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-/// Queries beyond this number are refused.
+/// The maximum number of concurrent diagnostic queries. Further ones are refused.
 const MAX_CONCURRENT_QUERIES: usize = 4;
 /// Total timeout of a test call. The agent's timeout is slightly longer.
 const TEST_CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -41,7 +41,7 @@ impl fmt::Debug for ProxyQueryHandler {
 }
 
 impl ProxyQueryHandler {
-    /// Creates the handler.
+    /// Creates the handler for diagnostic queries.
     pub(crate) fn new(context: Arc<ProxyContext>, delegated_certs: Option<Arc<DelegatedCertCache>>) -> Self {
         ProxyQueryHandler {
             context,
@@ -56,7 +56,7 @@ impl ProxyQueryHandler {
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             let busy =
                 format!("the proxy handles at most {MAX_CONCURRENT_QUERIES} queries at a time: try again");
-            // If the reply channel is full, drop the reply that refuses this query as busy.
+            // Refuse the query as busy. If the reply channel is full too, the refusal is dropped.
             let _ = reply.try_send(refused(number, busy));
             return;
         };

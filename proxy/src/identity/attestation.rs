@@ -35,7 +35,7 @@ pub(crate) enum PodFileError {
     /// The file cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The file has the wrong content.
+    /// The pod's token file or root certificate file has invalid content.
     #[error("{path} cannot be used: {why}", path = .path.display())]
     Format {
         /// The path of the unusable file.
@@ -67,7 +67,7 @@ impl PodFiles {
         Bundle::from_roots(roots).map_err(|e| unusable(&self.roots, e))
     }
 
-    /// Reads the current roots; `None` if they are unusable.
+    /// Reads the cluster's root certificates from the pod's file; `None` if they are unusable.
     pub(super) async fn current_roots(&self) -> Option<Bundle> {
         let files = self.clone();
         run_blocking(move || files.roots(None).ok()).await.ok().flatten()
@@ -97,12 +97,12 @@ fn unusable(path: &Path, why: impl fmt::Display) -> PodFileError {
 pub(super) enum IssueFailure {
     /// The agent refuses permanently.
     Refused(String),
-    /// The agent cannot issue now, or does not answer.
+    /// The agent cannot issue a certificate right now, or does not answer. A retry may succeed.
     Transient(String),
 }
 
 impl IssueFailure {
-    /// Classifies a gRPC status.
+    /// Classifies the gRPC status of a certificate request as a permanent refusal or a transient failure.
     pub(super) fn of(status: &Status) -> Self {
         match status.code() {
             Code::InvalidArgument

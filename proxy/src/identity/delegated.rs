@@ -52,7 +52,7 @@ pub(crate) enum DelegatedCertError {
     /// The agent refused the request.
     #[error("the agent issues no certificate: {0}")]
     Refused(String),
-    /// The request timed out.
+    /// The certificate request to the agent timed out.
     #[error("the agent did not respond in time")]
     Timeout,
     /// The issued certificate, or our own key, is unusable.
@@ -100,8 +100,9 @@ impl CertCacheEntry {
         CertCacheEntry { request_lock: Arc::default(), state: Mutex::new(state) }
     }
 
-    /// The cached result: a valid certificate, or a recent failure. The certificate is verified against the current roots
-    /// only if the gateway's own certificate has changed, since otherwise no root was dropped.
+    /// Returns the cached delegated certificate if it is valid, or else a recent failure to get one. The certificate is
+    /// verified against the current roots only if the gateway's own certificate has changed, because dropping a root would
+    /// have changed that certificate too.
     fn cached(
         &self,
         now: Instant,
@@ -120,7 +121,7 @@ impl CertCacheEntry {
         (now.saturating_duration_since(*at) < FAILURE_CACHE_TTL).then(|| Err(why.clone()))
     }
 
-    /// Whether a new certificate is needed, and no request failed recently.
+    /// Whether to request a new delegated certificate: one is needed, and no request failed recently.
     fn is_due(&self, now: Instant, gateway_serial: &SerialNumber) -> bool {
         let state = lock(&self.state);
         let failed = state
@@ -293,7 +294,7 @@ where
     }
 }
 
-/// Checks that the issued identity is the workload's delegated one.
+/// Checks that the agent issued the SPIFFE ID with which a gateway calls on behalf of this workload.
 fn check_issued(
     workload: &SourceWorkload,
     gateway: &SpiffeId,

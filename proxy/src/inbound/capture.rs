@@ -31,7 +31,7 @@ pub(crate) enum InboundCapture {
 }
 
 impl InboundCapture {
-    /// Enabled if `--capture-inbound` has an address.
+    /// Inbound capture is enabled if `--capture-inbound` gives a listen address.
     pub(crate) fn from_listener(listener: Option<SocketAddr>) -> Self {
         if listener.is_some() { InboundCapture::Enabled } else { InboundCapture::Disabled }
     }

@@ -34,12 +34,12 @@ const UNAVAILABLE_MESSAGE: &str = "its application is not responding, or its pro
 /// What an inbound connection falls back to if none of the backends tried for it responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BackendFallback {
-    /// There is no fallback, so a busy endpoint gets the full timeout.
+    /// There is nothing to fall back to, so a busy endpoint gets the full connect timeout.
     None,
     /// Fall back to the gateway's other group of endpoints: those with a sidecar, or those without.
     OtherEndpoints,
-    /// The connection is a stream of a multiplexed session. Its caller retries on a new connection, where a busy endpoint
-    /// gets the full connect timeout.
+    /// The caller is the fallback: this is a stream of a multiplexed session, which the caller retries on a new connection.
+    /// A busy endpoint gets the full connect timeout there.
     CallerRetry,
 }
 
@@ -50,10 +50,10 @@ pub(crate) enum BackendAttemptError {
     Connect(io::Error),
     /// The inbound proxy reported that it cannot serve.
     Unavailable,
-    /// The connection broke before a response. An unauthenticated peer can cause that, so it does not count against the
-    /// endpoint.
+    /// The connection to the backend broke before a response. An unauthenticated caller can provoke that, so it does not
+    /// count towards ejecting the endpoint.
     Broken(io::Error),
-    /// The caller is gone. This ends all attempts.
+    /// The caller disconnected, so no further backend is tried.
     Cancelled(io::Error),
     /// The caller must authenticate before the application is dialled. This ends all attempts.
     Unauthenticated,
@@ -64,9 +64,9 @@ pub(crate) enum BackendAttemptError {
 pub(crate) enum StopReason {
     /// No endpoint is left to try, or the deadline has passed.
     Exhausted,
-    /// The caller is gone.
+    /// The caller disconnected.
     Cancelled,
-    /// The caller must authenticate first.
+    /// The caller must authenticate before the application is dialled.
     Unauthenticated,
 }
 

@@ -56,8 +56,8 @@ pub(super) async fn serve(
     if confirmed {
         context.metrics.sessions.migrated(TrafficDirection::Inbound);
         let finished = CancellationToken::new();
-        // If the migrating stream has just ended, the handover fails and the dedicated connection is dropped, which also
-        // cancels `finished`.
+        // Hand the dedicated connection to the migrating stream. If that stream has just ended, the send fails and the
+        // connection is dropped, which cancels `finished` and so ends the wait below.
         let _ = handover.send(DedicatedConnection::new(stream, Some(finished.clone().drop_guard())));
         // Hold the connection permit until the stream ends.
         finished.cancelled().await;

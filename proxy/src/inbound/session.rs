@@ -78,7 +78,7 @@ struct SessionOrigin {
     is_proxied: bool,
 }
 
-/// A stream's application connection. For the first stream it is dialled before the handshake finishes.
+/// The application connection for a session's first stream. It is dialled before the TLS handshake finishes.
 pub(super) struct FirstStream {
     pub(super) connection: ConnectionGuard,
     pub(super) dialled: AppConnection,
@@ -112,7 +112,7 @@ pub(super) async fn serve(
     let session = Arc::new(InboundSession::new(opened));
     let carrier =
         SessionTransport::new(stream, FrameScanner::for_client_bytes(), Arc::clone(&session.transport_state));
-    // Boxed, so that the session does not keep memory for its handshake.
+    // Box the future, so that an open session does not keep the memory of its HTTP/2 handshake.
     match Box::pin(timeout(HANDSHAKE_TIMEOUT, session::server().handshake(carrier))).await {
         Ok(Ok(streams)) => drive(context, permit, &session, streams, first).await,
         Ok(Err(error)) => first.unused(ConnectionResult::Failed, &format!("session setup failed: {error}")),
@@ -171,7 +171,8 @@ async fn drive(
                 Some(Ok((request, respond))) => {
                     let stream_permit = caller_slot.as_ref().and_then(SessionPermit::stream);
                     if stream_permit.is_none() {
-                        // A caller over its session or stream limit gets only the stream that it opened the session for.
+                        // A caller that is over its session or stream limit is served this first stream, and then gets
+                        // GOAWAY.
                         session.goaway.cancel();
                     }
                     let is_late = is_used && session.goaway.is_cancelled();
@@ -195,7 +196,7 @@ async fn drive(
                 // The session is idle only if it has no streams now and none was opened since the last check.
                 let is_idle = !std::mem::take(&mut is_busy) && !streams.has_streams();
                 if is_idle && is_leaving {
-                    // h2 would wait forever for the caller to acknowledge the graceful shutdown.
+                    // Abort the session, because h2 would wait forever for the caller to acknowledge the GOAWAY.
                     session.abort.cancel();
                 } else if is_idle || began.elapsed() > MAX_SESSION_AGE {
                     session.goaway.cancel();
@@ -379,7 +380,7 @@ struct NewStream {
     /// Whether the stream arrived after GOAWAY, and must be refused. h2 sends the final stream ID only once the caller
     /// answers a ping, so a caller could otherwise open streams forever.
     is_late: bool,
-    /// The permit within the caller's stream limit.
+    /// The stream's permit from the per-caller limit on concurrent streams.
     stream_permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -388,7 +389,7 @@ struct AcceptedStream {
     stream: MigratableStream<ServerStream>,
     connection: ConnectionGuard,
     dialled: AppConnection,
-    /// The permits of the caller's stream limit and of the connection limiter.
+    /// The stream's permits from the per-caller stream limit and from the listener's connection limiter.
     _permits: (Option<OwnedSemaphorePermit>, Option<ConnectionPermit>),
 }
 
@@ -500,7 +501,7 @@ async fn dial_for_stream(
         }
     };
     let connection = session.record(context, &service);
-    // Count the stream against the memory budget already: a caller may send a whole flow-control window before any
+    // Count the stream against the memory budget before dialling: a caller may send a whole flow-control window before any
     // application accepts the stream.
     let _counted = session.buffer_account(context, &connection).track(receive.flow_control().clone());
     let cancelled = poll_fn(|cx| match recv_buffer.fill(receive, cx) {
@@ -542,7 +543,7 @@ fn is_tunnel(request: &Request<RecvStream>) -> bool {
 }
 
 fn refuse(respond: &mut SendResponse<Bytes>, refusal: StreamRefusal) {
-    // Ignore the error: the caller has disconnected.
+    // Ignore a failure to send the refusal: it means that the caller has disconnected.
     let _ = respond.send_response(refusal.response(), true);
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct ByteCounters {
 }
 
 impl ByteCounters {
-    /// Starts at zero, and also adds every byte to these metrics.
+    /// Creates byte counters that start at zero, and that also add every byte to these metrics.
     pub(crate) fn new(sent_metric: Counter, received_metric: Counter) -> Self {
         let (sent, received) = (AtomicU64::new(0), AtomicU64::new(0));
         ByteCounters { sent, received, peer_eof: OnceLock::new(), sent_metric, received_metric }

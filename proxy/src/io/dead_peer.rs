@@ -39,7 +39,7 @@ struct TcpState {
     /// Whether the peer has acknowledged only our SYN. A full listen queue drops all later packets, so the peer may just be
     /// busy.
     is_unconfirmed: bool,
-    /// Bytes that were not sent yet.
+    /// The number of bytes in the socket's send queue that were not sent yet.
     unsent: u32,
     /// Whether sent data is unacknowledged.
     in_flight: bool,
@@ -60,7 +60,7 @@ struct TcpState {
 /// The liveness of a socket's peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerLiveness {
-    /// No data is outstanding.
+    /// The socket has no unsent or unacknowledged data.
     Idle,
     /// Data is unsent or unacknowledged.
     Pending,
@@ -73,7 +73,8 @@ fn liveness(state: TcpState) -> PeerLiveness {
         return PeerLiveness::Idle;
     }
     let (lost, pause) = if state.in_flight {
-        // A peer with a closed receive window acknowledges each retransmission, but accepts no data.
+        // Count retransmissions as lost only if the peer sent nothing back: a live peer with a closed receive window
+        // acknowledges each one, but accepts no data.
         let unanswered =
             state.since_last_recv > state.since_last_send && state.since_last_send >= ACK_TIMEOUT;
         (if unanswered { state.retransmits } else { 0 }, state.rto)
@@ -158,7 +159,7 @@ impl From<SocketFault> for io::Error {
 /// Returns the liveness of a socket's peer, or the fault of a dead socket.
 fn check(socket: BorrowedFd<'_>) -> Result<PeerLiveness, SocketFault> {
     let state = tcp_state(socket);
-    // Take the error only from a closed socket: an open one also reports ICMP errors that TCP survives.
+    // Read the pending socket error only if the socket is closed: an open one also reports ICMP errors that TCP survives.
     if state.is_closed
         && let Ok(Some(error)) = SockRef::from(&socket).take_error()
     {
@@ -192,7 +193,7 @@ pin_project! {
         #[pin]
         next: PollOnWake<Sleep>,
         looking: bool,
-        // Whether a socket was not being read at some time since the last check.
+        // Whether the relay stopped reading one of the sockets at some time since the last dead peer check.
         is_unread: bool,
         moved: (u64, u64),
     }

@@ -36,7 +36,7 @@ pin_project! {
         future: F,
         flag: Arc<WakeFlag>,
         waker: Waker,
-        // A copy of the task's waker in `WakeFlag`, to compare without a lock.
+        // A copy of the task's waker that `WakeFlag` holds, so that a changed waker is detected without taking the lock.
         task: Waker,
     }
 }

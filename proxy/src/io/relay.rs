@@ -50,7 +50,7 @@ pub(crate) struct ReplayBuffer {
 }
 
 impl ReplayBuffer {
-    /// A disabled buffer, which keeps nothing.
+    /// Creates a disabled replay buffer, which keeps no data for retries.
     pub(crate) fn none() -> Self {
         ReplayBuffer { bytes: Vec::new(), disabled: true }
     }
@@ -102,9 +102,9 @@ pub(crate) enum RelaySide {
 #[derive(Debug, thiserror::Error)]
 #[error("the connection to the {} broke: {}", match .side { RelaySide::Plain => "application", RelaySide::Tls => "peer" }, root_cause(.source))]
 pub(crate) struct RelayError {
-    /// The side that broke.
+    /// The side of the relay that broke: the application's or the peer's.
     pub(crate) side: RelaySide,
-    /// The cause.
+    /// The I/O error that broke the relay.
     pub(crate) source: io::Error,
     /// Whether any data had been read from either side.
     pub(crate) has_read_data: bool,
@@ -175,7 +175,7 @@ where
         Poll::Ready(Err(relay_error(if at == 0 { RelaySide::Plain } else { RelaySide::Tls })(fault.into())))
     })
     .await;
-    // The flushes are boxed: few connections need their memory.
+    // Box the futures that flush a broken connection's remaining data, because few connections need their memory.
     let flush: Pin<Box<dyn Future<Output = _> + Send>> = match relayed {
         Ok(()) => {
             end_on_drop(plain);
@@ -278,11 +278,12 @@ impl UploadState {
 /// The direction from TLS to the plain stream. Bytes stay in rustls's buffer until the application reads them.
 enum DownloadState {
     Reading,
-    /// Data gathered from several records, and the error that followed them, if any.
+    /// Writing to the application: the data gathered from several TLS records, and the read error that followed them, if
+    /// any.
     Writing(FilledBuffer, Option<io::Error>),
     Closing,
     Done,
-    /// The TLS side failed, and all data received before that was written.
+    /// The TLS side failed, and all data received before the failure was written to the application.
     Failed,
 }
 
@@ -362,7 +363,7 @@ fn write(
     Poll::Ready(Ok(n))
 }
 
-/// Gathers the available data without waiting, up to one buffer.
+/// Reads the decrypted data that is available without waiting, up to one buffer.
 fn gather<T: AsyncBufRead + Unpin>(tls: &mut T, cx: &mut Context<'_>) -> DownloadState {
     let mut buffer = PooledBuffer::take();
     let (mut end, mut after) = (0, None);
@@ -374,7 +375,8 @@ fn gather<T: AsyncBufRead + Unpin>(tls: &mut T, cx: &mut Context<'_>) -> Downloa
                 Pin::new(&mut *tls).consume(n);
                 end += n;
             }
-            // EOF is reported again on the next poll, but an error may not be.
+            // Stop gathering. An EOF need not be remembered, because the next poll reports it again. An error is saved,
+            // because it may not be reported again.
             Poll::Ready(Ok(_)) | Poll::Pending => break,
             Poll::Ready(Err(error)) => {
                 after = Some(error);

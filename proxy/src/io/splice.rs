@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// A client's part of an mTLS handshake is never shorter than this, apart from a bare change_cipher_spec.
+/// The minimum size of the messages with which a client continues an mTLS handshake, not counting a bare change_cipher_spec.
 const MIN_HANDSHAKE_BYTES: u64 = 64;
 /// The bytes that a direction copies before it takes a pipe.
 const COPY_BEFORE_SPLICE_BYTES: u64 = 64 * 1024;
@@ -56,9 +56,10 @@ const MAX_IDLE_PIPES: usize = 16;
 /// After this many bytes in large chunks, a direction counts as a bulk transfer, and raises its socket's low-water mark to
 /// read larger chunks.
 const BULK_THRESHOLD_BYTES: usize = 1024 * 1024;
-/// The low-water mark of a bulk transfer: the capacity of a pipe. Larger chunks cost less per byte.
+/// The socket's low-water mark (`SO_RCVLOWAT`) during a bulk transfer, equal to the capacity of a pipe. Larger chunks cost
+/// less per byte.
 const BULK_LOW_WATER_BYTES: i32 = 1024 * 1024;
-/// If less than this is left in the socket, a bulk transfer waits for more.
+/// If fewer bytes than this remain in the socket's receive queue, a bulk transfer waits for more before it splices again.
 const BULK_REMAINDER_BYTES: u64 = 256 * 1024;
 /// How long a smaller chunk of a bulk transfer, including its last, may wait for more data. The timer has millisecond
 /// resolution.
@@ -146,7 +147,7 @@ impl PipePool {
         self.opened.load(Ordering::Relaxed)
     }
 
-    /// How often a direction switched to bulk transfer.
+    /// How many times a direction of a forwarded connection switched to bulk transfer, which reads in larger chunks.
     pub(crate) fn streams(&self) -> usize {
         self.streams.load(Ordering::Relaxed)
     }
@@ -266,8 +267,8 @@ async fn splice_direction(
             if let Some(loan) = pipes.borrow() {
                 match splice_run(&mut from, &mut to, loan, &mut streak, &count).await? {
                     SpliceOutcome::Stopped => large = false,
-                    // The previous copy had drained the socket. If it is readable again and still nothing can be spliced,
-                    // the data must be copied.
+                    // Nothing was spliced. The first time, the previous copy may just have drained the socket. If the socket
+                    // is readable again and still nothing can be spliced, fall back to copying.
                     SpliceOutcome::Idle(0) => large = !std::mem::replace(&mut was_empty, true),
                     SpliceOutcome::Idle(run) => (large, was_empty) = (run >= MIN_SPLICE_CHUNK_BYTES, false),
                     SpliceOutcome::Unsupported => may_splice = false,
@@ -295,7 +296,7 @@ async fn splice_direction(
 }
 
 enum SpliceOutcome {
-    /// The sender closed, or splicing reached an urgent data mark that only a copy passes.
+    /// The sender closed, or `splice` stopped at a TCP urgent data mark, which only an ordinary read can get past.
     Stopped,
     /// The socket has no more data, and the pipe was returned to the pool. The value is the number of bytes spliced since
     /// the pipe was taken.
@@ -317,10 +318,12 @@ async fn splice_run(
     let mut low_water = LowWaterMark::of(socket);
     // `run` counts the bytes spliced in this call, and `since` those spliced since the last wait for data.
     let (mut run, mut since) = (0, 0);
-    // Whether the socket reported readiness. It does not report data below a raised low-water mark.
+    // Whether the last wait ended because the socket became readable, not by timeout. The socket does not become readable
+    // for less data than its raised low-water mark.
     let mut was_ready = true;
     loop {
-        // The pipe is empty here, so `WouldBlock` refers to the socket.
+        // The pipe is empty here, so `WouldBlock` from `splice` means that the socket has no data, not that the pipe is
+        // full.
         let filled = match splice(socket, None, &pipe.write, None, pipe.size, flags).map_err(io::Error::from)
         {
             Ok(0) => {

@@ -33,7 +33,7 @@ pub(super) async fn migrate_on_request(
     if let Some(request) = request
         && let Ok(request) = request.await
     {
-        // Boxed: most connections never migrate.
+        // Box the migration future, because most streams never migrate to a dedicated connection.
         Box::pin(migrate(context, call, dial, *request)).await;
     }
     pending().await

@@ -306,7 +306,7 @@ fn record_failed_step(trace: &mut TestCallTrace, first: &FailedAttempt<'_>, reas
         DialError::Handshake { address, source } => {
             trace.note("connection", address, Duration::ZERO);
             match alert_of(source) {
-                // The proxy was reached, and its alert says why it cannot forward.
+                // The remote proxy was reached, and its TLS alert says why it cannot forward the call to the application.
                 Some(AlertDescription::InternalError | AlertDescription::UnrecognisedName) => {
                     ("application", format!("{} in {}", dial.target, choice.cluster))
                 }
@@ -383,7 +383,7 @@ async fn close_gracefully(mut stream: Upstream) {
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    // Stop waiting if the peer does not close.
+    // Close with a timeout, because the peer may never close its side.
     let _ = timeout(CLOSE_TIMEOUT, closing).await;
 }
 
@@ -401,7 +401,7 @@ mod tests {
         }
     }
 
-    /// The names of the steps, and why the last one failed.
+    /// Makes a test call. Returns the names of its steps, and why the last one failed.
     async fn steps(proxy: &TestProxy, target: &TestCallRequest) -> (Vec<String>, String) {
         let mut trace = TestCallTrace::new();
         let ended = call(&proxy.context, None, target, &mut trace).await;

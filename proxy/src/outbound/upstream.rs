@@ -59,7 +59,7 @@ pub(super) enum PoolPolicy {
     Bypass(Option<EndpointSlot>),
 }
 
-/// The next step towards an upstream.
+/// A prepared connect attempt: a stream opened on a pooled session, or the plan for a new connection.
 pub(super) enum PreparedAttempt {
     /// A pooled stream that can send data immediately.
     Ready(OpenedUpstream),
@@ -89,20 +89,20 @@ impl ConnectPlan {
 /// How the sessions with a candidate are shared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SessionSharing {
-    /// Any stream may use any session.
+    /// All streams to this upstream may share any of its pooled sessions.
     AllStreams,
     /// Each session is bound to one of this many gateway slots: numbers in the SNI that the gateway maps to different
     /// endpoints.
     Slots(u32),
-    /// Each session carries one stream.
+    /// Sessions are not shared: each carries only one stream.
     Never,
 }
 
 impl SessionSharing {
     fn of(choice: &UpstreamChoice, dial: &DialConfig, all: &[Arc<UpstreamChoice>]) -> Self {
         if choice.via != UpstreamRoute::Gateway {
-            // Any session will do: the route leads to one fixed endpoint, or the gateway terminates the session and picks an
-            // endpoint for each stream.
+            // Any stream may use any pooled session: either the route leads to one fixed endpoint, or the gateway terminates
+            // the session and picks an endpoint for each stream.
             return SessionSharing::AllStreams;
         }
         // Count the cluster's endpoints by summing the weights of its gateways: they share the weight of the endpoints, and
@@ -162,7 +162,8 @@ pub(super) async fn prepare(
         let session = stream_permit.session();
         let (reached, account) = (session.reached.clone(), buffer_account(context, connection, session));
         let (allows_early_data, stall_timeout) = (session.allows_early_data(), session.stall_timeout());
-        // A session that has just closed leaves the pool, and the next one is tried.
+        // Opening the stream fails if the session has just closed. That session leaves the pool, and the loop tries the next
+        // one.
         if let Ok(tunnel) = stream_permit.open(account) {
             let upstream = Upstream::Multiplexed(Box::new(MigratableStream::new(tunnel)));
             let opened = OpenedUpstream { upstream, reached, connect_time: Duration::ZERO, lease };
@@ -232,7 +233,8 @@ pub(super) async fn connect(
     let begun = timeout(HANDSHAKE_TIMEOUT, pool::handshake(stream, reached.clone(), began)).await;
     let begun = begun.map_err(|_| broken(io::ErrorKind::TimedOut.into()))?;
     let (session, driven) = begun.map_err(|error| broken(io::Error::other(error)))?;
-    // Open the stream before driving the session: the peer may send GOAWAY at once.
+    // Open the first stream before starting the task that drives the HTTP/2 session, because the peer may send GOAWAY at
+    // once.
     let tunnel = session.reserve_stream(Some(opening)).open(buffer_account(context, connection, &session));
     let tunnel = tunnel.map_err(|error| broken(io::Error::other(error)))?;
     let driving = pool::drive(
@@ -284,7 +286,8 @@ async fn dial_with_slot(
     deadline: tokio::time::Instant,
 ) -> Result<(ClientStream, RemotePeer, Duration), DialError> {
     let mut dialer = dialer(context, call, dial);
-    // Offer no session if it could not be pooled: an unpooled session uses much more memory than a dedicated connection.
+    // Do not offer a multiplexed session in ALPN if it could not be pooled: an unpooled session uses much more memory than a
+    // dedicated connection.
     if context.memory_budget.under_outbound_pressure() || !dial.pool.has_room(&call.pool_key(context)) {
         dialer.tls = client::without_sessions(&dialer.tls);
     }
@@ -320,7 +323,8 @@ impl Upstream {
     /// Fails if the peer refuses the stream.
     pub(super) async fn wait_accepted(&mut self) -> io::Result<()> {
         match self {
-            // The peer finishes the handshake only after its application has accepted.
+            // A dedicated connection is already accepted: the peer finishes the TLS handshake only after its application has
+            // accepted.
             Upstream::Dedicated(_) => Ok(()),
             Upstream::Multiplexed(tunnel) => poll_fn(|cx| tunnel.poll_accepted(cx)).await,
         }
@@ -452,9 +456,10 @@ mod tests {
 
     const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-    /// An upstream whose other end is a stream accepted by this test, with that stream's flow control and send half.
+    /// Creates a multiplexed upstream connected to this test. Also returns the flow control handle and the send half of the
+    /// test's end of the stream.
     async fn upstream_pair() -> (Upstream, FlowControl, SendStream<Bytes>) {
-        // A small buffer, so that the session's tasks do not consume everything before the test runs.
+        // Use a small in-memory pipe, so that the session's tasks do not consume all the data before the test runs.
         let (near, far) = tokio::io::duplex(1024);
         let (mut requests, connection) = h2::client::handshake(far).await.unwrap();
         tokio::spawn(connection);

@@ -330,7 +330,7 @@ async fn first_answer(far: &TcpStream) -> io::Result<(PooledBuffer, usize)> {
     }
 }
 
-/// The verdict on an endpoint, from its inbound proxy's first bytes.
+/// What an inbound proxy's first response bytes tell the gateway about its endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SidecarResponse {
     /// The handshake continues: the application answered, or the caller must authenticate first.

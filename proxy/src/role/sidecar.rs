@@ -41,7 +41,7 @@ pub(crate) async fn handle_connection(
     match route(&snapshot, name, ProbeHandling::Refused) {
         Ok(InboundRoute::Service(service, backends, _)) => {
             let incoming = inbound::IncomingTls { stream, hello, from };
-            // Boxed, so that a connection that sends nothing does not pay for this future's memory.
+            // Box the future, so that a connection that sends nothing does not need its memory.
             let unserved = Box::pin(inbound::terminate(
                 &context,
                 &permit,

@@ -272,7 +272,7 @@ pub(crate) fn port_name() -> PortName {
     PortName::parse("http").unwrap()
 }
 
-/// A candidate behind a gateway.
+/// Builds a routing candidate that is reached through a gateway.
 pub(crate) fn by_gateway(
     cluster: &str,
     tier: Tier,
@@ -291,7 +291,7 @@ pub(crate) fn by_gateway(
     Candidate { draining: false, cluster: name(cluster), tier, path }
 }
 
-/// A candidate in the same network.
+/// Builds a routing candidate for an endpoint in the same network, which is dialled directly.
 pub(crate) fn direct(
     cluster: &str,
     tier: Tier,

@@ -25,7 +25,7 @@ pub(crate) struct WindowSizer {
 }
 
 impl WindowSizer {
-    /// Starts with the default size for a session with this peer.
+    /// Creates the window sizer for a session with this peer, starting at the default stream window size.
     pub(crate) fn of(budget: &MemoryBudget, peer: Arc<str>) -> Self {
         WindowSizer { heavy: budget.heavy(), peer, announced: STREAM_WINDOW_SIZE, not_before: Instant::now() }
     }

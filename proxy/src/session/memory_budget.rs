@@ -50,7 +50,7 @@ const MAX_INBOUND_SESSIONS: usize = 4_000;
 /// the gateway's address, which all callers share.
 const MAX_STREAMS_PER_PEER: usize = 2_500;
 
-/// The reason for a stream that was terminated to free memory.
+/// The reason that is reported for a stream that was terminated to free memory.
 pub(crate) const MEMORY_EXCEEDED: RevocationReason = RevocationReason {
     why: "the proxy's memory budget is exhausted by data that applications are not reading",
     reason: CallFailureReason::OwnLimit,
@@ -212,7 +212,7 @@ impl MemoryBudget {
         self.heavy.subscribe()
     }
 
-    /// For tests: marks exactly these peers as heavy.
+    /// For tests: marks exactly these peers as heavy, which means that their streams buffer much unread data.
     #[cfg(test)]
     pub(crate) fn set_heavy_for_test(&self, peers: &[&str]) {
         self.heavy.send_replace(peers.iter().map(|peer| (Arc::from(*peer), Instant::now())).collect());
@@ -247,8 +247,8 @@ impl MemoryBudget {
             streams.push((Arc::clone(&stream.peer), bytes, Arc::clone(&stream.revocation)));
         }
         let buffered: Vec<(&str, usize)> = streams.iter().map(|(peer, bytes, _)| (&**peer, *bytes)).collect();
-        // Count a peer's bytes only up to the per-peer limit, so that a peer in its grace period does not cause memory
-        // pressure for others.
+        // Count a peer's buffered bytes only up to the per-peer limit. A peer may exceed that limit during its grace period,
+        // and must not cause memory pressure for other peers.
         let counted: usize = bytes_by_peer(&buffered).values().map(|bytes| bytes.min(&MAX_PEER_BYTES)).sum();
         self.under_pressure.store(counted > PRESSURE_BYTES, Ordering::Relaxed);
         self.under_outbound_pressure.store(ours > OUTBOUND_PRESSURE_BYTES, Ordering::Relaxed);

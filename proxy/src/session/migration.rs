@@ -33,7 +33,7 @@ use tokio_util::sync::DropGuard;
 pub(crate) const MIGRATION_READY: u8 = b'+';
 /// The reply that the called proxy does not know the migration token.
 pub(crate) const MIGRATION_UNKNOWN: u8 = b'-';
-/// The caller's confirmation. The stream's data follows.
+/// The byte with which the caller confirms a stream's migration to a dedicated connection. The stream's data follows it.
 pub(crate) const MIGRATION_GO: u8 = b'!';
 
 /// The trailer that ends a direction of a stream that migrates.
@@ -43,7 +43,7 @@ pub(super) const CONTINUED_TRAILER: &str = "sealane-continued";
 #[derive(Debug)]
 pub(crate) struct DedicatedConnection<S> {
     stream: Box<S>,
-    /// Dropped with the connection, which signals its end.
+    /// A guard that is dropped together with this connection, to signal that the connection has ended.
     _until: Option<DropGuard>,
 }
 
@@ -131,7 +131,7 @@ impl<S: PeerStream> MigratableStream<S> {
         MigratableStream { gauge: Some(open), migration, ..MigratableStream::new(stream) }
     }
 
-    /// Lets the stream request a dedicated connection from now on.
+    /// Allows the stream to request migration from its shared session to a dedicated connection, from now on.
     pub(crate) fn enable_migration(
         &mut self,
         open: GaugeGuard,
@@ -149,7 +149,7 @@ impl<S: PeerStream> MigratableStream<S> {
         self.stream.as_mut().map_or(Poll::Ready(Ok(())), |stream| stream.poll_accepted(cx))
     }
 
-    /// Called after I/O. A bulk transfer requests a dedicated connection, once.
+    /// Requests a dedicated connection, once, if the stream has become a bulk transfer. Called after I/O.
     fn request_if_bulk(&mut self) {
         if !matches!(self.migration, MigrationState::MayRequest(_)) {
             return;
@@ -222,7 +222,7 @@ impl<S: PeerStream> MigratableStream<S> {
 
 impl<S: PeerStream> PeerStream for MigratableStream<S> {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
-        // The session does its own dead peer detection.
+        // Return only the dedicated connection's socket: the shared session detects a dead peer on its own socket.
         self.dedicated.as_ref().and_then(|dedicated| dedicated.stream.descriptor())
     }
 
@@ -249,7 +249,8 @@ impl<S: PeerStream> PeerStream for MigratableStream<S> {
 
     fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.stream {
-            // A reset now would discard data queued in the stream. Keep reading until both directions have migrated.
+            // Do not allow a reset during a migration: it would discard data queued in the stream. Keep reading until both
+            // directions have moved to the dedicated connection.
             Some(_) if self.dedicated.is_some() => Poll::Pending,
             Some(stream) => stream.poll_sent(cx),
             None => Poll::Ready(()),

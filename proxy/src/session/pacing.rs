@@ -97,7 +97,8 @@ impl Pacer {
         self.estimate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends a pacing round, including for streams that started waiting during it.
+    /// Ends a pacing round: stores the new link estimate and wakes all streams that wait to send, including those that
+    /// started waiting during the round.
     fn end_round(&self, rounds: LinkEstimate) {
         *self.estimate() = Some((rounds, Instant::now()));
         self.is_quick.store(!rounds.is_slow(), Ordering::Relaxed);
@@ -123,7 +124,7 @@ async fn ping(pings: &mut PingPong) -> Duration {
     let began = Instant::now();
     match pings.ping(Ping::opaque()).await {
         Ok(_) => began.elapsed(),
-        // The session has ended, and its task will notice that itself.
+        // The ping failed because the session has ended. Wait forever: the session's task notices the end itself.
         Err(_) => pending().await,
     }
 }
@@ -146,7 +147,8 @@ impl Default for StreamPacing {
 }
 
 impl StreamPacing {
-    /// Waits until the stream may send, and returns how many bytes. The end of the session does not wake it.
+    /// Waits until pacing lets the stream send, and returns how many bytes it may send. The waiting task is not woken when
+    /// the session ends.
     pub(super) fn poll_room(&mut self, pacer: &Pacer, cx: &mut Context<'_>) -> Poll<usize> {
         loop {
             if let Some(round) = &mut self.round_wait {

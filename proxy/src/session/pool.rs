@@ -302,7 +302,8 @@ impl StreamPermit {
         }
     }
 
-    /// Clears the bulk mark while the stream has no data in flight to delay others.
+    /// Stops counting the stream as a bulk transfer of its session, while it has no data in flight that could delay other
+    /// streams.
     pub(crate) fn clear_bulk(&mut self) {
         if std::mem::replace(&mut self.is_bulk, false) {
             self.session.bulk.fetch_sub(1, Ordering::Relaxed);
@@ -420,11 +421,11 @@ pub(crate) struct PoolCheckout {
 /// Whether a connection may use the pool's sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReusePolicy {
-    /// Use a ready session, or wait for one that is being opened.
+    /// Reuse a pooled session that is ready, or wait for one that is being opened.
     OrWait,
-    /// Use only a ready session.
+    /// Reuse a pooled session only if it is ready. Do not wait for one that is being opened.
     IfReady,
-    /// Open a new connection.
+    /// Never reuse a pooled session: open a new connection.
     Never,
 }
 
@@ -471,7 +472,7 @@ impl SessionPool {
                 }
             }
         };
-        // Boxed: most streams never wait.
+        // Box the future to keep the enclosing one small: most streams never wait for a session.
         let checkout = Box::pin(timeout(SESSION_WAIT_TIMEOUT, waiting)).await.ok();
         checkout
             .or_else(|| self.try_checkout(pool_key, rules, ReusePolicy::IfReady))
@@ -545,7 +546,7 @@ impl SessionPool {
         }
     }
 
-    /// Records whether the last handshake negotiated a session.
+    /// Records whether the last TLS handshake negotiated a multiplexed session or a dedicated connection.
     pub(crate) fn record_negotiated(&self, multiplex_mode: MultiplexMode) {
         self.is_single.store(multiplex_mode == MultiplexMode::Dedicated, Ordering::Relaxed);
     }

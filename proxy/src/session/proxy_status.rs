@@ -82,24 +82,24 @@ impl fmt::Display for StreamRefusal {
 /// How a stream ended before an application accepted it, as far as this side knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UnacceptedStream {
-    /// The called proxy refused it.
+    /// The called proxy refused the stream.
     #[error("the remote proxy refused the connection: {why}")]
     Refused {
-        /// The reason.
+        /// Why the called proxy refused the stream.
         why: StreamRefusal,
-        /// Whether the session had carried other streams.
+        /// Whether the peer had accepted other streams on this session before it refused this one.
         was_confirmed: bool,
     },
     /// The session ended before the called proxy processed the stream.
     #[error("the session ended before the proxy at the other end accepted the connection")]
     NotProcessed {
-        /// Whether the session had carried other streams.
+        /// Whether the peer had accepted other streams on this session before the session ended.
         was_confirmed: bool,
     },
     /// There was no response, so the stream may have been processed.
     #[error("the remote proxy did not respond")]
     Unanswered {
-        /// Whether the session had carried other streams.
+        /// Whether the peer had accepted other streams on this session before this one got no response.
         was_confirmed: bool,
     },
 }

@@ -11,7 +11,8 @@ const RESET_WINDOW_MS: u64 = 10_000;
 /// The limit on a session's cancelled and refused streams per `RESET_WINDOW_MS`. A well-behaved caller causes some too, when
 /// its applications disconnect at once.
 const MAX_RESETS_PER_WINDOW: u32 = 128;
-// Before a well-behaved caller receives GOAWAY, it may cancel all its open streams and have as many new ones refused.
+// The reset limit must cover a well-behaved caller: before it receives GOAWAY, it may cancel all its open streams and have
+// as many new ones refused.
 const _: () = assert!(2 * super::MAX_STREAMS <= MAX_RESETS_PER_WINDOW);
 
 /// The action for a session with too many resets.

@@ -38,7 +38,8 @@ impl RecvBuffer {
         } else {
             let rest = self.take_coalesced();
             self.chunks.extend(rest);
-            // Copy it: the chunk would pin the session's whole read buffer, while only its own bytes are counted.
+            // Copy the chunk: keeping it would hold the session's whole read buffer in memory, while only the chunk's own
+            // bytes are counted.
             self.chunks.push_back(Bytes::copy_from_slice(&chunk));
         }
     }

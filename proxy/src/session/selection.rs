@@ -11,7 +11,7 @@ use std::time::Duration;
 /// session, and most packets belong to bulk transfers.
 const BULK_THRESHOLD_BYTES: u64 = 1024 * 1024;
 
-/// The selection input for one session.
+/// The load and state of one pooled session, used to select a session for a new stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SessionLoad {
     /// The number of open streams in the session.

@@ -40,7 +40,7 @@ pub(crate) struct SlotSession {
 pub(crate) enum SlotDecision {
     /// Reuse the pooled session of the chosen gateway slot (endpoint selector).
     Reuse(usize, SlotSession),
-    /// Open a session.
+    /// Open a new session for the chosen gateway slot (endpoint selector).
     Open(usize),
     /// Wait briefly for the session that is being opened, and open another one if it takes longer.
     Wait(usize),
@@ -85,7 +85,8 @@ pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
     let fresh = slots.iter().filter(|slot| slot.session.is_some_and(|session| !session.is_expiring)).count();
     let needs_session = fresh < DEFAULT_SLOTS && !slots.iter().any(|slot| slot.is_opening);
     Some(match vacant {
-        // An imbalance of one connection does not justify waiting for a new session.
+        // Balance the load over the gateway's endpoints, but do not wait for a new session just to correct an imbalance of
+        // one connection.
         Some(vacant) if vacant.1.connections + u32::from(vacant.1.is_opening) < best.connections => {
             open(vacant)
         }

@@ -90,7 +90,7 @@ impl TransportState {
 
     fn record_alert(&self, error: &io::Error) {
         if let Some(alert) = alert_of(error) {
-            // Keep the first alert, which has the cause.
+            // Keep only the first TLS alert, which gives the cause of the failure.
             let _ = self.alert.set(alert);
         }
     }
@@ -116,7 +116,7 @@ pub(crate) struct SessionTransport<S> {
     frames: FrameScanner,
     /// How many more HTTP/2 frames may be read before this task yields to the stream tasks.
     frames_left: usize,
-    /// Set while yielding to other tasks.
+    /// The pending yield, while the session's task lets other tasks run.
     yielding: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     close_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -125,9 +125,9 @@ impl<S: PeerStream> SessionTransport<S> {
     /// Wraps a connection after its handshake. `frames` is the initial scanner state for the peer's bytes.
     pub(crate) fn new(stream: S, frames: FrameScanner, state: Arc<TransportState>) -> Self {
         if let Some(socket) = stream.descriptor() {
-            // A failure only increases head-of-line delay between streams.
+            // Ignore a failure to set `TCP_NOTSENT_LOWAT`: it only increases head-of-line delay between streams.
             let _ = SockRef::from(&socket).set_tcp_notsent_lowat(NOTSENT_LOWAT_BYTES);
-            // On failure the kernel's autotuning still grows the buffer.
+            // Ignore a failure to enlarge the receive buffer: the kernel's autotuning still grows it.
             let _ = grow_recv_buffer(&socket, MIN_RECV_BUFFER_SIZE);
         }
         state.record_recv();
@@ -173,8 +173,7 @@ impl<S: PeerStream> SessionTransport<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Called when the stream is blocked. Returns whether waiting would stop h2 from reading, and the overflow buffer has
-    /// room.
+    /// Whether a blocked write must go to the overflow buffer: waiting would stop h2 from reading, and the buffer has room.
     fn must_overflow(&mut self) -> bool {
         !std::mem::take(&mut self.is_reading) && self.overflow.len() < MAX_OVERFLOW
     }
@@ -208,7 +207,7 @@ impl<S: PeerStream> SessionTransport<S> {
 impl<S: PeerStream> AsyncRead for SessionTransport<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // Ignore errors here, so that received data is read first. The next flush fails again.
+        // Ignore write errors here, so that received data is read first. The next flush reports the error.
         let _ = this.poll_overflow(cx);
         let _ = this.batch.poll_drain(&mut this.stream, cx);
         this.is_reading = true;
@@ -296,9 +295,9 @@ impl<S: PeerStream> AsyncWrite for SessionTransport<S> {
             let mut space = ReadBuf::new(&mut rest);
             match Pin::new(&mut this.stream).poll_read(cx, &mut space) {
                 Poll::Ready(Ok(())) if !space.filled().is_empty() => {}
-                // Stop waiting if the peer does not close.
+                // The peer has not closed its side yet. Wait for it only until the close timeout.
                 Poll::Pending => return close_timer.as_mut().poll(cx).map(Ok),
-                // EOF or error: all our data has been sent either way.
+                // The peer closed, or the read failed. Either way all our data has been sent, so the shutdown is complete.
                 Poll::Ready(_) => return Poll::Ready(Ok(())),
             }
         }

@@ -36,7 +36,7 @@ pub(crate) struct Tunnel {
     send: SendStream<Bytes>,
     /// The received chunk that is being read.
     chunk: Bytes,
-    /// The data after `chunk`, and then the error that followed it.
+    /// The received data that follows `chunk`. The next field holds the stream error that came after this data, if any.
     recv_buffer: RecvBuffer,
     broken: Option<h2::Error>,
     recv_closed: bool,
@@ -54,7 +54,8 @@ pub(crate) struct Tunnel {
     pacing: StreamPacing,
     /// The ticket with which the stream can migrate from its session to a dedicated connection.
     ticket: Option<Box<MigrationTicket>>,
-    /// Whether the peer continues its direction on the dedicated connection.
+    /// Whether the peer ended this stream with the migration trailer, and sends its further data on the dedicated
+    /// connection.
     is_continued: bool,
 }
 
@@ -153,7 +154,8 @@ impl Tunnel {
         if !self.send_closed {
             let mut trailers = HeaderMap::new();
             trailers.insert(CONTINUED_TRAILER, HeaderValue::from_static("1"));
-            // This fails for a stream that was reset, and its reader will see the reset.
+            // Sending the trailer fails if the stream was reset. That needs no handling here: the stream's reader sees the
+            // reset.
             self.send_closed = self.send.send_trailers(trailers).is_ok();
         }
     }
@@ -267,7 +269,7 @@ impl Tunnel {
         Poll::Ready(self.stream_error(reset))
     }
 
-    /// Converts an h2 error of this stream.
+    /// Converts an h2 error of this stream to an I/O error.
     fn stream_error(&self, error: h2::Error) -> io::Error {
         match (&self.state, error.is_io()) {
             (TunnelState::Pending { .. }, _) => self.unaccepted_error(&error),
@@ -330,7 +332,7 @@ impl PeerStream for Tunnel {
             let _closed = ready!(Pin::new(end_sent).poll(cx));
             self.end_sent = None;
         }
-        // h2 has no flush notification. Full send capacity means that nothing is queued.
+        // h2 has no flush notification, so wait for the stream's full send capacity, which means that nothing is queued.
         self.send.reserve_capacity(MAX_SEND_BUFFER_SIZE);
         while self.send.capacity() < MAX_SEND_BUFFER_SIZE {
             let Some(Ok(_)) = ready!(self.send.poll_capacity(cx)) else { break };
@@ -368,7 +370,7 @@ impl AsyncBufRead for Tunnel {
                 break;
             }
             match ready!(receive.poll_data(cx)) {
-                // An empty chunk is the frame that ends a direction.
+                // Skip an empty chunk: it is the payload of the frame that ends the peer's direction of the stream.
                 Some(Ok(chunk)) if chunk.is_empty() => {}
                 Some(Ok(chunk)) => this.chunk = chunk,
                 Some(Err(error)) => return Poll::Ready(Err(this.stream_error(error))),
@@ -390,7 +392,8 @@ impl AsyncBufRead for Tunnel {
         this.count_bytes(0, n);
         recv_buffer::consume(&mut this.chunk, n);
         if let TunnelState::Accepted(receive) = &mut this.state {
-            // This fails only for a closed stream, which has no window to open.
+            // Ignore the error: releasing flow-control capacity fails only for a closed stream, which needs no window
+            // update.
             let _ = receive.flow_control().release_capacity(n);
         }
     }
@@ -427,7 +430,7 @@ impl AsyncWrite for Tunnel {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The session's task does the writing.
+        // Nothing to flush here: the session's task writes the stream's data to the socket.
         Poll::Ready(Ok(()))
     }
 

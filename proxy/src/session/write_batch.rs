@@ -19,7 +19,7 @@ pub(super) struct WriteBatch {
     buffer: Option<PooledBuffer>,
     at: usize,
     end: usize,
-    /// The stream did not accept all bytes, and will wake the task when it has room.
+    /// Whether the underlying stream did not accept all batched bytes. It wakes the task when it has room.
     is_blocked: bool,
 }
 

@@ -26,12 +26,12 @@ const CAPTURE_TEST_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// busy node.
 const FAILURE_THRESHOLD: u32 = 3;
 
-/// The message when test connections never arrive.
+/// The problem message for a pod whose capture self-test connections never arrive at the proxy.
 const BYPASS_MESSAGE: &str = "the pod's connections to Services do not come to its sidecar, because the cluster's network redirects \
      them first: with Cilium, set socketLB.hostNamespaceOnly=true; else set the annotation \
      sealane.dev/capture: explicit, and call imports by sealane.dev/outbound";
 
-/// The source port and the Service address of the capture test.
+/// The source port and the destination Service address of the self-test of traffic capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CaptureTestTarget {
     from: NonZeroU16,
@@ -54,7 +54,7 @@ impl FromStr for CaptureTestTarget {
     }
 }
 
-/// The state of the capture test.
+/// The state of the self-test that checks whether the pod's connections are redirected to this proxy.
 #[derive(Debug, Default)]
 pub(crate) struct CaptureTest {
     /// The source port of the capture self-test's connection while it is in flight, or 0.
@@ -106,7 +106,8 @@ impl CaptureTest {
         self.in_flight_port.store(from.get(), Ordering::Relaxed);
         let trip = async {
             let Ok(stream) = socket.connect(to).await else { return };
-            // A reset frees the port at once, and ends the connection if it reached a real Service.
+            // Close the test connection with a reset. That frees the source port at once, and ends the connection if it
+            // reached a real Service.
             reset_on_drop(&stream);
             while self.in_flight_port.load(Ordering::Relaxed) != 0 {
                 self.arrived.notified().await;

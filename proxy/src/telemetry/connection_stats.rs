@@ -49,7 +49,7 @@ impl StatsKey<'_> {
         self.side().or((self.direction == TrafficDirection::Gateway).then_some(ConnectionSide::Called))
     }
 
-    /// An empty traffic entry for this key.
+    /// Creates zeroed traffic stats for this key's service, side and cluster.
     fn empty_traffic(self) -> Option<TrafficStats> {
         Some(TrafficStats::empty(Some(self.service.clone()), self.side()?, self.cluster.cloned()))
     }
@@ -94,9 +94,9 @@ impl ConnectionStats {
         self.count(&traffic);
     }
 
-    /// Counts the bytes sent into TLS and received from it.
+    /// Adds the bytes that a connection sent and received over TLS to the traffic stats.
     pub(crate) fn record_bytes(&self, pair: StatsKey<'_>, (sent, received): (u64, u64)) {
-        // Return early: this runs for every open connection, and most are idle.
+        // Return early if no bytes were transferred: this runs for every open connection, and most are idle.
         if (sent, received) == (0, 0) {
             return;
         }

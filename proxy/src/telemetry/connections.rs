@@ -34,7 +34,7 @@ const MAX_PROBE_RECORDS: usize = 16;
 /// Why a working connection is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RevocationReason {
-    /// The reason as text.
+    /// The message that says why the connection is terminated.
     pub(crate) why: &'static str,
     /// The failure reason in the stats of the proxy that accepted the connection.
     pub(crate) reason: summary::CallFailureReason,
@@ -98,7 +98,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) upstream: Option<String>,
     /// The local application that the connection reached.
     pub(crate) application: Option<SocketAddr>,
-    /// The result, its reason, and the end time.
+    /// How the connection ended, why, and when; `None` while it is open.
     pub(crate) end: Option<(ConnectionResult, String, Millis)>,
 }
 

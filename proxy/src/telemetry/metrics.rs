@@ -21,7 +21,7 @@ pub(crate) enum TrafficDirection {
     Outbound,
     /// A peer calls a local application.
     Inbound,
-    /// A peer's connection passes through, encrypted.
+    /// This proxy, as a gateway, forwards a peer's connection without decrypting it.
     Gateway,
     /// A captured outbound connection whose destination is not an imported service.
     Passthrough,
@@ -50,11 +50,11 @@ impl TrafficDirection {
 pub(crate) enum ConnectionPath {
     /// The connection goes directly to the endpoint.
     Direct,
-    /// Through a gateway.
+    /// The connection goes through a gateway.
     Gateway,
     /// The connection is spliced to an endpoint's inbound proxy.
     Spliced,
-    /// TLS is terminated here.
+    /// This proxy terminates the connection's TLS.
     Terminated,
     /// No path: the connection was refused.
     None,
@@ -67,7 +67,7 @@ pub(crate) enum ConnectionResult {
     Closed,
     /// The connection failed.
     Failed,
-    /// It was not authorized, or no endpoint could serve it.
+    /// The connection was refused: it was not authorized, or no endpoint could serve it.
     Refused,
 }
 

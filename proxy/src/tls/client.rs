@@ -80,7 +80,7 @@ pub(crate) enum DialError {
     Resolve {
         /// The name that was looked up.
         address: String,
-        /// The cause.
+        /// The error of the DNS lookup.
         source: io::Error,
     },
     /// The TCP connect failed.
@@ -88,7 +88,7 @@ pub(crate) enum DialError {
     Connect {
         /// The dialled address.
         address: SocketAddr,
-        /// The cause.
+        /// The error of the TCP connect.
         source: io::Error,
     },
     /// The TLS handshake failed, or the peer has the wrong identity.
@@ -96,7 +96,7 @@ pub(crate) enum DialError {
     Handshake {
         /// The dialled address.
         address: SocketAddr,
-        /// The cause.
+        /// The error of the TLS handshake.
         source: io::Error,
     },
 }
@@ -181,7 +181,7 @@ pub(crate) struct Dialer {
     pub(crate) name: rustls::pki_types::ServerName<'static>,
     /// The TLS configuration.
     pub(crate) tls: Arc<rustls::ClientConfig>,
-    /// The socket mark.
+    /// The `SO_MARK` to set on dialled sockets.
     pub(crate) mark: Option<u32>,
     /// Whether this proxy runs on Kubernetes. If so, loopback and link-local addresses in DNS answers are ignored.
     pub(crate) on_kubernetes: bool,
@@ -313,7 +313,8 @@ impl Dialer {
     }
 }
 
-/// Picks the more informative error for a gateway with several addresses: an unrecognized name over an unreachable address.
+/// Picks the more informative of two dial errors for a gateway with several addresses. A rejected TLS server name is
+/// preferred to an unreachable address.
 fn more_informative(before: Option<DialError>, error: DialError) -> DialError {
     before.filter(DialError::is_unrecognized).unwrap_or(error)
 }
@@ -364,12 +365,12 @@ fn dialable_addresses(
     }
 }
 
-/// Whether the handshake negotiated a session.
+/// Whether the TLS handshake negotiated a multiplexed HTTP/2 session, by ALPN.
 pub(crate) fn is_session(stream: &ClientStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_SESSION)
 }
 
-/// Whether the handshake negotiated a stream migration.
+/// Whether the TLS handshake negotiated the ALPN protocol for migrating a session stream to this connection.
 pub(crate) fn is_migration(stream: &ClientStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_CONTINUE)
 }

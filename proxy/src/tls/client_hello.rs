@@ -72,7 +72,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Option<ClientHello>, HelloError> {
         if let Some(body) = whole_message(&message)? {
             return parse_body(body).map(Some).ok_or(HelloError::Malformed);
         }
-        // The size so far, plus the header of the next record.
+        // The ClientHello's size so far, plus the header of the next TLS record.
         let consumed = bytes.len() - rest.len() + RECORD_HEADER;
         if records >= MAX_RECORDS || consumed >= MAX_HELLO_SIZE {
             return Err(HelloError::TooLarge);

@@ -9,7 +9,7 @@ use super::{ALPN, ALPN_SESSION};
 
 /// Only an endpoint's own proxy may terminate TLS.
 const ALPN_BY_PROXY: &[u8] = b"sealane-by-proxy";
-/// The gateway itself is expected to terminate TLS.
+/// The ALPN protocol with which a caller signals that it expects the gateway itself to terminate TLS.
 const ALPN_BY_GATEWAY: &[u8] = b"sealane-by-gateway";
 
 /// The peer that should terminate the caller's TLS.

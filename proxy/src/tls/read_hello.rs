@@ -33,7 +33,7 @@ pub(crate) enum HelloReadError {
 }
 
 impl HelloReadError {
-    /// The metric label.
+    /// The metric label that says why no ClientHello could be read.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             HelloReadError::Invalid(_) => "not_a_client_hello",
@@ -47,9 +47,9 @@ impl HelloReadError {
 /// A parsed ClientHello with its bytes, including any that arrived in the same read.
 #[derive(Debug)]
 pub(crate) struct ReceivedHello {
-    /// The parsed fields.
+    /// The parsed fields of the ClientHello.
     pub(crate) parsed: ClientHello,
-    /// The original bytes.
+    /// The raw bytes that were read from the socket.
     pub(crate) bytes: FilledBuffer,
 }
 
@@ -83,9 +83,9 @@ async fn read(stream: &mut TcpStream) -> Result<ReceivedHello, HelloReadError> {
 
 /// Sends an unencrypted alert, and closes.
 pub(crate) async fn refuse(mut stream: TcpStream, alert: TlsAlert) {
-    // Also close if the peer does not accept even the alert.
+    // Sending the TLS alert has a timeout, so that the connection closes even if the peer reads nothing.
     if let Ok(Ok(())) = timeout(REFUSAL_CLOSE_TIMEOUT, stream.write_all(&alert.record())).await {
-        // Boxed: otherwise every connection would pay for this future, and few are refused.
+        // Box this future: otherwise it would add to the memory of every connection, and few are refused.
         Box::pin(close_after_refusal(stream)).await;
     }
 }

@@ -58,7 +58,7 @@ impl PeerPolicy for CallerVerifier {
     }
 }
 
-/// A server configuration for exactly these callers. Built once per config change.
+/// Builds a TLS server configuration that accepts exactly these callers. Called once per config change.
 pub(crate) fn config(
     identity: &TlsIdentity,
     domains: Arc<PeersByDomain>,
@@ -70,7 +70,7 @@ pub(crate) fn config(
 /// Whether connections may be multiplexed in sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum MultiplexMode {
-    /// Use a session if the caller supports it.
+    /// Multiplex connections over a shared HTTP/2 session, if the caller supports it.
     #[default]
     Sessions,
     /// Use a dedicated TLS connection for each client connection.
@@ -110,7 +110,7 @@ pub(crate) fn for_migration(config: &rustls::ServerConfig) -> Arc<rustls::Server
     Arc::new(config)
 }
 
-/// Whether the handshake negotiated a session.
+/// Whether the TLS handshake negotiated a multiplexed HTTP/2 session, by ALPN.
 pub(crate) fn is_session(stream: &ServerStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(ALPN_SESSION)
 }

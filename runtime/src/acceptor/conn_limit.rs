@@ -111,7 +111,7 @@ impl ConnectionSlot {
             }
         }
         let full = match phase {
-            // Evict an older anonymous connection: it has had time to finish.
+            // At the limit of anonymous connections, evict an older one to make room: it has had time to finish.
             ConnectionPhase::Anonymous => {
                 entries.anonymous.len() >= bounds.anonymous && !entries.evict(phase, None)
             }

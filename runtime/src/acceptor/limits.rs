@@ -41,9 +41,10 @@ impl Default for AcceptorLimits {
         AcceptorLimits {
             connections: 4096,
             anonymous: 256,
-            // The limit is high, because all peers may share one address: behind a NAT, or 127.0.0.1 on one machine.
+            // The per-source connection limit is high, because all peers may share one address: behind a NAT, or 127.0.0.1
+            // on one machine.
             per_source: 2048,
-            // Each handshake holds about 20 KiB.
+            // Each TLS handshake in progress holds about 20 KiB of memory.
             handshakes: 512,
             handshake_timeout: Duration::from_secs(5),
             drain: Duration::from_secs(5),

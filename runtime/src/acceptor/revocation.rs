@@ -19,7 +19,7 @@ impl Revocations {
         Revocations(watch::Sender::new(Arc::new(|_: &Svid| false)))
     }
 
-    /// Replaces the predicate. Every open connection is checked again.
+    /// Replaces the predicate that decides which peers are revoked. Every open connection is checked again.
     pub fn set(&self, revoked: impl Fn(&Svid) -> bool + Send + Sync + 'static) {
         self.0.send_replace(Arc::new(revoked));
     }
@@ -40,7 +40,8 @@ impl Revocations {
                 return;
             }
             if changes.changed().await.is_err() {
-                // Unreachable, because `self` holds the sender. Without a sender no revocation can follow.
+                // The watch channel cannot be closed here, because `self` holds its sender. If it were, no revocation could
+                // follow, so wait forever.
                 std::future::pending::<()>().await;
             }
         }

@@ -65,7 +65,7 @@ async fn greet(mut accepted: AcceptedConnection) {
         () = accepted.drain.cancelled() => {}
         _ = accepted.stream.read(&mut byte) => {}
     }
-    // The tests check whether close_notify arrives.
+    // Shut down TLS cleanly, because the tests check whether close_notify arrives.
     let _ = accepted.stream.shutdown().await;
 }
 
@@ -107,7 +107,7 @@ async fn line(stream: &mut TlsStream<TcpStream>) -> io::Result<String> {
 /// Waits until the server closes the connection.
 async fn wait_for_close(stream: &mut TlsStream<TcpStream>) {
     let mut rest = Vec::new();
-    // Accept both a clean close and a reset.
+    // Ignore the read result: the connection may end with a clean close or with a reset.
     let _ =
         tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest)).await.expect("the connection ends");
 }
@@ -184,7 +184,7 @@ async fn a_flood_of_half_open_connections_does_not_shut_others_out() {
         let (_, greeting) = served.read_greeting(served.client(Some(&agent))).await.unwrap();
         assert_eq!(greeting, "verified spiffe://fed.example/agent/west", "after batch {batch}");
     }
-    // The server drops all but the newest connection, long before their handshakes time out.
+    // The server drops all but the newest 64 connections, long before their handshakes time out.
     let until = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
         let open = flood.iter().filter(|s| is_open(s)).count();
@@ -246,7 +246,7 @@ async fn shutdown_drains_and_then_cuts() {
 async fn wildcard_address_binds_with_or_without_ipv6() {
     let listener = bind("[::]:0".parse().unwrap()).unwrap();
     let port = listener.local_addr().unwrap().port();
-    // The listener covers IPv4 too, so an IPv4-only bind fails.
+    // The wildcard listener covers IPv4 too, so binding its port again for IPv4 fails.
     assert_eq!(bind(([0, 0, 0, 0], port).into()).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     let refused = |errno: rustix::io::Errno| is_ipv6_unavailable(&io::Error::from(errno));
     let errors =

@@ -105,7 +105,7 @@ impl DnsCache {
         entry.borrow().answer(port)
     }
 
-    /// Starts a lookup if one is due.
+    /// Starts a background DNS lookup of the name, if one is due.
     fn refresh(&self, host: &str) -> watch::Receiver<CacheEntry> {
         let sender = self.entry(host);
         let receiver = sender.subscribe();

@@ -182,7 +182,7 @@ mod tests {
         ProxyRules::of_kubectl(|name| value(variables, name))
     }
 
-    /// The host of the proxy, or `-` for none.
+    /// The host of the forward proxy that the rules select for a target, or `-` for a direct connection.
     fn proxy_host(rules: &ProxyRules, target: &str) -> String {
         let (scheme, authority) = target.split_once("://").unwrap();
         let (host, port) = authority.rsplit_once(':').unwrap();

@@ -38,7 +38,7 @@ async fn the_proxy_is_given_the_name_and_resolves_it() {
         String::from_utf8(request[..length + 5].to_vec()).unwrap()
     });
     let egress = Egress::always("proxy-url", &address).unwrap();
-    // A name that never resolves.
+    // `fed.invalid` never resolves, so the connect succeeds only if the name is passed to the forward proxy.
     let mut stream = egress.connect(&target("fed.invalid"), None).await.unwrap();
     stream.write_all(b"hello").await.unwrap();
     let request = serving.await.unwrap();

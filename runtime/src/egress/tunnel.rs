@@ -41,7 +41,7 @@ where
 /// Why a tunnel could not be opened.
 #[derive(Debug)]
 enum TunnelError {
-    /// The proxy refused.
+    /// The forward proxy refused to open the tunnel.
     Rejected(String),
     /// The proxy closed the connection or violated the protocol.
     Io(io::Error),

@@ -218,7 +218,8 @@ impl CertificateExpiryGuard {
     fn of(stream: &TlsStream<EgressStream>) -> Self {
         match tls::peer(stream.get_ref().1) {
             Some(peer) => CertificateExpiryGuard(Box::pin(sleep_until_wall_clock(peer.not_after))),
-            // A missing peer certificate cannot happen after a successful handshake. Treat it as expired.
+            // The server has no certificate, which cannot happen after a successful handshake. Treat that like an expired
+            // certificate.
             None => CertificateExpiryGuard(Box::pin(std::future::ready(()))),
         }
     }

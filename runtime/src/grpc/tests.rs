@@ -166,7 +166,7 @@ async fn client_that_stalls_mid_record_after_handshake_is_dropped() {
     let mut stream = tokio_rustls::TlsConnector::from(config).connect(name, stream).await.unwrap();
     stream.get_mut().0.write_all(&[23, 3, 3, 0x10, 0, 1, 2, 3]).await.unwrap();
     let mut rest = Vec::new();
-    // Accept both a clean close and a reset.
+    // Ignore the read result: the server may end the connection with a clean close or with a reset.
     let _ = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest)).await.expect("it is let go");
 }
 
@@ -214,7 +214,7 @@ async fn the_next_address_is_tried() {
 #[tokio::test]
 async fn unresponsive_address_is_skipped_before_its_timeout() {
     let served = grpc_server(AcceptorLimits::default()).await;
-    // The kernel accepts connections into the backlog, but nothing responds.
+    // An unresponsive server: the kernel accepts connections into the listen backlog, but nothing responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addresses = vec![silent.local_addr().unwrap().to_string(), served.addresses[0].clone()];
     let tls = served.client(Some(&served.federation.identity("agent/west")), &[ALPN_H2]);
@@ -351,7 +351,7 @@ async fn http_version_follows_alpn() {
         let mut stream = connector.connect(name, tcp).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
         let mut text = String::new();
-        // The response is complete even without a TLS close_notify.
+        // Ignore a read error: the response is complete even without a TLS close_notify.
         let _ = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_string(&mut text)).await.unwrap();
         assert!(text.starts_with("HTTP/1.1 200 OK") && text.contains("peer: nobody"), "{text}");
     }

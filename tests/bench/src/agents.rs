@@ -27,9 +27,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use view_watch::{DeltaCounters, FlapArrival, ViewWatcher};
 
-/// The namespace and the name of the service that flaps.
+/// The namespace and name of the service whose endpoint the benchmark changes repeatedly (flaps).
 const FLAPPING_SERVICE: (&str, &str) = ("shop", "cart");
-/// All clusters share one network, so endpoints differ by address.
+/// The network of all simulated clusters. They share one network, so endpoints differ by address.
 const NETWORK: &str = "lan";
 /// The number of agents that enroll concurrently.
 const ENROLL_CONCURRENCY: usize = 16;
@@ -72,7 +72,7 @@ struct AgentFleet {
     value: u8,
 }
 
-/// The results for one number of agents.
+/// The benchmark results for one count of connected agents.
 struct FlapMeasurement {
     agents: usize,
     flaps: u32,
@@ -207,7 +207,7 @@ impl AgentFleet {
 
     /// Changes the endpoint's address and waits until every importer has it. Returns the slowest latency.
     async fn flap(&mut self) -> Result<Duration> {
-        // Alternate between two addresses that give the same message size.
+        // Alternate the endpoint between two addresses, so that every change has the same message size.
         self.value = if self.value == 1 { 2 } else { 1 };
         let change = catalog::endpoint(&flapping()?, self.value)?;
         let began = Instant::now();

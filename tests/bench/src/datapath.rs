@@ -97,7 +97,8 @@ const PEERS: [Contender; 4] =
     [Contender::Envoy, Contender::EnvoyHttp1, Contender::EnvoyHttp2, Contender::Haproxy];
 
 impl Contender {
-    /// Whether this proxy supports a load. The bulk streams are not HTTP.
+    /// Whether this proxy can carry a benchmark load. HTTP proxies cannot carry the bulk upload and download, which are not
+    /// HTTP.
     fn supports(self, load: LoadKind) -> bool {
         matches!(self, Contender::Direct | Contender::Envoy | Contender::Sealane)
             || !matches!(load, LoadKind::Upload | LoadKind::Download)

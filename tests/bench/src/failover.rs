@@ -173,7 +173,7 @@ async fn fail_etcd(etcd: &mut EtcdCluster, loss: LeaderFailure) -> Result<Durati
         putter.command().await?;
         writers.push(put_until_acked(putter));
     }
-    // All members run, so a member's index is also its process's index.
+    // All etcd members are running, so the leader's member index is also its index in the process list.
     let process = etcd.processes()[leader];
     let lost = Instant::now();
     match loss {
@@ -207,7 +207,7 @@ async fn put_until_acked(putter: EtcdPutClient) {
     }
 }
 
-/// The time from the loss until the first writer succeeds.
+/// The time from the loss of the leader until the first write is acknowledged.
 async fn first_ack_latency<W>(writers: Vec<W>, lost: Instant) -> Result<Duration>
 where
     W: Future<Output = ()> + Send + 'static,

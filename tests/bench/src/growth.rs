@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 const NAMESPACE: &str = "shop";
-/// The range for import addresses. Nothing listens there, because there is no sidecar.
+/// The address range from which imported services get their IPs. Nothing listens there, because there is no sidecar.
 const ADDRESSES: &str = "240.0.0.0/16";
 /// The subnet numbers of the clusters `west` and `east`, within the test lab's address block.
 const WEST: u8 = 1;
@@ -50,7 +50,7 @@ pub(crate) struct GrowthArgs {
     servers: usize,
 }
 
-/// The results for one number of services.
+/// The benchmark results for one count of exported services.
 struct GrowthMeasurement {
     services: usize,
     /// The time from the exporting agent's start until it is ready, and until the importing agent has written every import.
@@ -68,7 +68,7 @@ struct GrowthMeasurement {
 
 /// The federation and its two clusters.
 struct GrowthFixture {
-    // The fields are dropped in this order.
+    // Field order matters: the clusters are dropped first, then the federation, then the test lab.
     west: LabCluster,
     east: LabCluster,
     federation: LocalFederation,

@@ -199,7 +199,7 @@ async fn measure(
 }
 
 impl KubernetesMeasurement {
-    /// Measures one change after another.
+    /// Changes the measured Service repeatedly, one change at a time, and records the latency of each.
     async fn collect(
         &mut self,
         args: &KubernetesBenchArgs,
@@ -207,7 +207,7 @@ impl KubernetesMeasurement {
         watchers: &mut ProbeWatchers,
     ) -> Result<()> {
         for number in 0..args.changes {
-            // Vary the pause, or the change would synchronize with the background changes.
+            // Vary the pause between measured changes, or they would synchronize with the changes of the background load.
             let pause = args.pause / 2 + u64::from(number.wrapping_mul(7919)) % args.pause.max(1);
             tokio::time::sleep(Duration::from_millis(pause)).await;
             let [floor, slice, proxy] = change_once(world, watchers).await?;
@@ -244,7 +244,7 @@ async fn await_arrival(location: &str, came: impl Future<Output = Result<Instant
     timeout(CHANGE_TIMEOUT, came).await.with_context(|| format!("a change did not arrive at {location}"))?
 }
 
-/// The wait for writes left over from the previous loads.
+/// How long to wait before measuring exports, so that writes left over from the previous loads can finish.
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
 
 /// Measures the latency from creating a ServiceExport to its ServiceImport in the other cluster. On failure, returns the

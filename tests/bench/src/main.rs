@@ -71,7 +71,8 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let report = runtime.block_on(async {
         match args.what {
-            // These two benchmarks clean up their clusters themselves, also when interrupted.
+            // These two benchmarks need no Ctrl-C handling here: they clean up their clusters themselves, also when
+            // interrupted.
             BenchCommand::Withdrawal(args) => withdrawal::run(args).await,
             BenchCommand::Datapath(args) if args.needs_clusters() => datapath::run(args).await,
             // On Ctrl-C, drop the benchmark instead of exiting at once, so that third-party processes, which outlive their

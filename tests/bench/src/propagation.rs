@@ -53,12 +53,12 @@ pub(crate) struct PropagationArgs {
     pause: u64,
 }
 
-/// The measurements under one load.
+/// The propagation latencies measured under one background load.
 struct PropagationMeasurement {
     load: BackgroundChanges,
     /// The latency from just before the write until the change arrives at the proxy.
     arrival: LatencySamples,
-    /// The latency from just before the write until a plain watch sees it.
+    /// The baseline latency: from just before the manifest is written until a plain file watch sees the write.
     floor: LatencySamples,
     /// For each change, the latency at the proxy minus the baseline latency of a plain file watch (`arrival` minus `floor`).
     over_floor: LatencySamples,
@@ -153,7 +153,7 @@ impl BaselineWatch {
             let now = Instant::now();
             let renamed = event.ok().filter(|e| matches!(e.kind, EventKind::Modify(ModifyKind::Name(_))));
             for path in renamed.into_iter().flat_map(|e| e.paths) {
-                // The receiver may be gone.
+                // Ignore a send error: the receiver may have been dropped.
                 let _ = sender.send((now, path));
             }
         })?;

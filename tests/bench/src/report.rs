@@ -23,7 +23,7 @@ pub(crate) struct BenchReport {
     pub(crate) title: String,
     /// The headline results, one sentence each: ratios to the other product in the same run.
     pub(crate) ratios: Vec<String>,
-    /// The underlying figures.
+    /// The tables with the figures behind the headline results.
     pub(crate) tables: Vec<ReportTable>,
     /// Notes on what the run covered and what it left out.
     pub(crate) notes: Vec<String>,

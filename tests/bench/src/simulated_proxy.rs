@@ -37,7 +37,7 @@ use tonic::transport::Channel;
 pub(crate) const PROBE_SERVICE: &str = "probe";
 /// The namespace of all services.
 pub(crate) const NAMESPACE: &str = "shop";
-/// The flags that select the proxy's identity.
+/// The CLI flags that give the simulated proxy its identity: a namespace and a ServiceAccount.
 pub(crate) const IDENTITY_ARGS: [&str; 4] = ["--namespace", NAMESPACE, "--service-account", "listener"];
 
 /// The maximum size of a delta message, in bytes.

@@ -62,7 +62,7 @@ pub(crate) enum EntryServer {
     Follower,
 }
 
-/// A store under test.
+/// A replicated store under test: Sealane's federation servers, or an etcd cluster.
 enum StoreUnderTest {
     Sealane(LocalFederation, Vec<EnrolledClient>),
     Etcd(EtcdCluster),

@@ -46,11 +46,11 @@ fn defects() -> PossibleValuesParser {
     PossibleValuesParser::new(InjectedFault::ALL.map(|(name, _, what)| PossibleValue::new(name).help(what)))
 }
 
-/// The totals of all simulated seeds so far.
+/// The totals over all simulation runs so far, one run per seed.
 struct SweepTotals {
     seeds: u64,
     counts: SimCounts,
-    /// For each violated property: the number of violations and the first seed.
+    /// For each property that the simulation found violated: the number of violations, and the first seed that violated it.
     failed: BTreeMap<&'static str, (u64, u64)>,
     started: Instant,
     last_progress: Instant,
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn every_replay_command_is_understood_and_every_defect_is_in_the_help() {
-        // Compare independently of the terminal's line wrapping.
+        // Collapse whitespace, so that the checks do not depend on how the help text is wrapped.
         let help = Args::command().render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         for (name, _, what) in InjectedFault::ALL {

@@ -16,7 +16,7 @@ pub struct ChartValueRow {
     pub key: String,
     /// The value's default, as JSON.
     pub default: String,
-    /// The description from its comment.
+    /// The chart value's description, from its comment in values.yaml.
     pub description: String,
 }
 

@@ -29,7 +29,7 @@ pub(super) struct EnvironmentCgroups {
 }
 
 impl EnvironmentCgroups {
-    /// The cgroups with this name, which need not exist.
+    /// Creates a handle to the cgroups with this name. They need not exist yet.
     pub(super) fn of(name: &str) -> Result<Self> {
         let mounts = std::fs::read_to_string("/proc/self/mounts").context("no list of mounts")?;
         let hierarchies = hierarchies(&mounts);

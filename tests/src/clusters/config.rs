@@ -49,7 +49,8 @@ pub(super) fn network(node: NodePlan<'_>) -> Value {
                 "bridge": "cni0",
                 "isGateway": true,
                 "hairpinMode": true,
-                // Where pod addresses overlap between clusters, masquerade pod traffic as the node.
+                // If clusters are on separate networks, their pod addresses overlap, so masquerade (SNAT) pod traffic to the
+                // node's address.
                 "ipMasq": node.cluster.topology == Topology::Networks,
                 "ipam": {
                     "type": "host-local",

@@ -84,7 +84,7 @@ fn send(pids: Vec<i32>, signal: Signal) -> Result<usize> {
     for pid in pids.into_iter().filter_map(Pid::from_raw) {
         match kill_process(pid, signal) {
             Ok(()) => sent += 1,
-            // The process has already exited.
+            // Ignore `ESRCH`: the process has already exited.
             Err(rustix::io::Errno::SRCH) => {}
             Err(error) => return Err(error).with_context(|| format!("can not signal {pid:?}")),
         }

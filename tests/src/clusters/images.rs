@@ -44,7 +44,7 @@ pub(super) async fn archives(progress: &dyn Fn(&str)) -> Result<Vec<PathBuf>> {
     Ok(archives)
 }
 
-/// Builds an image with one static program.
+/// Builds a container image that holds one statically linked program, and returns its archive's path.
 async fn program(folder: &Path, name: &str, tool: &'static tools::GoTool) -> Result<PathBuf> {
     let binary = tool.ready().await?;
     let archive = folder.join(format!("{}-{}.tar", tool.name(), tools::version()?));
@@ -97,13 +97,13 @@ async fn user_land(folder: &Path) -> Result<ImageLayer> {
     Ok(ImageLayer::Tar(filtered.stdout))
 }
 
-/// The links and files that the packages' install scripts would create.
+/// An image layer with the symlinks and files that the Debian packages' install scripts would create.
 fn links() -> ImageLayer {
     let tree = LayerTree::new().symlink("bin/nc", "nc.openbsd").symlink("usr/bin/awk", "mawk");
     tree.directory("tmp", 0o1777).file("etc/passwd", 0o644, "root:x:0:0:root:/root:/bin/sh\n").into()
 }
 
-/// Writes an archive atomically, unless it exists.
+/// Builds the images and writes their OCI archive atomically, unless that file exists.
 fn write(archive: &Path, images: impl FnOnce() -> Result<Vec<OciImage>>) -> Result<()> {
     if archive.exists() {
         return Ok(());

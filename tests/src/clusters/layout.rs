@@ -83,8 +83,8 @@ pub fn with_workers(mut plans: Vec<Plan>, workers: &[String]) -> Result<Vec<Plan
     for name in workers {
         let plan = named(&mut plans, name)?;
         if plan.topology == Topology::Networks {
-            // With separate networks, pod traffic that leaves a node is masqueraded as that node. That must not happen
-            // between nodes of one cluster.
+            // A multi-node cluster needs a flat network. With separate networks, pod traffic that leaves a node is
+            // masqueraded as that node, which must not happen between nodes of one cluster.
             return Err("a cluster of more than one node needs a flat network".to_owned());
         }
         plan.workers += 1;

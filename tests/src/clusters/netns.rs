@@ -88,7 +88,7 @@ fn firewall_script(node: NodePlan<'_>) -> String {
         own.push_str(&format!(", {}", node.address()));
         own_6.push_str(&format!(", {}", node.address_6()));
     }
-    // Protocol 58 is ICMPv6, which neighbour discovery needs.
+    // The firewall accepts IP protocol 58, ICMPv6, which IPv6 neighbour discovery needs.
     format!(
         "nft -f - <<'END'\n\
          table inet fence {{\n\
@@ -116,7 +116,7 @@ fn routes_script(from: NodePlan<'_>, nodes: &[NodePlan<'_>]) -> String {
     others.map(|to| route_script(*to, from.cluster.dual_stack)).collect()
 }
 
-/// The routes to a node's pods, for IPv4 or both families.
+/// The `ip route` commands that route to a node's pods, for IPv4 or both families.
 fn route_script(to: NodePlan<'_>, both: bool) -> String {
     let families = if both { 2 } else { 1 };
     let cidr_routes = to.pods().into_iter().zip(to.addresses()).take(families);

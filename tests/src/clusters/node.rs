@@ -288,7 +288,8 @@ fn cidr_arguments(plan: &Plan) -> Vec<String> {
     ]
 }
 
-/// Picks containerd's snapshotter. overlayfs cannot be stacked on overlayfs, which is a container's root.
+/// Picks containerd's snapshotter: `native` if the folder is on overlayfs, as a container's root is, because overlayfs
+/// cannot be stacked on itself.
 fn snapshotter(folder: &Path) -> Result<&'static str> {
     const OVERLAY: rustix::fs::FsWord = 0x794c_7630;
     let kind =

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The maximum frame size. Between nodes of one machine, the kernel does not segment an application's write.
+/// The maximum size of a captured frame. It is large because the kernel does not segment an application's write between
+/// nodes of one machine.
 const MAX_FRAME_BYTES: usize = 128 * 1024;
 /// The socket's receive buffer, large enough to lose nothing while the machine is busy.
 const RECEIVE_BUFFER_BYTES: usize = 64 * 1024 * 1024;

@@ -27,7 +27,7 @@ struct HostProcess {
 }
 
 impl HostProcess {
-    /// Returns `None` if the process has exited.
+    /// Reads the cgroups of the process with this PID. Returns `None` if it has exited.
     fn of(pid: i32) -> Option<Self> {
         let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
         Some(HostProcess { pid: pid.try_into().ok()?, groups })
@@ -192,7 +192,7 @@ impl PodNetwork {
     /// # Errors
     /// Fails if the kernel rejects the value.
     pub fn set_sysctl(&self, name: &str, value: &str) -> Result<String> {
-        // A thread sees the sysctl values of its own network namespace.
+        // Access the sysctl from a thread in the pod's network namespace: a thread sees the values of its own namespace.
         self.within(|| {
             let path = format!("/proc/sys/net/ipv4/{name}");
             let previous = std::fs::read_to_string(&path).with_context(|| format!("can not read {path}"))?;

@@ -57,7 +57,8 @@ impl ProcessIdentity {
 /// A process's start time in ticks since boot, or `None` if it is dead.
 fn start_time(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The process name in parentheses may contain any character, including spaces and parentheses.
+    // Parse `/proc/PID/stat` from its last `)`: the process name may contain any character, including spaces and
+    // parentheses.
     let mut after = stat.get(stat.rfind(')')? + 2..)?.split(' ');
     let state = after.next()?;
     if state == "Z" { None } else { after.nth(18)?.parse().ok() }
@@ -230,7 +231,8 @@ mod tests {
         assert!(folders[0].is_locked().unwrap() && !folders[1].is_locked().unwrap());
         folders[1].lock().unwrap();
         drop(lock);
-        // A process forked by another test holds copies of this process's file descriptors, and so the lock, until it execs.
+        // Poll until the lock is free: a process forked by another test holds copies of this process's file descriptors, and
+        // so the lock, until it execs.
         eventually(|| !folders[0].is_locked().unwrap());
         eventually(|| folders[0].lock().is_ok());
         assert_eq!(folders[0].record().unwrap(), None);

@@ -45,7 +45,7 @@ pub(super) struct StartRequest<'a> {
 /// Builds the tools and starts the clusters, until nodes and DNS are ready.
 pub(super) async fn up(order: &StartRequest<'_>) -> Result<EnvironmentRecord> {
     let StartRequest { state_dir, plans, product, progress, .. } = *order;
-    // Installing Sealane also needs Helm.
+    // If Sealane is to be installed, build Helm as well as the cluster tools.
     let needed: &[_] = if product.is_some() { &tools::ALL } else { &TOOLS };
     tools::ready(needed).await?;
     let mut archives = images::archives(&|what| progress.log(what)).await?;

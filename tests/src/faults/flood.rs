@@ -84,7 +84,7 @@ pub fn client_hello(name: &str) -> Result<Vec<u8>> {
 pub enum ConnectionOutcome {
     /// The peer closed the connection after sending this many bytes.
     Closed(usize),
-    /// The connection is still open.
+    /// The peer had not closed the connection when the timeout expired.
     Open,
 }
 
@@ -99,7 +99,7 @@ pub async fn send_and_wait(
     limit: Duration,
 ) -> Result<ConnectionOutcome> {
     let mut stream = connect_from(source, target).await?;
-    // The peer may close during the write.
+    // Ignore a write error: the peer may close the connection during the write.
     let _ = tokio::time::timeout(limit, stream.write_all(bytes)).await;
     let mut answer = Vec::new();
     match tokio::time::timeout(limit, stream.read_to_end(&mut answer)).await {

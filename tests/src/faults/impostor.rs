@@ -19,7 +19,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The data that clients sent to an impostor server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CapturedTraffic {
-    /// The handshakes that clients completed, accepting the certificate.
+    /// The number of TLS handshakes that clients completed, accepting the impostor's certificate.
     pub accepted: u64,
     /// The handshakes that clients aborted.
     pub refused: u64,
@@ -74,7 +74,7 @@ impl ImpostorServer {
         self.address
     }
 
-    /// The traffic recorded so far.
+    /// The handshake counts and client data that the impostor server has recorded so far.
     #[must_use]
     pub fn captured(&self) -> CapturedTraffic {
         self.captured.lock().unwrap_or_else(PoisonError::into_inner).clone()

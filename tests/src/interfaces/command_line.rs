@@ -39,10 +39,11 @@ fn is_accepted(error: &str) -> bool {
     !["unexpected argument", "unrecognized subcommand", "invalid value"].iter().any(|why| error.contains(why))
 }
 
-/// The entries in the help of one command.
+/// Parses the public interface entries out of one command's `--help` text.
 fn parse_help(command: &str, help: &str) -> Interfaces {
     let mut found = Interfaces::new();
-    // The prefix of the current argument's values: `--flag=`, or empty for a positional one.
+    // Track the current help section, and the prefix for the current argument's possible values: `--flag=`, or empty for a
+    // positional argument.
     let (mut section, mut prefix) = ("", String::new());
     for line in help.lines().filter(|line| !line.trim().is_empty()) {
         let text = line.trim_start();

@@ -22,7 +22,8 @@ pub(super) fn of_value(value: &Value) -> Vec<String> {
     }
 }
 
-/// The path of every property in a schema, and `PATH=VALUE` for each value of an enum. References point into `document`.
+/// Lists the path of every property in a JSON Schema, and `PATH=VALUE` for each value of an enum. Schema references are
+/// resolved in `document`.
 pub(super) fn of_schema(schema: &Value, document: &Value) -> Vec<String> {
     let mut paths = Vec::new();
     walk(schema, document, "", 0, &mut paths);

@@ -13,7 +13,7 @@ const SKIPPED_FOLDERS: [&str; 3] = ["target", "tests", "examples"];
 /// The source directories of the CLI commands that need a Kubernetes cluster to print their JSON output.
 const KUBERNETES_COMMANDS: [&str; 3] = ["cli/src/install", "cli/src/dns", "cli/src/commands/proxies"];
 
-/// A text file, with its path in the tree.
+/// A text file of the source tree, with its path.
 struct SourceFile {
     path: String,
     text: String,
@@ -109,7 +109,7 @@ fn labels(text: &str) -> impl Iterator<Item = &str> {
     names.map(|name| name.trim_end_matches('.')).filter(|name| !name.is_empty() && !name.contains('.'))
 }
 
-/// The string literal at the start of each call of `function`.
+/// Finds each call of `function` in the source text, and returns the string literal that is its first argument.
 fn first_arguments<'a>(text: &'a str, function: &'a str) -> impl Iterator<Item = &'a str> {
     text.split(function).skip(1).filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
 }
@@ -124,7 +124,7 @@ fn pages(text: &str) -> impl Iterator<Item = &str> {
     first_arguments(text, ".route(").filter_map(|path| path.strip_prefix("/ui"))
 }
 
-/// The keys of the structs that derive `Serialize`.
+/// Extracts from Rust source text the JSON keys of the structs that derive `Serialize`.
 fn serialized_fields(text: &str) -> Vec<&str> {
     let mut fields = Vec::new();
     for item in text.split("Serialize)]").skip(1) {

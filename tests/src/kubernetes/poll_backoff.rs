@@ -12,7 +12,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 /// The maximum delay before a repeated kubectl query.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// For each recent query: when it finished, and the delay before a repeat.
+/// For each recent kubectl query: when it finished, and how long to wait before running it again.
 type RecentQueries = BTreeMap<String, (Instant, Duration)>;
 
 static RECENT_QUERIES: Mutex<RecentQueries> = Mutex::new(BTreeMap::new());
@@ -21,7 +21,8 @@ fn recent_queries() -> MutexGuard<'static, RecentQueries> {
     RECENT_QUERIES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs a query after its backoff. `query` identifies both the cluster and the command.
+/// Runs a kubectl query, after a backoff delay if the same query ran recently. `query` identifies both the cluster and the
+/// command.
 pub(crate) async fn with_backoff<T>(query: String, asking: impl Future<Output = T>) -> T {
     let last = recent_queries().get(&query).copied().filter(|(at, _)| at.elapsed() < MAX_BACKOFF);
     if let Some((at, pause)) = last {

@@ -41,7 +41,7 @@ async fn exchange(server: SocketAddr, authority: &Path, path: &str) -> Result<(u
     let connector = TlsConnector::from(Arc::new(trusting(authority)?));
     let stream = TcpStream::connect(server).await?;
     let mut stream = connector.connect(ServerName::from(server.ip()), stream).await?;
-    // With HTTP/1.0, the response ends when the connection closes.
+    // Use HTTP/1.0, so that the response can simply be read until the connection closes.
     let request = format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();

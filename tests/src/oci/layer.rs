@@ -44,7 +44,7 @@ impl From<LayerTree> for ImageLayer {
 }
 
 impl LayerTree {
-    /// An empty tree.
+    /// Creates an empty file tree for an image layer.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

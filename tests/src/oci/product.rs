@@ -80,7 +80,7 @@ pub fn program(name: &str, binary: &Path, names: Vec<String>) -> Result<OciImage
             format!("root:x:0:0:root:/:/nologin\nsealane:x:{USER}:{USER}:sealane:/:/nologin\n"),
         )
         .file("etc/group", 0o644, format!("root:x:0:\nsealane:x:{USER}:\n"))
-        // By default, the C library would query DNS before it reads /etc/hosts.
+        // Add `nsswitch.conf`: without it, the C library would query DNS before it reads /etc/hosts.
         .file("etc/nsswitch.conf", 0o644, "hosts: files dns\n")
         .directory("tmp", 0o1777);
     for (path, from) in &needed {

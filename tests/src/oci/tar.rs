@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use std::io::Write;
 
 const BLOCK_SIZE: usize = 512;
-/// The largest size that fits in eleven octal digits.
+/// The largest file size that fits in the eleven octal digits of a tar header's size field.
 const MAX_SIZE: usize = 0o777_7777_7777;
 
 /// A writer for one tar archive.

@@ -99,7 +99,7 @@ fn every_digest_matches_its_blob() {
         "architecture": architecture(),
         "os": "linux",
         "config": {"Entrypoint": ["/pause"], "User": "65532:65532"},
-        // Not compressed, so that a layer's digest is that of its content.
+        // Layers are not compressed, so a layer's `diff_id` equals its digest.
         "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]},
     });
     assert_eq!(config, expected);

@@ -40,11 +40,11 @@ pub(super) struct FinalState {
 
 /// A simulation event that the property checkers observe.
 pub(super) enum Observation<'a> {
-    /// A server process started with the state at this log index.
+    /// A server process started, with its state applied up to this raft log index.
     Started { server: u64, index: u64 },
     /// A server applied a command.
     Applied { server: u64, noted: &'a JournalEntry },
-    /// A server's state is at this log index after a round of its driver loop.
+    /// After an iteration of its raft driver loop, a server's state is applied up to this log index.
     State { server: u64, index: u64 },
     /// A server sent a raft message.
     Sent { from: u64, message: &'a RaftMessage },
@@ -65,7 +65,7 @@ pub(super) trait Property {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String>;
 }
 
-/// All properties.
+/// All safety and liveness properties that the simulation checks.
 pub(super) struct PropertySet(Vec<Box<dyn Property>>);
 
 impl PropertySet {

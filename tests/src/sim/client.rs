@@ -54,9 +54,9 @@ pub(super) enum ServerReply {
 pub(super) enum ClientReaction {
     /// The request succeeded at this raft log index.
     Done(u64),
-    /// The request is abandoned.
+    /// The simulated client gives up on the request.
     GivenUp,
-    /// The request is retried.
+    /// The simulated client retries the request.
     Retry,
     /// The reply violates the protocol.
     Violation(String),
@@ -230,7 +230,7 @@ impl SimAgent {
     }
 
     fn export(created: Millis) -> Export {
-        // The export's content does not matter here. `created` makes it distinguishable.
+        // The export's content does not matter to the simulation. Its `created` time tells it apart from other exports.
         Export { spec: Err(InvalidExportReason::InvalidServiceType), importers: None, created }
     }
 

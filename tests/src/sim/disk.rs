@@ -92,7 +92,8 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts an action other than a disk operation in the countdown to the scheduled crash.
+    /// Counts a server action that is not a disk operation toward the scheduled crash, which happens after a set number of
+    /// operations.
     pub(super) fn count_operation(&self) -> Result<(), ProcessCrashed> {
         self.lock().count_operation()
     }
@@ -107,7 +108,7 @@ impl SimDisk {
         self.lock().crash_after = None;
     }
 
-    /// Makes the disk full, or frees it.
+    /// Makes the simulated disk full, or with `None` gives it space again.
     pub(super) fn set_full(&self, full: Option<DiskFullMode>) {
         self.lock().full = full;
     }

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 const HEAL_AT_US: u64 = 9_000_000;
 /// Clients start no new requests after this time.
 const QUIET_AT_US: u64 = 13_000_000;
-/// The federation must have converged by this time.
+/// The simulated time, in microseconds, by which the federation must have converged.
 const END_AT_US: u64 = 15_000_000;
 const SERVERS: [u64; 3] = [1, 2, 3];
 /// The maximum transfer time of a snapshot between servers, in microseconds.
@@ -227,7 +227,7 @@ impl Simulation {
         }
     }
 
-    /// Schedules the next round of a server's driver loop as early as possible.
+    /// Schedules the next iteration of a server's raft driver loop as early as possible.
     fn schedule_round(&mut self, id: u64) {
         let now = self.now;
         let Some(server) = self.servers.get_mut(&id).filter(|s| s.replica.is_some()) else { return };

@@ -33,7 +33,7 @@ fn scope(cluster: &str) -> Result<TokenScope, NameError> {
     })
 }
 
-/// The scope of a join token that the administrator creates. Its cluster never joins.
+/// The scope of a join token that the simulated administrator creates. The cluster that it is for never joins.
 pub(super) fn token_scope(number: u64) -> Result<TokenScope, NameError> {
     scope(&format!("guest-{number}"))
 }

@@ -22,13 +22,13 @@ const META_RECORD_KEY: &[u8] = &[1];
 /// Identifies a client's request across retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ClientOp {
-    /// A catalog write, by session and sequence number.
+    /// A catalog write, identified by its session and sequence number.
     Write(SessionId, u64),
     /// The opening of a catalog session.
     Open(SessionId),
-    /// An admin command, by idempotency key.
+    /// An admin command, identified by its idempotency key.
     Admin([u8; 16]),
-    /// Any other command.
+    /// A command that is not a catalog write, a session opening or a token creation.
     Other,
 }
 
@@ -79,7 +79,8 @@ thread_local! {
     static CURRENT: RefCell<ApplyJournal> = RefCell::default();
 }
 
-/// Makes state machines that are restored from now on record into this server's journal.
+/// Makes every state machine that this thread restores from now on record its applied commands in the given server's
+/// journal.
 pub(super) fn enter(journal: &ApplyJournal) {
     CURRENT.with_borrow_mut(|current| *current = journal.clone());
 }

@@ -38,7 +38,7 @@ impl RaftTransport for Outbox {
         self.push(to, message, None);
     }
 
-    /// Unused: the snapshot store sends snapshots itself, because it has their content.
+    /// Does nothing: the simulated snapshot store sends snapshots itself, because it has their content.
     fn send_snapshot(&self, _: ServerId, _: RaftMessage, _: File) {}
 }
 
@@ -79,12 +79,12 @@ impl SimNetwork {
         }
     }
 
-    /// Draws the delivery delays of a message between servers.
+    /// Picks the random delivery delays of a message between servers, one per delivered copy.
     pub(super) fn carry(&self, from: u64, to: u64, random: &mut SimRng) -> DeliveryDelays {
         if self.is_cut(from, to) { Vec::new() } else { self.carry_client(random) }
     }
 
-    /// Draws the delivery delays of a message between a client and a server.
+    /// Picks the random delivery delays of a message between a client and a server, one per delivered copy.
     pub(super) fn carry_client(&self, random: &mut SimRng) -> DeliveryDelays {
         if random.permille(self.conditions.loss_permille) {
             return Vec::new();

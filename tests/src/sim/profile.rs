@@ -18,7 +18,7 @@ pub(super) struct NetworkConditions {
 }
 
 impl NetworkConditions {
-    /// A healthy network.
+    /// Network conditions without lost, duplicated or late messages.
     pub(super) const HEALTHY: NetworkConditions =
         NetworkConditions { loss_permille: 0, duplicate_permille: 0, late_permille: 0, delay: 500 };
 }
@@ -51,7 +51,7 @@ impl FaultProfile {
         for weight in &mut weights {
             *weight = random.pick(&[0, 1, 4]);
         }
-        // Add weight to process crashes, so that every simulation run can have them.
+        // Raise the probability weight of process crashes above zero, so that every simulation run can have them.
         weights[1] += 2;
         let node = NodeConfig {
             snapshot_entries: random.pick(&[8, 25, 120]),

@@ -48,7 +48,8 @@ impl SimRng {
         let bits = (self.next() >> 11) | 1;
         let leading = u64::from(bits.leading_zeros() - 11);
         let rest = (bits << (leading + 11)) >> 32 & 0x7fff_ffff;
-        // Approximates -ln(u) as leading * ln 2 plus a linear term between two powers of two.
+        // Approximate -ln(u) for the uniform sample u: ln 2 for each leading zero bit, plus a linear interpolation between
+        // the two nearest powers of two.
         let thousandths = leading * 693 + (0x7fff_ffff - rest) * 693 / 0x7fff_ffff;
         (mean * thousandths / 1000).max(1)
     }

@@ -91,7 +91,7 @@ impl SimServer {
             last_status: (false, 0, None),
             waiting: Vec::new(),
             reading: Vec::new(),
-            // Vary the tick to simulate clock drift.
+            // Give each simulated server a slightly different raft tick interval, to simulate clock drift.
             tick: Duration::from_micros(random.between(24_000, 26_000)),
         }
     }
@@ -190,7 +190,7 @@ impl SimServer {
         }
     }
 
-    /// Runs one round of the server's driver loop.
+    /// Runs one iteration of the simulated server's raft driver loop.
     pub(super) fn step(&mut self, now: Instant) -> RoundOutcome {
         let Some(station) = &mut self.replica else { return RoundOutcome::Completed };
         machine::enter(&self.journal);

@@ -18,7 +18,8 @@ pub fn sweep(
         let lane = |lane: usize| -> Receiver<SimOutcome> {
             let (done, outcomes) = sync_channel(1);
             let own = seeds.clone().skip(lane).step_by(threads.max(1));
-            // The send fails once the callback has returned `Break`, which ends this worker thread.
+            // Each worker thread sends its simulation outcomes to a channel. The send fails once the callback has returned
+            // `Break`, which ends the thread.
             scope.spawn(move || own.map(|seed| run(seed, fault)).all(|outcome| done.send(outcome).is_ok()));
             outcomes
         };

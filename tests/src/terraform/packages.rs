@@ -27,15 +27,15 @@ enum PackageRegistry {
 
 /// The schema packages of the providers that the modules use.
 pub const PACKAGES: [SchemaPackage; 5] = [
-    // Has the schema of the AWS provider 6.66.0.
+    // This package version has the schema of the Terraform AWS provider 6.66.0.
     SchemaPackage { provider: "aws", registry: PackageRegistry::Npm, version: "25.7.0" },
-    // Has the schema of the Google provider 8.7.0.
+    // This package version has the schema of the Terraform Google provider 8.7.0.
     SchemaPackage { provider: "google", registry: PackageRegistry::PyPi, version: "21.1.0" },
-    // Has the schema of the AzureRM provider 5.10.0.
+    // This package version has the schema of the Terraform AzureRM provider 5.10.0.
     SchemaPackage { provider: "azurerm", registry: PackageRegistry::PyPi, version: "18.9.0" },
-    // Has the schema of the Kubernetes provider 3.4.0.
+    // This package version has the schema of the Terraform Kubernetes provider 3.4.0.
     SchemaPackage { provider: "kubernetes", registry: PackageRegistry::PyPi, version: "17.1.0" },
-    // Has the schema of the Helm provider 3.3.0.
+    // This package version has the schema of the Terraform Helm provider 3.3.0.
     SchemaPackage { provider: "helm", registry: PackageRegistry::PyPi, version: "15.1.0" },
 ];
 

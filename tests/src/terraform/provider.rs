@@ -131,7 +131,7 @@ struct ProviderSchema {
     data: BTreeMap<String, SchemaBlock>,
 }
 
-/// A provider with one configuration.
+/// One instance of a fake Terraform provider, for one provider configuration.
 #[derive(Debug)]
 struct ProviderInstance {
     provider: Arc<ProviderSchema>,

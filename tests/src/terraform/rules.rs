@@ -27,7 +27,7 @@ const INTERNAL_LB_ANNOTATIONS: [(&str, &str); 3] = [
     ("service.beta.kubernetes.io/azure-load-balancer-internal", "true"),
 ];
 
-/// The exposure to the internet that is allowed.
+/// How much exposure to the internet the security rules allow for the resources in a Terraform state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetworkExposure {
     /// Nothing may have a public address.

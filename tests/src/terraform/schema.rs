@@ -52,7 +52,7 @@ pub enum AttributeType {
 pub struct NestedSchemaBlock {
     /// The nested block's name.
     pub name: String,
-    /// The nesting mode.
+    /// Whether the nested blocks form a single object, a list, a set or a map.
     pub mode: NestingMode,
     /// The minimum number of blocks.
     pub min_items: i64,
@@ -62,7 +62,7 @@ pub struct NestedSchemaBlock {
     pub block: SchemaBlock,
 }
 
-/// How nested objects are collected.
+/// How the nested objects of a Terraform schema are grouped: as a single object, a list, a set or a map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NestingMode {
     /// A single nested object.
@@ -85,7 +85,7 @@ impl SchemaBlock {
         Ok(build(&source, source.main(), source.inputs(""), 0))
     }
 
-    /// Converts nested blocks to attributes.
+    /// Lists a Terraform schema block's members as attributes, converting its nested blocks.
     fn flat(self) -> Vec<SchemaAttribute> {
         let nested = self.blocks.into_iter().map(|nested| SchemaAttribute {
             name: nested.name,

@@ -14,7 +14,7 @@ pub(super) const ZERO: &[u8] = &[0];
 pub(super) const FALSE: &[u8] = &[0xc2];
 pub(super) const NO_ENTRIES: &[u8] = &[0x80];
 
-/// The name of a member, and its value.
+/// One member of a Terraform object or map: its name and its MessagePack-encoded value.
 pub(super) type ObjectMember<'a> = (String, &'a [u8]);
 
 /// Decodes the members of an object or map. `None` for any other value, such as null.
@@ -41,7 +41,7 @@ pub(super) fn elements(value: &[u8]) -> Result<Option<Vec<&[u8]>>> {
     (0..count).map(|_| reader.value()).collect::<Result<_>>().map(Some)
 }
 
-/// One step of a path into a value.
+/// One step of a path into a nested Terraform value: a key or a list index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PathStep {
     /// A member of an object or a map.
@@ -85,7 +85,7 @@ pub(super) fn set(value: &[u8], path: &[PathStep], new: &[u8]) -> Result<Vec<u8>
     }
 }
 
-/// Encodes an object with these members.
+/// Encodes a Terraform object with these members as MessagePack.
 pub(super) fn object(members: &[(String, Vec<u8>)]) -> Vec<u8> {
     let mut encoded = head(0xdf, members.len());
     for (name, value) in members {
@@ -128,7 +128,7 @@ impl<'a> MsgpackReader<'a> {
         Ok(self.take(bytes)?.iter().fold(0, |number, byte| (number << 8) | usize::from(*byte)))
     }
 
-    /// Reads one complete value.
+    /// Reads one complete MessagePack value, and returns its bytes.
     fn value(&mut self) -> Result<&'a [u8]> {
         let before = self.0;
         self.skip()?;
@@ -147,7 +147,7 @@ impl<'a> MsgpackReader<'a> {
     }
 
     fn skip(&mut self) -> Result<()> {
-        // The numbers of payload bytes and of nested values that follow.
+        // From the MessagePack type byte, work out how many payload bytes and nested values follow.
         let (bytes, values) = match self.byte()? {
             0x00..=0x7f | 0xe0..=0xff | 0xc0 | 0xc2 | 0xc3 => (0, 0),
             few @ 0x80..=0x8f => (0, 2 * usize::from(few & 0x0f)),

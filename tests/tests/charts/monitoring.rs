@@ -24,7 +24,7 @@ fn every_problem_has_an_alert_that_says_what_to_do() -> Result<()> {
             text(&notes["summary"]).is_some() && text(&notes["description"]).is_some(),
             "{name}: {notes}"
         );
-        // A transient problem must not fire an alert.
+        // Every alert needs a `for` duration, so that a transient problem does not fire it.
         ensure!(text(&alert["for"]).is_some(), "{name} has no `for`");
         ensure!(names.insert(name.clone()), "{name} is there twice");
         codes.insert(code);

@@ -60,7 +60,7 @@ fn crd_job_gets_the_selected_crds() -> Result<()> {
         "{crd_job}"
     );
     ensure!(job(&["mcs.install=never,about.install=never,sealane.install=never"])?.is_none());
-    // A Job is immutable, so a changed one needs a new name.
+    // A Kubernetes Job is immutable, so the CRD Job's name must change when its content does, and only then.
     let name = |set: &[&str]| anyhow::Ok(job(set)?.context("no Job")?["metadata"]["name"].clone());
     ensure!(name(&[])? == name(&[])? && name(&[])? != name(&["image.tag=next"])?);
     Ok(())
@@ -113,7 +113,7 @@ fn user_supplied_ca_reaches_the_agent() -> Result<()> {
     Ok(())
 }
 
-/// The API server rejects a ClusterIP Service that has a NodePort.
+/// A gateway Service of type ClusterIP must omit the configured NodePort, or the API server would reject it.
 #[test]
 fn cluster_ip_gateway_service_drops_its_node_port() -> Result<()> {
     if !helm_available("cluster_ip_gateway_service_drops_its_node_port") {

@@ -63,7 +63,7 @@ pub(crate) async fn x2_an_export_without_a_service(stage: &SpecFixture) -> Resul
     stage.wait_until_import_gone().await
 }
 
-/// A Service changes to a type that cannot be exported, and back.
+/// Tests an exported Service that changes to ExternalName, a type that cannot be exported, and then changes back.
 pub(crate) async fn x3_a_service_of_another_type(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;
@@ -85,7 +85,8 @@ pub(crate) async fn x3_a_service_of_another_type(stage: &SpecFixture) -> Result<
 /// A conflict that appears and disappears changes neither the import nor the traffic. The only pod belongs to the newer
 /// export, which causes the conflict, so the other cluster reaches it only through the import.
 pub(crate) async fn x4_a_conflict_changes_no_traffic(stage: &SpecFixture) -> Result<()> {
-    // Use one IP family: only one cluster is dual-stack, which would be a separate conflict.
+    // Give both Services one IP family: only one cluster is dual-stack, and different families would cause a second export
+    // conflict.
     let service = objects::service_with(json!({"ipFamilyPolicy": "SingleStack", "ipFamilies": ["IPv4"]}));
     stage.deploy(std::slice::from_ref(&service)).await?;
     stage.west().create(&objects::deployment(1)).await?;
@@ -182,7 +183,7 @@ pub(crate) async fn x5_client_affinity_takes_effect(stage: &SpecFixture) -> Resu
     .await
 }
 
-/// UDP works through an import too.
+/// An imported service answers UDP requests from every cluster.
 pub(crate) async fn x7_udp_is_answered(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     let pod = pod(stage.east()).await?;

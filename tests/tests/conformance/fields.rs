@@ -132,7 +132,8 @@ pub(crate) async fn r8_ports_are_united_and_the_difference_told(stage: &SpecFixt
 /// R9: for conflicting ports the oldest export wins, and both exports report a conflict.
 pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
-    // One port reuses a name with a different number, and one reuses a number with a different name.
+    // The second cluster's ports conflict with the first's: one reuses a name with a different number, and one reuses a
+    // number with a different name.
     let others = json!([
         {"name": "tcp", "protocol": "TCP", "port": 4242},
         {"name": "other", "protocol": "UDP", "port": 42},
@@ -143,7 +144,8 @@ pub(crate) async fn r9_of_conflicting_ports_the_oldest_win(stage: &SpecFixture) 
     stage.imported("has the oldest ports", has_ports(&ports(&objects::service()))).await
 }
 
-/// An export whose own labels and annotations differ from the exported ones.
+/// Builds a ServiceExport whose `metadata` labels and annotations differ from its `exportedLabels` and
+/// `exportedAnnotations`.
 fn exporting(own: &Value, exported: &Value) -> Value {
     let mut export = objects::export();
     export["metadata"]["labels"] = own.clone();

@@ -113,7 +113,7 @@ pub(crate) async fn o5_name_has_one_srv_record(stage: &SpecFixture) -> Result<()
     Ok(())
 }
 
-/// O6: the local name still resolves to the Service's own address.
+/// O6: the `cluster.local` name of an exported Service still resolves to the Service's own cluster IP.
 pub(crate) async fn o6_local_name_is_the_local_address(stage: &SpecFixture) -> Result<()> {
     stage.hello().await?;
     stage.export().await?;

@@ -117,7 +117,7 @@ pub(crate) async fn x12_traffic_distribution_takes_effect(stage: &SpecFixture) -
             Ok(())
         })
         .await?;
-        // West has no node in the pods' zones, so both pods answer its client.
+        // The cluster `west` has no node in the server pods' zones, so both pods answer its client.
         answered(stage.west(), REQUEST, &[near, far]).await.context(distribution)?;
         distribute(Value::Null).await?;
     }

@@ -101,7 +101,7 @@ pub(crate) fn request() -> Value {
     })
 }
 
-/// The name of an object that is pinned to a node.
+/// The name of a test object that is pinned to a node: `NAME-on-NODE`.
 pub(crate) fn on(name: &str, node: &str) -> String {
     format!("{name}-on-{node}")
 }

@@ -13,7 +13,7 @@ const TIMES: u32 = 10;
 /// The Service port in the second cluster.
 const OTHER: u16 = 4242;
 
-/// The official suite's command for one TCP request.
+/// The shell command with which the official MCS conformance suite sends one TCP request.
 pub(crate) fn request(name: &str, port: u16) -> String {
     format!("echo hi | nc {name} {port}")
 }

@@ -63,7 +63,8 @@ fn third_party_applications_work_through_sessions() {
             clients.send_mail(),
             clients.sum(),
         )?;
-        // By now, the proxy sessions that carry the idle connections accept no new streams.
+        // Check that the idle client connections still work, although by now the proxy sessions that carry them accept no
+        // new streams.
         clients.sql("NOTIFY orders, 'forty-two'", None).await?;
         orders.send_line("SELECT 1;").await?;
         orders.expect_output("\"orders\" with payload \"forty-two\"").await?;
@@ -95,7 +96,7 @@ async fn few_handshakes(pair: &ClusterPair) -> Result<()> {
 /// Writes the files that clients upload and servers serve.
 fn write_files(folder: &Path) -> Result<()> {
     std::fs::write(folder.join("small"), "hello\n")?;
-    // Pseudo-random content (xorshift), so that no two parts are equal.
+    // Fill the large file with pseudo-random content (xorshift), so that no two parts of it are equal.
     let (mut large, mut state) = (vec![0; LARGE], 0x5ea1_a4e5_u64);
     for chunk in large.chunks_exact_mut(8) {
         state ^= state << 13;
@@ -230,10 +231,10 @@ impl<'a> ApplicationClients<'a> {
         let (large, items) = (std::fs::read(self.file("large"))?, std::fs::read(self.file("items"))?);
         ensure!(self.upload("large", &[]).await? == sum(&large), "the server got something else");
         let (small, stream) = (format!("{}/small", self.web), format!("{}/stream.cgi", self.web));
-        // The second request reuses the first one's connection.
+        // Check keep-alive: curl's second request must reuse the first one's connection.
         let twice = self.curl(&["--write-out", "%{num_connects} ", &small, &small]).await?;
         ensure!(twice == b"hello\n1 hello\n0 ", "{}", String::from_utf8_lossy(&twice));
-        // With HTTP/1.0, only the connection's close ends the body.
+        // Test an HTTP/1.0 download, where only the connection's close marks the end of the body.
         let read = self.curl(&["--http1.0", &stream]).await?;
         ensure!(read == items, "{} bytes of {} were read", read.len(), items.len());
         let by_http2 = ["--http2-prior-knowledge", "--write-out", "%{http_version}"];
@@ -249,7 +250,7 @@ impl<'a> ApplicationClients<'a> {
         let read = self.sql("COPY (SELECT * FROM items ORDER BY number) TO STDOUT", None).await?;
         ensure!(read == std::fs::read(items)?, "{} bytes were read", read.len());
         run_client(&self.pgbench, &["-i", "-q", &self.database], None).await?;
-        // Open a new connection for each transaction.
+        // `-C` makes pgbench open a new connection for each transaction.
         let args = ["-C", "-c", "4", "-t", "100", &self.database];
         let output = String::from_utf8(run_client(&self.pgbench, &args, None).await?)?;
         ensure!(output.contains("processed: 400/400"), "{output}");

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The address of the proxy's capture listener, to which traffic of both IP families is redirected.
 const LISTENER: &str = "[::]:15001";
-/// Addresses that are not imports, in both IP families.
+/// Destination addresses that belong to no imported service, one per IP family.
 const ELSEWHERE: [&str; 2] = ["10.77.0.2", "fd77::2"];
 
 /// Runs the ignored test `inside_the_namespace` as root in its own user and network namespaces.
@@ -90,7 +90,7 @@ async fn plain(address: &str) -> Result<SocketAddr> {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let mut all = Vec::new();
-                // Skip the echo if the client is gone.
+                // Echo the data only if the read succeeded: otherwise the client is gone.
                 if stream.read_to_end(&mut all).await.is_ok() {
                     let _ = stream.write_all(&all).await;
                 }
@@ -116,7 +116,8 @@ fn inside_the_namespace() {
         redirect(&[&[import], &elsewhere[..], &own].concat())?;
         let mut client = LocalPodSpec::client("client", "client", lab.address(8, 10), 15_008);
         client.options = ["--capture", LISTENER].map(str::to_owned).to_vec();
-        // The proxy starts with the redirect active. Its connection to the agent must not loop back to itself.
+        // Start the proxy while the capture redirect is active. Its own connection to the agent must not be redirected back
+        // to it.
         east.start_pod(client).await?;
         let admin = east.pod("client")?.admin;
         wait::until_true("an import is carried", WAIT_TIMEOUT, async || {
@@ -163,7 +164,7 @@ async fn restart_alone(east: &mut LabCluster) -> Result<()> {
     east.resume_pod(spec).await
 }
 
-/// Traffic to a non-import passes through unchanged, in both directions.
+/// Checks that captured traffic to an address that is not an imported service passes through unchanged, in both directions.
 async fn passed_on(elsewhere: SocketAddr) -> Result<()> {
     let sent = [&sealane_trust::random::<4096>()?[..], b"GET / HTTP/1.1\r\n\r\n"].concat();
     let mut stream = TcpStream::connect(elsewhere).await?;
@@ -177,7 +178,7 @@ async fn passed_on(elsewhere: SocketAddr) -> Result<()> {
 
 /// A connection made directly to the capture listener is refused.
 async fn refused(admin: SocketAddr) -> Result<()> {
-    // If the reset arrives quickly, the connect itself fails.
+    // Accept an error from either the connect or the read: if the proxy's reset arrives quickly, the connect itself fails.
     let read = async { TcpStream::connect(LISTENER).await?.read(&mut [0; 1]).await };
     let read = tokio::time::timeout(WAIT_TIMEOUT, read).await.context("it hangs")?;
     ensure!(read.is_err(), "it was not reset: {read:?}");

@@ -12,9 +12,9 @@ use tokio::process::Command;
 struct CompletionShell {
     /// The name of the shell and of its package.
     name: &'static str,
-    /// The binary's path in the package.
+    /// The path of the shell's binary in its Debian package.
     inside: &'static str,
-    /// The flags that skip user configuration.
+    /// The flags that make the shell skip the user's configuration files.
     plain: &'static [&'static str],
     script: &'static str,
 }

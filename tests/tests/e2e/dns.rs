@@ -114,7 +114,8 @@ fn a_name_comes_and_goes_with_its_export() {
         let (_, version) = query(dns, "dns-version", RecordType::TXT).await?;
         ensure!(version == ["5 1.0.0"], "{version:?}");
 
-        // A pod that listens at the imports' own addresses is reached by name.
+        // A client whose sidecar listens on the imports' own addresses (`--listen-imports`) reaches the service by its DNS
+        // name.
         let mut by_name = LocalPodSpec::client("by-name", "client", lab.address(8, 30), 15_008);
         by_name.options = vec!["--listen-imports".into()];
         pair.east.start_pod(by_name).await?;
@@ -262,7 +263,8 @@ fn headless_name_resolves_only_directly_reachable_endpoints() {
     });
 }
 
-/// A headless name resolves to hosts, regardless of another port name, a target port that the pod lacks, or no port at all.
+/// The DNS name of a headless service resolves to its endpoints whatever their ports: with a different port name, a target
+/// port that the pod lacks, or no port at all.
 #[test]
 fn headless_name_does_not_depend_on_ports() {
     in_lab(async |lab| {
@@ -280,7 +282,7 @@ fn headless_name_does_not_depend_on_ports() {
         north.apply("shop.pets.slice", &renamed(&slice(&[("10.3.0.1", Some("pet-0"), true)])))?;
         north.export("shop", "pets")?;
         wait_for_answer(dns, "pet-0.north.pets.shop.svc", ResponseCode::NoError, &["5 10.3.0.1"]).await?;
-        // The slice that Kubernetes writes for pods without the Service's named port.
+        // The EndpointSlice that Kubernetes writes for pods that lack the Service's named target port: it lists no ports.
         let unresolved = slice(&[("10.5.0.1", Some("pet-0"), true)])
             .replace("ports:\n- name: http\n  protocol: TCP\n  port: 8080\n", "ports: []\n");
         ensure!(unresolved.contains("ports: []"), "{unresolved}");

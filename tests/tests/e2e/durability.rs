@@ -139,7 +139,8 @@ struct SingleServerFixture {
 }
 
 impl SingleServerFixture {
-    /// Initializes the server with one set of environment variables and runs it with another.
+    /// Creates the fixture. The server is initialized with the environment variables `made`, and then runs with those in
+    /// `run`.
     async fn new(lab: &LocalLab, made: Vec<(String, String)>, run: Vec<(String, String)>) -> Result<Self> {
         let mut federation = LocalFederation::init(lab, &SMALL_FILE_OPTIONS, made).await?;
         federation.environment = run;

@@ -67,7 +67,7 @@ async fn export_all(site: &LabCluster, acknowledged: &Mutex<Vec<String>>) -> Res
     }
 }
 
-/// A cluster with its acknowledged exports.
+/// The names of the exports that the servers have acknowledged, and the cluster that made them.
 pub(crate) type AcknowledgedExports = (Vec<String>, LabCluster);
 
 /// Stops a cluster's continuous exports and freezes its agent, which would otherwise resync its catalog and hide any lost

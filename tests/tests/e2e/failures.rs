@@ -47,7 +47,7 @@ fn status_names_the_part_and_the_cause_of_every_ordinary_failure() {
     });
 }
 
-/// Temporarily gives the admin context a certificate with ten days left.
+/// Temporarily gives the admin context (the CLI's credentials) a certificate that expires in ten days.
 async fn administrators_context_ends_soon(world: &FailureFixture) -> Result<()> {
     let federation = &world.federation;
     let issuer =
@@ -154,7 +154,7 @@ async fn clusters(world: &mut FailureFixture) -> Result<()> {
 
 async fn servers(world: &mut FailureFixture) -> Result<()> {
     let frozen = world.server(FailureFixture::SKEWED_CLOCK_SERVER).await?;
-    // The other servers continue, and the command does not wait for the frozen one.
+    // Freeze one server. The other servers keep working, and the status command must not wait for the frozen one.
     world.federation.servers[FailureFixture::SKEWED_CLOCK_SERVER]
         .process
         .as_ref()

@@ -136,7 +136,8 @@ fn peer(site: &LabCluster, own: bool) -> Result<wire::ProxyItem> {
     Ok(wire::ProxyItem { kind: Some(Kind::Peer(peer)) })
 }
 
-/// The import `shop/echo` through a cluster's gateway, with a gateway port.
+/// Builds the proxy configuration item that imports `shop/echo` through the given cluster's gateway. It includes a gateway
+/// port, at which pods without a proxy call the import.
 fn import(of: &LabCluster) -> Result<wire::ProxyItem> {
     let gateway = of.gateway_address();
     let account = &of.pod("echo-1")?.spec.account;

@@ -176,7 +176,7 @@ try() {{
 "#
     );
     for ConsoleEntry { text, .. } in all {
-        // `wait` returns a failure code for a killed process.
+        // Do not retry a command that contains `wait`: it returns a failure code for a killed process.
         let how = if text.contains("wait") { "eval" } else { "try" };
         // Run servers in the background, where a user would open another shell.
         let text = if is_server(text) {
@@ -202,7 +202,8 @@ fn the_guides_for_one_machine_work_from_the_first_command_to_the_last() {
         let home = tempfile::tempdir()?;
         std::os::unix::fs::symlink(binary::path()?, home.path().join("sealane"))?;
         let path = std::env::var("PATH").unwrap_or_default();
-        // In a private network namespace the guides' addresses are free. Everything that the shell started ends with it.
+        // Run the guides in a private network namespace, where the addresses that they use are free. Every process that the
+        // shell starts ends with it.
         let mut command = Command::new("unshare");
         command.args(["-rn", "--pid", "--fork", "--kill-child", "bash", "-c", &script(&all)]);
         command.env("HOME", home.path()).env("PATH", format!("{}:{path}", home.path().display()));

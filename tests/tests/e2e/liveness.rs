@@ -165,7 +165,8 @@ async fn stopped_and_continued(trio: &mut LivenessFixture) -> Result<()> {
     trio.west.signal(Signal::CONT)?;
     trio.wait_until_healthy().await?;
     let client = trio.federation.client()?;
-    // Whatever was in flight at the freeze, the exports must not revert once they are current.
+    // Whatever writes were in flight when `west` was frozen, its exports must not revert to an older state once they are up
+    // to date.
     let (continued, mut settled) = (Instant::now(), None);
     while settled.is_none_or(|at: Instant| at.elapsed() < LEASE_TTL) {
         let services = client.services().await?.services;

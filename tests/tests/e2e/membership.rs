@@ -241,7 +241,7 @@ fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
         advance_federation_time(&federation, wrong).await?;
         LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
         joins(lab, &open).await?;
-        // The servers compare their clocks periodically.
+        // Wait for the clock skew warning: the servers compare their clocks only periodically.
         wait::until_true("the server says how wrong its clock is", WAIT_TIMEOUT, async || {
             let warnings = federation.client_of(wrong)?.status().await?.warnings;
             Ok(warnings.iter().any(|w| w.contains("s ahead of the clocks of most servers")))
@@ -251,7 +251,7 @@ fn a_clock_that_is_a_day_ahead_ends_no_join_token() {
     });
 }
 
-/// A used token is rejected.
+/// A join token that was already used is rejected.
 #[test]
 fn a_token_is_used_once() {
     in_lab(async |lab| {

@@ -30,7 +30,7 @@ async fn assert_error_message(lab: &LocalLab, arguments: &[&str], expected: &[&s
     Ok(())
 }
 
-/// A copy of the admin context with some text replaced.
+/// Copies the admin context (the CLI's configuration directory), with some text replaced.
 fn changed(
     lab: &LocalLab,
     federation: &LocalFederation,
@@ -65,7 +65,7 @@ fn errors_name_the_address_and_the_cause() {
         let again = ["federation", "run", "--dir", &directory, "--listen", ":7443"];
         assert_error_message(lab, &again, &["write an IP address and a port"]).await?;
 
-        // Swap the ports of the status API and gRPC.
+        // Swap the status API's port and the gRPC port in a copy of the CLI's configuration.
         let between = || "BETWEEN".to_owned();
         let swap = [(status.clone(), between()), (grpc.clone(), status.clone()), (between(), grpc.clone())];
         let swapped = changed(lab, &federation, "swapped", &swap)?;

@@ -25,7 +25,7 @@ const CONDITIONAL_SERIES: [(&str, &str); 11] = [
     ("sealane_federation_service_conflicts", "while exports disagree"),
     ("sealane_federation_call_errors_total", "after an error"),
     ("absent(", "while no server answers"),
-    // This subquery is empty for a certificate that was seen for less than an hour.
+    // This PromQL subquery returns nothing for a certificate that Prometheus has seen for less than an hour.
     ("[8d:1h]", "after an hour"),
 ];
 

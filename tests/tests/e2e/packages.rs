@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The value of a key in a file, even if the line is commented out.
+/// Reads the value of a key from a file in `packaging`, even if the line is commented out.
 fn setting(file: &str, key: &str) -> Result<String> {
     let text =
         std::fs::read_to_string(root().join("packaging").join(file)).with_context(|| file.to_owned())?;

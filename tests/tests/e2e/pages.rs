@@ -165,7 +165,7 @@ async fn take_screenshots(
         Ok(true)
     })
     .await?;
-    // Keep calling, because the pages show only recent traffic.
+    // Keep sending calls in the background, because the web pages show only recent traffic.
     let calls = async {
         loop {
             DemoEnvironment::call(&world.east, "echo").await?;
@@ -176,7 +176,7 @@ async fn take_screenshots(
     browser.open(&format!("{root}/ui/")).await?;
     tokio::select! {
         failed = calls => return failed,
-        // The row must appear without a reload or any other change.
+        // The traffic table's row must appear on the open page without a reload or any other change.
         shown = browser.until(row, LIVE_UPDATE_TIMEOUT) => shown?,
     };
     for (name, path) in PAGES {

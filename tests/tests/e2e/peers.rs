@@ -75,7 +75,7 @@ async fn reads_nothing(entry: SocketAddr, application: &TcpListener) -> Result<(
         let piece = vec![7u8; 64 * 1024];
         let (start, mut sent) = (Instant::now(), 0);
         while start.elapsed() < READ_STALL_PERIOD {
-            // A write that times out has written nothing.
+            // Do not count a write that timed out: it has written nothing.
             if let Ok(written) = timeout(Duration::from_secs(1), client.write(&piece)).await {
                 sent += written.context("the connection was cut off")?;
             }
@@ -98,7 +98,7 @@ async fn reads_nothing(entry: SocketAddr, application: &TcpListener) -> Result<(
     Ok(())
 }
 
-/// The gateway's machine loses power with data in flight to it.
+/// Simulates a gateway whose machine loses power while data is in flight to it.
 async fn dies(entry: SocketAddr, application: &TcpListener, gateway: SocketAddr) -> Result<()> {
     let (mut client, mut server) = connected(entry, application).await?;
     client.write_all(b"x").await?;

@@ -75,8 +75,8 @@ fn an_agent_that_waits_to_join_answers_and_says_what_it_waits_for() {
         let token = text(&agent.token);
         let mut process = agent.start(lab.launcher(), &["--join-token-file", &token])?;
         agent.waits_for("waiting for the join token").await?;
-        // The agent keeps waiting after each bad token file, so it can be replaced: garbage, a token for another kind of
-        // member, and an expired token.
+        // Try three bad token files in turn: garbage, a token for a federation server, and an expired token. The agent must
+        // keep waiting after each, so that the file can be replaced.
         file::write(&agent.token, b"nonsense", FileAccess::Private)?;
         agent.waits_for("cannot use --join-token-file").await?;
         std::fs::remove_file(&agent.token)?;
@@ -191,11 +191,11 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_a_new_token_in_its_direct
             );
         }
         ensure!(!process.log_text().contains("canceled"), "{}", process.log_text());
-        // Another cluster's token does not change this one's identity, and is not consumed.
+        // A join token for another cluster does not change this cluster's identity, and is not consumed.
         later.sealane(&["token", "create", "--cluster", "east", "--out", &token]).await?;
         later.agent.waits_for("is not for a cluster that is a member already").await?;
         std::fs::remove_file(&later.agent.token)?;
-        // The right token works without a restart.
+        // A join token for this cluster lets the waiting agent rejoin without a restart.
         later.sealane(&["token", "create", "--cluster", "west", "--out", &token]).await?;
         later.wait_until_rejoined(&process).await
     });

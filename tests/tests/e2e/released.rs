@@ -75,7 +75,7 @@ async fn check_release(released: &ReleaseFixture, library: &Path) -> Result<()> 
 async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     let (mut east, mut west) =
         (LabCluster::stopped(lab, released::east()), LabCluster::stopped(lab, released::west()));
-    // Proxies start from their saved state alone.
+    // Start the proxies without their agents: they must work from their saved state alone.
     east.resume_gateway().await?;
     west.resume_gateway().await?;
     west.resume_pod(released::echo(lab)).await?;

@@ -8,7 +8,7 @@ use sealane_demo::harness::{
 use sealane_tests::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The lab network of the pods.
+/// The number of the test lab's subnet for the pods.
 const POD_NETWORK: u8 = 12;
 /// The number of calls that sample the load balancing.
 const CALLS: usize = 60;
@@ -247,7 +247,8 @@ fn unreachable_import_is_not_ready() {
     });
 }
 
-/// One cluster names a port `http`, one `web`, and one not at all. It is one port, served by all three.
+/// Three clusters export the same port, one named `http`, one `web`, and one unnamed. The import treats it as one port,
+/// served by all three.
 #[test]
 fn a_port_is_the_same_whatever_each_cluster_calls_it() {
     in_lab(async |lab| {

@@ -26,7 +26,7 @@ fn sessions_work_with_released_proxies_can_be_turned_off_and_lose_no_request_whi
     if let Some(reason) = previous_release::missing(ReleaseChoice::First) {
         return skip(name, &reason);
     }
-    // This test's two dozen busy processes would starve other tests.
+    // Run this test alone: its two dozen busy processes would starve other tests.
     in_lab_alone(async |lab| {
         let released =
             tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::First)).await??.binary;

@@ -87,7 +87,7 @@ fn resumed_server_ignores_stale_heartbeats() {
         // Wait long enough for one heartbeat to queue in the frozen server's socket. With a longer wait, the agent would
         // fail over to another server.
         assert_lease_stays(&federation, other, LeaseState::Live, HEARTBEAT_INTERVAL * 5 / 4).await?;
-        // Freeze the agent, so that its connection stays open.
+        // Freeze the agent instead of killing it, so that its connection stays open.
         east.agent.as_ref().context("no agent")?.signal(Signal::STOP)?;
         wait::until_true("the lease lapsed", WAIT_TIMEOUT, async || {
             Ok(lease(&federation, other).await? == LeaseState::Lapsed)

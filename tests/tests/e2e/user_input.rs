@@ -144,7 +144,8 @@ fn every_duration_flag_takes_every_unit() {
     ];
     in_lab(async |lab| {
         for flag in flags {
-            // Values are parsed from left to right, so `--help` ends the program once the duration is accepted.
+            // Test only the parsing: arguments are parsed from left to right, so `--help` ends the program once the duration
+            // is accepted.
             for (duration, is_valid) in [("1d", true), ("1h30m5000ms", true), ("1y", false)] {
                 let output = lab.launcher().output(&[flag, &[duration, "--help"]].concat()).await?;
                 let stderr = String::from_utf8_lossy(&output.stderr);

@@ -80,7 +80,7 @@ fn a_mistake_in_a_policy_is_refused_or_named() {
             east.plane.kubectl(&[&patch[..], &[r#"--patch={"spec":{"rules":null}}"#]].concat()).await;
         ensure!(patched.is_err_and(|error| format!("{error:#}").contains("cannot remove spec.rules")));
 
-        // `kubectl apply` drops the null of a new object before the API server sees it.
+        // `kubectl apply` drops a null field from a new object, so the API server never sees it and accepts the policy.
         let created = [
             with_field("created", "/spec/rules/0", "namespaces", json!(null))?,
             with_field("updated", "/spec", "rules", json!([]))?,

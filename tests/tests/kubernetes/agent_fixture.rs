@@ -45,7 +45,7 @@ impl AgentFixture {
         Ok(east)
     }
 
-    /// A cluster without an agent or any join credential.
+    /// Creates the fixture's cluster and federation, without an agent or any join credential.
     async fn bare(lab: &LocalLab, shape: Shape) -> Result<Self> {
         let federation = LocalFederation::create(lab, &[]).await?;
         let plane = ControlPlane::start(lab, shape).await?;
@@ -119,7 +119,7 @@ impl AgentFixture {
         Ok(file::write(&self.token, token.as_bytes(), FileAccess::Private)?)
     }
 
-    /// A cluster with the CRDs installed.
+    /// Creates the fixture, and installs the ServiceExport CRD in its cluster.
     pub(crate) async fn with_crds(lab: &LocalLab) -> Result<Self> {
         let east = AgentFixture::new(lab).await?;
         east.install_export_crd(&["v1beta1", "v1alpha1"]).await?;
@@ -216,7 +216,7 @@ impl AgentFixture {
         self.address(replica, 7451)
     }
 
-    /// A replica's status.
+    /// The status that an agent replica reports at its admin port.
     pub(crate) async fn status(&self, replica: &str) -> Result<Value> {
         inspect::agent(self.admin(replica)).await
     }

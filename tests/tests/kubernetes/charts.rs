@@ -116,7 +116,7 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
     }
     in_lab(async |lab| {
         let plane = ControlPlane::start(lab, Shape::new("crds", 3)).await?;
-        // The CRD files are complete without Helm.
+        // The CRD files can be applied with kubectl alone, without Helm.
         let files = format!("--filename={}", path("sealane-crds").join("files").display());
         plane.kubectl(&["apply", "--server-side", &files]).await?;
         plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
@@ -147,7 +147,7 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
             ensure!(format!("{refused:#}").contains(said), "{refused:#}");
         }
 
-        // Status is a subresource, and feeds the printer columns.
+        // The ServiceImport's status is a subresource, and fills the columns that `kubectl get` prints.
         let condition = json!({
             "type": "Ready", "status": "True", "reason": "Ready", "message": "",
             "lastTransitionTime": "2026-11-21T00:00:00Z",
@@ -299,7 +299,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
                 "--output=jsonpath={range .items[*]}{.kind} {.metadata.name} {.metadata.uid}{'\\n'}{end}";
             plane.kubectl(&["get", &kinds.join(","), "--all-namespaces", names]).await
         };
-        // A ready API server may still be creating its own objects.
+        // Wait until the object count is stable: a ready API server may still be creating its own objects.
         let (unchanged, _) = until("the API server is at rest", WAIT_TIMEOUT, async || {
             let earlier = all().await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -347,7 +347,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
             let now = all().await?;
             let more: Vec<&str> = now.lines().filter(|line| !unchanged.contains(line)).collect();
             let less: Vec<&str> = unchanged.lines().filter(|line| !now.contains(line)).collect();
-            // The order of the lines can differ between reads.
+            // Compare which lines are present, not their order, which can differ between reads.
             ensure!(more.is_empty() && less.is_empty(), "there is more: {more:?}, and less: {less:?}");
             Ok(true)
         })

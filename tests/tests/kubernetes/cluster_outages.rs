@@ -28,7 +28,7 @@ pub(crate) fn assert_passed(name: &str, select: impl FnOnce(&Results) -> &Result
     }
 }
 
-/// Returns `None` if clusters cannot run on this machine.
+/// Runs the outage scenarios. Returns `None` if clusters cannot run on this machine.
 fn run(name: &str) -> Option<Results> {
     let mut results = None;
     in_clusters(name, async |env_dir| {

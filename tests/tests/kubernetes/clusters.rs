@@ -93,7 +93,8 @@ fn the_command_starts_anew_after_it_was_killed_and_leaves_nothing_behind() {
                 stdout_of(&["exec", "--", "kubectl", "--context", "east", "get", "nodes", "--output=name"])
                     .await?;
             ensure!(nodes == "node/east", "{nodes}");
-            // The command has verified the network isolation itself, with pods that are still running.
+            // The `clusters` command has already verified the network isolation with test pods. Check that those pods still
+            // run.
             let there =
                 Environment::running(EnvironmentDir::at(&env_dir)?)?.shell("west", "echo here").await?;
             ensure!(there.trim() == "here", "{there:?}");

@@ -1,4 +1,4 @@
-//! The loopback control plane behaves like a real one, where the agent's tests rely on it.
+//! Tests that the control plane on loopback behaves like a real one in the ways that the agent's tests rely on.
 
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::control_plane::{ControlPlane, Shape};
@@ -28,7 +28,7 @@ fn api_server_keeps_its_data_and_enforces_rbac() {
             "configmap/a\n"
         );
 
-        // Only the uncached API server has the events from before the restart.
+        // Only a second API server without a watch cache can replay the events from before the restart.
         let since =
             format!("/api/v1/namespaces/shop/configmaps?watch=1&timeoutSeconds=6&resourceVersion={before}");
         let live = east.kubectl(&["get", "--raw", &since]).await;
@@ -43,7 +43,7 @@ fn api_server_keeps_its_data_and_enforces_rbac() {
             east.kubectl(&["--kubeconfig", &tenant, "get", "secrets"]).await.unwrap_err().to_string();
         assert!(refused.contains(r#"User "tenant" cannot list resource "secrets""#), "{refused}");
 
-        // Only the controller manager finishes deleting a namespace.
+        // Check that the controller manager runs: only it finishes deleting a namespace.
         east.kubectl(&["delete", "namespace", "shop", "--wait=false"]).await?;
         until_true("the namespace is gone", WAIT_TIMEOUT, async || {
             Ok(!east.kubectl(&["get", "namespaces", "--output=name"]).await?.contains("namespace/shop"))

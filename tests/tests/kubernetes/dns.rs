@@ -25,7 +25,7 @@ fn config_map(name: &str, key: &str, value: &str) -> Value {
     })
 }
 
-/// A CoreDNS that reads these ConfigMaps.
+/// Builds the manifest of a CoreDNS workload that mounts these ConfigMaps.
 fn coredns(config_maps: &[&str]) -> Value {
     let labels = json!({"k8s-app": "kube-dns"});
     let volumes: Vec<Value> =

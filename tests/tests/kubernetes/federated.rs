@@ -94,7 +94,7 @@ async fn a_namespace_that_is_absent_gets_nothing_until_it_is_there(
     west: &MemberCluster,
 ) -> Result<()> {
     west.plane.kubectl(&["delete", "namespace", "shop", "--wait=false"]).await?;
-    // Without controllers, a namespace is not finalized automatically.
+    // Remove the namespace's finalizers by hand: without controllers, nothing else finishes deleting it.
     let end = r#"{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}, "spec": {"finalizers": []}}"#;
     let file = lab.path().join("end.json");
     std::fs::write(&file, end)?;

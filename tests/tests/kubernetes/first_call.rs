@@ -17,7 +17,8 @@ pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The Admission CRD, with which the servers admit clusters.
 const ADMISSIONS: &str = "customresourcedefinition/admissions.sealane.dev";
 
-/// Starts from two clusters that have pods in the namespace `shop`, and only Sealane's CRDs and image.
+/// Runs the documentation's first commands. Requires two clusters that have pods in the namespace `shop`, and nothing of
+/// Sealane but its CRDs and image.
 pub(crate) async fn four_commands(environment: &Environment, product: &Product) -> Result<()> {
     let user = CliUser::new(environment, product);
 
@@ -56,7 +57,7 @@ pub(crate) fn add<'a>(cluster: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     [&args[..], more].concat()
 }
 
-/// A user with `sealane`, helm, kubectl and a kubeconfig.
+/// A simulated user who runs commands with `sealane`, helm, kubectl and a kubeconfig.
 pub(crate) struct CliUser<'a> {
     environment: &'a Environment,
     program: String,
@@ -149,7 +150,7 @@ pub(crate) fn node(environment: &Environment, cluster: &str) -> Result<String> {
     Ok(plan.first().address().to_string())
 }
 
-/// A pod of east calls a pod of west.
+/// Checks that a pod in `east` can call a pod in `west` by its clusterset name.
 pub(crate) async fn called(environment: &Environment) -> Result<()> {
     let name = "echo.shop.svc.clusterset.local";
     until_true("its name is known", POD_START_TIMEOUT, async || {

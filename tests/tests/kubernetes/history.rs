@@ -82,7 +82,7 @@ impl AuditLog {
     /// A user's requests in the audit log, in order.
     pub(crate) fn of(&self, user: &str) -> Result<Vec<Value>> {
         let text = std::fs::read_to_string(&self.log).with_context(|| self.log.display().to_string())?;
-        // The last line may be incomplete.
+        // Drop the audit log's last line if it is not complete yet.
         let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
         let events = whole.lines().map(serde_json::from_str::<Value>);
         let events = events.filter(|e| e.as_ref().map_or(true, |e| e["user"]["username"] == user));

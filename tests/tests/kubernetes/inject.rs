@@ -54,7 +54,7 @@ async fn ask(plane: &ControlPlane, webhook: SocketAddr) -> Result<Value> {
     Ok(serde_json::from_slice(&BASE64.decode(patch.as_bytes())?)?)
 }
 
-/// The added containers, and the pod's injection status.
+/// Extracts from the webhook's JSON patch the names of the added containers, and the pod's injection status.
 fn added(changes: &Value) -> (Vec<&str>, String) {
     let all = changes.as_array().into_iter().flatten();
     let value = |path: &str| all.clone().find(|change| change["path"] == path).map(|change| &change["value"]);
@@ -71,7 +71,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
     }
     with_plane(name, async |lab| {
         let federation = LocalFederation::of(lab, 1).await?;
-        // With aggregator routing, a webhook's Service cannot be an ExternalName.
+        // Turn off the API server's aggregator routing: with it, a webhook's Service cannot be an ExternalName.
         let shape = Shape::new("east", 1).with("--enable-aggregator-routing=false");
         let mut east = MemberCluster::enrol(&federation, lab, shape, 1).await?;
         admission::prepare(&east.plane).await?;
@@ -242,7 +242,7 @@ fn called_inside_the_namespace() {
             let listener = TcpListener::bind(("0.0.0.0", port)).await?;
             tokio::spawn(async move {
                 while let Ok((mut stream, _)) = listener.accept().await {
-                    // The caller may be gone.
+                    // Ignore a write error: the caller may have disconnected.
                     let _ = stream.write_all(format!("{name}\n").as_bytes()).await;
                 }
             });

@@ -42,7 +42,7 @@ fn a_cluster_joins_by_tokens_of_its_api_server_and_again_when_it_lost_its_identi
         async |lab| {
             let mut east = AgentFixture::added(lab, IssuerKeySource::File).await?;
             east.export("v1beta1").await?;
-            // The kubelet has not written the token yet.
+            // Start the agent without a ServiceAccount token, as if the kubelet had not written it yet.
             east.start("a", None)?;
             wait_for_log(&east, "a", "cannot join yet").await?;
             east.project("sealane-agent", &east.audience()).await?;
@@ -96,7 +96,7 @@ fn a_cluster_of_another_clusterset_does_not_join_and_keeps_its_token() {
 
         east.plane.kubectl(&["delete", "clusterproperty/clusterset.k8s.io"]).await?;
         east.replicas.remove("a");
-        // An agent that is installed before its Secret waits for it.
+        // An agent that is installed before the Secret with its join token exists waits for the token.
         let away = east.token.with_extension("away");
         std::fs::rename(&east.token, &away)?;
         east.start("a", None)?;
@@ -137,7 +137,7 @@ fn the_keys_of_a_real_api_server_are_fetched() {
         let mut east = AgentFixture::added(lab, IssuerKeySource::Discovery).await?;
         east.project("sealane-agent", &east.audience()).await?;
         east.start("a", None)?;
-        // Anonymous access to the issuer's keys is not allowed yet.
+        // The API server does not yet allow anonymous access to its token issuer's keys, so fetching them fails.
         wait_for_log(&east, "a", "cannot fetch the keys of the cluster's issuer").await?;
         let role = "--clusterrole=system:service-account-issuer-discovery";
         let group = "--group=system:unauthenticated";
@@ -155,7 +155,7 @@ fn another_cluster_under_the_same_name_is_refused() {
         let mut east = AgentFixture::with_crds(lab).await?;
         east.started("a").await?;
         synced(&east, "a").await?;
-        // A backup of east's namespace is restored in another cluster.
+        // Simulate restoring a backup of east's namespace `sealane-system` in another cluster.
         let secrets = ["get", "secrets", "--namespace=sealane-system", "--output=json"];
         let copied = east.plane.kubectl(&secrets).await?;
         if let Some(agent) = east.replicas.remove("a") {

@@ -16,7 +16,8 @@ use tokio::time::timeout;
 
 /// The cluster names in every layout.
 const CLUSTERS: [&str; 3] = ["east", "west", "north"];
-/// The error that shows that kind accepted a config: it next fails at the Docker stub, which has no networks.
+/// The error text that proves that kind accepted a cluster config: its next step, creating a Docker network, fails at the
+/// Docker stub.
 const ACCEPTED: &str = "failed to ensure docker network";
 /// The timeout for a lab command on a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1200);
@@ -57,7 +58,7 @@ fn refused() -> Result<()> {
     Ok(())
 }
 
-/// kind's output when it creates a cluster without Docker.
+/// Runs `kind create cluster` with this config against a Docker stub, and returns its output.
 fn kind(config: &Path) -> Result<String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::iter::once(root().join("tests/kind/bin")).chain(std::env::split_paths(&path));
@@ -110,7 +111,8 @@ fn the_lab_makes_no_cluster_where_the_program_of_the_image_can_not_run() -> Resu
         ("glibc 2.35", "sealane:static", fails, false),
     ] {
         let folder = tempfile::tempdir()?;
-        // Shell functions stub the programs. The `docker` stub copies nothing out of an image.
+        // Replace the programs that the lab script calls with shell function stubs. The `docker` stub copies nothing out of
+        // an image.
         let output = std::process::Command::new(script())
             .arg("up")
             .env("SEALANE_LAB", folder.path().join("lab"))
@@ -129,7 +131,8 @@ fn the_lab_makes_no_cluster_where_the_program_of_the_image_can_not_run() -> Resu
     Ok(())
 }
 
-/// With the containerd image store, kind can import only an archive that names one platform.
+/// The lab script must load only one platform of the image: with the containerd image store, kind cannot import a
+/// multi-platform archive.
 #[test]
 fn the_lab_loads_one_platform_of_the_image() -> Result<()> {
     let stand_ins = r#"

@@ -95,7 +95,7 @@ async fn lose(environment: &Environment) -> Result<()> {
     wait_until_recovered(environment, &federation, |ids| ids == [2, 3, 4]).await?;
     without(&["pvc/state-sealane-federation-0", "pvc/state-sealane-federation-2"]).await?;
     without(&["pod/sealane-federation-0", "pod/sealane-federation-2"]).await?;
-    // Servers without a volume cannot join without a majority, and keep failing.
+    // The servers that lost their volumes cannot rejoin while the federation has no raft majority, and keep failing.
     tokio::time::sleep(2 * LEASE_TTL).await;
     recover(environment).await?;
     // After a forced recovery, new server IDs start far above any that the lost servers may have assigned.

@@ -42,7 +42,7 @@ struct EksCluster {
 impl EksCluster {
     async fn start(lab: &LocalLab) -> Result<Self> {
         let plane = ControlPlane::start(lab, Shape::new("eks", 1).with_issuer(ISSUER)).await?;
-        // The webhook has no rules, so the API server never calls it.
+        // This stand-in for the AWS Load Balancer Controller's webhook has no rules, so the API server never calls it.
         let webhook = json!({
             "name": "mpod.elbv2.k8s.aws", "admissionReviewVersions": ["v1"], "sideEffects": "None",
             "clientConfig": {"service": {"name": "aws-load-balancer-webhook-service", "namespace": "kube-system"}},

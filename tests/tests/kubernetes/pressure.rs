@@ -26,11 +26,11 @@ const SERVICES: usize = 40;
 const MAX_CONCURRENT_WRITES: usize = 8;
 /// The timeout for all exports to propagate while the API server throttles the agent to one concurrent request.
 const THROTTLED_TIMEOUT: Duration = Duration::from_secs(90);
-/// Services that change exactly once, at a moment when a change is easily lost, and their new addresses. No later change can
-/// hide a lost one.
+/// The Services that change exactly once during a leader takeover, when a change is easily lost, and their new addresses.
+/// They never change again, so no later change can hide a lost one.
 const CHANGED_ONCE: [(&str, &str); 2] = [("frozen", "10.2.0.1"), ("replaced", "10.2.0.2")];
 
-/// Flow control objects that allow the agent one request in flight and two queued.
+/// The API Priority and Fairness objects that limit the agent to one request in flight and two queued.
 fn one_seat_flow_control(user: &str) -> Value {
     let flow = "flowcontrol.apiserver.k8s.io";
     let level = json!({"apiVersion": format!("{flow}/v1"), "kind": "PriorityLevelConfiguration",
@@ -218,7 +218,7 @@ fn check_no_writes_after_takeover(audit: &AuditLog, cluster: &str) -> Result<()>
     });
     let acquired_at = took.context("a write that took the Lease")?["stageTimestamp"].as_str();
     ensure!(!old.is_empty(), "the audit log knows the former holder");
-    // An attempt with a stale resource version is rejected, and does not count as a write.
+    // Count only successful writes: the API server rejects an attempt with a stale resource version.
     let late = |e: &&Value| e["requestReceivedTimestamp"].as_str() > acquired_at;
     let wrote = |e: &&Value| e["responseStatus"]["code"].as_u64().is_some_and(|code| code < 300);
     let after: Vec<&Value> = old.iter().filter(late).filter(wrote).collect();

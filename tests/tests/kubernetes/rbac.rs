@@ -102,7 +102,8 @@ fn permission_used(event: &Value) -> Option<PermissionUse> {
         implied_verb: match event["verb"].as_str() {
             // A server-side apply that creates an object needs both `patch` and `create`.
             Some("patch") if event["responseStatus"]["code"] == 201 => Some("create"),
-            // The client falls back to a list if the API server does not support `sendInitialEvents`.
+            // A watch with `sendInitialEvents` also needs the verb `list`: the client falls back to a list if the API server
+            // does not support that option.
             Some("watch") if event["requestURI"].to_string().contains("sendInitialEvents=true") => {
                 Some("list")
             }
@@ -222,7 +223,7 @@ async fn exercise(east: &MemberCluster, west: &MemberCluster) -> Result<()> {
         Ok(west.managed_objects().await?.iter().all(|name| !name.ends_with("/web") && name != slice))
     })
     .await?;
-    // Foreign objects occupy the names of an import's EndpointSlice and Service.
+    // Create objects that Sealane does not manage under the names of an import's EndpointSlice and Service.
     let mut theirs = MemberCluster::slice("theirs", &["10.3.0.1"]);
     theirs["metadata"]["name"] = json!(slice.rsplit('/').next());
     west.plane.apply(&theirs.to_string()).await?;

@@ -55,7 +55,7 @@ impl ChangeRecorder {
             let ended = kubectl.try_wait()?;
             ensure!(ended.is_none(), "a watch of {} ended: {ended:?}", self.cluster);
             let text = std::fs::read_to_string(file.path())?;
-            // The last line may be incomplete.
+            // Drop the last line of the watch output if it is not complete yet.
             let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
             for line in whole.lines() {
                 changes.push(WatchChange::read(line)?);

@@ -85,7 +85,8 @@ pub(crate) async fn restart_dns(environment: &Environment) -> Result<()> {
     let at = ["--namespace=kube-system", "deployment/coredns"];
     environment.kubectl("east", &[&["rollout", "restart"], &at[..]].concat()).await?;
     environment.kubectl("east", &[&["rollout", "status", "--timeout=55s"], &at[..]].concat()).await?;
-    // A rollout is complete while the old pod is still terminating, and that pod may still answer.
+    // Wait until the old CoreDNS pod is gone: a rollout counts as complete while that pod is still terminating, and it may
+    // still answer.
     let ending = ["get", "pods", at[0], "--output=jsonpath={.items[*].metadata.deletionTimestamp}"];
     until_true("the old CoreDNS is gone", POD_START_TIMEOUT, async || {
         Ok(environment.kubectl("east", &ending).await?.trim().is_empty())

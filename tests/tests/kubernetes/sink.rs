@@ -157,7 +157,7 @@ impl SinkFixture {
         Ok(())
     }
 
-    /// Replaces the set of imports.
+    /// Replaces the imports that the reconciler under test must write to the cluster.
     fn set_imports(&mut self, imports: &[Import]) {
         self.revision += 1;
         let mut common = SharedProxyConfig::default();
@@ -398,7 +398,8 @@ fn foreign_objects_are_not_modified() {
         until_true("ours is gone", WAIT_TIMEOUT, async || Ok(fixture.versions().await?.len() == 1)).await?;
         assert_eq!(fixture.get("serviceimport/web").await?, before);
 
-        // A foreign Service already has the derived Service's name.
+        // A Service that Sealane does not manage already has the name of the import's derived Service (the local Service
+        // that backs it).
         let name =
             sealane_agent_sink::kubernetes::objects::derived::name(&ServiceKey::parse("shop/late").unwrap());
         fixture
@@ -422,7 +423,7 @@ fn rejected_import_is_reported_until_it_is_created() {
     let name = "rejected_import_is_reported_until_it_is_created";
     with_plane(name, async |lab| {
         let mut fixture = SinkFixture::new(lab, 22).await?;
-        // An invalid label, as exported by an agent that does not validate it.
+        // Give the import an invalid label, as if it came from an exporting agent that does not validate labels.
         let labels = BTreeMap::from([("team".to_owned(), "a b".to_owned())]);
         fixture.set_imports(&[Import { labels, ..import("web", &["10.2.0.1"]) }]);
         let web = ServiceKey::parse("shop/web")?;
@@ -487,7 +488,8 @@ fn repeated_conflicting_writes_are_reported_and_repaired_with_backoff() {
             let args = ["patch", "serviceimport/web", "--namespace=shop", "--type=merge", "--patch", &patch];
             fixture.plane.kubectl(&args).await?;
         }
-        // Count the sink's writes from `metadata.generation`, which every spec change increments, whoever the writer is.
+        // Count the reconciler's own writes: every spec change increments `metadata.generation`, so subtract the other
+        // writer's changes from its growth.
         let ours = generation(&fixture.get("serviceimport/web").await?).saturating_sub(before + theirs);
         ensure!(
             (1..=7).contains(&ours),
@@ -535,7 +537,7 @@ fn api_server_outage_loses_no_changes() {
         after.retain(|name, _| before.contains_key(name));
         assert_eq!(before, after, "nothing was deleted, made again or rewritten");
 
-        // During the outage one import is removed and one changes.
+        // While the API server is down, remove one import and change another.
         fixture.plane.kill_server();
         fixture.set_imports(&[import("web", &["10.2.0.1", "10.2.0.2"]), import("late", &["10.2.0.4"])]);
         fixture.plane.restart_server().await?;

@@ -136,7 +136,7 @@ fn name(object: &Value) -> String {
     [&object["apiVersion"], &object["kind"], &metadata["namespace"], &metadata["name"]].map(text).join(" ")
 }
 
-/// An object without the fields that change by themselves.
+/// Strips from a Kubernetes object the fields that Kubernetes changes by itself, such as the resource version.
 fn without_volatile_fields(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("resourceVersion");

@@ -34,7 +34,8 @@ fn role(without: &[&str]) -> String {
     .to_string()
 }
 
-/// A role without pods and a cluster without CRDs: the agent reports both, waits, and recovers when they are fixed.
+/// The agent starts with an RBAC role that lacks access to pods, in a cluster without CRDs. It reports both problems, waits,
+/// and recovers when they are fixed.
 #[test]
 fn missing_permissions_and_crds_are_reported_until_fixed() {
     with_plane("missing_permissions_and_crds_are_reported_until_fixed", async |lab| {

@@ -240,7 +240,7 @@ async fn run_backups(environment: &Environment, product: &Product, buckets: &Buc
         let job = format!("backup-{cloud}");
         let create = ["create", "job", &job, "--from=cronjob/sealane-backup", "--namespace", NAMESPACE];
         environment.kubectl("east", &create).await?;
-        // The CronJob retains few Jobs, so wait for each before starting the next.
+        // The backup CronJob keeps only a few finished Jobs, so wait for each Job before starting the next.
         let job = format!("job/{job}");
         let wait = ["wait", &job, "--for=condition=Complete", "--timeout=50s", "--namespace", NAMESPACE];
         let what = format!("the backup in {folder} is made");

@@ -50,7 +50,7 @@ fn managed_objects() -> Vec<Value> {
     ]
 }
 
-/// Objects of other writers, some with Sealane's label.
+/// Kubernetes objects that Sealane did not write, some of which have Sealane's label.
 fn foreign_objects() -> Vec<Value> {
     vec![
         import("forged", "sealane-agent"),
@@ -97,7 +97,7 @@ async fn write(
 /// Checks that a refused uninstall or a dry run changes nothing.
 async fn check_nothing_changes(lab: &LocalLab, plane: &ControlPlane, args: &[&str]) -> Result<()> {
     let all = "serviceimports,services,endpointslices,secrets,leases,statefulsets";
-    // The API server renews its own Lease in kube-system.
+    // Leave kube-system out of the comparison, because the API server renews its own Lease there.
     let elsewhere = "--field-selector=metadata.namespace!=kube-system";
     let versions = "--output=jsonpath={.items[*].metadata.resourceVersion}";
     let get = ["get", all, "--all-namespaces", elsewhere, versions];

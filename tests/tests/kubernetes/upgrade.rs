@@ -174,7 +174,8 @@ fn application() -> Value {
         "spec": {"replicas": 2, "selector": {"matchLabels": labels}, "template": {
             "metadata": {"labels": labels},
             "spec": {
-                // The pod keeps serving for this long, because its clients learn of the termination later than it does.
+                // The terminating pod keeps serving for this grace period, because its clients learn of the termination
+                // later than it does.
                 "terminationGracePeriodSeconds": 25,
                 "containers": [{
                     "name": "echo", "image": IMAGE, "imagePullPolicy": "IfNotPresent",
@@ -237,7 +238,7 @@ async fn wait_for_version(environment: &Environment, version: &str, gateways: (&
     .map(drop)
 }
 
-/// The client pods, and their counts at the last check.
+/// The client pods, and their request counts at the last check.
 struct ClientTraffic<'a> {
     environment: &'a Environment,
     seen: [RequestCounts; 2],
@@ -297,7 +298,7 @@ impl<'a> ClientTraffic<'a> {
         Ok([count(CLIENTS[0]).await?, count(CLIENTS[1]).await?])
     }
 
-    /// Reads a client pod's log. A restarted client would have lost its request counts.
+    /// Reads a client pod's log. Fails if the client has restarted, because it would have lost its request counts.
     async fn log(&self, client: &str, how: &[&str]) -> Result<String> {
         let restarts = "--output=jsonpath={.status.containerStatuses[0].restartCount}";
         let restarts =

@@ -48,7 +48,7 @@ pub(crate) async fn install_every_values_file(environment: &Environment) -> Resu
     let releases = federations.iter().chain(&clusters);
     let tried: BTreeSet<(&str, Option<String>)> =
         releases.map(|r| (r.chart, r.variant.map(str::to_owned))).collect();
-    // The CRD chart has one values file, and is already installed.
+    // Check that every values file is covered, except the CRD chart's: that chart has only one, and is already installed.
     let all: BTreeSet<_> = GoldenRender::all()?
         .into_iter()
         .map(|g| (g.chart, g.variant))
@@ -128,7 +128,7 @@ impl HelmCluster<'_> {
         Ok(())
     }
 
-    /// The cluster leaves, and rejoins with projected ServiceAccount tokens.
+    /// Removes the cluster from the federation, and rejoins it with projected ServiceAccount tokens.
     async fn rejoin_with_service_account(self) -> Result<()> {
         let HelmCluster { environment, cluster } = self;
         environment.sealane(cluster, &["cluster", "remove", cluster]).await?;
@@ -145,7 +145,7 @@ impl HelmCluster<'_> {
         environment.rolled_out(cluster, AGENT).await
     }
 
-    /// Uninstalls releases, and deletes their leftovers.
+    /// Uninstalls Helm releases, and deletes the objects that they leave behind.
     async fn uninstall(self, releases: &[&str]) -> Result<()> {
         self.helm_uninstall(releases).await?;
         self.delete_leftovers(releases).await

@@ -133,8 +133,8 @@ fn render_workload(state: &Value, address: &str, service: &Value) -> Result<Valu
     let release = release.with_context(|| format!("no {address}"))?;
     let values = tempfile::NamedTempFile::new()?;
     std::fs::write(values.path(), &release.values)?;
-    // The chart path is relative to the release's example. Any example's directory works as the base, because all are
-    // equally deep.
+    // A Helm release's chart path is relative to its Terraform example's directory. Any example's directory works as the
+    // base, because all are at the same depth.
     let chart = modules().join("examples/two-clusters").join(&release.chart).display().to_string();
     let values = format!("--values={}", values.path().display());
     let rendered = helm(&["template", &release.name, &chart, "--namespace", NAMESPACE, &values])?;

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail, ensure};
 use sealane_tests::terraform::rules::{NetworkExposure, violations};
 use sealane_tests::terraform::runner::{TerraformRunner, TerraformWorkspace};
 
-/// The example whose state is checked.
+/// The Terraform example whose state is checked against the security rules.
 const EXAMPLE: &str = "examples/two-clusters";
 
 /// The check that detects a mutation.
@@ -16,7 +16,7 @@ enum MutationCheck {
     State,
 }
 
-/// A plausible mistake in a module.
+/// A plausible mistake that the mutation test writes into a Terraform module.
 struct ModuleMutation {
     file: &'static str,
     /// The original text and its replacement.
@@ -124,7 +124,7 @@ module "records" {"#,
 ];
 
 impl MutationCheck {
-    /// Runs the check. Returns its error, or `None` if it passes.
+    /// Runs the check that should detect a mutation. Returns its error, or `None` if it passes.
     fn run(&self, workspace: &TerraformWorkspace) -> Result<Option<String>> {
         if let MutationCheck::Module(module) = self {
             return Ok(validate_and_test(workspace, module).err().map(|error| format!("{error:#}")));

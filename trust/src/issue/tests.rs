@@ -142,7 +142,7 @@ fn roots_of_one_cluster_name_their_trust_domain_themselves() {
 #[test]
 fn cross_signing_extends_trust_to_the_next_root() {
     let now = clock::now();
-    // Also test equal names, because a renewed CA may keep its name.
+    // Also test two root CAs with the same name, because a renewed CA may keep its name.
     for names in [["first", "second"], ["same", "same"]] {
         let [first, second] = names.map(|name| {
             CertificateAuthority::root(&domain(), name, Validity::starting(now, 10 * DAY)).unwrap()

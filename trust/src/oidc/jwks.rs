@@ -37,7 +37,7 @@ pub enum JwksError {
          P-256 or P-384"
     )]
     NoUsableKey,
-    /// The set has too many keys.
+    /// The JWKS has too many keys.
     #[error("the JWKS has {0} keys; at most {MAX_KEYS} are allowed")]
     TooMany(usize),
 }
@@ -45,7 +45,7 @@ pub enum JwksError {
 /// The reason why an OIDC discovery document is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiscoveryError {
-    /// The document is too large or malformed.
+    /// The OIDC discovery document is too large or malformed.
     #[error("this is not a discovery document (a JSON object with `issuer` and `jwks_uri`): {0}")]
     Malformed(String),
     /// The document names another issuer.

@@ -89,7 +89,7 @@ fn verify(token: &str, keys: &[IssuerKey], now_s: u64) -> Result<VerifiedClaims,
     UnverifiedJwt::parse(token)?.verify(keys, &expected(now_s))
 }
 
-/// The default claims with some overrides.
+/// The default claims of a test token, with some overridden. A null value removes a claim.
 fn claims_with(changes: &Value) -> Value {
     let mut claims = claims();
     for (name, value) in changes.as_object().unwrap() {
@@ -140,7 +140,7 @@ fn key_is_chosen_by_kid_and_algorithm() {
         )
         .is_ok()
     );
-    // The key fixes the algorithm, whatever the token's header says.
+    // The issuer's key determines the signature algorithm. A token whose header names another one is rejected.
     for alg in ["none", "None", "HS256", "RS512", "PS256", "ES512", ""] {
         let expected = Err(JwtError::Algorithm(alg.to_owned()));
         assert_eq!(by(json!({"alg": alg, "kid": "k1"}), &one), expected);

@@ -20,7 +20,7 @@ fn check(
     now: UnixTime,
     usage: CertificateUsage,
 ) -> Result<(), Error> {
-    // Copy only enough of an overlong chain for the policy to reject it.
+    // Copy at most one certificate more than the chain limit, which is enough for the policy to reject an overlong chain.
     let chain: Vec<CertificateDer<'_>> =
         std::iter::once(leaf).chain(intermediates).take(crate::verify::MAX_CHAIN + 1).map(borrow).collect();
     policy.check(&chain, Millis(now.as_secs().saturating_mul(1000)), usage).map(|_| ()).map_err(|refusal| {

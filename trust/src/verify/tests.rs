@@ -125,7 +125,8 @@ fn a_foreign_trust_domain_is_refused_whoever_signed() {
         check(&federation, &foreign),
         Err(VerifyError::WrongTrustDomain { expected: domain(), found: found.clone() })
     );
-    // This trust domain's root is not valid for another trust domain either.
+    // The forged leaf also fails against the bundle of the trust domain that it claims, because that domain's root did not
+    // sign it.
     let theirs = Bundle::new(found, vec![TestPki::generate().root.root_certificate().clone()]).unwrap();
     let refused =
         verify_chain(&theirs, &foreign, federation.now, CertificateUsage::Client, ExpiryPolicy::Strict);

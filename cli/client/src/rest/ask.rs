@@ -12,7 +12,8 @@ use std::time::Duration;
 
 /// The timeout for a whole response. Servers wait 45 s for the cluster.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(50);
-/// The size limit of a response. Servers forward up to 8 MiB, which grows as JSON.
+/// The size limit of the response to a diagnostic query. Servers forward up to 8 MiB of data, which is larger once encoded
+/// as JSON.
 const MAX_RESPONSE_SIZE: usize = 64 * 1024 * 1024;
 /// The "not found" response body of a server that does not have the requested API path.
 const NOT_FOUND_BODY: &[u8] = b"there is nothing at this path";
@@ -53,7 +54,8 @@ impl StatusClient {
                     "this server's version does not forward queries to clusters: upgrade the servers first";
                 Err(ServerAttemptError::TryNext(anyhow!(message)))
             }
-            // Do not fail over: the responding server has already tried the other servers.
+            // Do not fail over on a 503: the responding server has already tried the other servers for this diagnostic
+            // query.
             StatusCode::SERVICE_UNAVAILABLE => Err(match classify_error(status, &body) {
                 ServerAttemptError::TryNext(error) => ServerAttemptError::Final(error),
                 other => other,

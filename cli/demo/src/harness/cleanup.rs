@@ -17,7 +17,7 @@ pub struct CleanupGuard {
 }
 
 impl CleanupGuard {
-    /// Starts the child that removes the directory after this process has exited.
+    /// Starts the cleanup process, which removes the run's temporary directory after this process has exited.
     ///
     /// # Errors
     /// Fails if the child cannot be started.
@@ -46,7 +46,8 @@ impl Drop for CleanupGuard {
     }
 }
 
-/// The child's main function: waits for EOF on standard input, then removes the directory if it is still there.
+/// The cleanup process's main function: waits for EOF on standard input, then removes the run's temporary directory if it is
+/// still there.
 ///
 /// # Errors
 /// Fails if the path is not a run's directory, or it cannot be removed.

@@ -34,7 +34,8 @@ pub struct LabClusterSpec {
     /// The index of the /24 subnet, within the run's loopback address block, for the cluster's agent and gateway. The
     /// addresses of its imported services come from the next subnet.
     pub block: u8,
-    /// The address range of the cluster's imports, if a /24 subnet is too small. No sidecar can listen in this range.
+    /// The range of virtual addresses for the cluster's imported services, if a /24 subnet is too small. No sidecar can
+    /// listen in this range.
     pub addresses: Option<String>,
     /// Whether other clusters dial a recording relay in front of the gateway.
     pub tap_gateway: bool,
@@ -75,7 +76,8 @@ impl LabClusterSpec {
         self
     }
 
-    /// Sets a larger address range, for a cluster with very many imports. No sidecar can listen in that range.
+    /// Sets a larger range of virtual addresses, for a cluster with very many imported services. No sidecar can listen in
+    /// that range.
     #[must_use]
     pub fn with_addresses(mut self, range: &str) -> Self {
         self.addresses = Some(range.into());

@@ -105,7 +105,8 @@ impl LocalFederation {
         Self::with_options(lab, count, &[]).await
     }
 
-    /// Like `of`, with these options of `sealane federation run` for each server.
+    /// Creates a federation of `count` servers like `of`, and passes these options of `sealane federation run` to each
+    /// server.
     ///
     /// # Errors
     /// Fails if a command fails.

@@ -68,7 +68,7 @@ pub async fn get(address: SocketAddr, path: &str) -> Result<PlainHttpResponse> {
     request(Method::GET, address, path, None, REQUEST_TIMEOUT).await
 }
 
-/// Sends a GET with a marker and a timeout.
+/// Sends a GET with a custom timeout, and with a marker: a unique text in a request header that the application echoes.
 ///
 /// # Errors
 /// Fails if the connect fails, or no complete response arrives in time.
@@ -168,7 +168,7 @@ async fn exchange(
     tokio::select! {
         answer = &mut answer => answer,
         ended = &mut connection => {
-            // The connection may end before the response is read.
+            // The connection may close before its response has been read, so wait up to a second more for the response.
             match tokio::time::timeout(Duration::from_secs(1), answer).await {
                 Ok(answer) => answer,
                 Err(_) => { ended?; bail!("the connection closed without a response") }

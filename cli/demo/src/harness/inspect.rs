@@ -14,7 +14,7 @@ pub struct InspectedConfig {
     pub revision: String,
     /// Whether the proxy's stream to its agent is connected.
     pub agent_connected: bool,
-    /// The imports.
+    /// The imported services in the proxy's configuration dump.
     pub outbound: Vec<InspectedImport>,
 }
 
@@ -45,9 +45,10 @@ pub struct InspectedCandidate {
     pub cluster: String,
     /// The candidate's tier: local, remote or avoided.
     pub tier: String,
-    /// The candidate's weight in the tier.
+    /// The load-balancing weight of the candidate endpoint or gateway within its priority tier.
     pub weight: u32,
-    /// The path to the candidate: direct, gateway, gateway-itself or gateway-for-endpoint.
+    /// How the proxy reaches the candidate endpoint or gateway: `direct`, `gateway`, `gateway-itself` or
+    /// `gateway-for-endpoint`.
     pub path: String,
     /// The endpoint's id, if the candidate is a single endpoint.
     pub endpoint: Option<String>,
@@ -86,16 +87,16 @@ pub struct InspectedConnection {
     pub local_identity: Option<String>,
     /// The peer's verified SPIFFE ID.
     pub peer_identity: Option<String>,
-    /// The path: direct, gateway, spliced, terminated or none.
+    /// How the proxy routed the connection: `direct`, `gateway`, `spliced`, `terminated` or `none`.
     pub path: String,
     /// The result: closed, failed, refused or active.
     pub result: String,
-    /// The reason for the result.
+    /// The reason for the connection's result, such as why it failed or was refused.
     pub reason: Option<String>,
 }
 
 impl InspectedConnection {
-    /// The local and the peer's identity.
+    /// The SPIFFE IDs of the connection's two ends: the proxy's own, and its peer's.
     #[must_use]
     pub fn identities(&self) -> (Option<&str>, Option<&str>) {
         (self.local_identity.as_deref(), self.peer_identity.as_deref())

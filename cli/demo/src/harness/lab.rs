@@ -16,7 +16,7 @@ pub struct LocalLab(Arc<LabResources>);
 
 #[derive(Debug)]
 struct LabResources {
-    // The drop order matters: the addresses are released only after the directory is removed.
+    // The fields' drop order matters: the run's loopback addresses are released only after its directory is removed.
     launcher: ProcessLauncher,
     directory: RunDirectory,
     _guard: CleanupGuard,

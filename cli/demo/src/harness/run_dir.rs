@@ -71,13 +71,13 @@ impl Drop for RunDirectory {
     }
 }
 
-/// Locks a new directory; `None` if another run considered it abandoned and is removing it.
+/// Locks a newly created run directory; `None` if another demo or test run considered it abandoned and is removing it.
 fn claim(directory: &Path) -> Result<Option<File>> {
     let lock = File::create(directory.join(LOCK_FILE))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
         Err(Errno::WOULDBLOCK) => Ok(None),
         Err(error) => Err(error.into()),
-        // An unlinked lock file means that its directory was removed.
+        // If the lock file has no links left, another run has removed the directory, so the lock is useless.
         Ok(()) => Ok((lock.metadata()?.nlink() > 0).then_some(lock)),
     }
 }
@@ -92,7 +92,7 @@ fn sweep(parent: &Path) {
     }
 }
 
-/// Removes the directory of a run that is dead or dying, unless the run removed it itself.
+/// Removes the temporary directory of a demo or test run that has exited or is exiting, unless the run removed it itself.
 ///
 /// # Errors
 /// Fails if the path is not a run's directory, the run is alive, or the removal fails.
@@ -116,9 +116,9 @@ fn is_run_directory(directory: &Path) -> bool {
     directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIRECTORY_PREFIX))
 }
 
-/// Takes the lock of a dead run's directory. Hold it until the directory is removed.
+/// Locks the temporary directory of a run that has exited. The caller must hold the lock until the directory is removed.
 fn lock_of_dead(directory: &Path) -> Option<File> {
-    // A directory without a lock file is being created or removed, or is not ours.
+    // Skip a directory without a lock file: it is being created or removed, or does not belong to a run.
     let lock = File::open(directory.join(LOCK_FILE)).ok()?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).ok()?;
     Some(lock)

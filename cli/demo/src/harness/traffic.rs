@@ -14,7 +14,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of failure reasons kept.
 const MAX_FAILURES: usize = 100;
 
-/// The results of the requests.
+/// The counts of a traffic generator's successful and failed requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestTally {
     /// The successful responses, by application name.
@@ -67,7 +67,7 @@ impl TrafficGenerator {
         Arc::clone(&self.request_lock).lock_owned().await
     }
 
-    /// The results so far.
+    /// The counts of successful and failed requests so far.
     #[must_use]
     pub fn so_far(&self) -> RequestTally {
         self.tally.lock().unwrap_or_else(PoisonError::into_inner).clone()

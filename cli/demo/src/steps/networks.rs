@@ -6,7 +6,7 @@ use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-/// The number of requests, which must all take the same path.
+/// The number of test requests to send. All of them must take the same path, direct or through the gateway.
 const REQUESTS: u64 = 20;
 
 /// Calls `edge` in `east`'s network, and `west`, whose pod addresses overlap with `east`'s.
@@ -43,7 +43,7 @@ async fn overlapping(world: &DemoEnvironment, console: &mut DemoConsole) -> Resu
     ensure!(client == echo, "the pods' addresses do not overlap: {client} and {echo}");
     let before = inspect::through_gateway(world.west.gateway_admin(), "shop/echo").await?;
     call_many(&world.east, "echo", "west/echo-1").await?;
-    // A connection is counted only after both sides have closed it.
+    // Poll the gateway's counter: it counts a connection only after both sides have closed it.
     wait::until_true("west's gateway counted every request", Duration::from_secs(5), async || {
         let now = inspect::through_gateway(world.west.gateway_admin(), "shop/echo").await?;
         ensure!(now <= before + REQUESTS, "more connections than requests");

@@ -91,7 +91,7 @@ fn text(report: &TestCallReport) -> String {
     let mut text = format!("{service} from {from}, called by {}\n", one_line(proxy.clone()));
     for hop in hops {
         let result = if hop.failed.is_some() { CheckOutcome::Failed } else { CheckOutcome::Passed };
-        // Omit negligible durations.
+        // Do not print a step's duration if it is below 100 microseconds.
         let took = match hop.took_us {
             0..100 => String::new(),
             us => format!(" ({:.1} ms)", Duration::from_micros(us).as_secs_f64() * 1e3),
@@ -134,7 +134,8 @@ fn advice(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option
 /// The advice for a call that failed at this step.
 fn hint(hop: &Hop) -> Option<String> {
     let at = &hop.at;
-    // Match the calling proxy's timeout message for this step's address only: the proxy may have tried other addresses too.
+    // Match the calling proxy's TLS handshake timeout message only if it names the address of this test call step: the proxy
+    // may have tried other addresses too.
     let timeout_text = format!("the TLS handshake with {at} failed: it did not answer in time");
     if hop.name == "encryption" && hop.failed.as_ref().is_some_and(|why| why.contains(&timeout_text)) {
         return Some(format!(
@@ -154,7 +155,7 @@ fn hint(hop: &Hop) -> Option<String> {
     usual_hint(&hop.name).map(str::to_owned)
 }
 
-/// The default advice for a step.
+/// The default troubleshooting hint for a failed step of a test call.
 fn usual_hint(step: &str) -> Option<&'static str> {
     Some(match step {
         "view" => "`sealane explain` says why callers of this cluster have no route to the service",

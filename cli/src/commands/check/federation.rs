@@ -20,7 +20,8 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// delay.
 const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 
-/// The servers' responses.
+/// The servers' responses that `sealane check` evaluates: each server's status, one server's time, the clusters and the
+/// problems.
 struct FederationObservations {
     /// The status of each server, by address.
     servers: Vec<(String, Result<Status, String>)>,
@@ -61,7 +62,7 @@ pub(super) async fn groups(client: &StatusClient) -> Vec<CheckGroup> {
     evaluate(&observed, client.context().expiry_warning())
 }
 
-/// The time of the first server that responds, and the local time.
+/// Fetches the clock time of the first server that responds, and returns it with the local time, to measure clock skew.
 async fn time(client: &StatusClient) -> Option<(Millis, Millis)> {
     let context = client.context();
     for server in context.servers() {
@@ -129,7 +130,7 @@ fn evaluate(observed: &FederationObservations, own_expiry_warning: Option<String
     groups
 }
 
-/// The check group of a problem.
+/// The section of the `sealane check` report that lists this problem: certificates, clusters, services or servers.
 fn group_of(problem: &Problem) -> &'static str {
     if problem.code.contains("certificate") || problem.code.ends_with("-expiring") {
         return "certificates";
@@ -256,7 +257,7 @@ fn check_agent_certificates(observed: &FederationObservations) -> Vec<CheckResul
             hint,
         )];
     }
-    // UTC timestamps sort as text.
+    // Find the certificate that expires first. Comparing strings is enough, because UTC timestamps sort as text.
     let first = clusters.iter().min_by_key(|cluster| &cluster.certificate_not_after);
     let valid = first.map(|cluster| {
         let (name, end) = (&cluster.name, &cluster.certificate_not_after);

@@ -30,7 +30,8 @@ pub(super) fn text(text: &str) -> String {
     let (mut is_secret, mut is_basic) = (false, false);
     for (word, rest) in words(&redact_urls(text.to_owned()), " \t\n\"'`,;()<>=&\\") {
         let bare = word.trim_matches(':').to_ascii_lowercase();
-        // A header may have no space after its name, as in `Authorization:Bearer`. Check the part after the last colon.
+        // Look for a keyword that precedes a secret only after the word's last colon: a header may have no space after its
+        // name, as in `Authorization:Bearer`.
         let last = bare.rsplit(':').next().unwrap_or_default();
         let is_trigger = SECRET_KEYWORDS.contains(&last);
         let is_behind = is_secret && !is_trigger && !bare.is_empty();
@@ -57,7 +58,8 @@ fn is_token(word: &str) -> bool {
     word.contains(JOIN_TOKEN_PREFIX) || word.starts_with("eyJ") && word.matches('.').count() == 2
 }
 
-/// Whether a word is `name:password` in base64. The word lacks the `=` padding, and may be truncated.
+/// Whether a word is HTTP Basic credentials: `name:password` in base64. The word lacks the `=` padding, and may be
+/// truncated.
 fn is_basic_credentials(word: &str) -> bool {
     let mut whole = word.trim_end_matches(['.', ':']).to_owned();
     while !whole.len().is_multiple_of(4) {

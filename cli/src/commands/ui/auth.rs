@@ -43,7 +43,7 @@ impl UiSecret {
 /// What an authorized browser request may do: log in, or be forwarded to a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum UiAccess {
-    /// Log in: set this cookie, and redirect to the pages.
+    /// Log the browser in: set this session cookie, and redirect to the web UI.
     Login(String),
     /// Forward the request to a server.
     Forward,

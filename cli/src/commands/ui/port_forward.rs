@@ -64,7 +64,7 @@ async fn start(hub: &HubCluster, port: Option<u16>) -> Result<(KubectlProcess, u
     let first = first.with_context(|| {
         format!("kubectl port-forward was not ready within {} s", START_TIMEOUT.as_secs())
     })??;
-    // kubectl has already printed its own error.
+    // Give no details if the port-forward failed: kubectl has already printed its own error.
     let Some(port) = first.as_deref().and_then(parse_local_port) else {
         bail!("kubectl port-forward to a server failed")
     };

@@ -59,7 +59,7 @@ impl UiUpstream {
         let first = self.last.load(Ordering::Relaxed);
         for (index, server) in servers.iter().enumerate().cycle().skip(first).take(servers.len()) {
             match self.client.forward(server, path, &headers, time_limit).await {
-                // On a 503, try the next server: it may have capacity, or a leader.
+                // On a 503, try the next server: it may be less busy, or know the raft leader.
                 Ok((head, download)) if head.status == StatusCode::SERVICE_UNAVAILABLE => {
                     busy = Some((head, download));
                 }

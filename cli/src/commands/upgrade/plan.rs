@@ -56,7 +56,7 @@ pub(super) struct UpgradePlan {
     pub(super) to: String,
     pub(super) servers: Vec<ComponentVersion>,
     pub(super) clusters: Vec<ComponentVersion>,
-    /// The steps in a safe order; empty if nothing is left to do.
+    /// The upgrade steps in a safe order; empty if nothing is left to upgrade.
     pub(super) steps: Vec<UpgradeStep>,
     pub(super) warnings: Vec<String>,
 }

@@ -31,7 +31,7 @@ impl BootstrapDeadline {
         })?
     }
 
-    /// Runs a download with its own timeout, and extends the deadline by its duration.
+    /// Runs the backup download with its own timeout, and extends the bootstrap deadline by the time that the download took.
     pub(super) async fn download<T>(&mut self, download: impl Future<Output = Result<T>>) -> Result<T> {
         let begun = Instant::now();
         let arrived = timeout(DOWNLOAD_TIMEOUT, download).await;

@@ -1,4 +1,4 @@
-//! Decides the action for one CRD.
+//! Decides whether to create, replace, annotate or keep one CRD.
 
 use super::schema_version::SchemaVersion;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 pub(super) const CHART_LABELS: [(&str, &str); 2] =
     [("app.kubernetes.io/name", "sealane-crds"), ("app.kubernetes.io/part-of", "sealane")];
 
-/// The facts about a CRD that the decision needs.
+/// The facts about a CRD that decide whether to replace it: its schema version, and whether Sealane's chart installed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CrdState {
     /// The CRD's schema version; `None` if its version labels are invalid.
@@ -39,7 +39,7 @@ pub(super) enum CrdInstallMode {
     Always,
 }
 
-/// The action for a CRD.
+/// What to do with a CRD: create it, replace it, annotate it or leave it unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CrdAction {
     /// Create the missing CRD.
@@ -75,7 +75,7 @@ pub(super) struct ForeignCrd;
 )]
 pub(super) struct SchemaDowngrade;
 
-/// Decides the action, given the existing CRD if there is one.
+/// Decides whether to create, replace, annotate or keep a CRD, given the installed one if there is one.
 pub(super) fn decide(
     existing: Option<&CrdState>,
     desired: &CrdState,

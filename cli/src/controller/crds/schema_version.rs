@@ -22,7 +22,7 @@ struct McsRelease {
 }
 
 impl SchemaVersion {
-    /// Parses the labels; `None` if they are present but invalid.
+    /// Parses a CRD's schema version from its labels; `None` if they are present but invalid.
     pub(super) fn of(labels: Option<&BTreeMap<String, String>>) -> Option<Self> {
         Some(SchemaVersion {
             release: label(labels, RELEASE_LABEL)?,
@@ -31,7 +31,7 @@ impl SchemaVersion {
     }
 }
 
-/// Parses a label; the minimum value if it is missing.
+/// Parses one version label of a CRD. A missing label counts as the lowest version.
 fn label<T: FromStr + Default>(labels: Option<&BTreeMap<String, String>>, name: &str) -> Option<T> {
     match labels.and_then(|labels| labels.get(name)) {
         Some(text) => text.parse().ok(),

@@ -83,7 +83,8 @@ impl AdmissionReconciler {
         Ok(())
     }
 
-    /// Lists the Admissions; `None` if their CRD is missing, which must not count as their deletion.
+    /// Lists the Admission objects (permissions for clusters to join). Returns `None` if their CRD is missing, so that the
+    /// caller does not treat them all as deleted.
     async fn list(&self) -> Result<Option<Vec<AdmissionObject>>> {
         let listed = match with_api_timeout(self.objects.list(&ListParams::default())).await? {
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(None),
@@ -204,7 +205,7 @@ fn epoch(clusters: &Clusters) -> &str {
     revision.split_once('.').map_or(revision, |(generation, _)| generation)
 }
 
-/// Whether a status has all expected fields. A null field may be missing.
+/// Whether an Admission's status has all expected field values. A field that is expected to be null may be missing.
 fn status_matches(status: &Value, expected: &Value) -> bool {
     let mut fields = expected.as_object().into_iter().flatten();
     fields.all(|(name, value)| status[name.as_str()] == *value)

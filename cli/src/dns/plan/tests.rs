@@ -129,7 +129,7 @@ fn a_method_that_the_server_can_not_do_is_refused() {
 #[test]
 fn managed_corefile_gets_block_in_custom_config_map() {
     assert_eq!(about(&apply_twice_and_undo(&aks())), ["coredns-custom"]);
-    // On k3s this ConfigMap does not exist at first, and undo deletes it again.
+    // On k3s the ConfigMap `coredns-custom` does not exist at first, so `sealane dns undo` deletes it again.
     let plan = apply_twice_and_undo(&ObservedDns { custom: None, ..aks() });
     let DnsChange::ConfigMap(write) = &plan.changes[0] else { panic!("{plan:?}") };
     assert_eq!((write.key, &write.version), ("sealane.server", &None));

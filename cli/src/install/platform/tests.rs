@@ -74,7 +74,7 @@ fn every_form_of_the_eks_issuer_is_detected() {
 fn the_load_balancer_controller_is_detected_by_its_webhook() {
     let running = platform([webhook("mpod.elbv2.k8s.aws")]);
     assert_eq!(running.aws, Some(AwsPlatform { auto_mode: false, controller: true, ipv6: false }));
-    // The user lacks permission to list webhooks.
+    // If the user may not list webhooks, the AWS Load Balancer Controller is detected by its API group instead.
     assert_eq!(platform([group("elbv2.k8s.aws")]), running);
     let removed =
         platform([node(OTHER_NODES, "aws:///a/i-1"), group("elbv2.k8s.aws"), webhook("other.example.org")]);

@@ -41,7 +41,8 @@ impl ProxyAuthenticator {
 
     /// Verifies new connections against the CA's current roots.
     pub(crate) fn update_roots(&self, ca: &ClusterCa) {
-        // Ignore the result: replacing the bundle fails only for another trust domain.
+        // Ignore the result: replacing the trust bundle fails only if the new one is for another trust domain, which cannot
+        // happen here.
         self.policy.replace(ca.bundle());
     }
 

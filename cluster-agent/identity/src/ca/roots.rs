@@ -51,7 +51,7 @@ pub(super) struct PreviousRoot {
 /// A request to rotate the cluster's root CA, which the rotation command stores for the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotationRequest {
-    /// The request ID.
+    /// The ID of the root rotation request.
     pub id: String,
     /// Whether to distrust all earlier roots immediately.
     pub now: bool,
@@ -60,9 +60,9 @@ pub struct RotationRequest {
 /// A completed rotation request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompletedRotation {
-    /// The request ID.
+    /// The ID of the root rotation request that was completed.
     pub id: String,
-    /// Whether all earlier roots were distrusted. Absent in files of older versions.
+    /// Whether the rotation distrusted all earlier root CAs at once. Absent in files of older versions.
     #[serde(default)]
     pub now: bool,
     /// The result messages for the user who requested the rotation.
@@ -125,13 +125,13 @@ impl CaRoots {
         }
     }
 
-    /// The version of the roots, incremented on every change.
+    /// The edition: a counter that is incremented on every change of the cluster's root CAs.
     #[must_use]
     pub fn edition(&self) -> u64 {
         self.edition
     }
 
-    /// The bundle sequence number.
+    /// The sequence number of the cluster's published trust bundle.
     #[must_use]
     pub fn sequence(&self) -> u64 {
         self.sequence
@@ -149,7 +149,8 @@ impl CaRoots {
         self.authority.not_after()
     }
 
-    /// Whether the root certificate itself carries the bundle sequence number, so that no other state needs to be stored.
+    /// Whether the root certificate itself carries the trust bundle's current sequence number, so that storing the
+    /// certificate is enough.
     pub(crate) fn certificate_is_sufficient(&self) -> bool {
         self.authority.sequence() == Some(self.sequence)
     }
@@ -222,8 +223,8 @@ impl CaRoots {
         (svid_ttl > self.max_svid_ttl).then(|| CaRoots { max_svid_ttl: svid_ttl, ..self.changed() })
     }
 
-    /// Rotates to a new root, generated unless an external CA is passed, whose certificates last `svid_ttl`. `lag` is how
-    /// long a replica may take to see the change.
+    /// Rotates to a new root CA: the external CA if one is passed, otherwise a generated one. Certificates that it issues
+    /// last `svid_ttl`. `lag` is how long another agent replica may take to see the change.
     ///
     /// # Errors
     /// Fails if the root cannot be generated or cross-signed.
@@ -312,7 +313,8 @@ impl CaRoots {
         CaRoots { completed: Some(CompletedRotation { id: request.id, now: request.now, said }), ..self }
     }
 
-    /// The same roots with the next edition number, the change counter by which other agent replicas notice an update.
+    /// Returns a copy of the cluster's root CAs with an incremented edition, the change counter by which other agent
+    /// replicas notice an update.
     #[must_use]
     pub fn next_edition(&self) -> Self {
         self.changed()
@@ -353,7 +355,7 @@ impl CaRoots {
             former: previous,
             done: self.completed.clone(),
         };
-        // Serializing strings and numbers cannot fail.
+        // Ignore the error: the root state has only strings and numbers, so serializing it cannot fail.
         let text = Zeroizing::new(serde_json::to_vec_pretty(&file).unwrap_or_default());
         file.key.zeroize();
         text

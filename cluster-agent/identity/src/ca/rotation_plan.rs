@@ -36,9 +36,9 @@ pub enum PreviousRootState {
 /// The kind of rotation requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RotationMode {
-    /// Rotate, and keep trusting the previous root for a while.
+    /// Rotate the root CA, and keep trusting the previous root for a while.
     Graceful,
-    /// Rotate, and distrust all earlier roots.
+    /// Rotate the root CA, and distrust all earlier roots immediately.
     Immediate,
 }
 
@@ -47,7 +47,7 @@ pub enum RotationMode {
 pub struct RotationInputs<'a> {
     /// The current time.
     pub now: Millis,
-    /// The bundle sequence number.
+    /// The sequence number of the cluster's published trust bundle.
     pub sequence: u64,
     /// The state of the previous root.
     pub previous_state: Option<PreviousRootState>,
@@ -66,9 +66,9 @@ pub struct RotationInputs<'a> {
 /// The next step of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RotationStep {
-    /// Nothing to do.
+    /// No root rotation step is due.
     Idle,
-    /// The rotation is blocked.
+    /// The next root rotation step must wait, for the given reason.
     Wait(RotationBlocker),
     /// Start signing with a new root.
     Replace,
@@ -78,7 +78,7 @@ pub enum RotationStep {
     InProgress,
     /// Remove the previous root from the bundle.
     Withdraw,
-    /// Delete the previous root.
+    /// Delete the previous root CA from the stored state, which is the last step of a rotation.
     Forget,
 }
 
@@ -153,7 +153,8 @@ pub fn next_rotation_step(facts: &RotationInputs<'_>) -> RotationStep {
 }
 
 impl RotationInputs<'_> {
-    /// What the rotation must wait for; `None` once all live clusters have the published roots.
+    /// What the root rotation must wait for; `None` once all live clusters have received this cluster's published trust
+    /// bundle.
     fn blocker(&self) -> Option<RotationBlocker> {
         match self.holders.filter(|holders| holders.sequence == self.sequence) {
             None => Some(RotationBlocker::Servers),

@@ -35,9 +35,9 @@ pub enum CertificateStanding {
     /// The agent's certificate is valid, as far as the agent knows.
     #[default]
     Valid,
-    /// The certificate has expired, and the agent will replace it automatically. The text says when.
+    /// The agent's certificate has expired, and the agent will replace it automatically. The message says when.
     Expired(String),
-    /// The certificate has expired, and an operator must act. The text says how.
+    /// The agent's certificate has expired, and an operator must act. The message says what to do.
     NeedsOperator(String),
 }
 
@@ -46,14 +46,14 @@ pub enum CertificateStanding {
 pub enum RejoinMethod {
     /// The agent can rejoin at any time, with a ServiceAccount token from the cluster's own issuer.
     Issuer {
-        /// Why rejoining with the last token failed, if the next token may fail too.
+        /// Why rejoining with the last ServiceAccount token failed, if the next token may fail too.
         problem: Option<String>,
     },
     /// The agent can rejoin only with a join token that an operator creates.
     Token {
-        /// Where to put the token; `None` if the agent does not watch for one.
+        /// Advice on where the operator must put the join token; `None` if the agent does not watch for one.
         advice: Option<String>,
-        /// Why the current token is unusable.
+        /// Why the current join token is unusable.
         problem: Option<String>,
     },
 }

@@ -49,7 +49,7 @@ impl JoinTokenSource {
         !std::io::stdin().is_terminal()
     }
 
-    /// Whether the source can yield a new token later.
+    /// Whether this join token source can yield a new token later. Standard input cannot.
     #[must_use]
     pub fn may_change(&self) -> bool {
         !matches!(self, JoinTokenSource::Stdin(_))

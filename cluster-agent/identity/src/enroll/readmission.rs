@@ -11,13 +11,14 @@ use sealane_trust::key::PrivateKey;
 use sealane_trust::signed_statement::SignedStatement;
 use tonic::Code;
 
-/// The join token source and the result of the last attempt.
+/// The state of readmission (a member cluster rejoins with a join token): the token's source, and the result of the last
+/// attempt.
 #[derive(Debug, Clone)]
 pub(super) struct ReadmissionState {
     source: JoinTokenSource,
     /// The hash of the secret of the join token that was tried last.
     last_token_hash: Option<[u8; 32]>,
-    /// Why the current token is permanently unusable.
+    /// Why the current join token is permanently unusable.
     problem: Option<String>,
 }
 
@@ -26,7 +27,7 @@ impl ReadmissionState {
         ReadmissionState { source, last_token_hash: None, problem: None }
     }
 
-    /// Why the current token is unusable.
+    /// Why the current join token is unusable.
     pub(super) fn problem(&self) -> Option<&str> {
         self.problem.as_deref()
     }
@@ -41,7 +42,7 @@ impl ReadmissionState {
         self.source.read().is_ok_and(|token| self.last_token_hash != Some(token.secret_hash()))
     }
 
-    /// The current token, unless it was permanently rejected.
+    /// The current join token, unless it was permanently rejected.
     fn token(&mut self) -> Option<JoinToken> {
         match self.source.read() {
             Ok(token) if self.last_token_hash == Some(token.secret_hash()) && self.problem.is_some() => None,
@@ -57,8 +58,8 @@ impl ReadmissionState {
         }
     }
 
-    /// Rejoins if there is a token that was not rejected yet. The key is stored before it is used, so an agent that crashes
-    /// midway can retry with it.
+    /// Rejoins the federation if there is a join token that was not rejected yet. The new private key is stored before it is
+    /// used, so an agent that crashes midway can retry with it.
     pub(super) async fn attempt(
         &mut self,
         store: &FederationClient,
@@ -70,7 +71,8 @@ impl ReadmissionState {
             Ok(credentials) => Ok(Some(credentials)),
             Err(error) if error.is_transient() => Err(error),
             Err(error) => {
-                // Log at info level, not as a warning: the used token from the first join often stays in its file.
+                // Log the rejected join token at info level, not as a warning: the used token from the first join often
+                // stays in its file.
                 tracing::info!(reason = %error, "the join token cannot readmit this cluster");
                 self.problem = Some(error.to_string());
                 Ok(None)

@@ -31,7 +31,7 @@ const CERT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait after the server list could not be saved.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The state of the renewal loop.
+/// The state of the loop that renews the agent's federation certificate.
 pub struct CredentialRenewer {
     /// Where the credentials are stored.
     pub key_store: AgentKeyStore,
@@ -51,7 +51,7 @@ pub struct CredentialRenewer {
     pub projected: Option<ProjectedTokenConfig>,
     /// The source of a join token for readmission.
     pub join_token: Option<JoinTokenSource>,
-    /// Publishes whether the servers accept the certificate.
+    /// Publishes whether the federation servers accept the agent's certificate.
     pub standing: watch::Sender<CertificateStanding>,
 }
 
@@ -73,7 +73,7 @@ enum RenewalOutcome {
 /// identity.
 pub async fn run_renewer(mut renewal: CredentialRenewer, stop: CancellationToken) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-    // All rejoin attempts share one key, because a token is bound to the first key that uses it.
+    // All attempts to rejoin the federation share one private key, because a token is bound to the first key that uses it.
     let mut join_key = None;
     let mut readmission = renewal.join_token.clone().map(ReadmissionState::new);
     let mut next_save = Instant::now();
@@ -181,7 +181,7 @@ impl CredentialRenewer {
         if servers == self.stored.membership.servers || self.leadership.term().is_none() {
             return Ok(());
         }
-        // Another replica may have renewed the certificate since this one read it.
+        // Reread the stored credentials: another agent replica may have renewed the certificate since this one read them.
         let stored = self.key_store.credentials().await?.unwrap_or_else(|| self.stored.clone());
         let membership = ClusterMembership { servers: servers.clone(), ..stored.membership.clone() };
         self.key_store
@@ -261,7 +261,7 @@ impl CredentialRenewer {
         }
     }
 
-    /// Whether renewal is impossible but rejoining can work.
+    /// Whether the agent's certificate cannot be renewed, but the cluster can rejoin with a projected ServiceAccount token.
     fn should_rejoin(&self, error: &EnrollError) -> bool {
         let expired = self.store.expired().is_some();
         self.projected.is_some()
@@ -284,7 +284,8 @@ impl CredentialRenewer {
         let (renewed, roots) = load(&next)?;
         let (was, is) = (&self.stored.membership, &next.membership);
         if (was.cluster_id, &was.trust_domain) != (is.cluster_id, &is.trust_domain) {
-            // Clear the removal marker: it applied to the cluster's previous membership, not to the new one.
+            // Clear the on-disk marker that the cluster was removed: it applied to the cluster's previous membership, not to
+            // the new one.
             if let Err(error) = self.state.set_removed(None) {
                 tracing::warn!(error = %error, "cannot delete the on-disk marker that this cluster was removed");
             }

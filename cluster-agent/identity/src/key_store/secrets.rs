@@ -58,7 +58,7 @@ pub enum SecretError {
         /// The underlying API error.
         source: Box<kube::Error>,
     },
-    /// Every write attempt conflicted.
+    /// Every attempt to write the Secret conflicted with a concurrent writer.
     #[error("cannot write Secret {name}: too many conflicts with concurrent writers")]
     Contended {
         /// The name of the Secret.
@@ -346,7 +346,8 @@ fn put_roots(contents: &mut KeyStoreSecretData, next: &CaRoots) -> Result<bool, 
     Ok(true)
 }
 
-/// Adds a root if there is none. Half a key pair is an error: replacing it would invalidate all existing certificates.
+/// Adds a root CA to the Secret's data if it has none. A certificate without its key, or the reverse, is an error: replacing
+/// it would invalidate all existing certificates.
 fn add_ca(
     contents: &mut KeyStoreSecretData,
     make: impl FnOnce() -> Result<ClusterCa, CaError>,

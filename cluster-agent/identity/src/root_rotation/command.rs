@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const NOT_STARTED_MESSAGE: &str = "the agent has not started to rotate the root certificate yet: it may be stopped, or waiting for a \
      federation server (see `root` in its /status)";
 
-/// The root was not rotated.
+/// Why the `rotate-root` command failed to rotate the cluster's root CA.
 #[derive(Debug, thiserror::Error)]
 pub enum RotateError {
     /// The agent never ran, or its state is unreachable.

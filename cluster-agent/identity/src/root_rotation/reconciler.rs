@@ -93,7 +93,7 @@ pub struct RootRotator {
     pub cached_view: watch::Receiver<Arc<CachedView>>,
     /// The report of which clusters do not have the published roots yet.
     pub holders: watch::Receiver<Option<BundleHolders>>,
-    /// Publishes the roots for the servers.
+    /// Publishes the cluster's root certificates, to be sent to the federation servers.
     pub published: watch::Sender<PublishedRoots>,
     /// Publishes the rotation status.
     pub report: watch::Sender<RootReport>,

@@ -188,7 +188,8 @@ pub(crate) mod tests {
         assert_eq!(status(&[]), Ok(cart()));
         let refused = [
             (status(&[("/authenticated", json!(false))]), "does not accept the ServiceAccount token"),
-            // An API server authenticator that ignores audiences returns none in the TokenReview.
+            // An API server authenticator that ignores audiences returns an empty audience list in the TokenReview. The
+            // agent must reject the token then.
             (status(&[("/audiences", json!([]))]), "does not confirm that the ServiceAccount token is for"),
             (status(&[("/user/username", json!("admin"))]), "does not report which pod"),
             (status(&[("/user/extra", json!({}))]), "does not report which pod"),

@@ -47,7 +47,7 @@ impl RefusalReporter {
     /// Reports a refusal unless it is rate limited.
     pub(super) fn report(&self, denial: &AttestationError) {
         let Some(recorder) = self.recorder.clone() else { return };
-        // Ignore lock poisoning: after a panic, at most one reason is missing.
+        // Ignore lock poisoning: after a panic, the rate limiter's state lacks at most one refusal reason.
         let should_report =
             self.recent.lock().unwrap_or_else(PoisonError::into_inner).should_report(denial, Instant::now());
         if should_report {

@@ -16,8 +16,8 @@ const MAX_FILE_BYTES: u64 = 16 * 1024;
 #[derive(Debug)]
 pub struct WorkloadTokenStore {
     backend: TokenStoreBackend,
-    /// Serializes redemption, so that two clients cannot both find a token unused. Across replicas the Secret's resource
-    /// version does this.
+    /// The lock that serializes the redemption of workload tokens, so that two clients cannot both find a token unused.
+    /// Across agent replicas, the Secret's resource version ensures this.
     redeem_lock: Arc<Mutex<()>>,
 }
 

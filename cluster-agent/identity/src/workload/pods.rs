@@ -55,7 +55,7 @@ pub(crate) struct ProxiedPod {
 pub(crate) enum AttestationError {
     /// The pod is not entitled to a certificate.
     Refused(String),
-    /// The agent cannot decide yet; the client should retry.
+    /// The agent cannot decide yet whether the pod gets a certificate; the client should retry.
     Unavailable(String),
 }
 
@@ -168,8 +168,8 @@ impl PodAttestor {
             ))
         })?;
         let binding = PodBinding::from_token_review(&status, audience).map_err(AttestationError::Refused)?;
-        // Compare the reviewed pod with the token's claims. The claims were unverified until now, including the
-        // ServiceAccount that selected the audience.
+        // Check that the pod that the TokenReview reports matches the pod in the token's claims. The claims were unverified
+        // until now, including the ServiceAccount that selected the audience.
         if binding != claimed {
             return Err(AttestationError::Refused(
                 "the API server reports a different pod for the ServiceAccount token than the token's claims"
@@ -250,7 +250,7 @@ fn check_source_address(
     let found = index.pod_by_uid(&key.namespace, uid);
     let found = found.filter(|&(name, pod)| name == key && pod.account.as_ref() == Some(account));
     let Some((_, pod)) = found else {
-        // Retryable: the kubelet may have learned of the pod before the agent.
+        // An unknown pod is a retryable error: the kubelet may have learned of the pod before the agent did.
         return Err(AttestationError::Unavailable(format!(
             "the agent knows no pod {key} with the UID {uid} and the ServiceAccount {account}: it was \
              deleted, has terminated, or was just created"

@@ -74,7 +74,7 @@ pub async fn await_agent(state_path: &Path) -> Result<(), TokenFileError> {
     let state = StateDir::at(state_path);
     let began = Instant::now();
     let mut logged = false;
-    // An agent creates its directory first, so wait only briefly if there is none.
+    // A starting agent creates its state directory first, so use a shorter timeout if that directory does not exist.
     let timeout = || if state_path.exists() { AGENT_STARTUP_TIMEOUT } else { WAIT_LOG_DELAY };
     while state.serving()?.is_none() && began.elapsed() < timeout() {
         if !logged && began.elapsed() >= WAIT_LOG_DELAY {

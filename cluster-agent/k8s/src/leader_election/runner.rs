@@ -87,7 +87,7 @@ pub async fn run_leader_election(
             elector.signal_relist(why);
         }
         pause = match &result {
-            // A read may allow acquiring the Lease immediately.
+            // If the Lease read shows that this follower can acquire the Lease, write it without a pause.
             Ok(()) => match election.step(Instant::now()) {
                 ElectionStep::Write { .. } if term(election.role()).is_none() => Duration::ZERO,
                 // A Lease write conflicted, or its response was lost, so reread the Lease soon.
@@ -99,7 +99,8 @@ pub async fn run_leader_election(
         elector.publish(&election, before, result.err());
     }
     elector.role.send_replace(ReplicaRole::Follower);
-    // The `stop` token also stops the writer tasks, and any write in flight ends within `LEADER_WRITE_TIMEOUT`.
+    // Release the Lease only after the writer tasks have ended. The `stop` token also stops them, and any write in flight
+    // ends within `LEADER_WRITE_TIMEOUT`.
     if timeout(LEADER_WRITE_TIMEOUT, elector.writers.wait()).await.is_ok() {
         release(&leases, &election, &elector.name.own).await;
     }
@@ -139,7 +140,7 @@ impl LeaderElector {
             _ => {}
         }
         let error = error.map(|e| e.to_string());
-        // The same error is logged only once.
+        // Log a Lease error only if it differs from the previous one.
         if let Some(error) = &error
             && self.status.borrow().as_ref().and_then(|told| told.error.as_ref()) != Some(error)
         {
@@ -173,7 +174,7 @@ async fn act(leases: &Api<Lease>, election: &mut LeaderElection, me: &str) -> Re
                 Ok(lease) => election.on_written(began, record(lease)?),
                 Err(LeaseRequestError::Call(error)) if is_conflict(&error) => election.on_conflict(),
                 Err(error) => {
-                    // The write may or may not have been applied, so reread.
+                    // The Lease write may or may not have been applied, so read the Lease again.
                     election.on_conflict();
                     return Err(error);
                 }
@@ -209,7 +210,8 @@ fn post_params() -> PostParams {
     PostParams { field_manager: Some(MANAGER_NAME.to_owned()), ..PostParams::default() }
 }
 
-/// Builds a Lease with the conventional fields. `acquired` is the start of the term, and defaults to now.
+/// Builds a Lease with the standard leader election fields. `acquired` is when the holder became leader, and defaults to
+/// now.
 fn lease(
     holder: Option<&str>,
     term: u32,

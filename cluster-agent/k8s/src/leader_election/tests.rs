@@ -11,7 +11,7 @@ fn election(me: &str) -> LeaderElection {
     LeaderElection::new(HolderIdentity { own: me.to_owned(), dead_predecessors: Vec::new() })
 }
 
-/// The step that takes over the Lease.
+/// The leader election step that takes over an existing Lease.
 fn write(term: u32, over: &str) -> ElectionStep {
     ElectionStep::Write { term, over: Some(over.to_owned()), acquired: None }
 }
@@ -21,7 +21,7 @@ fn renew(term: u32, over: &str) -> ElectionStep {
     ElectionStep::Write { term, over: Some(over.to_owned()), acquired: Some(Timestamp::UNIX_EPOCH) }
 }
 
-/// The step that creates the Lease.
+/// The leader election step that creates the Lease.
 fn make(term: u32) -> ElectionStep {
     ElectionStep::Write { term, over: None, acquired: None }
 }
@@ -131,7 +131,7 @@ fn term_survives_api_outage_and_lost_response() {
     let start = Instant::now();
     let mut a = election("a");
     a.on_written(start, record("a", 3, "7"));
-    // A renewal's response was lost; the next read shows that it was applied.
+    // The response to a Lease renewal was lost; the next read shows that the renewal was applied.
     a.on_conflict();
     assert_eq!(a.role(), leader(3, start));
     a.on_read(start + s(60), Some(record("a", 3, "8")));

@@ -68,7 +68,7 @@ pub(super) fn join(
                 (_, Some((pod, PodInfo { notes, .. }))) => {
                     let notes =
                         notes.iter().map(|note| format!("Pod {}: {note}", pod_display_name(pod, key)));
-                    // A pod may have several endpoints; report each note once.
+                    // A pod may back several endpoints; report each message about the pod only once.
                     let new_notes: Vec<String> =
                         notes.filter(|note| !diagnostics.errors.contains(note)).collect();
                     diagnostics.errors.extend(new_notes);
@@ -85,7 +85,7 @@ pub(super) fn join(
             endpoint.stray =
                 !is_pod_address(slice_endpoint.address, key, pod) && !own.allows(slice_endpoint.address);
             let node = node_name(slice_endpoint, pod).cloned();
-            // The pod's namespace decides its access policies, whatever service it backs.
+            // Use the access policies of the pod's own namespace, even if the pod backs a service in another namespace.
             let namespace = pod.map_or(&key.namespace, |(pod, _)| &pod.namespace);
             let access = index.access_to(namespace, pod.map(|(_, facts)| facts));
             let pod = pod.map(|(key, _)| key.clone());
@@ -255,7 +255,7 @@ fn port_name_mismatch(slice: &SliceInfo, spec: &ExportSpec) -> Option<String> {
     let serves: Vec<String> =
         slice.ports.iter().map(|port| describe_port(&port.name, port.protocol)).collect();
     let has: Vec<String> = spec.ports.iter().map(|port| describe_port(&port.name, port.protocol)).collect();
-    // A headless service resolves to its endpoints regardless of ports.
+    // Do not report a port name mismatch for a headless service: its DNS name resolves to its endpoints regardless of ports.
     let is_needed = !serves.is_empty() && !has.is_empty() && spec.service_type != ServiceType::Headless;
     is_needed.then(|| {
         let (serves, has) = (serves.join(", "), has.join(", "));

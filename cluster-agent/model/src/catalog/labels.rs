@@ -13,7 +13,7 @@ pub(super) const MAX_METADATA_BYTES: usize = 64 * 1024;
 /// The bytes reserved for Sealane's own annotations.
 pub(super) const RESERVED_METADATA_BYTES: usize = 64;
 
-/// Which metadata map of an export is meant.
+/// Selects either the exported labels or the exported annotations of a ServiceExport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MetadataField {
     /// The ServiceExport's `spec.exportedLabels`.
@@ -49,7 +49,8 @@ pub(super) fn filter_exported(
                     MAX_METADATA_BYTES >> 10
                 )),
             },
-            // Helm charts put ownership labels on every object, so dropping one is a note and not an error.
+            // Report a dropped ownership label as a note, not as an error, because Helm charts put such labels on every
+            // object.
             Some(OWNERSHIP_KEY_MESSAGE) => diagnostics.notes.push(format!("spec.{name}: {key} {OWNERSHIP_KEY_MESSAGE}, so it is left out")),
             Some(flaw) => diagnostics.errors.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
         }
@@ -76,7 +77,7 @@ fn metadata_error(field: MetadataField, key: &str, value: &str) -> Option<&'stat
     }
     let well_named = match field {
         MetadataField::Labels => is_key(key),
-        // The API server accepts uppercase prefixes in annotation keys.
+        // Validate annotation keys in lowercase, because the API server accepts uppercase prefixes in them.
         MetadataField::Annotations => is_key(&key.to_lowercase()),
     };
     match field {
@@ -113,7 +114,8 @@ fn is_name_segment(text: &str) -> bool {
         && is_framed(text, |byte| byte.is_ascii_alphanumeric(), |byte| b"-_.".contains(&byte))
 }
 
-/// Whether the first and last bytes match `ends`, and all bytes match `ends` or `others`.
+/// Whether `text` starts and ends with a byte that the predicate `ends` accepts, and has only bytes that `ends` or `others`
+/// accepts.
 fn is_framed(text: &str, ends: impl Fn(u8) -> bool, others: impl Fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     let framed = |end: Option<&u8>| end.is_some_and(|byte| ends(*byte));
@@ -161,7 +163,8 @@ const OLM_PREFIX: &str = "olm.";
 /// objects.
 const OWNERSHIP_LABELS: [&str; 2] = ["app.kubernetes.io/managed-by", "app.kubernetes.io/instance"];
 
-/// Whether a key is safe to import: no local controller or tool acts on it. Older agents export some keys that this rejects.
+/// Whether a label or annotation key is safe to import: no controller or tool in the importing cluster acts on it. Older
+/// agents export some keys that this rejects.
 #[must_use]
 pub fn is_exportable(key: &str) -> bool {
     !is_ownership_key(key) && !is_reserved(key)

@@ -71,7 +71,7 @@ fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
     assert_eq!(shard.endpoints().cloned().collect::<Vec<_>>(), expected);
 }
 
-/// With an invalid `appProtocol`, importing clusters could not create the Service at all.
+/// An invalid `appProtocol` must be dropped from an export: with it, importing clusters could not create the Service at all.
 #[test]
 fn invalid_app_protocol_is_dropped_and_reported() {
     let IndexedObject::Service(key, mut web) = facts(ServiceKind::ClusterIp) else { unreachable!() };
@@ -219,7 +219,7 @@ fn an_endpoint_is_stray_unless_a_pod_states_its_address_or_the_operator_allowed_
     assert!(is_stray(endpoint("10.1.0.1", None), at("10.1.0.1", true), &[]), "it is the address of a node");
     assert!(is_stray(endpoint("10.1.0.9", None), None, &["10.2.0.0/16"]));
     assert!(!is_stray(endpoint("10.1.0.9", None), None, &["10.2.0.0/16", "10.1.0.9/32"]));
-    // A loopback endpoint is allowed only if a Pod states that address.
+    // An endpoint with a loopback address is allowed only if a Pod has that address.
     assert!(is_stray(endpoint("127.0.0.1", None), None, &["0.0.0.0/0"]));
     assert!(!is_stray(endpoint("127.0.0.1", None), at("127.0.0.1", false), &[]));
     let Some(IndexedObject::Pod(_, host)) = at("10.1.0.1", true) else { unreachable!() };

@@ -100,7 +100,8 @@ fn ready(
             message.extend(non_tcp_ports_note(shard));
             ConditionDraft::new("Ready", "True", "Exported", noted(message))
         }
-        // The servers still have an older, invalid Service; the update is in flight.
+        // Report the export as pending, not failed: the servers rejected an older, invalid version of the Service, and the
+        // corrected one is on its way to them.
         Some(Err(refusal)) if refusal.code == RefusalCode::Invalid => pending(),
         Some(Err(refusal)) => ConditionDraft::new("Ready", "False", "Failed", refusal.message.clone()),
         None => pending(),

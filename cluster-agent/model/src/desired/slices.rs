@@ -63,7 +63,7 @@ fn group_and_endpoint(
                 GatewayHost::Ip(ip) => family_of(*ip).as_str(),
                 GatewayHost::Dns(_) => "FQDN",
             };
-            // All ports map to the gateway's single port; the gateway routes by SNI.
+            // Map all of the import's ports to the gateway's single port; the gateway routes by SNI.
             let names = import.ports.iter().map(|p| &p.name).filter(|name| weights.contains_key(*name));
             let ports = names.map(|name| (name.clone(), address.port)).collect();
             let group = SliceGroup { cluster: cluster.clone(), addresses, path: "gateway", ports };
@@ -133,7 +133,7 @@ fn name(import: &Import, group: &SliceGroup, number: usize) -> String {
     slice_name(&import.service, &group.cluster, &discriminator)
 }
 
-/// A readable slice name, made unique by a hash of `discriminator`.
+/// Builds an EndpointSlice name from the service and cluster names, made unique by a hash that includes `discriminator`.
 #[must_use]
 pub fn slice_name(service: &ServiceKey, cluster: &ClusterName, discriminator: &str) -> String {
     let hash = sealane_trust::sha256(format!("{service}/{cluster}/{discriminator}").as_bytes());

@@ -1,4 +1,4 @@
-//! The indexed form of EndpointSlices.
+//! EndpointSlices, reduced to the fields that the agent keeps in its index.
 
 use super::{FieldError, FieldErrors, collect_valid, name_of, namespace_of, port_number, protocol};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -139,7 +139,8 @@ fn is_misspelt(label: &str) -> bool {
     letters(label) == letters(SERVICE_LABEL)
 }
 
-/// Skips a port without a number: it means "all ports", which a proxy cannot dial.
+/// Converts an EndpointSlice port. Returns `None` for a port without a number: that means "all ports", which a proxy cannot
+/// dial.
 fn port(at: usize, raw: discovery_v1::EndpointPort) -> Result<Option<SlicePort>, FieldError> {
     let field = |f: &str| format!("ports[{at}].{f}");
     let Some(number) = raw.port else { return Ok(None) };
@@ -208,7 +209,8 @@ fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
     if address.is_ipv4() != (family == IpFamily::V4) {
         return Err(format!("{address} does not match the addressType"));
     }
-    // An API server rejects an IPv4-mapped address in either family, and the whole slice with it.
+    // Reject IPv4-mapped IPv6 addresses: an API server would reject the whole EndpointSlice for one, whatever the slice's IP
+    // family.
     if let IpAddr::V6(address) = address
         && let Some(v4) = address.to_ipv4_mapped()
     {

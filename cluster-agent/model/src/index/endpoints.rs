@@ -52,7 +52,8 @@ impl EndpointsPart {
             };
             let mut inner = FieldErrors::new();
             let reduced = SliceInfo::reduce(slice, &mut inner).map_err(within)?;
-            // Report a port error once, not once per IP family.
+            // Drop duplicate errors: the slices of both IP families have the same ports, and an invalid port should be
+            // reported only once.
             let new_errors = inner.into_iter().map(within).filter(|flaw| !field_errors.contains(flaw));
             let new_errors: FieldErrors = new_errors.collect();
             field_errors.extend(new_errors);
@@ -123,7 +124,7 @@ fn mirror(
     by_family.into_iter().map(slice).collect()
 }
 
-/// The name prefix of mirrored slices. No real object can have such a name.
+/// The name prefix of EndpointSlices that the agent derives from Endpoints objects. No real object can have such a name.
 const MIRRORED_SLICE_PREFIX: &str = "Endpoints/";
 
 impl SliceKey {

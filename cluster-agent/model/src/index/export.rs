@@ -109,7 +109,7 @@ impl ServiceExport {
     }
 }
 
-/// Parses the traffic annotation. An invalid value adds a note.
+/// Parses a ServiceExport's traffic policy annotation. An invalid value adds a note for the export's author.
 fn traffic(text: &str, notes: &mut Vec<String>) -> Option<TrafficPolicy> {
     let traffic = TrafficPolicy::parse(text.trim());
     if traffic.is_none() {

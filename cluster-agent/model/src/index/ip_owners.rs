@@ -59,7 +59,8 @@ impl ClusterIndex {
         let pods =
             || self.pods_at.get(address).into_iter().flatten().filter_map(|k| self.pods.get_key_value(k));
         let last = pods().map(|(_, pod)| pod.started).max()?;
-        // A pod with an unknown start time may also be the newest pod at this address, and so its owner.
+        // Also consider pods with an unknown start time: any of them may be the newest pod at this address, which owns the
+        // address.
         let mut candidates = pods().filter(|(_, pod)| pod.started == last || pod.started == Millis(0));
         let (key, pod) = candidates.next()?;
         let owner = WorkloadIdentity::of(key, pod)?;

@@ -1,6 +1,6 @@
-//! Lenient parsing of objects with wrongly typed items. An API server rejects them, but manifest files may contain anything.
-//! Each item is dropped on its own: a port with a non-numeric number affects no other port, and neither does an irrelevant
-//! field.
+//! Lenient parsing of Kubernetes objects with wrongly typed fields or list items. An API server rejects such objects, but
+//! manifest files may contain anything. Only the bad item is dropped: a port with a non-numeric number, or a bad field that
+//! the agent does not use, does not affect the valid ports.
 
 use super::policy::AccessPolicyObject;
 use super::{
@@ -66,7 +66,7 @@ impl DroppedFields {
 
 /// An object that can be parsed with its wrongly typed items dropped.
 pub trait LenientDeserialize: DeserializeOwned {
-    /// Drops and records the wrongly typed items.
+    /// Removes wrongly typed fields and list items from a JSON object, and records what was removed.
     fn drop_invalid(object: &mut Value, sifted: &mut DroppedFields);
 
     /// Parses an object without its wrongly typed items, and also returns what was dropped. `None` if it still does not
@@ -207,8 +207,9 @@ fn drop_invalid_items<T: DeserializeOwned>(object: &mut Value, list: &str, dropp
     }
 }
 
-/// The deepest path of a wrongly typed value, such as `.spec.ports[1].port`. The Kubernetes types have no required fields,
-/// so each field is parsed alone. `around` wraps a value back into the whole object.
+/// Finds the deepest path of a wrongly typed value, such as `.spec.ports[1].port`. The Kubernetes types have no required
+/// fields, so each field is parsed alone. `around` embeds a value in its parent objects, so that it can be parsed as the
+/// whole type.
 pub fn invalid_field_path<T: DeserializeOwned>(value: &Value, around: &dyn Fn(Value) -> Value) -> String {
     let fits = |value: Value| T::deserialize(&around(value)).is_ok();
     match value {
@@ -233,7 +234,7 @@ fn entry(key: &str, value: &Value) -> Value {
     Value::Object([(key.to_owned(), value.clone())].into_iter().collect())
 }
 
-/// Drops wrongly typed fields, except the `needed` ones, whose absence would change the meaning.
+/// Drops an object's wrongly typed fields, except the `needed` ones: dropping those would change the object's meaning.
 fn drop_invalid_fields<T: DeserializeOwned>(
     object: &mut Value,
     of: &str,
@@ -274,7 +275,8 @@ fn coerce_string_map(object: &mut Value, map: &str, dropped: &mut DroppedFields)
     });
 }
 
-/// Converts YAML 1.1 booleans in boolean fields. Scalars are parsed as written, so that `no` stays a string elsewhere.
+/// Converts YAML 1.1 booleans such as `yes` and `off` to real booleans, but only in boolean fields. The parser leaves them
+/// as strings, so that `no` stays a string in other fields.
 fn coerce_booleans(object: &mut Value, of: &str) {
     let Some(Value::Object(entries)) = object.pointer_mut(of) else { return };
     for (key, value) in entries {
@@ -289,7 +291,7 @@ fn coerce_booleans(object: &mut Value, of: &str) {
     }
 }
 
-/// An unquoted number or boolean as a string.
+/// Converts a number or boolean that a manifest left unquoted to a string; `None` for other values.
 fn unquoted(value: &Value) -> Option<Value> {
     let is_plain = value.is_boolean() || value.is_i64() || value.is_u64();
     is_plain.then(|| Value::String(value.to_string()))

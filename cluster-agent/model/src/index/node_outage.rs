@@ -56,7 +56,7 @@ impl ClusterIndex {
         endpoint.ready || self.outage.0.as_ref().is_some_and(is_retained)
     }
 
-    /// The pods that their kubelet reports as ready but a slice does not, each with that slice's service.
+    /// The pods that their kubelet reports as ready but an EndpointSlice lists as not ready, each with that slice's service.
     fn marked_unready(&self) -> impl Iterator<Item = (&PodKey, ServiceKey)> {
         let endpoints =
             self.slices.iter().flat_map(|(key, slice)| slice.endpoints.iter().map(move |e| (key, slice, e)));

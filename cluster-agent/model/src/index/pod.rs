@@ -1,4 +1,4 @@
-//! The indexed form of Pods.
+//! Pods, reduced to the fields that the agent keeps in its index.
 
 use super::policy::PodLabels;
 use super::{
@@ -97,7 +97,7 @@ impl PodInfo {
             name: name_of(&object.metadata)?.to_owned(),
         };
         let status = object.status.unwrap_or_default();
-        // An evicted pod has the phase `Failed`.
+        // Skip terminated pods. This includes evicted pods, whose phase is `Failed`.
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             return Ok(None);
         }
@@ -153,9 +153,9 @@ impl PodInfo {
     }
 }
 
-/// Whether the kubelet last reported the pod as ready. A kubelet's `Ready=False` has a reason: unready containers, whose
-/// condition is false too, or a readiness gate. The node controller changes only the status when it marks the pods of an
-/// unreachable node.
+/// Whether the kubelet last reported the pod as ready. Ignores a `Ready=False` that the node controller set for an
+/// unreachable node: that one has no reason, and `ContainersReady` stays true. A kubelet's `Ready=False` always has a
+/// reason: unready containers or a readiness gate.
 fn is_ready(conditions: &[core_v1::PodCondition]) -> bool {
     let condition = |name: &str| conditions.iter().find(|c| c.type_ == name);
     let unexplained = |c: &core_v1::PodCondition| c.reason.as_deref().is_none_or(str::is_empty);
@@ -196,7 +196,7 @@ fn ips(status: PodStatus, field_errors: &mut FieldErrors) -> Result<Vec<IpAddr>,
     let mut ips = collect_valid(raw_ips, field_errors, |_, text, _| {
         text.parse().map_err(|_| FieldError::new("status.podIP", format!("{text:?} is not an IP address")))
     })?;
-    // The first address appears in both `podIP` and `podIPs`.
+    // Remove duplicates: the pod's first address appears in both `podIP` and `podIPs`.
     let mut seen = BTreeSet::new();
     ips.retain(|ip| seen.insert(*ip));
     Ok(ips)

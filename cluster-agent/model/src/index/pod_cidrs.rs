@@ -7,7 +7,8 @@ use sealane_core::name::NetworkName;
 use sealane_core::net::cidr::{self, Cidr};
 
 impl ClusterIndex {
-    /// The pod CIDRs in the cluster's own network. Empty if nodes state none or pods use other addresses.
+    /// The pod CIDRs of the nodes in the cluster's default network. Empty if the nodes state no CIDRs, or if the pods'
+    /// addresses are outside them.
     #[must_use]
     pub fn pod_ranges(&self, own: &NetworkName) -> Vec<Cidr> {
         let is_own = |node: &&NodeInfo| node.network.as_ref().is_none_or(|network| network == own);
@@ -17,7 +18,8 @@ impl ClusterIndex {
         ranges
     }
 
-    /// Whether any pod has an address in the range. A merged range starts at its lowest address.
+    /// Whether any pod has an address in the CIDR range. The lookup relies on the range being normalized by merging, so that
+    /// it starts at its lowest address.
     fn has_pod_in(&self, range: &Cidr) -> bool {
         self.pods_at.range(range.network()..).next().is_some_and(|(address, _)| range.contains(*address))
     }

@@ -101,7 +101,8 @@ pub struct IndexedPolicy {
 }
 
 impl IndexedPolicy {
-    /// Whether the policy has neither rules nor `mtls`. That is valid, but a truncated policy looks the same.
+    /// Whether the AccessPolicy has neither rules nor `mtls`, and so has no effect. That is valid, but a truncated manifest
+    /// looks the same.
     #[must_use]
     pub fn is_noop(&self) -> bool {
         self.access.rules.is_empty() && self.mtls.is_none()
@@ -175,8 +176,9 @@ impl ClusterIndex {
         policies.filter(|(_, p)| !p.access.rules.is_empty()).map(|(_, p)| p.access.clone()).collect()
     }
 
-    /// A pod's mTLS mode and the policy that sets it. Precedence: an invalid policy (its error may hide its selector), then
-    /// the pod's namespace over the cluster, then a policy with a selector over one without, then the stricter mode.
+    /// A pod's mTLS mode and the AccessPolicy that sets it. An invalid policy wins first, because its error may hide its
+    /// selector. Then a policy in the pod's namespace wins over a cluster-wide one, a policy with a selector over one
+    /// without, and a stricter mode over a weaker one.
     #[must_use]
     pub fn mtls_of(&self, namespace: &Namespace, pod: &PodInfo) -> Option<(&PolicyKey, PodMtlsMode)> {
         self.mtls_for_labels(namespace, &pod.labels)

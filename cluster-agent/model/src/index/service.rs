@@ -1,4 +1,4 @@
-//! The indexed form of Services.
+//! Services, reduced to the fields that the agent keeps in its index.
 
 use super::{
     FieldError, FieldErrors, collect_valid, name_of, namespace_of, non_empty, port_number, protocol,
@@ -114,7 +114,7 @@ fn families(names: &[String], field_errors: &mut FieldErrors) -> Result<Vec<IpFa
     Ok(families)
 }
 
-/// Returns `text`, or drops it if it exceeds the servers' limit.
+/// Returns a Service field's text. If it exceeds the servers' length limit, records an error and returns `None`.
 fn bounded_text(field: &str, text: Option<String>, field_errors: &mut FieldErrors) -> Option<String> {
     let length = text.as_ref().map_or(0, String::len);
     if length > MAX_TEXT_BYTES {

@@ -18,7 +18,7 @@ const MAX_REPORTED_CALLERS: usize = 64;
 /// namespace and ServiceAccount.
 const MAX_REPORTED_NAME_LEN: usize = 640;
 
-/// The distinct policies of a service.
+/// The deduplicated AccessPolicies that apply to a service's backends, which refer to them by index.
 pub(super) struct ServicePolicyTable<'a>(Vec<&'a PolicyRules>);
 
 impl<'a> ServicePolicyTable<'a> {
@@ -29,7 +29,7 @@ impl<'a> ServicePolicyTable<'a> {
         ServicePolicyTable(all.into_iter().collect())
     }
 
-    /// The indices of the policies that apply to `target`.
+    /// The indices, in the service's policy table, of the AccessPolicies that apply to the backend `target`.
     pub(super) fn indices(&self, target: &InboundTarget) -> Vec<u32> {
         let position = |access: &PolicyRules| self.0.binary_search(&access).ok();
         let positions = target.access.iter().filter_map(|access| position(access));

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// An import that has gateway ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayImport {
-    /// The import, with only the candidates behind other clusters' gateways.
+    /// The imported service, restricted to the load-balancing candidates that are reached through other clusters' gateways.
     pub import: Arc<Import>,
     /// The import's traffic policy (`local`, `spread` or `zone`), which selects the endpoints that callers prefer.
     pub traffic: TrafficPolicy,
@@ -62,7 +62,8 @@ impl GatewayImports {
         &self.all
     }
 
-    /// Applies the imports and the gateway ports. Returns whether anything changed.
+    /// Updates the gateways' imports from the current imports and gateway port assignments. Returns whether anything
+    /// changed.
     pub(super) fn update(
         &mut self,
         own: &ClusterName,

@@ -6,8 +6,8 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use std::net::IpAddr;
 
-/// Byte limit for the names and addresses of one delta. A proxy accepts messages up to 4 MiB, and the first message also
-/// holds the proxy's imports. Clusters above about 20,000 pods need several deltas.
+/// The byte limit for the address-to-workload entries in one delta sent to a gateway. A proxy accepts messages up to 4 MiB,
+/// and the first message also holds the proxy's imports. Clusters above about 20,000 pods need several deltas.
 const MAX_DELTA_BYTES: usize = 1 << 20;
 /// The encoded size of one address-to-workload entry, without its namespace and ServiceAccount names.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
@@ -19,7 +19,8 @@ pub struct WorkloadOrigins {
     pub watched: bool,
     /// The workload of each address.
     pub owners: WorkloadsByAddress,
-    /// The agent's own workload. Its pods call no service; they only probe gateway ports.
+    /// The workload identity of the agent's own pods. They call no service; they connect to gateway ports only to probe
+    /// them.
     pub agent: Option<WorkloadIdentity>,
 }
 

@@ -102,7 +102,7 @@ fn each_proxy_gets_its_part_and_nothing_when_that_did_not_change() {
     assert_eq!(keys(&gateway.next_delta(&ProxyConfigRole::Gateway, &first).0), expected);
     assert_eq!(SentProxyConfig::default().next_delta(&nobody, &first).0.len(), 3, "a client alone");
 
-    // The view gets a later revision with the same content, and another pod changes. The sidecar gets no delta.
+    // The sidecar gets no configuration delta if only the view's revision and an unrelated pod change.
     world.held = held(2, vec![web, exported("shop/cart", &["west"]), peer("west")]);
     world.catalog =
         catalog(&[("shop/cart", shard(&["cart-0", "cart-1"])), ("shop/x", shard(&["x-0", "x-1"]))]);
@@ -115,7 +115,8 @@ fn each_proxy_gets_its_part_and_nothing_when_that_did_not_change() {
         &second.outbound[&name::<ServiceKey>("shop/web")]
     ));
 
-    // The sidecar's own pod is replaced by another pod, and then returns.
+    // The sidecar's inbound service is deleted when its pod stops backing the service, and is sent again when the pod
+    // returns.
     world.catalog = catalog(&[("shop/cart", shard(&["cart-1"])), ("shop/x", shard(&["x-0"]))]);
     let third = Arc::new(world.build(&second));
     assert_eq!(
@@ -300,8 +301,8 @@ impl FakeProxy {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// `ConfigTestState::build` compares incremental and full builds. This also compares the proxies' state, including slow
-    /// proxies that skip versions.
+    /// Checks that applying the deltas gives each proxy its full configuration, even a slow proxy that skips versions.
+    /// `ConfigTestState::build` also compares incremental and full builds.
     #[test]
     fn deltas_converge_to_each_proxys_full_config(
         steps in proptest::collection::vec((step(), any::<bool>()), 1..24),

@@ -21,10 +21,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAX_LOG_BYTES: u64 = 1024 * 1024 * 1024;
-/// A log below this size never triggers a new snapshot.
+/// The minimum size of the view's change log before it is compacted into a new snapshot.
 const MIN_COMPACTION_BYTES: u64 = 64 * 1024;
 
-/// One record of the log.
+/// One record of the on-disk change log of the agent's cached view.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ViewLogRecord {
     /// The view's revision after this change.
@@ -95,7 +95,7 @@ impl ViewLogRecord {
         [&length[..], &sealane_trust::sha256(&body), &body].concat()
     }
 
-    /// Reads the next record, if it is intact.
+    /// Reads the next record of the view's change log; `None` if it is truncated or corrupt.
     fn next(rest: &mut &[u8]) -> Option<Self> {
         let bytes = *rest;
         let (length, after) = bytes.split_first_chunk::<8>()?;
@@ -125,13 +125,13 @@ impl ViewChangeLog {
         (!log_path(view).exists()).then(ViewChangeLog::default)
     }
 
-    /// Whether the log is empty.
+    /// Whether the view's change log is empty.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.written == 0
     }
 
-    /// Whether the log is small compared with the snapshot. If not, a new snapshot is due.
+    /// Whether the view's change log is still small compared with its snapshot. If not, a new snapshot is due.
     #[must_use]
     pub fn below_compaction_threshold(self, view: &Path) -> bool {
         self.written < view.metadata().map_or(0, |view| view.len()).max(MIN_COMPACTION_BYTES)
@@ -165,7 +165,7 @@ fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Replays the log onto the snapshot with this checksum.
+/// Applies the on-disk change log to the loaded view, if the log belongs to the snapshot with this checksum.
 pub(super) fn replay(view: &Path, checksum: &[u8], cached_view: &mut CachedView) {
     // Ignore an unreadable change log: the loaded view is merely older, and the servers resume from it.
     let Ok(bytes) = file::read(&log_path(view), MAX_LOG_BYTES) else { return };
@@ -177,7 +177,7 @@ pub(super) fn replay(view: &Path, checksum: &[u8], cached_view: &mut CachedView)
     }
 }
 
-/// Deletes the log after a new snapshot.
+/// Deletes the view's change log after a new snapshot was saved.
 pub(super) fn remove_log(view: &Path) {
     // Ignore errors: a leftover change log is harmless, because the snapshot checksum in it no longer matches.
     let _ = std::fs::remove_file(log_path(view));

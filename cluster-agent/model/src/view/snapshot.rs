@@ -24,7 +24,7 @@ const MAX_SNAPSHOT_BYTES: u64 = 1024 * 1024 * 1024;
 const MAX_REVISION_FILE_BYTES: u64 = 256;
 const CHECKSUM_HEX_LEN: usize = 64;
 
-/// The body of the snapshot.
+/// The protobuf body of the snapshot file that stores the agent's cached view.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ViewSnapshotFile {
     /// The federation ID.
@@ -87,7 +87,7 @@ pub fn save(path: &Path, federation: FederationId, cached_view: &CachedView) -> 
     Ok(())
 }
 
-/// The checksum of the last snapshot.
+/// Reads the checksum from the header of the view's snapshot file.
 ///
 /// # Errors
 /// Fails if there is no snapshot.
@@ -98,7 +98,8 @@ pub(super) fn checksum_of(path: &Path) -> Result<Vec<u8>, FileError> {
     Ok(head[FORMAT_HEADER.len()..].to_vec())
 }
 
-/// Records that the last snapshot is still valid at revision `seen`. Its change log must be empty.
+/// Records in a side file that the view's last snapshot is still valid at revision `seen`. The snapshot's change log must be
+/// empty.
 ///
 /// # Errors
 /// Fails if there is no snapshot or the side file cannot be written. The previous side file then stays.

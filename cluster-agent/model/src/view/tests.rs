@@ -89,7 +89,8 @@ fn west(sequence: u64) -> ViewItem {
 
 #[test]
 fn a_trust_bundle_never_rolls_back() {
-    // In the last case, the cached bundle's sequence number comes from a clock that was far ahead.
+    // In the last test case, a lower sequence number replaces the cached trust bundle, because the cached number comes from
+    // a clock that was far ahead.
     for (before, sent, after) in [(7, 6, 7), (7, 8, 8), (u64::MAX, 6, 6)] {
         let mut stream = receiver(held(5, vec![west(before)]));
         stream.on(subscribed(FEDERATION, "east")).unwrap();

@@ -22,7 +22,7 @@ struct ConditionsDocumentStatus {
 pub struct ConditionHistory(BTreeMap<String, Vec<Condition>>);
 
 impl ConditionHistory {
-    /// Records a file's conditions. An unparsable file has none.
+    /// Remembers the status conditions in an output file's text. An unparsable file counts as having none.
     pub fn record(&mut self, path: &str, text: &str) {
         let written: Option<ConditionsDocument> = serde_saphyr::from_str(text).ok();
         let conditions = written.and_then(|w| w.status).map(|s| s.conditions).unwrap_or_default();
@@ -33,7 +33,7 @@ impl ConditionHistory {
         }
     }
 
-    /// Drops the conditions of a removed file.
+    /// Forgets the status conditions of an output file that was removed.
     pub fn forget(&mut self, path: &str) {
         self.0.remove(path);
     }

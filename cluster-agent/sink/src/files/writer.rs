@@ -38,8 +38,8 @@ pub struct OutputWriter {
     _lock: File,
     written: BTreeMap<String, String>,
     foreign: BTreeSet<String>,
-    /// Paths to reconcile: at first all managed files found, later those whose write failed or that an unmanaged file
-    /// occupies.
+    /// The output file paths that still need reconciling: at first all managed files found, later those whose write failed
+    /// or where an unmanaged file exists.
     pending: BTreeSet<String>,
     transitions: ConditionHistory,
 }
@@ -103,7 +103,8 @@ impl OutputWriter {
         self.written.len()
     }
 
-    /// Reconciles `touched` and all pending paths. Returns the paths that unmanaged files occupy.
+    /// Brings the output files at the `touched` paths and all pending paths up to date. Returns the paths that were skipped
+    /// because an unmanaged file exists there.
     ///
     /// # Errors
     /// Returns the first failure. The other operations still run, and the next call retries the failed ones.

@@ -115,7 +115,8 @@ pub(super) async fn with_write_timeout<T>(
     }
 }
 
-/// The resources that the sink watches and writes.
+/// The Kubernetes API resources that the sink (the reconciler for imports) watches and writes: ServiceImports,
+/// ServiceExports, Services and EndpointSlices.
 #[derive(Clone)]
 pub(crate) struct SinkApiResources {
     client: Client,
@@ -126,7 +127,7 @@ pub(crate) struct SinkApiResources {
 }
 
 impl SinkApiResources {
-    /// Creates the resources for the served versions of imports and exports.
+    /// Creates the API resource descriptors, with the ServiceImport and ServiceExport versions that the API server serves.
     pub(super) fn new(client: Client, versions: McsApiVersions) -> Self {
         let mcs = |kind: SinkKind, version, plural| {
             ApiResource::from_gvk_with_plural(

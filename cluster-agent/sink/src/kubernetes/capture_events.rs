@@ -28,7 +28,7 @@ const MAX_EVENTS_PER_ROUND: usize = 20;
 pub struct UncapturedEventRecorder {
     /// The index of the cluster's objects.
     pub index: Arc<RwLock<ClusterIndex>>,
-    /// This replica's proxies.
+    /// The status of the proxies connected to this agent replica.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The name of this replica in Events.
     pub replica: String,

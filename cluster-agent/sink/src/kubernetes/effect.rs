@@ -35,7 +35,7 @@ pub enum SinkEffect {
     },
     /// Check whether a conflicting unmanaged object still exists. No watch covers it.
     CheckForeign(ObjectKey),
-    /// Compare an object that another writer keeps changing with this pending apply, without writing.
+    /// Reports how an object that another writer keeps changing differs from this pending apply. Writes nothing.
     Compare(ApplyRequest),
     /// Record an Event.
     RecordEvent(PlannedEvent),
@@ -52,14 +52,15 @@ pub struct ApplyRequest {
     pub body: Value,
     /// The digest of the request body.
     pub digest: OwnedFieldsDigest,
-    /// The digest without the fields that other writers' changes affect: condition transition times and an import's observed
-    /// generation.
+    /// The digest of the request body, without the fields that other writers' changes affect: condition transition times and
+    /// an import's observed generation.
     pub content: OwnedFieldsDigest,
     /// The expected resource version; `None` creates the object, which must not exist.
     pub resource_version: Option<String>,
     /// Whether to take over fields from other managers. Only for objects that the agent created.
     pub force: bool,
-    /// Whether other managers own parts of fields that the agent must own entirely. Those are claimed first.
+    /// Whether other field managers own parts of fields that the agent must own entirely. If so, the agent takes over those
+    /// fields before the apply.
     pub claims_fields: bool,
 }
 

@@ -34,7 +34,7 @@ const MAX_TRACKED_EVENTS: usize = 4_096;
 /// The rate limiter, shared by the planner and the recorder.
 pub(super) type SharedEventRateLimiter = Arc<Mutex<EventRateLimiter>>;
 
-/// Identifies duplicates: the object, its UID, the reason and the message.
+/// The key for deduplicating Kubernetes Events: the object, its UID, the reason and the message.
 type EventDedupKey = (ObjectKey, String, String, String);
 
 fn dedup_key(note: &PlannedEvent) -> EventDedupKey {
@@ -205,7 +205,7 @@ mod tests {
         };
         assert!(limiter.try_acquire(&note(0), start));
         assert!(!limiter.try_acquire(&note(0), start));
-        // A different message is a different Event, and does not reset the first one.
+        // An Event with another message is not a duplicate, and the first Event stays suppressed.
         assert!(limiter.try_acquire(&PlannedEvent { message: "other".to_owned(), ..note(0) }, start));
         assert!(!limiter.try_acquire(&note(0), start));
         assert_eq!((1..100).filter(|n| limiter.try_acquire(&note(*n), start)).count(), 28);

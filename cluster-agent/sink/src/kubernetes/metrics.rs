@@ -21,7 +21,7 @@ pub struct SinkMetrics {
     gauges: Mutex<SinkGauges>,
 }
 
-/// The current values of the gauges.
+/// The current values of the Kubernetes sink's gauge metrics.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct SinkGauges {
     pub(super) conditions: ConditionCounts,

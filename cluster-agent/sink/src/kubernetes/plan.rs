@@ -68,7 +68,7 @@ pub struct PlanContext {
     pub now: Millis,
     /// Extra labels and annotations for derived Services.
     pub extra_metadata: ExtraServiceMetadata,
-    /// This cluster's gateways.
+    /// This cluster's gateways, and the gateway ports on which each is known to listen.
     pub gateways: KnownGateways,
     /// The maximum number of headless import endpoints that may get a local address.
     pub address_budget: usize,
@@ -86,7 +86,7 @@ struct ServicePlanner<'a> {
     desired_objects: BTreeSet<ObjectKey>,
     /// The endpoint addresses that the service's slices should hold.
     desired_addresses: BTreeSet<IpAddr>,
-    /// The digest of the desired import.
+    /// The content digest of the desired ServiceImport.
     import_digest: Option<OwnedFieldsDigest>,
     /// The message about an unmanaged object that blocks the import, if any.
     conflict: Option<String>,
@@ -133,8 +133,8 @@ impl ServicePlanner<'_> {
         ObjectKey { kind, namespace: self.service.namespace.clone(), name: name.to_owned() }
     }
 
-    /// Plans the import and its dependents. Returns why it cannot be created, if an unmanaged object or the API server
-    /// prevents that.
+    /// Plans the writes for the ServiceImport, its derived Service and its EndpointSlices. Returns why the import cannot be
+    /// created, if an unmanaged object or the API server prevents that.
     fn plan_import(&mut self, outbound: &OutboundService) -> Option<String> {
         let key = self.key(SinkKind::Import, self.service.name.as_str());
         let observed = self.observed;
@@ -182,12 +182,13 @@ impl ServicePlanner<'_> {
         Some(foreign_object_message(key, writers))
     }
 
-    /// The derived Service, if it is managed.
+    /// The observed derived Service, unless it is missing or another writer created it.
     fn derived(&self, key: &ObjectKey) -> Option<&'_ ObservedObject> {
         self.observed.objects.get(key).filter(|current| !matches!(current.owner, ObjectOwnership::Foreign(_)))
     }
 
-    /// Marks an otherwise ready import as failed if its writes are rejected, mutated or contested.
+    /// Sets the `Ready` condition of an otherwise ready import to false if its writes are rejected, mutated by admission, or
+    /// repeatedly overwritten by another writer.
     fn apply_write_errors(&self, ready: ConditionDraft) -> ConditionDraft {
         if ready.status != "True" && ready.message != WAITING_FOR_ADDRESS_MESSAGE {
             return ready;
@@ -280,7 +281,7 @@ impl ServicePlanner<'_> {
             (true, _) => self.reference(SinkKind::Import, self.service.name.as_str(), &import.uid),
             (false, Some(uid)) => self.reference(SinkKind::Service, &derived, &uid),
             (false, None) => {
-                // Keep all slices while the Service is recreated.
+                // Keep all of the import's EndpointSlices while its derived Service is being recreated.
                 let slices = self.observed.of(SinkKind::Slice).map(|(key, _)| key.clone());
                 self.desired_objects.extend(slices);
                 return;
@@ -448,7 +449,7 @@ impl ServicePlanner<'_> {
         self.apply(key, current, (ObjectPart::Main, digest), body, digest);
     }
 
-    /// Plans a status apply once the main part is current. Returns whether it added an effect.
+    /// Plans the apply of an object's status, once the rest of the object is up to date. Returns whether it planned one.
     fn status(&mut self, key: &ObjectKey, current: &ObservedObject, mut body: Value) -> bool {
         if key.kind == SinkKind::Import {
             self.context.missing.prune(&mut body);

@@ -41,7 +41,7 @@ pub struct PolicyStatusInputs {
     pub index: Arc<RwLock<ClusterIndex>>,
     /// The catalog, which changes when policies or the pods behind exports change.
     pub catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
-    /// This replica's proxies.
+    /// The status of the proxies connected to this agent replica.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The reports of other replicas' proxies.
     pub others: watch::Receiver<Vec<ProxyStatus>>,
@@ -108,7 +108,8 @@ pub async fn run_policy_status_reconciler(
                 break;
             }
         }
-        // Start the minimum interval now, so that a change after an idle period is handled immediately.
+        // Start the minimum interval between reconciles now, before waiting, so that a change after an idle period is
+        // handled immediately.
         let not_before = Instant::now() + MIN_RECONCILE_INTERVAL;
         tokio::select! {
             () = stop.cancelled() => return,

@@ -48,7 +48,7 @@ pub enum SinkPreflightError {
     /// This replica is no longer the leader.
     #[error("this replica is no longer the leader and may not write")]
     NotLeader,
-    /// Another controller federates the cluster.
+    /// Another Multi-Cluster Services controller is running in this cluster.
     #[error(
         "another Multi-Cluster Services controller is running in this cluster ({0}), and Sealane writes \
          nothing until it is gone: uninstall that controller and delete its ServiceImports, or uninstall \
@@ -58,11 +58,11 @@ pub enum SinkPreflightError {
     /// A ClusterProperty has a conflicting value.
     #[error("ClusterProperty {name} is {found:?}, but Sealane expects {wanted:?}: {ways}")]
     Property {
-        /// The property's name.
+        /// The name of the conflicting ClusterProperty.
         name: &'static str,
         /// The property's current value.
         found: String,
-        /// The value that Sealane needs.
+        /// The value that Sealane expects in the ClusterProperty.
         wanted: String,
         /// Advice that names the two ways to resolve the conflict.
         ways: &'static str,
@@ -151,8 +151,8 @@ pub(super) async fn families(
     match with_write_timeout(services.create(&params, &probe)).await {
         Ok(made) => Ok(families_of(&made).collect()),
         Err(error) if error.status().is_some_and(is_refusal) => {
-            // The dry run was rejected. Use the IP families of existing Services instead of failing: imports must be written
-            // so that their status can explain the rejection.
+            // The API server rejected the dry-run Service. Use the IP families of existing Services instead of failing:
+            // imports must be written so that their status can explain the rejection.
             let known = known_families(client).await?;
             if known.is_empty() { Err(error) } else { Ok(known) }
         }
@@ -230,7 +230,7 @@ fn check_property(
     }
 }
 
-/// The wanted properties that do not exist. Fails if one has a conflicting value.
+/// Returns the wanted ClusterProperties that do not exist yet. Fails if an existing one has a conflicting value.
 async fn missing_properties<'a>(
     properties: &Api<DynamicObject>,
     wanted: &[(&'static str, &'a str)],

@@ -40,7 +40,7 @@ const FOREIGN_OBJECT_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How long an address may be denied before it counts as taken by another Service. The API server reports a deleted Service
 /// before it frees the address.
 const ADDRESS_RELEASE_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// The number of kinds that must be listed before anything is written.
+/// The number of watched Kubernetes kinds whose initial list must complete before the sink writes anything.
 const WATCHED_KIND_COUNT: usize = 4;
 
 /// The backoff and last error of a failed service.
@@ -245,12 +245,12 @@ impl SinkReconciler {
         }
     }
 
-    /// The addresses of imports, after the initial list.
+    /// The addresses assigned to imports; `None` until the initial list of ServiceImports is complete.
     pub(super) fn assigned(&self) -> Option<&ImportAddresses> {
         self.listed.contains(&SinkKind::Import).then_some(&self.assigned)
     }
 
-    /// The gateway ports that slices record, after the initial list.
+    /// The gateway port assignments that the EndpointSlices record; `None` until the initial list of slices is complete.
     pub(super) fn gateway_ports(&self) -> Option<&Arc<GatewayPortMap>> {
         self.listed.contains(&SinkKind::Slice).then(|| self.port_allocator.gateway_ports())
     }

@@ -26,7 +26,8 @@ pub struct UnsupportedFields {
 }
 
 impl UnsupportedFields {
-    /// Finds the unsupported fields in the API group's OpenAPI v3 document; `None` if it does not describe ServiceImports.
+    /// Finds the ServiceImport fields that the installed CRD lacks, from the API group's OpenAPI v3 document; `None` if it
+    /// does not describe ServiceImports.
     #[must_use]
     pub fn of(document: &Value) -> Option<Self> {
         let schemas = document.pointer("/components/schemas")?.as_object()?;

@@ -6,14 +6,14 @@
 use super::cache::object::{ObjectKey, ObservedObject, UNNAMED_MANAGER};
 use sealane_agent_model::desired::ConditionDraft;
 
-/// The owner of a status.
+/// Who writes a ServiceExport's status: the agent, another controller, or nobody yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StatusOwner {
     /// The agent owns the status: it has the agent's messages, and changes to it are reverted.
     Agent,
-    /// Nobody owns the status yet.
+    /// No controller has written the ServiceExport's status yet.
     Unowned,
-    /// Another controller. Holds the message to report.
+    /// Another controller owns the ServiceExport's status. Holds the message to report.
     OtherController(String),
 }
 

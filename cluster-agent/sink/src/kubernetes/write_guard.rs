@@ -24,11 +24,11 @@ pub(super) struct PreflightScope {
 /// How the result of a preflight check changes whether the sink may write.
 #[derive(Debug)]
 pub(super) enum PreflightVerdict {
-    /// Writing is allowed from now on.
+    /// The preflight check passed: the sink may write to the API server from now on.
     Cleared,
-    /// The check does not change whether writing is allowed.
+    /// The preflight check's result does not change whether the sink may write.
     Unchanged,
-    /// Writing is blocked.
+    /// The preflight check failed with this error, so the sink must not write.
     Refused(SinkPreflightError),
 }
 

@@ -30,7 +30,8 @@ pub(super) enum EffectOutcome {
     Foreign(ObjectKey, Vec<String>),
     /// The API server refuses to give a derived Service its previous addresses, at least for now.
     AddressDenied(Vec<IpAddr>),
-    /// The object changed after it was last observed. The preceding outcome has its current state.
+    /// The write conflicted: the object changed after the agent last observed it. The preceding `EffectOutcome` has the
+    /// object's current state.
     Conflict,
     /// This replica may no longer write.
     LostLeadership,
@@ -71,12 +72,12 @@ pub(super) struct ReconcileResult {
     pub(super) outcomes: Vec<EffectOutcome>,
 }
 
-/// How execution continues after an effect.
+/// Whether a service's remaining API server actions run after one action has finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EffectFlow {
     /// The effect succeeded.
     Done,
-    /// The effect ran, but the stored object differs.
+    /// The write succeeded, but the API server stored a mutated object.
     Mutated,
     /// The effect failed. Independent effects continue.
     Failed,
@@ -188,7 +189,7 @@ impl SinkEffectExecutor {
         }
     }
 
-    /// Compares a contested object with its desired content.
+    /// Reads an object that another writer keeps changing, and compares it with its desired content.
     async fn compare(&self, apply: &ApplyRequest, outcomes: &mut Vec<EffectOutcome>) -> EffectFlow {
         match with_write_timeout(self.resources.namespaced(&apply.key).get_opt(&apply.key.name)).await {
             Ok(found) => outcomes.extend(compared(apply, found)),
@@ -218,7 +219,7 @@ impl SinkEffectExecutor {
             && !is_field_conflict(status)
             && (status.is_conflict() || status.is_not_found())
         {
-            // The watch is behind, so read the object directly.
+            // The agent's watch cache is stale, so read the object directly from the API server.
             return self.refresh(&target, outcomes).await;
         }
         let pinned = apply.body["spec"]["clusterIPs"].as_array();
@@ -234,7 +235,7 @@ impl SinkEffectExecutor {
         }
     }
 
-    /// Finds out who owns the object that has a desired key.
+    /// Reads an existing object that has the name of a desired one, to find out whether the agent manages it.
     async fn check_owner(&self, target: &WriteTarget, outcomes: &mut Vec<EffectOutcome>) -> EffectFlow {
         let key = &target.0;
         outcomes.push(match with_write_timeout(self.resources.namespaced(key).get_opt(&key.name)).await {
@@ -322,12 +323,14 @@ pub(super) fn handle_apply_response(
     EffectFlow::Mutated
 }
 
-/// Classifies an object that exists where one was to be created: managed, or foreign with its field managers.
+/// Classifies an object that already existed when the agent tried to create it: managed by the agent, or foreign, with its
+/// field managers.
 fn classify_existing(key: &ObjectKey, object: LenientObject) -> EffectOutcome {
     let entries = object.metadata.managed_fields.iter().flatten();
     let writers: Vec<String> = entries.filter_map(|e| e.manager.clone()).collect();
     match reduce(key.kind, object) {
-        // Pass on an unmanaged ServiceImport like a managed one: the planner handles that conflict itself.
+        // Return an unmanaged ServiceImport as an observed object, like a managed one: the planner handles that conflict
+        // itself.
         Some(found)
             if key.kind == SinkKind::Import || !matches!(found.2.owner, ObjectOwnership::Foreign(_)) =>
         {

@@ -30,7 +30,7 @@ struct WatchedKindState {
     problems: BTreeMap<ObjectName, Vec<SourceProblem>>,
 }
 
-/// The state of one object.
+/// What the source tracks about one watched object, such as its resource version.
 #[derive(Debug)]
 struct TrackedObject {
     version: Box<str>,
@@ -104,7 +104,8 @@ impl WatchedKindState {
     fn on(&mut self, kind: WatchedKind, event: ListWatchEvent, out: &mut PendingSourceEvents) {
         match event {
             ListWatchEvent::ListStarted => {
-                // Do not clear the failure yet: a list may restart repeatedly without finishing.
+                // A new list does not clear the kind's recorded failure yet: a list may restart repeatedly without
+                // finishing.
                 self.list = self.list.wrapping_add(1);
             }
             ListWatchEvent::Object(seen) => {

@@ -54,7 +54,7 @@ pub(super) enum ListWatchEvent {
     Failed(String),
 }
 
-/// One object, converted for the index.
+/// One listed or watched Kubernetes object, converted for the agent's cluster index.
 #[derive(Debug)]
 pub(super) struct ParsedObject {
     pub(super) name: ObjectName,
@@ -102,8 +102,8 @@ enum RecoveryAction {
     Resume,
 }
 
-/// The recovery from a failure: the next action, whether to switch to pagination, whether to try the next API path, and
-/// whether to report it.
+/// How to recover from a list or watch failure: whether to relist or resume, switch to pagination, try the next API path,
+/// and report the failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RecoveryPlan {
     next: RecoveryAction,
@@ -127,7 +127,7 @@ fn plan_recovery(at: ListWatchPhase, failure: &ListWatchError) -> RecoveryPlan {
             RecoveryPlan { use_paging: true, ..answer(RecoveryAction::List, false) }
         }
         ListWatchError::Unsupported | ListWatchError::Forbidden(_) => answer(next, true),
-        // A streaming list that broke off may have been too long for one request.
+        // Fall back to pagination: a streaming list that broke off may have been too long for one request.
         ListWatchError::Unreachable(_) | ListWatchError::Other(_) if at == ListWatchPhase::Streaming => {
             RecoveryPlan { use_paging: true, ..answer(RecoveryAction::List, true) }
         }
@@ -259,7 +259,7 @@ enum ListWatchState<T> {
     Paging { items: std::vec::IntoIter<T>, then: NextPage },
     /// The next watch starts after this resource version.
     Resume(String),
-    /// A watch is running, and has delivered everything up to this version.
+    /// A watch is running, and has delivered all events up to this resource version.
     Watching { version: String, events: RawWatchStream<T>, began: Instant },
 }
 
@@ -451,7 +451,7 @@ impl<T: SlimObject> ListWatcher<T> {
         self.streaming_unsupported |= use_paging && trouble == ListWatchError::Unsupported;
         self.path += usize::from(next_path);
         self.pause = self.backoffs.after(&trouble);
-        // Report the kind as missing only after all of its paths failed.
+        // Report the kind as missing only after the API paths of all its versions failed.
         let paths = T::KIND.paths().len();
         let suppressed = next_path && !self.path.is_multiple_of(paths);
         let report = (report && !suppressed).then(|| ListWatchEvent::Failed(trouble.message(T::KIND, at)));

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The minimal wire form of one kind.
+/// A Kubernetes object type that deserializes only the fields that the agent reads.
 pub(super) trait SlimObject: DeserializeOwned + Clone + Send + 'static {
     /// The Kubernetes kind of the object.
     const KIND: WatchedKind;

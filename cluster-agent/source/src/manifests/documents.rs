@@ -28,13 +28,13 @@ pub(super) enum ParsedDocument {
         /// The document's `kind`.
         kind: String,
     },
-    /// An unusable document.
+    /// An invalid manifest document, which the agent cannot use.
     Invalid {
         /// The object that the document describes, as far as known.
         about: DocumentSubject,
         /// The service that the document belongs to, if known.
         service: Option<ServiceKey>,
-        /// The invalid field.
+        /// The path of the field that makes the document invalid.
         field: String,
         /// Why the document is invalid.
         reason: String,
@@ -44,9 +44,9 @@ pub(super) enum ParsedDocument {
 /// Which object an invalid document describes.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum DocumentSubject {
-    /// An object that the agent uses.
+    /// The invalid document describes this object, which the agent uses.
     Object(IndexedObjectKey),
-    /// An object that the agent ignores.
+    /// The invalid document describes an object that the agent ignores.
     Other(String),
     /// The document has a name but an unknown kind. It may describe any object with that name, namespaced or not.
     Named([String; 2]),
@@ -103,7 +103,8 @@ struct DocumentHeader {
 struct DocumentHeaderMeta {
     name: String,
     namespace: Option<String>,
-    /// The labels, untyped: invalid labels are reported by the code that needs them.
+    /// The object's labels as raw JSON, so that invalid ones do not fail header parsing. The code that needs them reports
+    /// the error.
     labels: serde_json::Value,
 }
 
@@ -249,7 +250,8 @@ fn reduce_lenient<T: LenientDeserialize, R>(
     Ok(reduced)
 }
 
-/// Narrows an error to the exact field. In flow style, the line number gives only an outer field or none.
+/// Narrows a parse error to the exact field path. In flow-style YAML, the error's line number identifies only an outer field
+/// or none.
 fn refine_error_field<T: LenientDeserialize>(
     refused: FieldError,
     text: &str,
@@ -257,7 +259,8 @@ fn refine_error_field<T: LenientDeserialize>(
 ) -> FieldError {
     let field = invalid_field_path::<T>(whole, &|whole| whole);
     let has_braces = text.trim_start().starts_with('{') || refused.field.contains('{');
-    // The JSON value may order fields differently, so with several errors another one may come first.
+    // Check that parsing the JSON value gives the same error. It may order fields differently, so with several errors
+    // another one may come first.
     let (message, _place) = refused.reason.split_once(" (line ").unwrap_or((&refused.reason, ""));
     let is_same = T::deserialize(whole).is_err_and(|error| describe_parse_error(&error).starts_with(message));
     let is_inside = |field: &&str| is_same && (has_braces || field.starts_with(&refused.field));
@@ -307,12 +310,12 @@ fn recover_header(text: &str) -> Option<DocumentHeader> {
     })
 }
 
-/// Recovers the name and namespace from damaged metadata, if both are intact.
+/// Recovers the name and namespace from a `metadata` block that does not parse, if both entries are intact.
 fn name_and_namespace(metadata: &str) -> Option<DocumentHeaderMeta> {
     let entries = entries(metadata.split_once('\n')?.1);
     let namespace = match entries.iter().any(|(key, _)| *key == "namespace") {
         true => Some(scalar(unique_entry(&entries, "namespace")?)?),
-        // An unreadable namespace must not be taken for the default one.
+        // A line without a colon may be a damaged `namespace` entry, so do not assume the default namespace then.
         false if entries.iter().all(|(_, lines)| lines.contains(':')) => None,
         false => return None,
     };
@@ -477,7 +480,7 @@ impl DocumentHeader {
         ParsedDocument::Invalid { about, service, field, reason }
     }
 
-    /// Which object the document describes.
+    /// Identifies the object that this manifest document describes, as far as its kind and name can be read.
     fn subject(&self) -> DocumentSubject {
         let (name, namespace) = (&self.metadata.name, non_empty(self.metadata.namespace.as_deref()));
         let is_read = |named: &str| !named.is_empty() && encoding::encoding_error(named).is_none();

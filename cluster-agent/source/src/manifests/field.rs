@@ -7,7 +7,8 @@ pub(super) fn field_at(text: &str, line: u64) -> String {
     let lines: Vec<&str> = text.lines().collect();
     let at = usize::try_from(line).unwrap_or(usize::MAX).saturating_sub(1).min(lines.len().saturating_sub(1));
     let mut path: Vec<String> = Vec::new();
-    // Only less indented lines are ancestors. `items` is the indentation of the current list item's siblings.
+    // Walk up the YAML lines: only less indented ones are ancestors of the field. `items` is the indentation of the current
+    // list item's siblings.
     let (mut limit, mut items) = (usize::MAX, None);
     for at in (0..=at).rev() {
         let Some(entry) = lines.get(at).and_then(|l| YamlLineEntry::of(l)) else { continue };

@@ -70,7 +70,7 @@ pub struct ManifestDirectory {
     owners: BTreeMap<IndexedObjectKey, BTreeSet<String>>,
     sent: BTreeMap<IndexedObjectKey, IndexedObject>,
     sent_problems: Option<Vec<SourceProblem>>,
-    /// Whether the problems may differ from those last sent.
+    /// Whether the manifest errors may have changed since they were last sent to the agent.
     problems_changed: bool,
     /// The limit on the number of files.
     pub(super) max_files: usize,
@@ -78,7 +78,7 @@ pub struct ManifestDirectory {
     first_skipped: Option<String>,
     changed: BTreeSet<IndexedObjectKey>,
     backups: Option<ManifestBackups>,
-    /// The files that a previous process backed up and this one has not read yet.
+    /// The manifest files that a previous agent process backed up and this one has not read yet.
     unread_backups: BTreeSet<String>,
     /// The backups waiting to be written.
     pending_backups: PendingBackups,
@@ -91,7 +91,7 @@ impl ManifestDirectory {
     #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         ManifestDirectory {
-            // Notifications use absolute paths.
+            // Make the path absolute, because file system notifications use absolute paths.
             directory: std::path::absolute(&directory).unwrap_or(directory),
             with_subfolders: false,
             folders: BTreeSet::new(),
@@ -114,7 +114,7 @@ impl ManifestDirectory {
         }
     }
 
-    /// Also reads subfolders.
+    /// Makes the agent also read manifests in the directory's subfolders.
     #[must_use]
     pub fn with_subfolders(self) -> Self {
         ManifestDirectory { with_subfolders: true, ..self }
@@ -149,7 +149,7 @@ impl ManifestDirectory {
         let listing = listing
             .map_err(|e| format!("cannot list {}: {}", self.directory.display(), describe_io_error(&e)))?;
         let DirectoryListing { mut names, folders, unlisted } = listing;
-        // Keep the files of a folder that cannot be listed.
+        // Do not treat known manifest files as deleted just because their folder cannot be listed.
         let is_hidden = |name: &String| unlisted.keys().any(|folder| Path::new(name).starts_with(folder));
         names.extend(self.files.keys().chain(&self.unread_backups).filter(|name| is_hidden(name)).cloned());
         self.problems_changed |= self.unlisted != unlisted;
@@ -162,7 +162,7 @@ impl ManifestDirectory {
         let mut wanted = existing.into_iter().chain(new);
         let read: Vec<String> = wanted.by_ref().take(self.max_files).collect();
         self.set_first_skipped(wanted.next());
-        // Process deleted files first, to free capacity for new ones.
+        // Process deleted files first, so that new files fit within the `max_files` limit.
         for name in gone.into_iter().chain(read) {
             let path = self.directory.join(&name);
             let stamp = std::fs::metadata(&path).ok().as_ref().map(stamp);
@@ -299,8 +299,8 @@ impl ManifestDirectory {
             ..updated(&name, text.as_deref(), before, MAX_DOCUMENTS)
         };
         let mut file = after(before.unwrap_or_default());
-        // Load the backup if needed: an AccessPolicy's validity depends on its previous version, and a truncated file may
-        // hide one.
+        // Load the file's backup from the previous run if needed: an AccessPolicy's validity depends on its previous
+        // version, and a truncated file may have lost a policy.
         let may_be_truncated = |text: &String| !text.ends_with('\n') || file.parts.is_empty();
         let needs_copy =
             !file.problems.is_empty() || has_policy(&file.parts) || text.as_ref().is_ok_and(may_be_truncated);
@@ -315,7 +315,7 @@ impl ManifestDirectory {
         self.insert_file(name, ManifestFileState { is_link, ..file });
     }
 
-    /// The state of a file according to its backup.
+    /// Parses the backup of a manifest file into that file's state; `None` without a backup.
     fn load_backup(&self, name: &str) -> Option<ManifestFileState> {
         let copy = self.backups.as_ref()?.text(name)?;
         // A backup has the file's current objects plus the last valid versions of its invalid ones, so the limit on
@@ -455,7 +455,7 @@ impl ManifestDirectory {
         for (key, owners) in self.owners.iter().filter(|(_, owners)| owners.len() > 1) {
             let Some(first) = self.effective_owner(owners) else { continue };
             let others = owners.iter().filter(|&other| other != first && !self.is_missing(other));
-            // Identical duplicates are fine: many files include their Namespace.
+            // Do not report an object that several files define identically: many files include their Namespace.
             for other in others.filter(|&other| part(other, key) != part(first, key)) {
                 let reason = format!("it is also defined in {first}, which takes precedence");
                 let document = self.files.get(other).and_then(|file| file.documents.get(key));

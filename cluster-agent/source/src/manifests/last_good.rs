@@ -82,7 +82,7 @@ impl ManifestBackups {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        // Remove empty folders, which could block a file of the same name.
+        // Remove backup folders that are now empty: one could block a later backup file of the same name.
         let folders = path.ancestors().skip(1).take_while(|folder| *folder != self.0);
         folders.take_while(|folder| std::fs::remove_dir(folder).is_ok()).for_each(drop);
         Ok(())

@@ -103,7 +103,7 @@ fn unsafe_update(
     first_policy_error(field_errors, is_outside_spec).or_else(|| policy.emptied_field(previous))
 }
 
-/// The first error that invalidates a policy, in a field that `wanted` accepts.
+/// The first error that invalidates an AccessPolicy, among the fields whose path the predicate `wanted` accepts.
 fn first_policy_error(field_errors: &[FieldError], wanted: impl Fn(&str) -> bool) -> Option<FieldError> {
     field_errors.iter().filter(|flaw| wanted(&flaw.field)).find_map(|flaw| {
         let reason = flaw.reason.strip_suffix(IndexedPolicy::INVALID_POLICY_SUFFIX)?;

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 /// How deeply Lists may be nested.
 const MAX_LIST_DEPTH: usize = 4;
 
-/// The text of one object.
+/// The YAML or JSON text of one object, with its position in the manifest file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ObjectText<'a> {
     /// The object's YAML or JSON text.
@@ -146,7 +146,7 @@ struct ListItemText {
     lines: usize,
 }
 
-/// A List in a style that cannot be split by lines.
+/// A Kubernetes List that is parsed as a whole, because its style (such as JSON) cannot be split into items by lines.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", bound = "T: Deserialize<'de>")]
 struct GenericList<T> {
@@ -235,7 +235,7 @@ fn block_list_items(text: &str) -> Option<Vec<ListItemText>> {
     let implied = ImpliedItemType::of(&api_version, &kind)?;
     let block = unique_entry(&entries, "items")?;
     let (head, body) = block.split_at(block.find('\n').map_or(block.len(), |at| at + 1));
-    // Do not split if there are anchors: one item may refer to another's.
+    // Do not split a List that has YAML anchors into items: one item may refer to an anchor in another.
     if !is_blank(head.split_once(':')?.1) || has_anchor(block) {
         return None;
     }
@@ -315,13 +315,13 @@ pub(super) fn entries(text: &str) -> Vec<(&str, &str)> {
     starts.into_iter().zip(ends).map(|((key, start), end)| (key, &text[start..end])).collect()
 }
 
-/// The lines of a key that occurs exactly once.
+/// The lines of the mapping entry with the key `wanted`; `None` unless that key occurs exactly once.
 pub(super) fn unique_entry<'a>(entries: &[(&str, &'a str)], wanted: &str) -> Option<&'a str> {
     let mut found = entries.iter().filter(|(key, _)| *key == wanted);
     found.next().filter(|_| found.next().is_none()).map(|(_, lines)| *lines)
 }
 
-/// The string value of an entry.
+/// Parses the value of a `key: value` entry as a string.
 pub(super) fn scalar(entry: &str) -> Option<String> {
     let value = entry.split_once(':')?.1.trim();
     yaml(value.strip_suffix(',').unwrap_or(value)).ok()

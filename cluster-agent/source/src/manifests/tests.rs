@@ -45,7 +45,8 @@ fn service() -> IndexedObjectKey {
     IndexedObjectKey::Service(ServiceKey::parse("shop/web").unwrap())
 }
 
-/// The keys that were put (`+`) and removed (`-`), and the problems if they changed.
+/// Summarizes source events: the objects that were added or updated (`+`) and removed (`-`), and the manifest errors if they
+/// changed.
 fn summarize_events(events: Vec<SourceEvent>) -> (Vec<String>, Option<Vec<SourceProblem>>) {
     let (mut changes, mut problems) = (Vec::new(), None);
     for event in events {
@@ -131,7 +132,7 @@ fn invalid_field_is_named_and_object_keeps_last_version() {
     }
 }
 
-/// A template produces an empty namespace when none is set.
+/// A manifest template renders an empty namespace when none is set, so an empty one means `default`.
 #[test]
 fn empty_namespace_means_default_even_with_other_errors() {
     let unset = SERVICE.replace("namespace: shop", "namespace: \"\"");
@@ -361,7 +362,7 @@ async fn missing_directory_is_an_error_not_an_empty_cluster() {
     );
 }
 
-/// A path relative to the working directory, as in the README.
+/// Makes a path relative to the working directory, like the paths in the README.
 fn relative(path: &Path) -> std::path::PathBuf {
     let here = std::env::current_dir().unwrap();
     let up: std::path::PathBuf = here.components().skip(1).map(|_| "..").collect();
@@ -440,7 +441,8 @@ fn file_invalid_at_restart_uses_its_backup() {
     let path = write(directory.path(), "shop.yaml", &[SERVICE, EXPORT]);
     let gone = write(directory.path(), "gone.yaml", &[POD]);
     let mut files = start();
-    // Even if the file broke before the backup and stays broken, the backup has its last valid content.
+    // Even if the manifest became invalid before its backup was written, and stays invalid, the backup has its last valid
+    // content.
     let broken = SERVICE.replace("port: 80", "port: lots");
     write(directory.path(), "shop.yaml", &[&broken, EXPORT]);
     files.read(&path);
@@ -568,7 +570,7 @@ fn error_has_its_line_in_the_file() {
     assert!(reason.contains("line 7"), "{reason}");
 }
 
-/// The changes and problems from a file with these bytes.
+/// Reads a manifest file with these bytes, and returns the resulting index changes and errors.
 fn read_as(name: &str, bytes: &[u8]) -> (Vec<IndexChange>, Vec<SourceProblem>) {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join(name), bytes).unwrap();
@@ -668,7 +670,8 @@ fn all_formats_that_kubectl_reads_are_supported() {
     }
 }
 
-/// A YAML parser would merge the comment into the next key, and put the Service in the namespace `default`.
+/// JSON with a comment must be rejected. A YAML parser would merge the comment into the next key, `namespace`, and put the
+/// Service in the namespace `default`.
 #[test]
 fn json_with_comments_is_refused_and_not_misread() {
     let text = "{\n\"apiVersion\": \"v1\", \"kind\": \"Service\",\n\"metadata\": {\"name\": \"web\", // a shop\n\
@@ -710,7 +713,7 @@ fn unrendered_template_is_reported_in_any_style() {
     assert!(changes.is_empty() && problems[0].reason.contains("a placeholder of a template"), "{problems:?}");
     let quoted = POD.replace("containers: []", "containers:\n  - image: \"{{ .Values.image }}\"");
     assert_eq!(read_as("a.yaml", quoted.as_bytes()).0.len(), 1);
-    // A quoted placeholder is an ordinary string.
+    // A template placeholder in quotes is an ordinary string, and is not reported as an unrendered template.
     let text = format!("{head}spec: {{type: \"{{{{ x }}}}\", ports: [{{port: lots}}]}}\n");
     let (_, problems) = read_as("a.yaml", text.as_bytes());
     assert!(
@@ -827,7 +830,7 @@ fn pipe_does_not_block() {
 #[test]
 fn error_in_list_names_its_item_and_affects_no_other() {
     let broken = SERVICE.replace("port: 80", "port: lots");
-    // A shell `&&` is not an anchor, which would keep the List from being split.
+    // A shell `&&` must not be mistaken for a YAML anchor, which would keep the List from being split into items.
     let pod = POD.replace("containers: []", "containers: [{command: [sh, -c, a && b]}]");
     let text = yaml_list("apiVersion: v1\nkind: List\n", &[EXPORT, &broken, &pod]);
     let (changes, problems) = read_as("a.yaml", text.as_bytes());
@@ -856,7 +859,8 @@ fn damaged_document_retains_only_its_own_object_if_identifiable() {
         ),
         (json(SERVICE).replace("\"port\": 80,", "\"port\": 80"), vec!["-Pod shop/web-0"]),
         (other.to_owned(), vec!["-Pod shop/web-0", "-Service shop/web"]),
-        // No Service can have this name, so the invalid document does not keep the old Service.
+        // `web.v2` is not a valid Service name, so the invalid document cannot describe the old Service `web`, which is
+        // removed.
         (SERVICE.replace("name: web", "name: web.v2"), vec!["-Pod shop/web-0", "-Service shop/web"]),
         // With a misspelled kind, the document may describe any object with this name.
         (SERVICE.replace("kind: Service", "kind: Servcie"), vec!["-Pod shop/web-0"]),
@@ -968,7 +972,7 @@ async fn new_folders_and_symlinks_are_watched() {
     next("-ServiceExport shop/web").await;
 }
 
-/// The policy must still exist: without it every caller would be allowed.
+/// An AccessPolicy with a misspelled field must still apply, and deny all callers: without it every caller would be allowed.
 #[test]
 fn policy_with_typo_is_read_and_denies_all() {
     let text = "apiVersion: sealane.dev/v1alpha1\nkind: AccessPolicy\nmetadata: {name: all, namespace: shop}\nspec:\n  \

@@ -91,7 +91,7 @@ impl DirectoryWatcher {
             };
             if !delivered {
                 lost.store(true, Ordering::SeqCst);
-                // Send an event to wake the reader. If the channel is full, the reader wakes anyway.
+                // Send a dummy event to wake the task that reads the notifications. If the channel is full, it wakes anyway.
                 let _ = sender.try_send(Event::new(EventKind::Other));
             }
         })?;
@@ -116,7 +116,7 @@ impl DirectoryWatcher {
         let Some(folders) = &mut self.folders else { return false };
         let wanted: BTreeMap<PathBuf, DirectoryId> =
             wanted.iter().filter_map(|folder| Some((folder.clone(), directory_id(folder).ok()?))).collect();
-        // Unwatch first, because a renamed folder keeps the same watch.
+        // Remove the old folder watches before adding new ones, because a renamed folder keeps the same inotify watch.
         for folder in folders.iter().filter(|(folder, id)| wanted.get(*folder) != Some(id)) {
             // Ignore errors: the watch may have ended when its folder was deleted.
             let _ = self.watcher.unwatch(folder.0);
@@ -129,7 +129,7 @@ impl DirectoryWatcher {
                 unwatched.get_or_insert_with(first).2 += 1;
             }
         }
-        // Log once for all folders: the cause is most likely the kernel's limit.
+        // Log one warning for all folders that cannot be watched: the cause is most likely the kernel's inotify limit.
         if let Some((first, error, folders)) = unwatched {
             tracing::warn!(
                 folder = %first.display(), folders, error = describe_notify_error(&error),
@@ -207,7 +207,7 @@ fn touches_folder(event: &Event, folders: &BTreeMap<PathBuf, DirectoryId>) -> bo
     is_of_folder(event) && event.paths.iter().any(|path| folders.contains_key(path) || path.is_dir())
 }
 
-/// Whether a file is a symlink or hard link. These appear complete, without a close event.
+/// Whether a file is a symlink or hard link. A new link already has its full content, and no inotify close event follows.
 fn is_link(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|found| found.is_symlink() || found.nlink() > 1)
 }

@@ -16,7 +16,8 @@ fn imports(index: u64, services: &[(&str, &str)]) -> Arc<CachedView> {
     Arc::new(held(index, services.iter().map(item).collect()))
 }
 
-/// Waits until the proxy configuration has `service` from `cluster`, with or without an address.
+/// Waits until the proxy configuration imports `service` from `cluster`. `addressed` says whether the import must have an
+/// address or must have none.
 async fn until(receiver: &mut SharedConfigReceiver, service: &str, cluster: &str, addressed: bool) {
     let key: ServiceKey = name(service);
     let has = |common: &Option<Arc<SharedProxyConfig>>| {

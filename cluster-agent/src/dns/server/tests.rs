@@ -164,14 +164,14 @@ async fn connections_are_limited_per_source() {
     let mut late = running.stream().await;
     assert!(is_closed(&mut late).await);
     assert_eq!(running.metrics.refused.get(), 1);
-    // Another source address has its own limit.
+    // The connection limit is per source address, so a client at another address can still connect.
     let other = tokio::net::TcpSocket::new_v4().unwrap();
     other.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut other = other.connect(running.address).await.unwrap();
     other.write_all(&framed(&query(7))).await.unwrap();
     assert_eq!(next(&mut other).await.metadata.id, 7);
     drop(streams.pop());
-    // The server notices the close on its next read.
+    // Retry: the server frees the closed connection's permit only when its next read notices the close.
     let again = async {
         loop {
             let mut stream = running.stream().await;

@@ -94,7 +94,7 @@ proptest! {
     }
 }
 
-/// The zone appears once its inputs are loaded, and then tracks them.
+/// The DNS zone is published once its inputs are loaded, and is then updated when they change.
 #[tokio::test]
 async fn zone_updater_waits_for_inputs_and_tracks_them() {
     let (sender, common) = watch::channel(None);

@@ -25,7 +25,7 @@ pub(super) struct PortProbe {
     pub(super) gateway: IpAddr,
     /// The gateway port.
     pub(super) port: u16,
-    /// Distinguishes successive pods with the same address.
+    /// A number that distinguishes successive gateway pods with the same IP address.
     incarnation: u64,
 }
 
@@ -44,7 +44,7 @@ struct PortProbeState {
 struct ProbeTarget {
     pod: Option<String>,
     incarnation: u64,
-    /// Whether every port was probed at least once.
+    /// Whether every port of this gateway was probed at least once.
     is_fully_probed: bool,
 }
 

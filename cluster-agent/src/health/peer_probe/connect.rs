@@ -82,7 +82,7 @@ async fn connect(target: SocketAddr) -> ProbeResponse {
 /// Half-closes the connection. Returns whether the peer sends data or closes too.
 async fn responds_to_close(mut stream: TcpStream) -> bool {
     let shutdown = stream.shutdown().await;
-    // Read a possible greeting: closing with unread data would reset the connection.
+    // Read any greeting that the probed server sends: closing a socket with unread data would reset the connection.
     match shutdown.and(stream.read(&mut [0; 512]).await) {
         Ok(_) => true,
         Err(error) => matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::NotConnected),
@@ -113,7 +113,7 @@ mod tests {
             matches!(answer(address, ProbeMode::Routine).await, ProbeResponse::Refused(_)),
             "port 0 is nobody's"
         );
-        // The kernel accepts the connection although the process does not.
+        // The kernel completes the TCP handshake, but the process never calls `accept`, so the probe gets no response.
         assert_eq!(answer(address, ProbeMode::Decisive).await, ProbeResponse::NoResponse);
         let closing = async {
             loop {

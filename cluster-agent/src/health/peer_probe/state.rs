@@ -37,7 +37,7 @@ const MAX_LISTED_ADDRESSES: usize = 5;
 pub(super) enum PeerLeaseState {
     /// The federation servers receive heartbeats from the peer cluster's agent.
     Live,
-    /// The lease has expired.
+    /// The peer cluster's lease with the federation servers has expired.
     Lapsed,
 }
 
@@ -67,7 +67,8 @@ pub(super) enum ProbeMode {
 pub(super) struct EndpointProbe {
     /// The endpoint to probe.
     pub(super) target: ProbeEndpoint,
-    /// The probe mode.
+    /// Whether the probe is routine (harmless), or decisive: sent to the real port even if an empty connection may harm the
+    /// endpoint.
     pub(super) mode: ProbeMode,
 }
 
@@ -91,7 +92,7 @@ impl EndpointProbe {
 pub(super) enum ProbeResponse {
     /// No response within the timeout.
     NoResponse,
-    /// The connection was refused, so a kernel is running.
+    /// The connection was refused, which proves only that the endpoint's kernel is running.
     Refused(u32),
     /// A process sent data or closed the connection.
     Responded(u32),
@@ -185,7 +186,7 @@ impl ClusterWitness {
         ClusterWitness { history, ..ClusterWitness::default() }
     }
 
-    /// The history to persist.
+    /// The peer cluster's probe history, to save across agent restarts.
     #[must_use]
     pub(super) fn history(&self) -> &ProbeHistory {
         &self.history

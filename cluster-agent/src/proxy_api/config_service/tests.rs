@@ -290,7 +290,8 @@ async fn proxy_gets_snapshot_then_deltas_and_acknowledges() {
     assert_eq!((first.version, first.full, first.upserts.len(), first.deletes.len()), (1, true, 2, 0));
     assert_eq!(agent.probes.recv().await, Some(LaneEvent::Join(ProbeReporterId(0))));
 
-    // A revision that does not affect the proxy sends nothing; its next message is the next change.
+    // A view revision that does not affect the proxy sends it nothing, so its next message is the delta of the following
+    // change.
     let before = agent.common.borrow().clone().unwrap();
     agent.world.held = held(2, vec![exported("shop/cart", &["west"])]);
     let second = Arc::new(agent.world.build(&before));
@@ -336,7 +337,7 @@ async fn proxy_connection_stats_appear_in_summary() {
     for report in
         [summary::Experience { failures: vec![Default::default()], ..report.to_wire() }, report.to_wire()]
     {
-        // The first report is invalid: it is ignored and does not end the stream.
+        // The proxy's first stats report is invalid: the agent ignores it and keeps the stream open.
         sender.send(wire::ProxyRequest { kind: Some(Request::Experience(report)) }).await.unwrap();
     }
     let summed_up = async {

@@ -163,7 +163,7 @@ fn refusal_is_per_service_and_first_reason_wins() {
     assert_eq!(done.parts["gateways"], Some(refusal("too many")));
     assert_eq!((&done.parts["lanes"], done.parts.len()), (&None, 3));
     assert_eq!(done.all_refused, Some([name("shop/a")].into()));
-    // A refused service is resent whole once it changes.
+    // After the servers refuse a service, its next change resends the export and all endpoints, not a delta.
     let more = upload(&[("shop/a", shard(&["a-0", "a-1"]))]);
     assert_eq!(
         summarize_write(session.next_write(&more)),
@@ -192,7 +192,7 @@ fn quota_refusals_are_retried_and_forbidden_ones_are_not() {
     let mut session = CatalogUploadSession::begin(start.clone(), wire::Want::default()).unwrap();
     session.next_write(&start);
     session.on_written(written(1, vec![])).unwrap();
-    // Retry timer ticks while no change is refused do not increase the backoff.
+    // While no change is refused, ticks of the retry timer do not increase the backoff.
     (0..5).for_each(|_| session.retry_due());
     let more = upload(&[("shop/a", shard(&["a-0"])), ("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
     assert_eq!(summarize_write(session.next_write(&more)), ["export shop/b", "export shop/c"]);
@@ -212,7 +212,7 @@ fn quota_refusals_are_retried_and_forbidden_ones_are_not() {
         assert_eq!(done.services, [(name("shop/c"), Some(full.clone()))].into());
     }
     assert_eq!(rounds, [1, 2, 4, 8, 16, 32]);
-    // A removed export frees quota.
+    // Removing an export frees quota, so the refused export is resent at the next retry timer tick.
     let less = upload(&[("shop/b", shard(&[])), ("shop/c", shard(&[]))]);
     assert_eq!(summarize_write(session.next_write(&less)), ["remove shop/a"]);
     session.on_written(written(sequence + 1, vec![])).unwrap();
@@ -268,7 +268,8 @@ fn endpoint_removal_is_never_the_last_change_of_a_write() {
     let services: Vec<String> = (0..600).map(|n| format!("shop/s-{n}")).collect();
     let all = |pod: &str| services.iter().map(|s| (s.as_str(), shard(&[pod]))).collect::<Vec<_>>();
     let before = upload(&all("old"));
-    // One extra change makes each service's pair of changes straddle the limit of changes per write.
+    // Add one extra change, so that the limit of changes per write would fall between a service's endpoint removal and its
+    // replacement.
     let after = upload(&[vec![("shop/a", shard(&[]))], all("new")].concat());
     let mut session = CatalogUploadSession::begin(before.clone(), wire::Want::default()).unwrap();
     session.next_write(&before);

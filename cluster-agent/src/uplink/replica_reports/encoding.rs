@@ -8,7 +8,7 @@ use sealane_core::time::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Times are rounded down to a multiple of this.
+/// Timestamps in a replica's report are rounded down to a multiple of this period.
 const TIME_ROUNDING_PERIOD_MS: u64 = 300_000;
 /// The age after which a replica's report is stale. A live replica rewrites a non-empty report in every rounding period.
 const MAX_REPORT_AGE_MS: u64 = 3 * TIME_ROUNDING_PERIOD_MS;
@@ -66,7 +66,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     };
     let calls = calls.into_iter().take_while(fits).collect();
     let uncaptured = uncaptured.into_iter().take(MAX_UNCAPTURED_PODS).collect();
-    // Serializing strings and numbers cannot fail.
+    // Serialization cannot fail, because the report holds only strings and numbers.
     serde_json::to_string(&ReplicaReport { at_ms: rounded(now.0), calls, uncaptured }).unwrap_or_default()
 }
 
@@ -116,7 +116,7 @@ impl ReportedCall {
     }
 }
 
-/// A placeholder for a proxy of another replica.
+/// Builds a placeholder `ProxyStatus` for a proxy that is connected to another agent replica.
 fn proxy(gateway: bool, pod: Option<String>) -> ProxyStatus {
     ProxyStatus {
         role: if gateway { "gateway" } else { "sidecar" },
@@ -150,7 +150,7 @@ pub(super) mod tests {
         ProxyStatus { judged: denied, ..proxy(false, Some("shop/a".to_owned())) }
     }
 
-    /// A proxy that reports a caller.
+    /// A test sidecar whose status reports one caller that no policy allows.
     pub(crate) fn called() -> ProxyStatus {
         sidecar(vec![denied_calls("a", true, 1, NOW.0)])
     }

@@ -13,7 +13,8 @@ use crate::testing::{
 };
 use std::collections::BTreeSet;
 
-/// Returns the refusal codes of one change, and asserts that only the session changed.
+/// Writes one catalog change and returns its refusal codes. If it is refused, asserts that only the cluster's session
+/// changed.
 fn refused(world: &mut TestFederation, change: CatalogChange) -> Vec<RefusalCode> {
     let before = (world.state.shards.clone(), world.state.exported.clone());
     let dated = world.state.cluster_named(&name("east")).unwrap().clone();
@@ -198,8 +199,8 @@ fn bundle_sequence_from_future_clock_does_not_block_updates() {
     let other = CatalogChange::PutBundle { bundle: other };
     assert_eq!(refused(&mut world, other), [RefusalCode::Invalid], "a change needs another sequence");
     assert_eq!(refused(&mut world, put(2)), []);
-    // At an older command version the future sequence number still blocks updates, so that old log entries replay with the
-    // same result.
+    // At command version 3, a trust bundle with a sequence number far in the future still blocks updates, so that old log
+    // entries replay with the same result.
     world.state.meta.cluster_version = 3;
     assert_eq!(refused(&mut world, put(year)), []);
     assert_eq!(refused(&mut world, put(3)), [RefusalCode::Invalid]);
@@ -265,7 +266,7 @@ fn export_memory_is_limited_per_cluster() {
     let heavy = |n: usize| vec![put(&format!("shop/s{n}"), heavy.clone())];
     let accepted = (0..200).take_while(|n| world.write("east", heavy(*n)).refused.is_empty()).count();
     assert!((130..140).contains(&accepted), "{accepted} exports of nearly a MB each");
-    // A cluster at the limit can still shrink, and other clusters have their own limit.
+    // A cluster at its export size limit can still shrink its exports, and other clusters have their own limit.
     world.put("east", vec![put("shop/s0", http())]);
     world.put("east", heavy(accepted));
     assert_eq!(world.write("east", heavy(0)).refused[0].1.code, RefusalCode::Invalid);

@@ -44,7 +44,7 @@ fn token_expires_by_log_time() {
     world.at += 60_000;
     assert_eq!(code(&join(&mut world, token, 1)), RefusalCode::Expired);
     assert!(world.state.clusters.is_empty());
-    // A proposer with a slow clock cannot revive the token.
+    // A command proposed with an earlier timestamp (a slow clock) does not make the expired join token valid again.
     world.at = 1;
     assert_eq!(code(&join(&mut world, token, 1)), RefusalCode::Expired);
 }
@@ -127,7 +127,7 @@ fn removed_cluster_cannot_rejoin_with_leftover_token() {
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.run(None, join(second)).reply), RefusalCode::NotFound);
     assert!(matches!(world.run(None, join(other)).reply, Reply::Joined(_)));
-    // Removal also revokes unused tokens.
+    // Removing a cluster also revokes its unused join tokens.
     let unused = world.token(scope("east"));
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.run(None, join(unused)).reply), RefusalCode::NotFound);

@@ -82,7 +82,8 @@ fn a_token_is_used_by_one_key_which_may_retry() {
     assert_eq!(enter(&mut world, TOKEN, 1), joined(1));
     assert_eq!(enter(&mut world, TOKEN, 1), joined(1));
     assert_eq!(code(&enter(&mut world, TOKEN, 2)), RefusalCode::Consumed);
-    // The token stays bound to its first key after the admission is updated, and is refused after it expires.
+    // A used token stays bound to the first key that used it, even after the cluster's admission is updated. Once expired,
+    // it is refused.
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     assert_eq!(code(&enter(&mut world, TOKEN, 2)), RefusalCode::Consumed);
     let old = world.proof("east", TOKEN);
@@ -120,7 +121,7 @@ fn missing_removed_or_changed_admission_is_refused() {
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.remove("east")), RefusalCode::NotFound);
-    // A cluster that is added again becomes a new member.
+    // A removed cluster that is added again joins as a new member, with a new id.
     assert_eq!(add(&mut world, added("east")), Reply::Done);
     assert_eq!(enter(&mut world, OTHER, 1), joined(2));
 }
@@ -219,7 +220,7 @@ fn a_second_cluster_under_the_same_name_is_refused() {
     );
     assert_eq!(applied.dirty, BTreeSet::from([RecordKey::Meta]));
     assert_eq!((&world.state.clusters, &world.state.admissions), (&before.clusters, &before.admissions));
-    // An agent that states no UID is not treated as another cluster.
+    // An agent that reports no Kubernetes cluster UID is not mistaken for a different cluster with the same name.
     assert_eq!(enter(&mut world, OTHER, 3), joined(1));
     assert_eq!(world.state.cluster_named(&name("east")).unwrap().uid, Some(uid(1)));
 }
@@ -268,7 +269,7 @@ fn new_commands_need_their_command_version() {
     let (drains, idle) = (catalog(write(true)), catalog(write(false)));
     let all = [&add, &enter, &open(Some(uid(1))), &open(None), &removal, &drains, &idle];
     assert_eq!(all.map(Action::version), [2, 2, 2, 1, 1, 4, 1]);
-    // Changes that an older federation does not support are dropped, and the rest of the write applies.
+    // Downgrading a catalog write to an older command version drops what that version does not support, and keeps the rest.
     assert_eq!((write(true).downgrade_to(3), write(true).downgrade_to(4)), (write(false), write(true)));
     // A federation at command version 1 rejects a command that needs version 2, whoever proposes it.
     let mut world = TestFederation::new();

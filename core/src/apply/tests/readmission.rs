@@ -52,7 +52,7 @@ fn readmission_keeps_member_and_revokes_previous_keys() {
     );
     assert_eq!(world.open("east", instance(7)), Ok(()));
 
-    // The same key may retry after a lost reply. Another key is refused.
+    // The same key may retry the readmission after a lost reply. Another key cannot use the same token.
     assert_eq!(world.run(None, readmit(token, (before.id, 0), 9)).reply, readmitted(before.id, 1));
     assert_eq!(code(&world.run(None, readmit(token, (before.id, 1), 8)).reply), RefusalCode::Consumed);
     // After readmission, a copy of the cluster's previous key is refused even with a new token.
@@ -67,14 +67,14 @@ fn readmission_token_works_only_for_its_member() {
     let (east, west) = (world.id("east"), world.id("west"));
     let token = world.token(TokenScope::Member { id: east });
     let clusters = world.state.clusters.clone();
-    // A caller with the token but without a key of the member is refused.
+    // A plain join with the readmission token, without a previous key of the member, is refused.
     let other_join = Action::Join { token, key: [9; 32], not_after: LATER };
     let reply = world.run(None, other_join).reply;
     assert!(
         matches!(&reply, Reply::Refused(r) if r.message.contains("admits cluster east again")),
         "{reply:?}"
     );
-    // Another cluster that received the token by mistake is refused.
+    // Another cluster that received the readmission token by mistake is refused.
     assert_eq!(code(&world.run(None, readmit(token, (west, 0), 9)).reply), RefusalCode::Forbidden);
     // A readmission command that an agent issues itself is refused: only a server may attest that it verified the cluster's
     // previous key.
@@ -102,7 +102,7 @@ fn readmission_token_expires_and_is_removed_with_member() {
     let left = world.token(TokenScope::Member { id });
     assert_eq!(world.remove("east"), Reply::Done);
     assert_eq!(code(&world.run(None, readmit(left, (id, 0), 9)).reply), RefusalCode::NotFound);
-    // The token does not admit a new member with the same name.
+    // A removed member's readmission token does not work for a new member with the same name.
     world.member("east");
     assert_eq!(code(&world.run(None, readmit(left, (id, 0), 9)).reply), RefusalCode::NotFound);
     let hash = [250; 32];
@@ -134,7 +134,8 @@ fn recovered_state_never_reuses_a_key_generation() {
     assert_eq!(world.run(None, readmit(token, (id, 4), 9)).reply, readmitted(id, 5));
 }
 
-/// After the backup, `east` joined, had its key stolen and was removed. The restored servers know none of this.
+/// Scenario: after the backup was taken, `east` joined, had its key stolen and was removed. The restored servers know none
+/// of this and reuse its id, but must still reject the stolen key.
 #[test]
 fn id_reused_after_restore_rejects_previous_owners_keys() {
     let saved = TestFederation::of(&["west"]).state;
@@ -149,7 +150,7 @@ fn id_reused_after_restore_rejects_previous_owners_keys() {
     let token = world.token(scope("east"));
     let join = || Action::Join { token, key: [9; 32], not_after: LATER };
     let id = ClusterId(saved.meta.next_cluster);
-    // A retry after a lost reply gets the same reply.
+    // Retrying the join, as after a lost reply, returns the same reply.
     for _ in 0..2 {
         assert_eq!(world.run(None, join()).reply, readmitted(id, 1_797_000_000));
     }

@@ -89,7 +89,7 @@ fn newer_session_fences_older_one() {
     open(&mut world, 51);
     assert_eq!(write(&mut world, 50, 1, vec![]), Reply::Catalog(Err(CatalogError::Fenced)));
     assert_eq!(write(&mut world, 51, 1, vec![]), Reply::Catalog(Ok(CatalogResult::default())));
-    // Reopening with the same id is a retry and keeps earlier writes.
+    // Opening a session again with the same id is a retry, and keeps the session's earlier writes.
     assert_eq!(open(&mut world, 51), Reply::Session(Ok(())));
     assert_eq!(write(&mut world, 51, 2, vec![]), Reply::Catalog(Ok(CatalogResult::default())));
 }
@@ -129,7 +129,7 @@ fn while_one_instance_holds_the_session_another_is_refused_and_both_are_named() 
     assert_eq!(world.open("east", instance(1)), Ok(()));
     let holder = current(&world);
     let opened = holder.opened.0;
-    // Repeated attempts never replace the session holder. Only the record of the refusal changes.
+    // Another agent instance never takes over the session by retrying. Its attempts are only recorded as refused.
     for turn in 1..=3 {
         world.at = opened + turn * 2 * FENCE_PERIOD_MS;
         let refused = world.open("east", instance(2));
@@ -138,7 +138,7 @@ fn while_one_instance_holds_the_session_another_is_refused_and_both_are_named() 
         let refused = Some((instance(2), Millis(opened + 2 * FENCE_PERIOD_MS)));
         assert_eq!(current(&world), crate::state::Session { refused, ..holder.clone() });
     }
-    // The session holder can reopen immediately, because it is the same process.
+    // The agent instance that holds the session can open a new one immediately, because it is the same process.
     assert_eq!(world.open("east", instance(1)), Ok(()));
     assert_eq!(current(&world).refused.map(|r| r.0), Some(instance(2)));
 }

@@ -45,7 +45,8 @@ fn check_history(steps: &[HistoryStep], batch: usize) -> Result<(), TestCaseErro
     let (mut cached, mut last): (_, Option<Command>) = (CachedViews::of(&world.state), None);
     let (mut before, mut events, mut pending) = (world.state.clone(), StateEvents::default(), 0);
     for step in steps {
-        // For a join step, `next` also creates the join token directly. That affects no view, so its events are not needed.
+        // For a join step, `next` also applies the command that creates the join token. That affects no view, so its change
+        // events are not needed.
         let Some(command) = world.next(step, last.as_ref()) else { continue };
         let earlier = world.state.clone();
         let applied = world.run(command.principal.clone(), command.action.clone());
@@ -123,7 +124,7 @@ proptest! {
                 last = Some(command);
             }
         }
-        // A second replica, which restarts from its records halfway through, as from a snapshot.
+        // Replay the log on a second replica. Halfway through, rebuild it from its records, as from a snapshot.
         let mut other = State::empty();
         for (place, (index, command)) in world.log.iter().enumerate() {
             if place == world.log.len() / 2 {

@@ -208,7 +208,7 @@ fn client_access_for_every_topology() {
         assert_eq!(client_access(&kubernetes), expected, "{case:?}");
         let ready = kubernetes.reach.unwrap();
         assert_eq!(ready.is_ok(), expected.contains(&true), "{case:?}: {ready:?}");
-        // In a manifest cluster only sidecars accept connections.
+        // A cluster that is configured by manifest files has no kube-proxy, so only clients with a sidecar reach the import.
         let hosts = report(&case.world(http()));
         assert_eq!(client_access(&hosts), [expected[0], false], "{case:?}");
         assert_eq!(hosts.reach.unwrap().is_ok(), expected[0], "{case:?}");

@@ -56,11 +56,11 @@ fn ports_are_merged_by_protocol_and_number() {
         (&[&[&a], &[&c]], &[&a], true),
         (&[&[&a], &[&unnamed_80]], &[&a], true),
         (&[&[&unnamed_80], &[&a]], &[&unnamed_80], true),
-        // If two numbers share a name, the older one keeps it.
+        // If two port numbers have the same name, the port of the older export keeps it.
         (&[&[&a], &[&a81]], &[&a], true),
         (&[&[&a], &[&c, &a81]], &[&a], true),
         (&[&[&a], &[&b80], &[&b]], &[&a], true),
-        // Empty names never conflict, but with several ports each needs a name.
+        // Unnamed ports never conflict by name, but an import with several ports needs a name for each, so one is generated.
         (&[&[&unnamed], &[&a]], &[&made_70, &a], true),
         (&[&[&a], &[&unnamed]], &[&a, &made_70], true),
         (&[&[&unnamed], &[&other]], &[&made_70, &made_71], true),

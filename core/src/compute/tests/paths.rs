@@ -80,7 +80,7 @@ fn candidates(world: &TestFederation) -> Vec<Candidate> {
     world.import("east", "shop/cart").unwrap().candidates
 }
 
-/// The outcome of each endpoint and gateway of west, in report order.
+/// Whether each endpoint and gateway of west is chosen, behind a gateway or rejected, in the order of the `explain` report.
 fn outcomes(world: &TestFederation) -> Vec<Result<&'static str, RejectionReason>> {
     let report = explain(&world.state, world.id("east"), &key("shop/cart")).unwrap();
     report
@@ -371,7 +371,7 @@ fn port_is_served_by_every_exporter_with_its_number() {
                 }
             };
             assert_eq!(served, [(port_name("http"), 8080)], "by the name that the import has for it");
-            // The exporter's own clients use its local candidates.
+            // The exporting cluster's own import lists exactly the endpoints that `local_candidates` computes.
             let own = world.import("west", "shop/cart").unwrap();
             let locality = Locality::default();
             let home = local_candidates(

@@ -99,15 +99,15 @@ fn importer_view_truth_table() {
         (true, None, [None, None], &remote),
         (true, Some(Up), [None, None], &remote),
         (true, Some(Down), [None, None], &gone),
-        (true, Some(Down), [Some(Up), None], &avoided), // As many importers report west up as down.
+        (true, Some(Down), [Some(Up), None], &avoided), // A tie: as many importing clusters report west as up as report it as down.
         (true, Some(Down), [Some(Up), Some(Up)], &avoided), // Either east's report is false, or only east is partitioned from west.
         (true, Some(Down), [Some(Down), Some(Up)], &gone),
         (true, Some(Down), [Some(Down), Some(Down)], &gone),
-        (true, Some(Up), [Some(Down), None], &remote), // As many importers report west up as down.
+        (true, Some(Up), [Some(Down), None], &remote), // A tie: as many importing clusters report west as up as report it as down.
         (true, Some(Up), [Some(Down), Some(Down)], &remote), // East keeps using west if it reaches it, whatever the other clusters report.
         (true, None, [Some(Down), None], &gone),
         (true, None, [Some(Down), Some(Down)], &gone),
-        (true, None, [Some(Down), Some(Up)], &remote), // As many importers report west up as down.
+        (true, None, [Some(Down), Some(Up)], &remote), // A tie: as many importing clusters report west as up as report it as down.
         (true, None, [Some(Up), Some(Up)], &remote),
     ];
     for (lapsed, own, others, seen) in rows {

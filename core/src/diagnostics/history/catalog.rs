@@ -43,7 +43,7 @@ impl EndpointChange {
         self.availability_changed |= later.availability_changed;
     }
 
-    /// Describes the change for the history.
+    /// Converts these endpoint change counts into a history entry.
     #[must_use]
     pub fn to_change(&self) -> HistoryChange {
         let Self { service, cluster, added, removed, changed, ready, all, .. } = self;

@@ -67,8 +67,8 @@ fn changed(fact: ClusterFact, then: &Cluster, now: &Cluster) -> Option<(Kind, St
             let what = namespaces(&then.interest, &now.interest)?;
             Some((Kind::NamespacesChanged, format!("{name} {what}")))
         }
-        // No history entry for probe endpoints, which do not interest readers, or for a member's cluster UID, which arrives
-        // with the agent's connection and its `AgentConnected` entry.
+        // Two changes get no history entry: probe addresses, which do not interest readers, and a member's cluster UID,
+        // which the `AgentConnected` entry of the same connection covers.
         _ => None,
     }
 }

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Tracks which servers do not respond to this one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServerHealthTracker {
-    /// The servers that missed the previous poll.
+    /// The federation servers that did not answer the previous health poll.
     missed: BTreeSet<ServerId>,
-    /// The servers already reported as lost.
+    /// The federation servers that the history already records as not responding.
     lost: BTreeSet<ServerId>,
 }
 
@@ -42,13 +42,13 @@ impl ServerHealthTracker {
     }
 }
 
-/// The entry for a server start.
+/// Builds the history entry for a server's start.
 #[must_use]
 pub fn started(server: ServerId) -> HistoryChange {
     of(Kind::ServerStarted, server, "started")
 }
 
-/// The entry for a new leader. `election` is the raft term.
+/// Builds the history entry for a newly elected raft leader. `election` is the raft term.
 #[must_use]
 pub fn leader_elected(server: ServerId, election: u64) -> HistoryChange {
     of(Kind::LeaderElected, server, &format!("is the leader now (election {election})"))
@@ -66,7 +66,8 @@ fn of(kind: Kind, server: ServerId, what: &str) -> HistoryChange {
 mod tests {
     use super::*;
 
-    /// Polls with server 2 responding (`None`) or silent for `unheard_ms`, and returns the entries.
+    /// Records a health poll in which server 2 responds (`None`) or has been silent for `unheard_ms`. Returns the text of
+    /// the history entries.
     fn call(roll: &mut ServerHealthTracker, unheard_ms: Option<u64>) -> String {
         let server = ServerObservation { last_seen_ms: Some(unheard_ms.unwrap_or(0)), health: None };
         let unanswered: Vec<ServerId> = unheard_ms.iter().map(|_| ServerId(2)).collect();

@@ -26,7 +26,8 @@ impl WithdrawnClusters {
         withdrawn
     }
 
-    /// Rechecks these clusters against `state`, and returns entries for those that were withdrawn or returned.
+    /// Recomputes whether these clusters are withdrawn in `state`. Returns history entries for those that were just
+    /// withdrawn or are in use again.
     pub fn update(&mut self, state: &State, to_recheck: &BTreeSet<ClusterId>) -> Vec<HistoryChange> {
         let mut changes = Vec::new();
         for id in to_recheck {

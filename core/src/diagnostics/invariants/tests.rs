@@ -11,7 +11,7 @@ use crate::time::Millis;
 use crate::view::{CandidateRoute, Import, View, ViewItem, ViewKey};
 use std::sync::Arc;
 
-/// The expected finding, and the corruption that causes it.
+/// A test case: the expected invariant violation, and the function that corrupts the data to cause it.
 type CorruptionCase<'a, T> = (&'a str, &'a dyn Fn(&mut T));
 
 fn world() -> TestFederation {

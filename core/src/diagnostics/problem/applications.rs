@@ -21,8 +21,8 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
                 | CallFailureReason::ApplicationHangs
                 | CallFailureReason::NotAllowed
         ) {
-            // Only a cluster's own proxies know how its applications behave, so group by the reporting cluster: it cannot
-            // blame another cluster's applications.
+            // Group application failures by the reporting cluster: only its own proxies know how its applications behave,
+            // and it must not be able to blame another cluster's.
             groups.entry((&call.failure.service, call.reporter, reason)).or_default().push(call);
         }
     }
@@ -32,7 +32,7 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
     for ((service, cluster, reason), mut group) in groups {
         let names_cause =
             |call: &ReportedFailure<'_>| call.failure.reason == reason && call.reporter == cluster;
-        // The service has no serving endpoint any more, so report `no-endpoints` instead. That problem counts these
+        // The service has no serving endpoint any more, so leave it to the `no-endpoints` problem. That problem counts these
         // application failures only if no call has since failed for lack of an endpoint.
         if !context.facts.state.shards_of(service).any(|(_, shard)| is_served(shard)) {
             if lost.contains(service) {

@@ -28,7 +28,7 @@ const CONNECTIONS_PER_TOLERATED_FAILURE: u64 = 100;
 pub(super) struct ReportedFailure<'a> {
     /// The reporting cluster.
     pub(super) reporter: &'a ClusterName,
-    /// The reported failure.
+    /// The failed calls, as the agent's health summary reports them.
     pub(super) failure: &'a CallFailure,
     /// When the first call failed.
     pub(super) began: Millis,
@@ -70,8 +70,8 @@ impl<'a> ReportedFailure<'a> {
         Some((&self.failure.service, self.called()?, address.ip()))
     }
 
-    /// Whether this failure is reported by a proxy in front of the cluster's pods: a caller's proxy, or the cluster's
-    /// gateway after a sidecar rejected its connection.
+    /// Whether this failure was reported by a proxy earlier on the path to this cluster's pods: a caller's proxy, or the
+    /// cluster's gateway after a sidecar rejected its connection.
     pub(super) fn is_upstream_of(&self, cluster: &ClusterName) -> bool {
         match self.failure.side {
             ConnectionSide::Calling => self.failure.cluster.as_ref().is_none_or(|other| other == cluster),
@@ -93,21 +93,21 @@ type FailedPodKey<'a> = (&'a ServiceKey, &'a ClusterName, IpAddr);
 struct TrackedFailure<'a> {
     report: ReportedFailure<'a>,
     explained: bool,
-    /// Whether the failure has only a generic reason and was attributed to a diagnosed problem anyway. Several problems may
-    /// then count it.
+    /// Whether the failed calls have only a generic failure reason but were attributed to a diagnosed problem anyway.
+    /// Several problems may then count them.
     is_shared: bool,
 }
 
-/// All failures of the last minute.
+/// An index of all failed calls that proxies reported in the last minute.
 pub(super) struct FailureIndex<'a> {
     all: Vec<TrackedFailure<'a>>,
-    /// Indices into `all`, by service.
+    /// The positions in `all` of the failed calls to each service.
     of_service: BTreeMap<&'a ServiceKey, Vec<usize>>,
-    /// Indices into `all`, by the cluster at the other end.
+    /// The positions in `all` of the failed calls, by the cluster at the other end of the connection.
     towards: BTreeMap<&'a ClusterName, Vec<usize>>,
-    /// Indices into `all`, by the reporting cluster.
+    /// The positions in `all` of the failed calls that each cluster reported.
     by_reporter: BTreeMap<&'a ClusterName, Vec<usize>>,
-    /// Indices into `all`, by the failing pod.
+    /// The positions in `all` of the failed calls to each pod.
     at_pod: BTreeMap<FailedPodKey<'a>, Vec<usize>>,
 }
 
@@ -136,8 +136,8 @@ impl<'a> FailureIndex<'a> {
                 }
             }
         }
-        // A sidecar that reports failures of its application is running, so its report supersedes older failures at the same
-        // pod.
+        // A sidecar that reports failures of its application is itself running, so older failures with another reason at the
+        // same pod are obsolete.
         let is_of_application = |report: &ReportedFailure<'_>| {
             report.failure.side == ConnectionSide::Called
                 && report.failure.reason != CallFailureReason::PlaceUnreachable
@@ -192,7 +192,8 @@ impl<'a> FailureIndex<'a> {
         unknown.chain(lost).collect()
     }
 
-    /// Marks older failures at the same pod with a different reason as explained, because their cause is over.
+    /// Marks older failed calls to the same pod with a different reason as explained, so that they yield no problem: their
+    /// cause is over.
     pub(super) fn supersede_with(&mut self, newer: &ReportedFailure<'a>) {
         let indices = newer.at_pod().and_then(|pod| self.at_pod.get(&pod));
         take(&mut self.all, indices.map(Vec::as_slice), |older| {
@@ -264,7 +265,8 @@ impl<'a> FailureIndex<'a> {
 
 /// Whether a failure is rare enough to ignore: far more connections between the same two ends succeeded in the same minute.
 fn is_rare(summary: &ClusterHealthSummary, failure: &CallFailure) -> bool {
-    // A gateway does not know the caller's cluster, so compare with the connections from all clusters.
+    // A gateway does not know the caller's cluster, so compare its failure count with the successful connections from all
+    // clusters.
     let is_of_anybody = failure.side == ConnectionSide::Called && failure.cluster.is_none();
     let between = summary.traffic.iter().filter(|traffic| {
         traffic.service.as_ref() == Some(&failure.service)
@@ -299,7 +301,7 @@ pub(super) struct FailureImpact<'a> {
     callers: BTreeMap<Option<&'a ClusterName>, (u64, u64)>,
     /// The time of the first failed call.
     pub(super) since: Option<Millis>,
-    /// Whether the failures are ongoing.
+    /// Whether calls are still failing.
     pub(super) ongoing: bool,
 }
 
@@ -340,8 +342,8 @@ impl<'a> FailureImpact<'a> {
         self.callers.is_empty()
     }
 
-    /// Whether callers themselves report failures. The called side also reports attempts that callers abandoned for a better
-    /// endpoint.
+    /// Whether the callers' own proxies report failures. The called side's reports do not prove that, because they include
+    /// attempts that callers abandoned for a better endpoint.
     pub(super) fn affects_callers(&self) -> bool {
         self.callers.values().any(|(own, _)| *own > 0)
     }

@@ -75,7 +75,7 @@ fn describe_proxy(cluster: &ClusterName, proxy: &ProxySummary) -> String {
     }
 }
 
-/// Returns one problem subject per proxy, or the cluster as the only subject if there are many proxies.
+/// Decides what a proxy problem is reported on: each proxy's pod, or the cluster as a whole if many proxies have it.
 fn subjects<'a>(
     cluster: &ClusterName,
     proxies: &'a [&'a ProxySummary],
@@ -97,10 +97,11 @@ fn expired<'a>(
         return Vec::new();
     }
     let name = &cluster.name;
-    // Both ends report a failed handshake, and the caller's report has more detail.
+    // Both ends report a TLS handshake that failed on a certificate, and the caller's report has more detail.
     let mut impact =
         calls.take_towards(name, |report| report.failure.reason == CallFailureReason::Certificate);
-    // A sidecar without a valid certificate rejects callers and cannot send them the reason.
+    // A sidecar without a valid certificate rejects callers and cannot tell them why, so use its own reports to explain
+    // their failures.
     let turns_away = |report: &ReportedFailure<'_>| {
         report.reporter == name
             && (report.failure.side, report.failure.reason)

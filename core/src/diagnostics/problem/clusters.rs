@@ -47,7 +47,8 @@ fn take_unreachable_failures<'a>(
     cluster: &Cluster,
 ) -> (FailureImpact<'a>, Vec<&'a ServiceKey>) {
     let only = context.exclusive_services(cluster.id);
-    // Calls from the unreachable cluster broke too. Mark them as explained without counting them: they add no information.
+    // Calls from the unreachable cluster failed too. Attribute them to this problem, but leave them out of its failure
+    // count: they add no information.
     calls.take_towards(&cluster.name, |report| report.failure.side == ConnectionSide::Called);
     let mut impact = calls.take_towards(&cluster.name, |_| true);
     for service in &only {
@@ -57,7 +58,8 @@ fn take_unreachable_failures<'a>(
     (impact, only)
 }
 
-/// Describes whether other clusters can serve these clusters' services.
+/// Describes whether calls can fail over from these clusters to other exporters. `only` lists the services that no other
+/// cluster has.
 pub(super) fn failover_text(
     context: &DiagnosisContext<'_>,
     clusters: impl IntoIterator<Item = ClusterId>,
@@ -128,7 +130,7 @@ fn never_connected(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<
     })
 }
 
-/// The clusters whose health checks of a cluster gave this verdict (up or down).
+/// The importing clusters whose health checks report the cluster with the verdict `reported` (up or down).
 fn witnesses(verdict: &Liveness, reported: LaneVerdict) -> Vec<&ClusterName> {
     let all = verdict.witnesses.iter().filter(|w| matches!(w.report, Ok((said, _)) if said == reported));
     all.map(|witness| &witness.cluster).collect()

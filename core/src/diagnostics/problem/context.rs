@@ -24,7 +24,8 @@ pub(super) struct DiagnosisContext<'a> {
     pub(super) computation: ViewComputation<'a>,
     /// The liveness of each cluster whose lease has expired.
     lapsed: BTreeMap<ClusterId, Liveness>,
-    /// The clusters that went silent at once, and whose leases are therefore kept from expiring.
+    /// The clusters whose agents all stopped sending heartbeats at once. The servers therefore keep their leases from
+    /// expiring.
     pub(super) silent: BTreeSet<ClusterId>,
     /// The clusters with silent agents that other clusters probe and none can reach.
     pub(super) cut_off: BTreeSet<ClusterId>,
@@ -62,7 +63,8 @@ impl<'a> DiagnosisContext<'a> {
         is_live(cluster) && !self.silent.contains(&cluster.id)
     }
 
-    /// Whether calls can go to a cluster.
+    /// Whether calls can go to a cluster: it is neither withdrawn, nor silent and unreachable for all clusters that probe
+    /// it.
     pub(super) fn is_usable(&self, cluster: ClusterId) -> bool {
         let withdrawn = self.verdict(cluster).is_some_and(|verdict| verdict.standing == Standing::Withdrawn);
         !withdrawn && !self.cut_off.contains(&cluster)

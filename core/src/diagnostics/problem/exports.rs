@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One export of a service.
 type ExportRef<'a> = (&'a ServiceKey, ClusterId, &'a Shard);
 
-/// The findings of one pass over all exports.
+/// The invalid exports, services without endpoints and differing exports that one scan of all exports found.
 pub(super) struct ExportSurvey<'a> {
     /// Exports without an exportable Service.
     invalid: BTreeMap<(&'a ServiceKey, ClusterId), InvalidExportReason>,
@@ -163,7 +163,7 @@ fn refused(
     }
 }
 
-/// Whether an invalid export may be a misspelling of a service.
+/// Whether an export that has no matching Service may be a misspelling of the name of `service`.
 fn may_be_typo_of((export, reason): (&ServiceKey, InvalidExportReason), service: &ServiceKey) -> bool {
     reason == InvalidExportReason::NoService
         && export.namespace == service.namespace

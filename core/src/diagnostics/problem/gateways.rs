@@ -129,8 +129,8 @@ fn mutual_partition_problem<'a>(
     }
 }
 
-/// When the first calling cluster lost its path to the target. Calls that failed for lack of a candidate are ignored,
-/// because they may have failed earlier for another reason.
+/// When the first calling cluster lost its network path to the target cluster. Calls that failed for lack of an endpoint or
+/// gateway are ignored, because they may have failed earlier for another reason.
 fn partitioned_since(from: &CutOffImporters<'_>) -> Option<Millis> {
     from.values().map(|(_, since)| *since).min()
 }
@@ -141,8 +141,8 @@ fn addresses(cluster: &Cluster) -> BTreeSet<String> {
     gateways.chain(cluster.probes.iter()).map(ToString::to_string).collect()
 }
 
-/// Finds clusters that reach none of their targets although others do, so their own egress is at fault. Removes their
-/// entries from `cuts`.
+/// Finds clusters that reach none of the clusters they call although others do, so their own egress is at fault. Removes
+/// their entries from the partition map `cuts`.
 fn egress_blocked_problems<'a>(
     context: &DiagnosisContext<'a>,
     calls: &mut FailureIndex<'a>,
@@ -237,7 +237,8 @@ impl GatewayHealth {
         if lost.is_empty() {
             return GatewayHealth { all, down: unready, works: running, draining, ready };
         }
-        // Several gateways may share one address, and healthy ones may be missing from the summary.
+        // Do not conclude from the listed gateways alone that none works: several may share one address, and the agent's
+        // summary may omit healthy ones.
         let unlisted = summary.is_some_and(|summary| summary.more_proxies > 0);
         let works = lost.len() < proxies.len() || (unlisted && running);
         GatewayHealth { all: all.max(proxies.len()), down: lost, works, draining, ready }
@@ -262,7 +263,7 @@ fn unreachable<'a>(
     from: &CutOffImporters<'a>,
 ) -> Problem {
     let name = &cluster.name;
-    // In one network, endpoints are reached without gateways.
+    // Only importers in another network are affected: within one network, endpoints are reached without gateways.
     let is_hit = |importer: &Cluster| {
         importer.network != cluster.network && (gateways.are_down() || from.contains_key(&importer.name))
     };

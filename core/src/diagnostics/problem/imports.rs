@@ -63,7 +63,8 @@ fn take<'a>(calls: &mut FailureIndex<'a>, service: &ServiceKey, importer: &Clust
     calls.take_of(service, |call| call.reporter == importer && call.failure.side == ConnectionSide::Calling)
 }
 
-/// A name lookup alone may be harmless, so it is a warning. Failed calls are an error.
+/// The severity for a requested service that is not imported: a warning if there were only DNS lookups, which may be
+/// harmless, and an error if calls failed.
 fn severity(impact: &FailureImpact<'_>) -> ProblemSeverity {
     if impact.is_empty() { ProblemSeverity::Warning } else { ProblemSeverity::Error }
 }

@@ -86,7 +86,8 @@ fn config_errors(context: &DiagnosisContext<'_>, observation: &ClusterObservatio
     unread.chain(lines).collect()
 }
 
-/// Parses a line of an agent's error text. `None` if the agent's summary already reports the same error.
+/// Parses one line of an agent's error report into a configuration error. `None` if the agent's health summary already
+/// reports the same error.
 fn parse_error_line(line: &str, summary: Option<&[InvalidObjectReport]>) -> Option<AgentConfigError> {
     let invalid = |service: Option<ServiceKey>, message: String| {
         summary.is_none().then_some(AgentConfigError { code: Code::ManifestInvalid, service, message })

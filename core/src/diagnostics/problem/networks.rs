@@ -12,8 +12,8 @@ use crate::net::cidr::{self, Cidr};
 use crate::state::Cluster;
 use std::collections::BTreeMap;
 
-/// Maximum number of overlapping clusters checked for shared services. A cluster that imports anything usually imports from
-/// the first ones.
+/// Maximum number of clusters with overlapping pod CIDRs that are checked for services shared with a cluster. A cluster that
+/// imports anything usually imports from one of the first checked.
 const MAX_COMPARED_CLUSTERS: usize = 20;
 
 /// A cluster with its pod CIDRs.
@@ -22,14 +22,14 @@ type ClusterPodCidrs<'a> = (&'a Cluster, Vec<Cidr>);
 /// Describes a pod CIDR overlap between two clusters of one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodCidrOverlap {
-    /// A description of the overlap.
+    /// A message that describes the overlapping pod CIDRs.
     pub message: String,
-    /// The recommended fix.
+    /// The recommended fix for the overlapping pod CIDRs.
     pub next_step: String,
 }
 
 impl PodCidrOverlap {
-    /// The overlap between two clusters, from their agents' latest summaries. `None` if there is none.
+    /// The pod CIDR overlap between two clusters, from their agents' latest health summaries. `None` if there is none.
     #[must_use]
     pub fn between(
         one: (&Cluster, &ClusterObservation),

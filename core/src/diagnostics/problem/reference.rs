@@ -12,7 +12,7 @@ pub enum DocBlock {
     Text(String),
     /// A list item, formatted like a paragraph.
     Item(String),
-    /// Command output, with its line breaks.
+    /// An example of command output, with its line breaks preserved.
     Example(String),
 }
 
@@ -35,7 +35,7 @@ fn parse_blocks(section: &str) -> Vec<DocBlock> {
     let mut parts = Vec::new();
     for (index, piece) in section.split("```").enumerate() {
         if index % 2 == 1 {
-            // The rest of the first line is the code fence's language tag.
+            // Skip the first line of the Markdown code block, which holds the fence's language tag.
             let example = piece.split_once('\n').map_or("", |(_, example)| example);
             parts.push(DocBlock::Example(example.trim_end().to_owned()));
             continue;

@@ -35,8 +35,8 @@ pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
         () if facts.has_leader || (up.len() >= majority && up.len() - full < majority) => {
             silent.iter().map(|id| unreachable(context, *id, up.len() > majority)).collect()
         }
-        // Report only the clock skew, since it explains why no majority of the servers responds. Only the other servers can
-        // show whether they are running.
+        // Report only this server's clock skew, since it explains why no majority of the servers responds to it. It cannot
+        // tell whether the other servers are running.
         () if badly_skewed && up.len() < majority => Vec::new(),
         () => vec![no_majority(facts, &silent, all.len())],
     };
@@ -75,7 +75,7 @@ fn describe_server(facts: &DiagnosisInput<'_>, id: ServerId) -> String {
     }
 }
 
-/// The severity of a server being out of service.
+/// The severity of a server outage: a warning while raft has a leader, otherwise an error.
 fn severity(facts: &DiagnosisInput<'_>) -> ProblemSeverity {
     if facts.has_leader { ProblemSeverity::Warning } else { ProblemSeverity::Error }
 }
@@ -131,7 +131,7 @@ fn disconnected_since<'a>(context: &DiagnosisContext<'a>, since: Option<Millis>)
 
 fn no_majority(facts: &DiagnosisInput<'_>, silent: &[ServerId], all: usize) -> Problem {
     let lost = !silent.is_empty() && all.saturating_sub(silent.len()) <= all / 2;
-    // A server that was seen a moment ago and does not respond now may have just stopped.
+    // Count only the servers that answered just now: one that was seen a moment ago may have just stopped.
     let answering = facts.servers.values().filter(|server| server.health.is_some()).count();
     let (message, next_step) = if lost {
         let names = list(silent.iter().map(|id| describe_server(facts, *id)));

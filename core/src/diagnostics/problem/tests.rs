@@ -85,7 +85,7 @@ impl DiagnosisFixture {
         self.problems().into_iter().map(|problem| (problem.code, problem.subject)).collect()
     }
 
-    /// The time of the next command.
+    /// The timestamp that the test federation gives its next command.
     fn next(&self) -> Millis {
         Millis(self.world.at)
     }

@@ -1,5 +1,5 @@
-//! Failed calls that no other problem explains. The view computation explains calls without a candidate; the proxies explain
-//! the rest.
+//! Problems for failed calls that no other problem explains. For a call without any endpoint or gateway, the cause comes
+//! from the view computation; for the rest, from the proxies' reports.
 
 use super::calls::{FailureImpact, FailureIndex, MIN_BROKEN_CALLS, ReportedFailure};
 use super::context::DiagnosisContext;
@@ -67,14 +67,16 @@ fn problem(
             context.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
         });
     let why = computed.unwrap_or_else(|| {
-        // Quote only the reports with the specific reason: a rejected caller knows only the name of the TLS alert.
+        // Quote only the messages of proxies that know the specific failure reason: a rejected caller knows only the name of
+        // the TLS alert.
         let knowing = calls.iter().filter(|call| call.failure.reason == reason);
         let details: BTreeSet<&str> = knowing.map(|call| call.failure.message.as_str()).collect();
         let details = list(details.into_iter().filter(|details| !details.is_empty()).map(quote_untrusted));
         if details.is_empty() { default_reason_text(reason).to_owned() } else { details }
     });
     let there = to.map_or_else(String::new, |to| format!(" in {to}"));
-    // Count only callers' reports: the called side uses the same `Certificate` reason for bad caller certificates.
+    // Only a caller's report means that it rejected the called side's certificate: the called side uses the same
+    // `Certificate` reason for bad caller certificates.
     let is_refused = |call: &ReportedFailure<'_>| {
         (call.failure.side, call.failure.reason) == (ConnectionSide::Calling, CallFailureReason::Certificate)
     };

@@ -54,7 +54,7 @@ impl TrafficStats {
     }
 }
 
-/// Connection counts by service and cluster. Services beyond the limit share one sum.
+/// Connection counts by service and cluster. Services beyond the limit on individually counted ones share one total.
 #[derive(Debug, Clone, Default)]
 pub struct TrafficTally {
     services: BTreeSet<ServiceKey>,
@@ -81,7 +81,7 @@ impl TrafficTally {
         self.rest.entry(*side).or_insert_with(|| TrafficStats::empty(None, *side, None)).add(traffic);
     }
 
-    /// All counts, with the overflow sums last.
+    /// The counts of each service and cluster, followed by the totals for the services beyond the limit.
     pub fn iter(&self) -> impl Iterator<Item = &TrafficStats> {
         self.pairs.values().chain(self.rest.values())
     }

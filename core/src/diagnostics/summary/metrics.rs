@@ -41,7 +41,7 @@ impl ConnectionMetrics {
         }
     }
 
-    /// Adds a failure.
+    /// Adds failed calls to the failure counters.
     pub fn failed(&mut self, failure: &CallFailure) {
         let CallFailure { service, side, cluster, reason, count, .. } = failure;
         let named = ((Some(service.clone()), *side, cluster.clone()), *reason);
@@ -87,14 +87,14 @@ impl ConnectionMetrics {
                 "Failed connection attempts by reason. One connection can fail at several endpoints",
                 reasons,
             ),
-            // No `_sum` series: counts from several proxies are aggregated by bucket only.
+            // The latency histogram has no `_sum` series: counts from several proxies are aggregated by bucket only.
             family(&name("wait_seconds"), HISTOGRAM, "Connect latency as seen by callers", latency_buckets),
         ]
         .concat()
     }
 }
 
-/// A metric type and the suffix of its sample names.
+/// An OpenMetrics type and the suffix of its sample names, such as `counter` and `_total`.
 type MetricTypeAndSuffix = (&'static str, &'static str);
 const COUNTER: MetricTypeAndSuffix = ("counter", "_total");
 const HISTOGRAM: MetricTypeAndSuffix = ("histogram", "_bucket");

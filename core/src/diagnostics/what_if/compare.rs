@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The result of a what-if comparison.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WhatIfDiff {
-    /// The traffic shifts: lost services first, then by service and cluster.
+    /// The changes in where calls would go. Services that become unreachable come first; the rest are sorted by service and
+    /// cluster.
     pub shifts: Vec<TrafficShift>,
-    /// The number of possibly affected imports that were not checked.
+    /// The number of possibly affected imports that the what-if comparison skipped because of its limit.
     pub skipped: usize,
 }
 
@@ -26,14 +27,14 @@ pub struct TrafficShift {
     pub importer: ClusterName,
     /// The called service.
     pub service: ServiceKey,
-    /// The currently preferred clusters. Empty if the service is unreachable.
+    /// The clusters that the callers try first in the real state. Empty if the service is unreachable.
     pub before: BTreeSet<ClusterName>,
-    /// The preferred clusters in the simulation.
+    /// The clusters that the callers would try first in the what-if simulation.
     pub after: BTreeSet<ClusterName>,
 }
 
 impl TrafficShift {
-    /// Whether the callers would lose the service.
+    /// Whether the service would be unreachable for these callers in the simulation.
     #[must_use]
     pub fn loses(&self) -> bool {
         self.after.is_empty()

@@ -11,19 +11,19 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// Maximum number of endpoints in one change.
+/// Maximum number of endpoints in one simulated catalog change.
 const MAX_ENDPOINTS_PER_CHANGE: usize = 100;
 /// Maximum number of addresses listed in an error.
 const MAX_LISTED_ADDRESSES: usize = 10;
 /// The port at which sidecars accept inbound connections.
 const SIDECAR_INBOUND_PORT: u16 = 15_008;
 
-/// Selects gateways or endpoints.
+/// Selects the gateways or endpoints that a what-if assumption applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AddressSelector {
-    /// All gateways or endpoints.
+    /// The assumption applies to all gateways or endpoints.
     All,
-    /// The gateways or endpoints at these addresses.
+    /// The assumption applies to the gateways or endpoints at these addresses.
     At(BTreeSet<String>),
 }
 
@@ -92,7 +92,7 @@ impl AddressSelector {
     }
 }
 
-/// Checks that every selected address exists.
+/// Checks that the cluster has a gateway or endpoint at every address that the assumption selects.
 fn check_addresses_exist(
     cluster: &ClusterName,
     what: &'static str,

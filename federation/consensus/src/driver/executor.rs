@@ -19,14 +19,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// A caller that waits for a reply.
+/// The reply channel of a caller that waits for a proposal, a read or a membership change.
 pub(super) enum PendingRequest<R> {
     Propose(ProposeReply<R>),
     Read(oneshot::Sender<Result<u64, ReadIndexError>>),
     Change(oneshot::Sender<Result<u64, MembershipChangeError>>),
 }
 
-/// Executes the effects of the raft loop.
+/// Executes the raft node's effects: its output actions, such as sending messages and applying entries.
 pub(crate) struct EffectExecutor<M: StateMachine> {
     machine: M,
     applied: SnapshotMetadata,
@@ -41,7 +41,7 @@ pub(crate) struct EffectExecutor<M: StateMachine> {
     next_token: RequestToken,
 }
 
-/// The constructor arguments of the executor of raft's effects.
+/// The arguments for creating an `EffectExecutor`.
 pub(crate) struct EffectExecutorParts<M: StateMachine> {
     pub(crate) machine: M,
     pub(crate) applied: SnapshotMetadata,
@@ -98,7 +98,7 @@ impl<M: StateMachine> EffectExecutor<M> {
         waiters.into_values().for_each(|waiter| respond(waiter, RequestOutcome::Unknown));
     }
 
-    /// Executes one effect.
+    /// Executes one output action of the raft node, such as sending messages or applying committed entries.
     pub(super) fn act(&mut self, effect: NodeEffect) -> Result<(), FatalReplicaError> {
         match effect {
             NodeEffect::Send(messages) => messages.into_iter().for_each(|m| self.send(m)),

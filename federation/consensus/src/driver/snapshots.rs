@@ -9,7 +9,7 @@ use sealane_proto::peer::v1::RaftMessage;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// A snapshot's records. The snapshot is complete only if none is an error.
+/// An iterator over a snapshot's records. The snapshot is complete only if it yields no error.
 pub type SnapshotRecords = Box<dyn Iterator<Item = Result<KeyValueRecord, SnapshotError>>>;
 
 /// The interface between consensus and snapshot storage.
@@ -22,7 +22,7 @@ pub trait SnapshotStore: Send + Sync + 'static {
         records: &mut dyn Iterator<Item = KeyValueRecord>,
         truncated: LogPosition,
     ) -> Result<LogPosition, SnapshotError>;
-    /// Opens a snapshot.
+    /// Opens the snapshot at this log position, and returns its header and records.
     fn read(&self, at: LogPosition) -> Result<(SnapshotFileHeader, SnapshotRecords), SnapshotError>;
     /// Sends a snapshot with its raft message.
     fn send(

@@ -10,7 +10,7 @@ pub(crate) fn logger() -> slog::Logger {
 
 struct SlogToTracing;
 
-/// Raft's key-value pairs in one field.
+/// Collects the key-value pairs of a raft-rs log record into one string of `key=value` items.
 #[derive(Default)]
 struct SlogFields(String);
 

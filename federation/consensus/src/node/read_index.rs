@@ -29,8 +29,9 @@ pub(super) struct PendingReads {
 }
 
 impl PendingReads {
-    /// Creates an empty set of pending reads. `first`, the first round number, must differ in every run of a server, because
-    /// a leader that still holds a round number answers it with the old read index.
+    /// Creates an empty set of pending linearizable reads. `first` is where the numbering of read index requests starts. It
+    /// must differ in every run of a server, because a leader that still holds a request with the same number answers it
+    /// with the old read index.
     pub(super) fn new(server: u64, first: u64) -> Self {
         PendingReads { server, next: first, now: 0, rounds: BTreeMap::new(), confirmed: BTreeMap::new() }
     }

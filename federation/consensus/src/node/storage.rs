@@ -8,7 +8,7 @@ use std::cell::Cell;
 /// Implements raft's `Storage` over the log, the membership and the snapshot metadata.
 pub(crate) struct LogStore<L> {
     pub(crate) log: L,
-    /// The configuration at the applied index.
+    /// The raft membership (voters and learners) at the last applied log index.
     pub(crate) conf_state: ConfState,
     pub(crate) applied: u64,
     /// The latest verified snapshot file.

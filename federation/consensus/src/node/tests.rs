@@ -132,7 +132,7 @@ fn a_read_without_a_leader_expires_and_one_after_it_is_retried() {
     assert_eq!(net.answer(early), None);
     net.until_leader();
     net.ticks(10);
-    // Raft dropped the first request, and the retry was answered.
+    // Raft dropped the first read index request because there was no leader. The retry was answered.
     assert!(matches!(net.answer(early), Some(RequestOutcome::Read(_))), "{:?}", net.answer(early));
     let leader = net.leader();
     net.cut(leader);

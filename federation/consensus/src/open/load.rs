@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// How long to wait for another handle in this process to close the restart image.
 const IMAGE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The warning when the restart image does not fit on the disk.
+/// The warning logged when the disk has no space for the restart image (the on-disk copy of the applied state).
 const NO_SPACE_FOR_IMAGE_MESSAGE: &str =
     "there is no space for the restart image: the server goes on without it";
 
@@ -73,7 +73,8 @@ fn rebuild_image<M: StateMachine>(
     applied: &SnapshotMetadata,
 ) -> Result<Option<SledRestartImage>, RestartImageError> {
     let Some(mut image) = image else {
-        // Delete the image that could not be opened: the log may need its space, and the state is already loaded.
+        // Delete the restart image that could not be opened: the raft log may need its disk space, and the state is already
+        // loaded.
         image::delete(path);
         return Ok(None);
     };
@@ -148,12 +149,13 @@ fn is_damage(error: &RestartImageError) -> bool {
     }
 }
 
-/// How a restart image relates to the log.
+/// Whether the raft log continues from the last entry applied in the restart image (the on-disk copy of the state), and if
+/// not, why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageLogFit {
     /// The log contains every entry after the restart image's position, so the image is usable.
     Good,
-    /// The restart image is older than the start of the log.
+    /// The restart image's last applied entry is before the start of the raft log, so the entries in between are missing.
     Older,
     /// The restart image has applied entries that the log lost.
     Beyond,

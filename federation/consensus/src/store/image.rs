@@ -42,10 +42,10 @@ const UNLOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// file grows in between.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The extension of a discarded image until it is deleted.
+/// The extension that a discarded restart image is renamed to before it is deleted.
 const DISCARDED_EXTENSION: &str = "given-up";
 
-/// Records that changed; `None` deletes.
+/// Changed key-value records of the state. A value of `None` deletes the key.
 pub type DirtyRecords = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 /// An error of the restart image.
@@ -68,9 +68,9 @@ pub enum RestartImageError {
         "the restart image needs version {needs} of the command set, and this build has {version}: start a newer build"
     )]
     TooNew {
-        /// The required command version.
+        /// The version of the command set that is needed to read the restart image.
         needs: u32,
-        /// The command version of this build.
+        /// The highest version of the command set that this build supports.
         version: u32,
     },
     /// The image's header cannot be decoded.
@@ -170,7 +170,8 @@ impl SledRestartImage {
         wait_for_unlock(&path.join("db"))?;
         catch_sled_panic(|| {
             let config = sled::Config::new().path(path).cache_capacity(16 << 20);
-            // Flush from the writer, not from sled's background thread, which must not touch a discarded image.
+            // Disable sled's background flush thread, which must not touch a discarded restart image. The image writer
+            // flushes instead.
             let config = config.flush_every_ms(None);
             Ok(SledRestartImage { db: config.open()?, path: path.to_owned(), synced: Instant::now() })
         })

@@ -25,12 +25,13 @@ pub struct LogPosition {
     pub term: u64,
 }
 
-/// The content of one `write`, applied in field order.
+/// The changes that one `write` makes to the raft log. They are applied in field order: reset, entries, hard state.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LogBatch {
-    /// Drop every entry. The log continues after this position, which a snapshot file covers.
+    /// If set, drops every entry of the raft log. The log continues after this position, which a snapshot file covers.
     pub reset: Option<LogPosition>,
-    /// Entries in order; the first may overwrite a suffix.
+    /// The log entries to append, in order. If the first has an index that the log already contains, the log is overwritten
+    /// from there.
     pub entries: Vec<Entry>,
     /// The new raft hard state: term, vote and commit index.
     pub hard_state: Option<HardState>,
@@ -49,11 +50,11 @@ pub trait RaftLog: Send + 'static {
     fn hard_state(&self) -> HardState;
     /// The truncation point: the last position that was compacted out of the log.
     fn truncated(&self) -> LogPosition;
-    /// The last entry, or the truncation point when there is none.
+    /// The position of the log's last entry or, if the log is empty, of the last entry that was compacted away.
     fn last(&self) -> LogPosition;
     /// The term of an entry or of the truncation point.
     fn term(&self, index: u64) -> Option<u64>;
-    /// The entries `low..high`, at least one and then as many as fit `max_bytes`.
+    /// Returns the log entries in `low..high`: always the first, then as many as fit in `max_bytes`.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, RaftLogError>;
     /// Writes a batch atomically. It is readable at once, but not yet durable. Repeating the same batch is allowed.
     fn write(&mut self, batch: &LogBatch) -> Result<(), RaftLogError>;

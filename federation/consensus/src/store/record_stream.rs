@@ -41,7 +41,8 @@ impl<W: Write> RecordStreamEncoder<W> {
         self.out.write_all(bytes)
     }
 
-    /// Writes one raw chunk: the header, or a trailer after the records.
+    /// Writes one length-prefixed, checksummed chunk that holds no records: the stream's header, or a trailer after the
+    /// records.
     pub fn chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.raw(&(bytes.len() as u32).to_le_bytes())?;
         self.raw(&crc32c::crc32c(bytes).to_le_bytes())?;
@@ -121,7 +122,7 @@ impl<R: Read> RecordStreamDecoder<R> {
         Ok(decoder)
     }
 
-    /// The header, available until the first record is read.
+    /// The bytes of the stream's header. They are available only until the first record is read.
     pub fn head(&self) -> &[u8] {
         &self.chunk
     }

@@ -31,7 +31,7 @@ const SNAPSHOT_EXTENSION: &str = "snap";
 pub struct SnapshotFileHeader {
     /// The snapshot's raft index, term and membership.
     pub metadata: SnapshotMetadata,
-    /// The lowest command version that can read the snapshot.
+    /// The lowest version of the command set that a build must support to read the snapshot.
     pub min_version: u32,
     /// The id of the federation that the snapshot belongs to.
     pub federation: FederationId,

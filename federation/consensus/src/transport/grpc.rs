@@ -91,7 +91,7 @@ impl RaftTransport for GrpcTransport {
     fn send_snapshot(&self, to: ServerId, message: RaftMessage, file: File) {
         let (link, dial, permits) = (self.link.clone(), self.dial.clone(), self.snapshots.clone());
         self.runtime.spawn(async move {
-            // The semaphore is never closed.
+            // Acquiring the permit cannot fail, because the semaphore is never closed.
             let _permit = permits.acquire().await;
             let index = message.snapshot.as_ref().map_or(0, |s| s.index);
             let sent = match dial(to) {
@@ -145,7 +145,7 @@ async fn send_loop(
 struct ErrorLogThrottle(Option<(String, Instant)>);
 
 impl ErrorLogThrottle {
-    /// Whether to log why a stream that started at `began` ended.
+    /// Whether to log the error that ended a stream to a peer, or to suppress it as a repeat. The stream started at `began`.
     fn should_log(&mut self, reason: &str, began: Instant, now: Instant) -> bool {
         let is_repeat = self.0.as_ref().is_some_and(|(last, at)| {
             now - *at < ERROR_LOG_INTERVAL || (last == reason && now - began < ERROR_LOG_INTERVAL)
@@ -215,7 +215,8 @@ async fn feed(chunks: mpsc::Sender<SnapshotChunk>, begin: SnapshotBegin, file: F
         let sent = timeout(SNAPSHOT_CHUNK_TIMEOUT, chunks.send(SnapshotChunk { kind: Some(kind) })).await;
         match sent {
             Ok(Ok(())) => Ok(()),
-            // The stream closed. Keep waiting, because the RPC's own result carries the error.
+            // The snapshot's request stream is closed. Do not fail here: wait, because the RPC's own result carries the
+            // error.
             Ok(Err(_)) => std::future::pending().await,
             Err(_) => Err(Status::deadline_exceeded("the receiver stopped reading the snapshot")),
         }

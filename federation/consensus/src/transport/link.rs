@@ -13,7 +13,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The part of an inbox that a link needs, independent of the state machine's reply type.
+/// The operations on the raft loop's input queue that a `ReplicaLink` needs, as a trait that hides the state machine's reply
+/// type.
 trait InboxSink: Send + Sync {
     fn message(&self, message: Message) -> bool;
     fn report(&self, input: NodeInput);

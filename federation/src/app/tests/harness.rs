@@ -424,7 +424,7 @@ pub(super) fn export(key: &ServiceKey) -> CatalogChange {
     CatalogChange::PutExport { service: key.clone(), export }
 }
 
-/// One ready endpoint; `n` is the last byte of its address.
+/// A catalog change that gives the service one ready endpoint, at address `10.0.0.n`.
 pub(super) fn endpoints(key: &ServiceKey, n: u8) -> CatalogChange {
     let endpoint = Endpoint {
         id: EndpointId::parse("e-abcdefghij234").unwrap(),
@@ -442,7 +442,7 @@ pub(super) fn endpoints(key: &ServiceKey, n: u8) -> CatalogChange {
     CatalogChange::PutEndpoints { service: key.clone(), endpoints: vec![endpoint] }
 }
 
-/// An export stream.
+/// A test client for an agent's export stream, on which it publishes its cluster's services.
 pub(super) struct TestSession {
     requests: mpsc::Sender<pb::ExportRequest>,
     answers: Streaming<pb::ExportReply>,
@@ -569,7 +569,7 @@ impl TestWatch {
         Ok(reply)
     }
 
-    /// Reads until the first `Synced`. Returns whether it was a full sync.
+    /// Reads watch replies until the first `Synced` message. Returns whether the server sent a full sync.
     pub(super) async fn synced(&mut self) -> bool {
         loop {
             if let pb::watch_reply::Kind::Synced(synced) = self.step().await.unwrap() {
@@ -578,7 +578,7 @@ impl TestWatch {
         }
     }
 
-    /// Reads until the condition holds.
+    /// Reads watch replies until the condition holds.
     pub(super) async fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         let end = Instant::now() + TEST_TIMEOUT;
         while !holds(self) {

@@ -37,7 +37,7 @@ async fn explain_says_when_a_cluster_holds_an_older_view() {
     })
     .await;
     assert_eq!(explanation.current, Some(true), "{}", explanation.message);
-    // East's agent is gone, and west changes the service.
+    // Disconnect cluster east's agent, then change the service in cluster west.
     drop((watching, east_session));
     west.write(2, &[endpoints(&key("shop/cart"), 9)]).await.unwrap();
     let later = eventually("east's lease expires", || async {

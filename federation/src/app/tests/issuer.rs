@@ -111,7 +111,7 @@ async fn an_added_cluster_joins_at_any_server_and_again_as_itself() {
     let federation = bench.servers[&1].serving.federation;
     assert_eq!((added.federation, added.trust_domain.as_str()), (federation.0.to_vec(), "east.fed.test"));
     assert_eq!(added.root_hash, bench.servers[&1].serving.pki.root_hash().0);
-    // The second server may not have applied the admission yet, so it must catch up.
+    // The second server may not have applied the command that added the cluster yet. It must catch up and accept the join.
     let (first, again) = (PrivateKey::generate().unwrap(), PrivateKey::generate().unwrap());
     let token = signer.sign(&claims(&bench, "https://east"));
     let joined = bench.join_by_issuer(second, &token, &first, Some("uid-1")).await.unwrap();

@@ -90,7 +90,7 @@ async fn removed_cluster_is_notified_and_its_certificate_rejected() {
     };
     assert_eq!(goodbye(&error), expected);
     assert!(session.write(2, &[]).await.is_err());
-    // Another cluster reuses the name.
+    // A new cluster joins under the removed cluster's name.
     let again = bench.member(1, "east").await;
     assert_ne!(again.id, east.id);
     assert!(TestSession::open(&bench, 1, &east, 7, 1).await.is_err());
@@ -161,8 +161,8 @@ async fn expired_certificate_allows_only_renewal() {
     let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
     let now = sealane_trust::clock::now();
-    // Keep the validity within the period by which the CA certificates are backdated, because an expired chain is verified
-    // as of its leaf's expiry.
+    // Make the certificate expire less than a minute ago. An expired chain is verified as of its leaf's expiry, and the
+    // backdated CA certificates must already be valid at that time.
     let validity = Validity { not_before: Millis(now.0 - 50_000), not_after: Millis(now.0 - 30_000) };
     let key = PrivateKey::generate().unwrap();
     let name = east.name.parse().unwrap();

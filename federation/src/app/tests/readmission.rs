@@ -36,8 +36,8 @@ pub(super) async fn readmit(
 /// A member's stored identity, with an expired certificate.
 fn expired(bench: &TestServers, member: &TestMember) -> TlsIdentity {
     let now = clock::now();
-    // Keep the validity within the period by which the CA certificates are backdated, because an expired chain is verified
-    // as of its leaf's expiry.
+    // Make the certificate expire less than a minute ago. An expired chain is verified as of its leaf's expiry, and the
+    // backdated CA certificates must already be valid at that time.
     let validity = Validity { not_before: Millis(now.0 - 50_000), not_after: Millis(now.0 - 30_000) };
     let (key, name) = (PrivateKey::generate().unwrap(), member.name.parse().unwrap());
     let pki = &bench.servers[&1].serving.pki;
@@ -55,7 +55,7 @@ async fn readmission_revokes_previous_keys() {
     let first = readmit(&bench, &token, &previous, &key).await.unwrap();
     let again = TestMember::of("east", first, &key);
     assert_eq!((again.id, again.identity.current().generation), (east.id, 1));
-    // Retry, as after a lost reply.
+    // Repeat the readmission request, as an agent would after a lost reply.
     let second = readmit(&bench, &token, &previous, &key).await.unwrap();
     assert_eq!(TestMember::of("east", second, &key).identity.current().generation, 1);
 
@@ -91,7 +91,7 @@ async fn readmission_token_cannot_hijack_a_member() {
     // An attacker has the token but not the agent's key.
     let thief = bench.enroll(1, &token, &key).await.unwrap_err();
     assert!(thief.message().contains("admits cluster east again"), "{thief}");
-    // Another cluster received the token by mistake.
+    // Another cluster received the readmission token by mistake, and cannot use it.
     let mistaken = readmit(&bench, &token, &west.identity, &key).await.unwrap_err();
     assert!(mistaken.message().contains("has the identity of another cluster"), "{mistaken}");
     // A certificate chain captured from a connection, without its private key.
@@ -108,7 +108,7 @@ async fn readmission_token_cannot_hijack_a_member() {
     let unknown = bench.token(1, Some("new")).await;
     let alone = readmit(&bench, &unknown, &east.identity, &key).await.unwrap_err();
     assert!(alone.message().contains("is not for a cluster that is a member already"), "{alone}");
-    // None of these attempts consumed the token or affected the member.
+    // None of the refused readmission attempts consumed the token or affected the member cluster.
     east.session(&bench, 1, 1).await.unwrap();
     readmit(&bench, &token, &east.identity, &key).await.unwrap();
     bench.stop().await;

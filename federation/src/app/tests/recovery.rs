@@ -19,8 +19,8 @@ async fn one_surviving_disk_becomes_a_federation_with_everything_that_was_acknow
     for running in std::mem::take(&mut bench.servers).into_values() {
         running.stop().await;
     }
-    // Without the restart image (the stored state file), only the raft log records who joined. Those members' keys must stay
-    // valid.
+    // Delete the restart image (the stored state), so that only the raft log records which clusters joined. Their keys must
+    // stay valid after the recovery.
     let image = ServerDirectory::load(&survivor).unwrap().storage().join("state");
     eventually("the restart image is gone", || async { std::fs::remove_dir_all(&image).ok() }).await;
     recover(RecoverArgs { dir: survivor.clone(), force_new_cluster: true }).await.unwrap();

@@ -74,7 +74,7 @@ async fn a_lost_federation_goes_on_from_its_backup_and_withdraws_nothing() {
     let after = bench.replica(server).state().1.revision();
     assert!(after > before && after.generation > before.generation, "{after} follows {before}");
 
-    // East keeps its last view until west has republished its exports.
+    // The restored server refuses east's watch until west has republished its exports, so east keeps its last view.
     let resume = pb::Subscribe { resume: Some(resume_token), ..subscribe(&bench) };
     let mut early = east.watch(&bench, server, resume.clone()).await.unwrap();
     let refused = early.step().await.unwrap_err();
@@ -160,7 +160,8 @@ async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again
     let resume = watching.token.clone();
 
     let server = lose_and_restore(&mut bench, backup).await;
-    // A cluster that joins after the restore gets an id that the membership checkpoint does not list.
+    // A cluster that joins after the restore is not in the membership checkpoint (the signed member list that agents store),
+    // and must not be revoked for that.
     bench.member(server, "late").await;
     let facts = || {
         let state = bench.replica(server).state().1.state.clone();

@@ -36,7 +36,7 @@ async fn a_join_that_was_interrupted_after_it_was_admitted_goes_on_in_its_direct
     let server = || ServerDirectory::load(&dir).map(|directory| directory.identity.server);
     join(args.clone()).await.unwrap();
     let admitted = server().unwrap();
-    // Recreate the state just before the last step of `join`.
+    // Make the data directory look as if `join` was interrupted just before its last step, writing `server.json`.
     std::fs::remove_file(dir.join("server.json")).unwrap();
     assert!(join(args.clone()).await.is_err(), "this storage may be one that a server ran on");
     std::fs::write(dir.join("pki/joining"), "").unwrap();
@@ -123,8 +123,8 @@ async fn write_to_silent_leader_is_retried_at_new_leader() {
     let (_passed_on, _) = listener.accept().await.unwrap();
     let elected = bench.replica(silent).transfer_leader(ServerId(next), Instant::now() + TEST_TIMEOUT);
     elected.await.unwrap();
-    // Wait only half as long as the request timeout, so the write must have been retried before the request to the silent
-    // leader timed out.
+    // Wait only half as long as the request timeout. Success then proves that the write was retried at the new leader
+    // without waiting for the unresponsive old one.
     let written = tokio::time::timeout(Duration::from_secs(2), &mut write).await;
     assert_eq!(written.expect("it waits for the silent one").unwrap().unwrap().reply, Reply::Done);
     bench.stop().await;
@@ -175,7 +175,8 @@ async fn reelected_leader_shows_agent_reports_from_meanwhile() {
     watching.synced().await;
     let revision = watching.token.revision;
     let (first, second) = ("a.yaml is cut off", "b.yaml is cut off");
-    // The re-elected server was not the leader when the second report arrived.
+    // The first leader is re-elected, and must show the agent's second report, which arrived while another server was the
+    // leader.
     for (leads, error, is_new) in [(leader, first, true), (other, second, true), (leader, second, false)] {
         let now = bench.leader().await;
         if now != leads {

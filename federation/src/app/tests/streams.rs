@@ -149,7 +149,7 @@ async fn a_cloned_agent_is_refused_and_named_until_the_holders_stream_ends() {
     let session = bench.replica(1).state().1.state.clusters[&east.id].session.clone().unwrap();
     assert_eq!(session.refused.map(|(instance, _)| instance.0), Some([2; 16]));
     holder.write(1, &[]).await.unwrap();
-    // A dead agent's stream ends, so a new process gets in before the lease expires.
+    // When an agent dies its stream ends, so a new agent process can open a session without waiting for the lease to expire.
     drop(holder);
     let began = std::time::Instant::now();
     loop {

@@ -36,7 +36,7 @@ pub(super) enum JwksFetchError {
     Get {
         /// The requested URL.
         url: String,
-        /// The cause.
+        /// The reason why the request to the issuer failed.
         why: String,
     },
     /// The discovery document is invalid or does not match the issuer.
@@ -58,7 +58,7 @@ pub(super) async fn keys(source: &JwksSource) -> Result<Vec<IssuerKey>, JwksFetc
     Ok(oidc::keys(&get(&client, keys).await?)?)
 }
 
-/// Rejects an unusable proxy, and an `https://` proxy for an issuer that has its own CA.
+/// Rejects a forward proxy setting that is unusable, and an `https://` forward proxy for an OIDC issuer that has its own CA.
 fn check_proxy(egress: &Egress, source: &JwksSource, url: &str) -> Result<(), JwksFetchError> {
     let Some(target) = url.parse().ok().and_then(|uri| EgressTarget::from_uri(&uri)) else { return Ok(()) };
     let proxy = egress.proxy(&target).map_err(JwksFetchError::Proxy)?;

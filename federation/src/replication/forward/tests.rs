@@ -45,7 +45,7 @@ impl Peer for ScriptedLeader {
     }
 }
 
-/// A forwarder, and the streams that the leader receives from it.
+/// Starts a mock leader. Returns a forwarder connected to it, and the forwarding streams that the leader receives.
 async fn bench() -> (Arc<LeaderForwarder>, mpsc::Receiver<(ForwardedBatches, ForwardReplySender)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -74,7 +74,7 @@ async fn take(batches: &mut ForwardedBatches, count: usize) -> Vec<pb::Forward> 
     commands
 }
 
-/// A committed outcome. The index identifies the command.
+/// The mock leader's reply that command `number` was committed. Tests use the log index to tell the replies apart.
 fn committed(number: u64, index: u64) -> pb::Forwarded {
     let reply = Reply::Catalog(Err(CatalogError::Fenced)).encode().into();
     pb::Forwarded { number, kind: Some(Kind::Committed(pb::Committed { index, reply })) }
@@ -164,7 +164,8 @@ async fn timed_out_writers_free_slots_without_leader_reply() {
     let mut waiting: Vec<_> = (0..MAX_IN_FLIGHT_COMMANDS).map(|_| write(&forwarder, "x")).collect();
     let (mut batches, _answers) = streams.recv().await.unwrap();
     let mut accepted = 0;
-    // The queue is shorter than the in-flight limit, so writers that find it full retry.
+    // Resubmit the writes that failed as busy: the forwarding queue is shorter than the in-flight limit that this test must
+    // reach.
     while accepted < MAX_IN_FLIGHT_COMMANDS {
         let batch = timeout(Duration::from_secs(5), batches.message()).await;
         accepted += batch.expect("in time").unwrap().unwrap().commands.len();

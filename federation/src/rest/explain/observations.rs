@@ -79,8 +79,8 @@ pub(super) fn pod_cidr_causes<'a>(
     exporters.filter_map(cause).collect()
 }
 
-/// The problems with pods that explain a service's failed calls, if the failures are ongoing. At least one failure must name
-/// the cluster at the other end of the call, because a gateway's report may cover other importers' calls.
+/// The pod problems that explain a service's ongoing failed calls. At least one reported failure must name the cluster at
+/// the other end of the call, because a gateway's report may include calls from other importing clusters.
 pub(super) fn pod_failure_causes(
     key: &ServiceKey,
     problems: &[Problem],

@@ -31,7 +31,8 @@ impl FederationHealthSample {
                 without_endpoints.insert(service, 1);
             }
         }
-        // A server that returned its health is reachable, even if its full report timed out.
+        // A server that sent its health report counts as reachable, even if the rest of its reply (the agent summaries)
+        // timed out.
         let reachable = collected.servers.iter();
         let reachable = reachable
             .map(|(id, server)| (*id, server.health.is_some() || !collected.unresponsive.contains(id)));

@@ -31,8 +31,8 @@ impl AdminService {
         }
         let hash = field::hash(&request.secret_hash, "secret_hash").map_err(|e| invalid(&e))?;
         let scope = self.scope(request.scope).await?;
-        // Count the TTL from the replicated state's time if that is later: token expiry is checked against it, and it may be
-        // ahead of every clock.
+        // Start the join token's TTL at the replicated state's time if that is later than the clock: expiry is checked
+        // against the state's time, which may be ahead of every server's clock.
         let now = self.serving.writer.clock().now().max(self.serving.state().meta.now);
         let expires = now.plus(request.ttl_s.saturating_mul(1000));
         let action = AdminAction::CreateToken { hash, scope, expires };

@@ -29,12 +29,12 @@ pub(crate) struct ProblemStartTracker(BTreeMap<(Code, AffectedObject), TrackedPr
 struct TrackedProblem {
     first: Instant,
     last: Instant,
-    /// Whether the problem was absent from a later diagnosis.
+    /// Whether the problem is resolved, because a later diagnosis no longer found it.
     is_gone: bool,
-    /// The start time reported to clients.
+    /// The problem's start time as reported to API clients.
     reported_since: Millis,
-    /// When the problem that preceded this one was last seen. No earlier start time is accepted for this one, because
-    /// calling proxies cannot distinguish the two problems and report the earlier one's start.
+    /// When the related problem that preceded this one was last seen. This problem's start time is never earlier: calling
+    /// proxies cannot tell the two problems apart, and report the start of the earlier one.
     not_before: Millis,
 }
 
@@ -74,7 +74,7 @@ impl ProblemStartTracker {
         problems.sort_by_key(|problem| Reverse(problem.severity));
     }
 
-    /// Fills in missing start times, and keeps reported ones stable.
+    /// Sets the start time of problems that have none, and keeps start times that were already reported unchanged.
     pub(crate) fn fill<'a>(
         &mut self,
         at: Instant,
@@ -140,7 +140,8 @@ fn is_late_report(problem: &Problem, (code, earlier): &(Code, AffectedObject), l
         return false;
     };
     let is_on_the_way = match earlier {
-        // Match any service in the namespace: the refused export's name may have been a misspelling of the called service.
+        // A refused export may explain failed calls to any service in its namespace, because its name may have been a
+        // misspelling of the called service.
         AffectedObject::Service(service, _) if *code == Code::ExportRefused => {
             service.namespace == called.namespace
         }
@@ -154,8 +155,8 @@ fn is_late_report(problem: &Problem, (code, earlier): &(Code, AffectedObject), l
     is_on_the_way && problem.since.is_some_and(|began| began <= last)
 }
 
-/// Whether the problem's start time comes from failed calls. Agents merge calls that fail less than a minute apart into one
-/// failure.
+/// Whether the problem's start time is taken from agents' reports of failed calls. Agents merge calls that fail less than a
+/// minute apart into one reported failure.
 fn is_dated_by_calls(problem: &Problem) -> bool {
     service(&problem.subject).is_some()
         || matches!(

@@ -64,7 +64,7 @@ pub(crate) fn render(found: &Problems, params: &ProblemsPageParams, now: Millis)
     }
 }
 
-/// Renders the problems of one subject, or a note if they could not be fetched.
+/// Renders the problems of one subject, such as a cluster or service, or a note if they could not be fetched.
 pub(crate) fn for_subject(
     found: &Result<Problems, PageError>,
     is_match: impl Fn(&ProblemSubject) -> bool,

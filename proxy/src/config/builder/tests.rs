@@ -186,7 +186,7 @@ fn affinity_endpoint_is_named_in_sni_and_has_one_hash_across_gateways() {
     assert!(free.iter().all(|(via, _)| *via == "gateway") && free[0] != free[1]);
 }
 
-/// Each cluster's share of the first connection attempts.
+/// Each cluster's total load balancing weight, by failover priority.
 fn shares(snapshot: &ConfigSnapshot) -> BTreeMap<(&'static str, String), u32> {
     let mut shares = BTreeMap::new();
     let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
@@ -303,8 +303,8 @@ fn gateway_identity_is_accepted_only_for_its_terminated_share() {
         let accepted = |choice: &UpstreamChoice| choice.dial.as_ref().unwrap().accepted.len();
         choices.iter().map(|c| (c.via.kind(), c.share, accepted(c))).collect::<Vec<_>>()
     };
-    // `None` means that the federation server does not report how many endpoints the gateway terminates TLS for, or that the
-    // gateway does so for all of them.
+    // The argument is the number of endpoints whose TLS ends at their own proxy and at the gateway. `None` means that the
+    // federation server does not report these numbers, or that the gateway terminates TLS for all endpoints.
     assert_eq!(choices(None), [("gateway", 2 * ENDPOINT_SHARE, 2)]);
     assert_eq!(choices(Some((3, 0))), [("gateway", 2 * ENDPOINT_SHARE, 1)]);
     let apart = [("gateway", 2 * ENDPOINT_SHARE * 3 / 4, 1), ("gateway-itself", 2 * ENDPOINT_SHARE / 4, 2)];

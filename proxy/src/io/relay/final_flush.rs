@@ -34,7 +34,7 @@ pub(crate) fn follows_fin(error: &io::Error) -> bool {
 pub(crate) enum CloseKind {
     /// The dead side sent all its data and missed none. A slow reader still gets everything, so there is no timeout.
     Graceful,
-    /// Data was lost in one direction.
+    /// The connection was aborted, and data was lost in at least one direction.
     Aborted,
 }
 

@@ -34,7 +34,8 @@ pub(super) async fn flush_to_peer(
         FinalFlush::new(if has_fin && !down.is_blocked() { CloseKind::Graceful } else { CloseKind::Aborted });
     let (mut is_forwarding, mut is_discarding) = (true, true);
     let mut replay = ReplayBuffer::none();
-    // Yield so that the session's task can write, including the response that accepts the stream.
+    // Yield, so that the HTTP/2 session's task can write its pending frames, including the response that accepts this
+    // stream.
     tokio::task::yield_now().await;
     poll_fn(|cx| {
         if is_discarding {
@@ -60,8 +61,8 @@ pub(super) async fn flush_to_peer(
     })
     .await
     .unwrap_or_else(|_: io::Error| flush.abort());
-    // Abort the TLS side even after a graceful close: the peer has received the end of the stream, and must release the
-    // connection too.
+    // Abort the TLS side even if the application closed gracefully: the peer proxy has already received the end of the
+    // stream, and the abort makes it release the connection too.
     tls.abort();
     if flush.close() == CloseKind::Graceful { Ok(()) } else { Err(broken) }
 }

@@ -24,7 +24,7 @@ pub(super) enum CopyError {
 /// A future that copies one direction until its source reaches EOF. It does not shut down the sink.
 pub(super) type CopyFuture<'a> = Pin<&'a mut (dyn Future<Output = Result<(), CopyError>> + Send)>;
 
-/// A socket, and the copy that forwards the data read from it.
+/// One direction of a spliced connection: its source socket, and the future that forwards the data read from it.
 pub(super) struct SpliceHalf<'a> {
     socket: &'a TcpStream,
     /// The copy from this socket; `None` once it has ended.
@@ -46,7 +46,8 @@ impl<'a> SpliceHalf<'a> {
     }
 
     fn shut_down(&self) {
-        // This fails only for a dead socket, whose error the other direction or the dead peer detection finds.
+        // Ignore a shutdown error. It occurs only on a dead socket, which the other direction or the dead peer detection
+        // will report.
         let _ = self.socket.shutdown(Shutdown::Write);
     }
 }
@@ -85,7 +86,7 @@ pub(super) async fn run(mut halves: [SpliceHalf<'_>; 2], traffic: &ByteCounters)
     let [near, far] = &mut halves;
     match dead {
         None => [near.socket, far.socket].into_iter().for_each(end_on_drop),
-        // Boxed: few connections need this future's memory.
+        // Box the flush future, because few connections need its memory.
         Some((at, error)) => {
             let (dead, live) = if at == 0 { (near, far) } else { (far, near) };
             Box::pin(flush(dead, live, traffic, error)).await?;

@@ -26,7 +26,7 @@ pub(super) struct SpliceSource<'a> {
 }
 
 impl<'a> SpliceSource<'a> {
-    /// Wraps a socket that no reactor has registered.
+    /// Wraps a socket that is not registered with Tokio's reactor (epoll).
     pub(super) fn of(socket: &'a TcpStream) -> Self {
         SpliceSource { socket, registration: None }
     }
@@ -50,7 +50,8 @@ impl<'a> SpliceSource<'a> {
             let mut buffer = PooledBuffer::take();
             match socket.read(&mut buffer) {
                 Ok(n) => {
-                    // A short read drained the socket, unless it stopped at an urgent mark. Later data raises a new event.
+                    // A short read means that the socket is drained, unless the read stopped at a TCP urgent mark. Clear the
+                    // readiness; later data raises a new epoll event.
                     if n > 0 && n < buffer.len() && !ready.ready().is_priority() {
                         ready.clear_ready();
                     }
@@ -75,7 +76,7 @@ impl<'a> SpliceSource<'a> {
         registration.ready(READ_INTEREST).await
     }
 
-    /// Deregisters the socket. The next wait registers it again, and sees all queued data.
+    /// Removes the socket from epoll. The next wait registers it again, and then sees all queued data.
     pub(super) fn deregister(&mut self) {
         self.registration = None;
     }
@@ -91,7 +92,7 @@ pub(super) struct SpliceSink<'a> {
 }
 
 impl<'a> SpliceSink<'a> {
-    /// Wraps a socket that no reactor has registered.
+    /// Wraps a socket that is not registered with Tokio's reactor (epoll).
     pub(super) fn of(socket: &'a TcpStream) -> Self {
         SpliceSink { socket, registration: None }
     }
@@ -116,7 +117,8 @@ impl<'a> SpliceSink<'a> {
                 none => {
                     let other = match rustix::io::fcntl_dupfd_cloexec(self.socket, 0) {
                         Ok(other) => other,
-                        // Running out of descriptors must not break an open connection.
+                        // No file descriptor is free to register the socket with epoll. Retry the write on a timer instead,
+                        // so that an open connection does not break.
                         Err(Errno::MFILE | Errno::NFILE) => {
                             tokio::time::sleep(WRITE_POLL_INTERVAL).await;
                             match write(self.socket) {

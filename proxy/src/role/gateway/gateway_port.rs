@@ -135,7 +135,7 @@ pub(crate) async fn handle_connection(
         return reset_on_drop(&client);
     };
     drop(snapshot);
-    // Boxed, so that port checks and unknown sources do not pay for this future's memory.
+    // Box the forwarding future, so that agents' port checks and connections from unknown sources do not need its memory.
     Box::pin(forward(&port_server, client, (source, from), &origin, &gateway_port, &outbound)).await;
     drop(permit);
 }
@@ -158,8 +158,8 @@ async fn identify_source(
     if origin.is_ok() {
         return origin;
     }
-    // While it waits, the connection counts as a pending handshake in the limiter. So unknown sources evict each other,
-    // never known pods.
+    // While its source is being identified, the connection counts as a pending handshake in the connection limiter. So
+    // connections from unknown sources evict each other, and never those of known pods.
     let Ok(permit) = port_server.limiter.acquire(source) else { return origin };
     if !matches!(origin, Err(UnknownSource::NoPod)) {
         // Wait only to see whether the connection is reset, which marks an agent's check that the port is open. The source

@@ -111,7 +111,7 @@ async fn listen(
     for port in stale {
         if let Some(listening) = open.remove(&port) {
             listening.stop.cancel();
-            // The port must be free before the next import can bind it.
+            // Wait for the old listener to close, so that the port is free before it is bound for the next import.
             let _ = listening.task.await;
         }
     }

@@ -381,8 +381,8 @@ async fn lasting_connections_spread_over_all_pods_behind_a_gateway() {
         };
         let of = |pod| letters.iter().filter(|letter| **letter == pod).count();
         let spread: Vec<usize> = (b'a'..).take(count).map(of).collect();
-        // On a very slow machine the gateway hedges, which changes the distribution of connections. An ejection shows that
-        // this happened.
+        // On a very slow machine the gateway makes hedged attempts, which skew the distribution of connections. Skip the
+        // check if an ejection shows that this happened.
         let is_disturbed = chain.gateway.context.metrics.ejections.get() > 0;
         assert!(
             is_disturbed || spread.iter().all(|got| got.abs_diff(60 / count) <= 2),

@@ -190,7 +190,7 @@ async fn reassigned_gateway_port_routes_to_new_import_and_keeps_open_connections
     };
     while reached().len() < 2 {
         assert!(Instant::now() < deadline, "the door does not open again");
-        // The port may be closed for a moment.
+        // Ignore a failed connect: the gateway port may be closed for a moment while it moves to the new import.
         if let Ok(mut stream) = TcpStream::connect(at).await {
             assert!(stream.read_to_end(&mut Vec::new()).await.is_err());
         }

@@ -6,7 +6,7 @@ async fn raw(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     let mut got = Vec::new();
-    // A reset after the alert is fine.
+    // Ignore a read error: the proxy may reset the connection after its TLS alert.
     let _ = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut got)).await.unwrap();
     got
 }
@@ -186,7 +186,8 @@ async fn an_identity_outside_the_set_is_refused_by_the_caller() {
 
 #[tokio::test]
 async fn identity_signed_by_another_ca_is_refused() {
-    // The same trust domain name, signed by another CA.
+    // Configure the caller with another CA's root for west's trust domain, so that the real server's certificate is not
+    // trusted.
     let mut chain = ProxyChain::to(greeting_app("impostor").await).await;
     let impostor = TestCluster::new("west");
     chain.client.apply(vec![ConfigItem::Peer(impostor.peer(false))]);

@@ -179,7 +179,7 @@ async fn the_last_answer_of_an_application_arrives_although_a_reset_follows_it()
         client.write_all(b"too large").await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         server.read_exact(&mut [0u8; 1]).await.unwrap();
-        // The proxy sees the data and the reset together, since it runs on this thread.
+        // The proxy runs on this thread, so the data and the reset have both arrived when it next reads.
         server.try_write(b"413").unwrap();
         drop(server);
         let mut received = Vec::new();
@@ -269,7 +269,7 @@ async fn memory_pressure_makes_new_connections_dedicated() {
     assert_round_trip(chain.entry).await;
     chain.client.context.memory_budget.set_pressure_for_test();
     assert_round_trip(chain.entry).await;
-    // The gateway's connection for the session is still open, so it is not among the ended ones.
+    // The gateway's connection that carries the session is still open, so it is not in the log of ended connections.
     assert_eq!(chain.gateway.connections("gateway", 1).await.len(), 1);
     assert_eq!(outbound_session_counts(&chain.client).0, 1);
 }
@@ -466,8 +466,8 @@ async fn sessions_through_gateways_without_drain_time_are_not_pooled() {
     let all_end = eventually("all end", || outbound_session_counts(&chain.client).0 == 0);
     timeout(SESSION_IDLE_TIMEOUT, all_end).await.expect("none waits for others");
     chain.server.set_gateway_drain(Some(300));
-    // The first connection learns the gateways' drain time. Only the next session is pooled, and the other connections share
-    // it.
+    // The first connection only learns the gateways' drain time, and its session is not pooled. The second session is
+    // pooled, and the remaining connections share it.
     for _ in 0..4 {
         assert_round_trip(chain.entry).await;
     }
@@ -612,7 +612,7 @@ async fn an_unknown_request_is_refused_and_the_session_goes_on() {
 #[tokio::test]
 async fn data_buffered_while_dialling_application_is_counted_and_can_be_evicted() {
     const SENT: usize = 60_000;
-    // The listen queue holds exactly one connection.
+    // A backlog of 0 lets the listen queue hold exactly one connection, so that a second connect to the application hangs.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind((LOCALHOST, 0).into()).unwrap();
     let hanging = socket.listen(0).unwrap();
@@ -687,7 +687,8 @@ async fn rapid_reset_ends_only_its_own_session() {
     let session = session(&chain).await;
     let flood = async {
         loop {
-            // A cloned request handle does not wait for the session's stream limit.
+            // Send on a clone of the h2 request handle, because a clone does not wait when the session is at its stream
+            // limit.
             match session.clone().send_request(request(TUNNEL_PROTOCOL), false) {
                 Ok((_, mut stream)) => stream.send_reset(h2::Reason::CANCEL),
                 Err(error) => return error,

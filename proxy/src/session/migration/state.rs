@@ -12,7 +12,7 @@ pub(super) enum DirectionPath {
     Stream,
     /// The dedicated connection.
     Dedicated,
-    /// The direction has ended.
+    /// This direction of the connection is closed.
     Closed,
 }
 

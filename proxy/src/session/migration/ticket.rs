@@ -12,7 +12,7 @@ const TOKEN_HEX_DIGITS: usize = 32;
 /// A stream's endpoint, and a secret token that only its caller knows.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct MigrationTicket {
-    /// The endpoint to name in the SNI.
+    /// The stream's endpoint, which the caller names in the SNI of the dedicated connection that the stream migrates to.
     pub(crate) endpoint: EndpointId,
     /// The random, single-use token.
     pub(crate) token: u128,
@@ -28,9 +28,9 @@ impl MigrationTicket {
     /// Adds the migration ticket to response headers.
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         let text = format!("{}.{:032x}", self.endpoint, self.token);
-        // An endpoint's id has only letters and digits.
+        // The conversion to a header value cannot fail, because an endpoint's id has only letters and digits.
         if let Ok(mut value) = HeaderValue::try_from(text) {
-            // Each value is used once, so keep it out of the HPACK table.
+            // Each migration ticket is used once, so mark the header as sensitive to keep it out of the HPACK table.
             value.set_sensitive(true);
             headers.insert(CONTINUE_HEADER, value);
         }

@@ -15,7 +15,8 @@ const MAX_SHARE_BYTES: usize = STREAM_WINDOW_SIZE as usize;
 /// After this many idle round trips, slow start begins again, as in TCP.
 const IDLE_RESTART_RTTS: u32 = 4;
 
-/// A session's estimate of its link.
+/// A session's estimate of its network link, for pacing: the round-trip time, and the bytes that a stream may send per
+/// round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LinkEstimate {
     /// The round-trip time of a ping that is not queued behind our data.

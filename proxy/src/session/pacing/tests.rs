@@ -171,7 +171,7 @@ async fn a_round_that_gets_no_answer_ends_the_session() {
     let caller = async {
         let mut connection = pin!(connection);
         timeout(4 * ROUND_TRIP_DELAY, &mut connection).await.unwrap_err();
-        // From here on the peer reads nothing.
+        // From here on the peer reads nothing, so the ping that is requested next gets no answer.
         pacer.round_requested.notify_one();
         sleep(2 * PING_TIMEOUT).await;
     };

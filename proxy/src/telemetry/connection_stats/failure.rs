@@ -16,11 +16,11 @@ use std::net::SocketAddr;
 pub(crate) struct ConnectFailure {
     /// The classified reason for the failure.
     pub(crate) reason: CallFailureReason,
-    /// The cluster that was tried, if it differs from the connection's.
+    /// The cluster of the failed attempt, if it differs from the cluster recorded for the connection.
     pub(crate) cluster: Option<ClusterName>,
     /// The address that was tried; empty where there was none.
     pub(crate) address: String,
-    /// The reason as text.
+    /// The error message that describes the connect failure.
     pub(crate) message: String,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct ConnectFailure {
 pub(crate) enum TargetKind {
     /// The connection target is the application.
     Application,
-    /// The application's sidecar.
+    /// The connection target is the application's sidecar.
     Proxy,
 }
 
@@ -39,12 +39,12 @@ impl ConnectFailure {
         ConnectFailure { reason, cluster: None, address: String::new(), message: message.into() }
     }
 
-    /// Sets the address.
+    /// Sets the address at which the connection failed.
     pub(crate) fn at(self, address: impl Display) -> Self {
         ConnectFailure { address: address.to_string(), ..self }
     }
 
-    /// Sets the cluster.
+    /// Sets the cluster that the failed attempt went to.
     pub(crate) fn in_cluster(self, cluster: &ClusterName) -> Self {
         ConnectFailure { cluster: Some(cluster.clone()), ..self }
     }

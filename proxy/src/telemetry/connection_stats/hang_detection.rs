@@ -41,7 +41,8 @@ impl AppHangDetector {
         }
     }
 
-    /// Returns the hung applications. `waiting` names an application once for each abandoned connection.
+    /// Returns the addresses of the hung applications. `waiting` yields an application's address once for each unanswered
+    /// connection that its caller has abandoned.
     pub(crate) fn hung_apps(
         &self,
         waiting: impl Iterator<Item = SocketAddr>,

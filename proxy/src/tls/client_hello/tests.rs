@@ -69,7 +69,7 @@ fn record_count_is_limited() {
 
 #[test]
 fn too_large_result_is_final() {
-    // A record of maximum size, with the start of a slightly larger message.
+    // A TLS record of the maximum accepted size, which holds the start of a slightly larger ClientHello.
     let mut bytes = vec![CONTENT_TYPE_HANDSHAKE, 3, 1, 0x3f, 0xfb, CLIENT_HELLO, 0, 0x40, 0];
     bytes.resize(MAX_HELLO_SIZE, 0);
     assert_eq!(parse(&bytes[..MAX_HELLO_SIZE - 1]), Ok(None));

@@ -19,7 +19,7 @@ pub(crate) struct ServerCost {
     pub(crate) progress: u64,
     /// The bytes of progress messages.
     pub(crate) progress_bytes: u64,
-    /// CPU time.
+    /// The CPU time used by all servers.
     pub(crate) cpu: Duration,
 }
 
@@ -46,7 +46,7 @@ impl ServerCost {
         Ok(cost)
     }
 
-    /// The difference from an earlier reading.
+    /// The counters and CPU time that the servers have added since an earlier reading.
     pub(crate) fn since(&self, before: &ServerCost) -> ServerCost {
         ServerCost {
             recomputed: self.recomputed - before.recomputed,

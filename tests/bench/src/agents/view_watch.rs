@@ -32,14 +32,14 @@ pub(crate) struct DeltaCounters {
 pub(crate) struct FlapArrival {
     /// The last byte of the address of the flapping service's only endpoint.
     pub(crate) value: u8,
-    /// The arrival time.
+    /// When the endpoint change reached the agent.
     pub(crate) at: Instant,
 }
 
-/// Watches one agent's view for the flapping service.
+/// Watches one agent's view of the federation for changes of the measured service.
 #[derive(Debug, Clone)]
 pub(crate) struct ViewWatcher {
-    /// The shared counters.
+    /// The counters of received view deltas, shared by all watchers.
     pub(crate) received: Arc<DeltaCounters>,
     /// The name of the measured service. The watcher reports each change of it that reaches the agent.
     pub(crate) service: &'static str,
@@ -78,7 +78,7 @@ impl ViewWatcher {
                 }
                 Some(Kind::Synced(done)) => {
                     if let Some(synced) = synced.take() {
-                        // The receiver may have timed out.
+                        // Ignore a send error: the task that waits for the initial sync may have timed out.
                         let _ = synced.send(());
                     }
                     acknowledge(&requests, done.revision);

@@ -116,7 +116,7 @@ async fn serve(mut stream: TcpStream, response: &[u8], bytes_received: &AtomicU6
                 have = 0;
                 stream.write_all(&vec![b'x'; PIECE_BYTES]).await?;
             }
-            // Match only the end of the request, because a proxy may have added headers.
+            // Detect the request only by the blank line at its end, because a proxy may have added headers.
             _ if request[..have].ends_with(b"\r\n\r\n") => {
                 have = 0;
                 stream.write_all(response).await?;

@@ -25,12 +25,12 @@ pub(crate) struct BenchRoute {
 pub(crate) struct HopProcesses(Vec<Vec<u32>>);
 
 impl HopProcesses {
-    /// Creates hops with one process each.
+    /// Describes a proxy chain of three hops with one process each.
     pub(crate) fn new(pids: [u32; 3]) -> Self {
         Self::of(pids.map(|pid| vec![pid]).into())
     }
 
-    /// Hops with the given processes, in route order.
+    /// Describes a proxy chain by the process IDs of each hop, in route order.
     pub(crate) fn of(hops: Vec<Vec<u32>>) -> Self {
         HopProcesses(hops)
     }

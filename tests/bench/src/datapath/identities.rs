@@ -44,7 +44,7 @@ pub(crate) fn write(directory: &Path) -> Result<()> {
         let leaf = LeafParams { spiffe_id: id.parse()?, cluster_id: None, validity, dns_sans };
         let issued = root.issue(key.public(), &leaf)?;
         std::fs::write(directory.join(format!("{file}.pem")), issued.chain_pem())?;
-        // HAProxy looks for a key under this name.
+        // HAProxy looks for the private key under the certificate's file name plus `.key`.
         key_file::write(&directory.join(format!("{file}.pem.key")), &key)?;
     }
     std::fs::write(directory.join(ROOT_CERT_FILE), root.chain_pem())?;

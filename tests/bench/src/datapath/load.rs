@@ -29,10 +29,10 @@ const CONNECT_CONCURRENCY: usize = 16;
 /// The timeout for one response. Exceeding it aborts the run.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The result of one load on one target.
+/// The result of running one benchmark load against one proxy chain.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct LoadResult {
-    /// The number of requests, connections or bytes.
+    /// How many requests, connections or bytes the load completed, depending on its kind.
     pub(crate) count: u64,
     /// The measured duration.
     pub(crate) span: Duration,
@@ -43,7 +43,7 @@ pub(crate) struct LoadResult {
 }
 
 impl LoadResult {
-    /// The count per second.
+    /// The load's throughput: requests, connections or bytes per second.
     pub(crate) fn rate(&self) -> f64 {
         self.count as f64 / self.span.as_secs_f64()
     }
@@ -250,7 +250,7 @@ impl LoadTarget {
                     ensure!(n > 0, "the stream ended");
                     read.fetch_add(n as u64, Ordering::Relaxed);
                 }
-                // The backend never ends the download itself.
+                // Shut down the socket to stop the download: the backend never ends it.
                 stream.shutdown(Shutdown::Both).context("can not close")
             });
             let done = self.measure_throughput(span, &|| read.load(Ordering::Relaxed));

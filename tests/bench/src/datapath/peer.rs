@@ -73,7 +73,8 @@ impl PeerChain {
         let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().into(), "info");
         let mut processes = Vec::new();
         for (hop, configuration) in HOPS.into_iter().zip(product.configurations(&plan)) {
-            // Envoy detects the format by the extension, and HAProxy ignores it.
+            // Always name the configuration file `.json`: Envoy detects the format by the extension, and HAProxy ignores the
+            // extension.
             let file = plan.files.join(format!("{hop}.json"));
             std::fs::write(&file, configuration)
                 .with_context(|| format!("cannot write {}", file.display()))?;

@@ -38,7 +38,7 @@ pub(crate) fn report(
     report
 }
 
-/// Adds the tables of one route.
+/// Adds the result tables of one measured client-to-backend route to the report.
 pub(crate) fn add(report: &mut BenchReport, route: &BenchRoute, args: &DatapathArgs, found: &[Repetition]) {
     let named = |text: String| format!("{}{text}", route.name);
     let requests = format!("Closed loop, {} clients, 1 KiB answers; CPU in us per request", args.clients);
@@ -79,7 +79,7 @@ fn notes(args: &DatapathArgs, haproxy: &str, outside: Option<anyhow::Error>) -> 
     ]
 }
 
-/// One value per repetition, for a load and a target.
+/// Extracts one value from each repetition's result for a load and a proxy under test.
 fn values(
     found: &[Repetition],
     load: LoadKind,
@@ -110,7 +110,7 @@ enum ComparedMetric {
     /// The CPU time of the gateway, which passes TLS through without decrypting.
     PassthroughCost(LoadKind),
     Rate(LoadKind),
-    /// The latency that a chain adds at this quantile of the open loop.
+    /// The latency that a proxy chain adds to a direct connection, at this quantile, under the open-loop load.
     Added(f64),
 }
 
@@ -192,7 +192,7 @@ fn ratios(route: &BenchRoute, found: &[Repetition]) -> ReportTable {
     table
 }
 
-/// The memory of freshly started sidecars.
+/// Formats the report lines on the resident memory of freshly started sidecars.
 fn sizes(found: &[Repetition]) -> Vec<String> {
     let mib = |bytes: &mut dyn Iterator<Item = u64>| -> Option<String> {
         spread(&bytes.map(|bytes| bytes as f64 / MEBIBYTE).collect::<Vec<_>>())
@@ -221,7 +221,7 @@ fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str
     };
     let columns = [&["", what, "of direct"][..], route.hops, &["all proxies"]].concat();
     let mut table = ReportTable::new(caption, &columns);
-    // Report throughput in bits.
+    // For bulk transfers, convert bytes per second to Gbit/s.
     let scale = if unit > 1.0 { 8.0 / 1e9 } else { 1.0 };
     let direct = values(found, load, Contender::Direct, |done| Some(done.rate()));
     for contender in CONTENDERS {

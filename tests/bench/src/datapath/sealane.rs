@@ -1,4 +1,4 @@
-//! Sealane's chain: a real federation of two clusters.
+//! Runs Sealane's proxy chain for the data path benchmark, in a real federation of two clusters.
 
 use super::hop::HopProcesses;
 use super::load;
@@ -51,7 +51,7 @@ pub(crate) struct SealaneChain {
 }
 
 impl SealaneChain {
-    /// Starts everything except the backend.
+    /// Starts the federation and both clusters with their proxies, but not the benchmark's backend.
     pub(crate) async fn start(lab: &LocalLab, reach: ChainTopology, sessions: SessionMode) -> Result<Self> {
         let federation = LocalFederation::of(lab, 1).await?;
         let site = |name, block| {

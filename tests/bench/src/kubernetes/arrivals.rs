@@ -34,7 +34,7 @@ impl ArrivalWatch {
                 match event {
                     Ok(Event::Apply(slice) | Event::InitApply(slice)) => {
                         let count = slice.endpoints.map_or(0, |e| e.len());
-                        // The receiver may be gone.
+                        // Ignore a send error: the receiver may have been dropped.
                         let _ = sender.send((PROBE_SERVICE.to_owned(), count, now));
                     }
                     Ok(Event::Delete(_)) => drop(sender.send((PROBE_SERVICE.to_owned(), 0, now))),
@@ -62,7 +62,7 @@ impl ArrivalWatch {
         ArrivalWatch { events, _task: task }
     }
 
-    /// Discards the events so far.
+    /// Discards the watch events received so far.
     pub(super) fn clear(&mut self) {
         while self.events.try_recv().is_ok() {}
     }

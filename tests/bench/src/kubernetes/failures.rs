@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep_until;
 
-/// The goal in seconds for the first change after recovery.
+/// The report's label for the latency goal, in seconds, of the first change after recovery from an outage.
 const GOAL: &str = "goal 2";
 
 /// A row of the failure table: the injected failure, and what was observed.
 pub(super) type FailureRow = [String; 2];
 
-/// Runs each failure in turn. If one cannot be measured, its row says why and the others still run.
+/// Injects and measures each failure in turn. If one cannot be measured, its report row says why and the others still run.
 pub(super) async fn run(
     world: &mut KubernetesFixture,
     watchers: &mut ProbeWatchers,
@@ -201,7 +201,7 @@ impl std::fmt::Display for ArrivalLatency {
     }
 }
 
-/// Makes the next change and measures its latency.
+/// Changes the measured Service once more, and measures how long the change takes to reach the importing cluster.
 async fn measure_next_change(
     world: &mut KubernetesFixture,
     watchers: &mut ProbeWatchers,

@@ -24,7 +24,7 @@ const MAX_START_DELAY: Duration = Duration::from_millis(50);
 pub(super) enum Spacing {
     /// Changes are evenly spaced.
     Even,
-    /// A Poisson process.
+    /// Changes occur at random intervals, as a Poisson process.
     Poisson,
 }
 

@@ -17,7 +17,7 @@ const NETWORK: u8 = 14;
 
 /// A cluster, stopped on drop.
 pub(super) struct BenchCluster {
-    // Dropped in this order, so that the agent stops before its API server.
+    // The fields are dropped in this order, so that the agent stops before its API server.
     pub(super) agent: Option<ChildProcess>,
     pub(super) plane: ControlPlane,
     pub(super) client: Client,

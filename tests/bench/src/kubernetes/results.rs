@@ -1,4 +1,5 @@
-//! Builds the report: each load against its goal, then the figures, then the failures.
+//! Builds the Kubernetes benchmark's report: the latency under each load compared with its goal, then the figures, then the
+//! results of the injected failures.
 
 use super::failures::FailureRow;
 use super::{KubernetesBenchArgs, KubernetesMeasurement};
@@ -8,7 +9,7 @@ use crate::report::{BenchReport, ReportTable};
 /// The goals for the latency of a change at the proxy, minus the latency of a plain watch in the exporting cluster.
 const GOAL_P50_DELAY_MS: f64 = 10.0;
 const GOAL_P99_DELAY_MS: f64 = 30.0;
-/// The latency goal for an export.
+/// The latency goal from creating a ServiceExport to its ServiceImport in the other cluster.
 const GOAL_EXPORT_DELAY_MS: f64 = 100.0;
 /// A load counts as sustained if at least this fraction of its changes was made.
 const MIN_LOAD_FRACTION: f64 = 0.95;

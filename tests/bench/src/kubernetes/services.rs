@@ -27,7 +27,7 @@ pub(super) struct ServiceEndpoints {
 }
 
 impl ServiceEndpoints {
-    /// Endpoints without Pods.
+    /// Describes a Service with `count` endpoints that do not refer to Pods.
     pub(super) fn new(service: &str, block: u32, count: u32) -> Self {
         ServiceEndpoints { service: service.to_owned(), block, count, pods: false }
     }

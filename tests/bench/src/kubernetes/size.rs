@@ -142,7 +142,7 @@ async fn wait_for_export(west: &BenchCluster) -> Result<()> {
 async fn wait_for_import(east: &BenchCluster, services: u32) -> Result<()> {
     let written = wait::until_true("all is imported", SYNC_TIMEOUT, async || {
         let status = east.status().await?;
-        // Three objects per service: the ServiceImport, its Service and its EndpointSlice.
+        // Wait until the agent has written three objects per service: the ServiceImport, its Service and its EndpointSlice.
         let objects = status["output"]["files"].as_u64().unwrap_or(0);
         ensure!(objects >= u64::from(services) * 3, "{objects} objects");
         Ok(true)

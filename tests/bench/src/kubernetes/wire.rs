@@ -16,7 +16,7 @@ pub(super) use pods::EtcdPodWriter;
 /// The prefix of every protobuf-encoded Kubernetes object.
 const MAGIC: &[u8] = b"k8s\0";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// Requests only metadata in the response, the smallest form.
+/// The media type that asks the API server to respond with only the object's metadata, the smallest form.
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 
 #[derive(Clone, PartialEq, Message)]

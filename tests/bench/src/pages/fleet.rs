@@ -23,7 +23,7 @@ use tokio::time::{interval, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// The network of all clusters.
+/// The name of the network that all simulated clusters share.
 const NETWORK: &str = "lan";
 /// The number of clusters that join concurrently.
 const ENROLL_CONCURRENCY: usize = 16;
@@ -36,7 +36,7 @@ const PROXIES: usize = 20;
 /// The remaining lifetime of the proxies' certificates.
 const CERTIFICATE_TTL_MS: u64 = 24 * 3600 * 1000;
 
-/// The federation and its clusters.
+/// The federation and its simulated clusters, for the status API and web UI benchmark.
 pub(super) struct ClusterFleet {
     pub(super) federation: LocalFederation,
     /// Each simulated cluster's catalog session, and one of its exported services.
@@ -119,7 +119,7 @@ async fn connect(registrar: Registrar, number: usize, services: usize) -> Result
     Ok(JoinedMember { member, channel, session, exports })
 }
 
-/// Watches and acknowledges the view, and sends simulated summaries.
+/// Runs a simulated agent's watch: receives and acknowledges its view of the federation, and sends status summaries.
 async fn watch(
     member: SimulatedMember,
     channel: Channel,
@@ -138,7 +138,7 @@ async fn watch(
                 Some(Kind::Delta(delta)) => Request::Applied(applied(delta.revision)),
                 Some(Kind::Synced(done)) => {
                     if let Some(synced) = synced.take() {
-                        // The receiver may have timed out.
+                        // Ignore a send error: the task that waits for the initial sync may have timed out.
                         let _ = synced.send(());
                     }
                     Request::Applied(applied(done.revision))

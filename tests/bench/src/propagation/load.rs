@@ -1,4 +1,4 @@
-//! Evenly spaced background changes.
+//! The propagation benchmark's background load: evenly spaced changes of other services.
 
 use super::manifests::BenchManifests;
 use crate::agents::member::Registrar;
@@ -74,7 +74,7 @@ impl LoadGenerator {
         Ok(LoadGenerator { manifests: Arc::new(manifests), others, made: Arc::default() })
     }
 
-    /// Starts a load.
+    /// Starts making background changes of the given kind.
     pub(super) fn begin(&self, load: BackgroundChanges, west: &LabCluster) -> Result<RunningLoad> {
         let (stop, stopped) = watch::channel(());
         let mut tasks = JoinSet::new();
@@ -175,7 +175,7 @@ pub(super) struct RunningLoad {
 }
 
 impl RunningLoad {
-    /// The number of changes that all loads have made so far.
+    /// The number of background changes made so far, summed over all loads.
     pub(super) fn made(&self) -> u64 {
         self.made.load(Ordering::Relaxed)
     }

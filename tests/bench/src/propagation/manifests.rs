@@ -69,7 +69,8 @@ impl BenchManifests {
     /// The measured service's number of ready endpoints after its next change. It always differs from the previous number,
     /// under any load.
     pub(super) fn ready(&self) -> u32 {
-        // The first value differs from the initial number of ready endpoints, `PROBE_ENDPOINTS`.
+        // Cycle through ready endpoint counts so that each one is a change. The first differs from the initial count,
+        // `PROBE_ENDPOINTS`.
         [7, 8, 6, 5][self.probes.fetch_add(1, Ordering::Relaxed) % 4]
     }
 

@@ -19,7 +19,7 @@ const KNOWN_FILE_SYSTEMS: [(i64, &str); 5] = [
 ];
 /// The number of writes of the fsync probe.
 const PROBE_WRITES: usize = 200;
-/// The size of each write.
+/// The size in bytes of each write of the fsync probe.
 const BYTES: usize = 4096;
 
 /// Describes the disk that holds a directory, and the latency of a synced append on it.
@@ -28,7 +28,7 @@ const BYTES: usize = 4096;
 /// Fails if the directory is in memory or not writable.
 pub(crate) fn describe(directory: &Path) -> Result<String> {
     let kind = rustix::fs::statfs(directory).context("can not ask what the disk is")?.f_type;
-    // The field's type differs between architectures, but its values are the same.
+    // The type of `statfs`'s `f_type` differs between architectures, but its values are the same, so cast it.
     #[allow(clippy::unnecessary_cast)]
     let kind = kind as i64;
     let named = |list: &[(i64, &'static str)]| list.iter().find(|(k, _)| *k == kind).map(|(_, name)| *name);

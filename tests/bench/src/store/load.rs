@@ -15,7 +15,7 @@ pub(crate) trait StoreClient: Send + 'static {
 /// The warm-up and the measured period of one timed run (a slice) of the store benchmark.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SliceTiming {
-    /// The warm-up, which is not measured.
+    /// The duration of the warm-up, which is not measured.
     pub(crate) warmup: Duration,
     /// The measured period.
     pub(crate) measured: Duration,

@@ -29,7 +29,7 @@ pub(crate) struct StoreResults {
 }
 
 impl StoreResults {
-    /// Empty results. The first store is Sealane.
+    /// Creates empty benchmark results for the named stores. The first must be Sealane.
     pub(crate) fn new(stores: Vec<&'static str>) -> Self {
         StoreResults { stores, slices: HashMap::new() }
     }

@@ -20,7 +20,7 @@ use tonic::Streaming;
 /// The payload size of a command: a catalog change for Sealane, key and value for etcd.
 pub(crate) const PAYLOAD_BYTES: usize = 256;
 
-/// An open export session.
+/// An open export session, over which a simulated agent sends catalog changes to a server.
 #[derive(Debug)]
 pub(crate) struct BenchSession {
     requests: mpsc::Sender<pb::ExportRequest>,
@@ -109,7 +109,8 @@ fn endpoint(service: &types::ServiceKey, number: u64) -> types::CatalogChange {
     let low = u32::try_from(number % (1 << 24)).unwrap_or_default();
     let port = |name: &str, port| types::PortTarget { name: name.to_owned(), port };
     let change = |padding: usize| {
-        // Spread the padding over three fields, each limited to 63 characters.
+        // Pad the change to the benchmark's payload size. Spread the padding over three fields, each limited to 63
+        // characters.
         let text = |nth: usize| Some("z".repeat((padding + nth) / 3));
         let endpoint = types::Endpoint {
             id: "e-abcdefghij234".to_owned(),
@@ -124,7 +125,8 @@ fn endpoint(service: &types::ServiceKey, number: u64) -> types::CatalogChange {
         let put = types::PutEndpoints { service: Some(service.clone()), endpoints: vec![endpoint] };
         types::CatalogChange { kind: Some(Change::PutEndpoints(put)) }
     };
-    // Protobuf length prefixes take one or two bytes, so the first estimate of the padding may be a few bytes off.
+    // Reduce the padding until the change fits the payload size: protobuf length prefixes take one or two bytes, so the
+    // first estimate may be a few bytes off.
     let mut padding = PAYLOAD_BYTES.saturating_sub(change(0).encoded_len());
     while padding > 0 && change(padding).encoded_len() > PAYLOAD_BYTES {
         padding -= 1;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 /// The agent's port for proxies.
 const AGENT_PORT: u16 = 7450;
-/// The total number of endpoints: one in each cluster.
+/// The measured Service's total number of endpoints: one in each cluster.
 const TOTAL_ENDPOINTS: u32 = 2;
 
 /// The endpoint count to wait for, and a channel for the time at which it was reached.
@@ -87,7 +87,7 @@ async fn listen(token: &Path, mut requests: mpsc::Receiver<EndpointWaitRequest>)
             }
             Err(error) => Err(anyhow::anyhow!("the agent does not serve the proxy: {error:#}")),
         };
-        // The receiver may have timed out.
+        // Ignore a send error: the requester may have timed out.
         let _ = answer.send(arrived);
     }
 }

@@ -10,7 +10,7 @@ const MAX_EVENTS: usize = 8;
 pub(super) struct PodDiagnosis {
     pub(super) name: String,
     pub(super) ready: bool,
-    /// The highest restart count of its containers.
+    /// The highest restart count among the pod's containers.
     pub(super) restarts: u64,
     /// The pod's phase, and the reasons why its containers are waiting.
     pub(super) state: String,

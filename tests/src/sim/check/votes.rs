@@ -21,7 +21,8 @@ impl Property for OneVoteATerm {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), String> {
         let Observation::Sent { from, message } = seen else { return Ok(()) };
         let kind = message.r#type();
-        // Skip these messages: pre-votes are not binding, and a forwarded read has no term.
+        // Skip pre-votes and read index requests in the term check: pre-votes are not binding, and a forwarded read has no
+        // term.
         if matches!(
             kind,
             MessageType::RequestPreVote | MessageType::RequestPreVoteResponse | MessageType::ReadIndex

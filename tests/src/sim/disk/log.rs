@@ -96,14 +96,16 @@ impl LogState {
 
     fn sync(&mut self, writes: usize) {
         for write in self.unsynced.drain(..writes) {
-            // This cannot fail: the visible log already accepted the same write.
+            // Applying the write to the durable log cannot fail: the log that the process sees has already accepted the same
+            // write.
             let result = self.durable.apply(&write);
             debug_assert!(result.is_ok());
         }
     }
 
     pub(super) fn crash(&mut self, random: &mut SimRng) {
-        // Usually all unsynced writes are lost. Sometimes the OS had written back a prefix.
+        // In most simulated crashes all unsynced log writes are lost. In the others the OS had already written back the
+        // first few.
         let surviving = if random.permille(300) { random.below(self.unsynced.len() as u64 + 1) } else { 0 };
         self.sync(surviving as usize);
         self.unsynced.clear();

@@ -88,7 +88,8 @@ impl SimDisk {
         self.lock().snapshots.found.insert(snapshot.header.position(), snapshot);
     }
 
-    /// The latest snapshot that the log continues from. Removes snapshots beyond the log, which were never installed.
+    /// Returns the latest snapshot from which the raft log continues. Removes snapshots past the end of the log, which were
+    /// never installed.
     pub(in crate::sim) fn latest_usable(&self, log: &impl RaftLog) -> Option<SimSnapshot> {
         let (first, last) = (log.truncated().index, log.last().index);
         let mut inner = self.lock();

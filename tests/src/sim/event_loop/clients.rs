@@ -36,7 +36,7 @@ impl Simulation {
         }
         if pending.attempt > 0 {
             self.counts.retries += 1;
-            // After a failed attempt, usually try a random server.
+            // After a failed attempt, the simulated client switches to a random server in 70 % of cases.
             if self.random.permille(700) {
                 this.server = self.random.pick(&SERVERS);
             }

@@ -1,4 +1,4 @@
-//! Fills in a resource's values: configured ones stay, and computed ones are generated.
+//! Fills in a Terraform resource's attributes for the fake providers: configured ones stay, and computed ones are generated.
 
 use super::platform::COREDNS_VERSION;
 use crate::terraform::schema::{AttributeType, NestingMode, SchemaAttribute, SchemaBlock};
@@ -13,7 +13,7 @@ const WELL_FORMED_VALUES: [(&str, &str); 3] = [
     ("issuer", "https://made.example.org/"),
 ];
 
-/// How computed attributes are filled.
+/// How a fake Terraform provider fills computed attributes: in a plan, on apply, or by keeping them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ComputedStage {
     /// In a Terraform plan, unset computed attributes are marked as unknown.
@@ -84,7 +84,7 @@ fn fake_value_of_type(kind: &Value, name: &str) -> Vec<u8> {
             )
         }
         (_, Some("map")) => NO_ENTRIES.to_vec(),
-        // Clouds often return a single object as a list of one.
+        // Generate one element for a list or set of objects: cloud providers often return a single object as a list of one.
         (_, Some("list" | "set")) if kind[1][0] == "object" => {
             value::list(&[fake_value_of_type(&kind[1], name)])
         }

@@ -19,9 +19,9 @@ const LOAD_BALANCER_CLASS: &[PathStep] = &[Key("spec"), Index(0), Key("load_bala
 /// The kind of cluster behind a Kubernetes provider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Platform {
-    /// EKS with the AWS Load Balancer Controller, whose Service webhook sets a default class.
+    /// EKS with the AWS Load Balancer Controller, whose webhook sets a default `loadBalancerClass` on Services.
     Eks,
-    /// GKE, which annotates Services.
+    /// GKE, whose controllers add annotations to Services.
     Gke,
     /// A cluster that changes nothing that the provider reads back: AKS, or EKS without the Service webhook. AKS changes
     /// only webhook configurations, which Helm owns; the tests of the charts cover that.

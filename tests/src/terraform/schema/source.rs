@@ -32,7 +32,7 @@ pub(super) struct SourceField {
 pub(super) enum FieldKind {
     /// A Terraform attribute of a plain type, which has no JavaScript class.
     Plain(Value),
-    /// A field whose type is this JavaScript class, and whether the field is a set.
+    /// A Terraform attribute whose type is the named JavaScript class. The flag says whether it is a set.
     Class(String, bool),
 }
 
@@ -187,8 +187,8 @@ impl SourceField {
         Some(SourceField { name: name.to_owned(), computed, optional, required, kind: None })
     }
 
-    /// The Terraform attribute's type: from its own JavaScript lines, or else from the code that serializes it as an
-    /// argument.
+    /// The Terraform attribute's type, parsed from the JavaScript that defines the field, or else from the JavaScript that
+    /// serializes it as an argument.
     pub(super) fn kind(&self, inputs: &[(String, FieldInput)]) -> FieldKind {
         let stated = || inputs.iter().find(|(name, _)| *name == self.name).map(|(_, input)| input.kind());
         self.kind.clone().or_else(stated).unwrap_or_else(|| FieldKind::Plain(json!("string")))
@@ -202,8 +202,8 @@ impl FieldKind {
             let (class, arguments) = made.split_once("(this, ")?;
             return Some(match class.split_once('.') {
                 Some(("cdktn", type_name)) => FieldKind::Plain(type_of(&function(type_name))?),
-                // A large Terraform type has the classes of its nested objects in other files, so strip the module prefix
-                // from `index_structs_1.Name`.
+                // Strip the module prefix from a class name such as `index_structs_1.Name`. It occurs in large Terraform
+                // types, whose nested classes are in other JavaScript files.
                 part => {
                     let class = part.map_or(class, |(_, class)| class);
                     FieldKind::Class(class.to_owned(), arguments.ends_with(", true);"))

@@ -30,7 +30,7 @@ fn every_port_survives_ten_thousand_half_open_connections() {
             let flood = flood::half_open(source_address(lab, one), port.address, HALF_OPEN);
             let ((open, refused), peak) = with_peak_memory(port.process, flood).await?;
             ensure!(open.len() == HALF_OPEN, "{}: only {} connected: {refused:?}", port.name, open.len());
-            // Traffic, and requests to the servers and the agent, still succeed.
+            // During the connection flood, traffic and requests to the servers and the agent still succeed.
             let answered = traffic.so_far().answered();
             wait::until_true("traffic goes on", WAIT_TIMEOUT, async || {
                 Ok(traffic.so_far().answered() > answered + 20)

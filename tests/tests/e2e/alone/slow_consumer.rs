@@ -30,7 +30,7 @@ const WINDOW: u32 = 64;
 const SERVICES: usize = 40;
 const PADDING: usize = 4 * 1024;
 const ROUNDS: usize = 150;
-/// The server's allowed memory growth: less than half of the data that the streams did not read.
+/// The server's allowed memory growth: less than half of the data that the stalled watch streams leave unread.
 const MAX_MEMORY_GROWTH: u64 = (STREAMS * SERVICES * PADDING * ROUNDS / 2) as u64;
 
 const SETTINGS: u8 = 4;
@@ -70,7 +70,8 @@ fn headers(server: SocketAddr) -> Result<Vec<u8>> {
     Ok(block)
 }
 
-/// The HTTP/2 preface, the settings, and a subscription on each stream.
+/// The first bytes that the stalled watcher sends: the HTTP/2 preface, the settings, and a subscription on each watch
+/// stream.
 fn opening(server: SocketAddr) -> Result<Vec<u8>> {
     let hello = Some(sealane_proto::hello::hello(None));
     let subscribe = pb::Subscribe { hello, ..Default::default() };
@@ -126,7 +127,7 @@ async fn answer_keepalives(mut stream: TlsStream<TcpStream>, bytes_received: Arc
     }
 }
 
-/// Changes every service, for the given number of rounds.
+/// Changes the export of every test service, `ROUNDS` times.
 async fn flap(uplink: &mut RawCatalogSession, phase: &str) -> Result<()> {
     for round in 0..ROUNDS {
         let changes = (0..SERVICES).map(|n| {

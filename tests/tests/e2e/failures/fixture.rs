@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Small limits, so that a few changes create new files on the disk.
+/// Small snapshot and log segment limits, so that a few changes make a server create new files on its disk.
 const SMALL_FILE_OPTIONS: [&str; 4] = ["--snapshot-entries", "20", "--segment-bytes", "4096"];
 /// The number of catalog changes that makes a server create new files on its disk.
 const CHANGES: usize = 40;
@@ -155,7 +155,7 @@ impl FailureFixture {
 
     /// Applies manifests with typical user mistakes.
     pub(super) fn break_manifests(&self) -> Result<()> {
-        // Export the same service with a different port.
+        // Cause an export conflict: `north` exports the same service with a different port.
         self.north.serve("shop", "twin", 81)?;
         self.north.export("shop", "twin")?;
         let bad = manifests::service("shop", "bad", 80).replace("port: 80", "port: 99999");

@@ -121,7 +121,7 @@ impl Config for FakeAgentService {
             trust_domain: self.0.domain.to_string(),
             ..Default::default()
         };
-        // The channel has room for both messages.
+        // These sends do not block: the channel has room for both messages.
         let (sender, replies) = mpsc::channel(2);
         for kind in [Kind::Welcome(welcome), Kind::Delta(self.0.delta.clone())] {
             let reply = wire::ProxyReply { kind: Some(kind) };

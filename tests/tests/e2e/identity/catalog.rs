@@ -30,7 +30,7 @@ async fn published_by_west(federation: &LocalFederation) -> Result<impl PartialE
     let (c, export) = of_west(federation).await?;
     let export = export.context("west does not export shop/echo")?;
     let gateways = c.gateways.into_iter();
-    // Leave out the gateways' reachability, because other clusters report it.
+    // Do not compare which clusters can reach west's gateways: other clusters report that, not `west`.
     let gateways: Vec<Gateway> =
         gateways.map(|g| Gateway { reached_from: vec![], unreached_from: vec![], ..g }).collect();
     Ok((
@@ -50,7 +50,7 @@ fn echo() -> Result<ServiceKey> {
     Ok(ServiceKey::parse("shop/echo")?)
 }
 
-/// An endpoint that claims this identity.
+/// Builds a catalog endpoint that claims this SPIFFE ID.
 fn endpoint(id: &str) -> Result<Endpoint> {
     Ok(Endpoint {
         id: EndpointId::parse("e-abcdefghij234")?,
@@ -140,7 +140,7 @@ fn a_cluster_can_not_write_anothers_catalog() {
 async fn check_no_other_identity(pair: &ClusterPair, roots: &Bundle) -> Result<()> {
     let server = pair.federation.servers[0].grpc;
     let west = "spiffe://sealane.local/agent/west";
-    // A CSR for another name yields a certificate for the requester's own.
+    // A CSR that requests another identity yields a certificate only for the requester's own identity.
     let key = PrivateKey::generate()?;
     let csr = forge::request(&key, west)?;
     let channel = dial(server, &forge::agent(&pair.east)?, roots)?;

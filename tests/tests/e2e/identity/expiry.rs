@@ -1,4 +1,4 @@
-//! An agent that is down for longer than its proxies' certificates last.
+//! Tests recovery when an agent is down for longer than its proxies' certificates are valid.
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::{LabClusterSpec, http, inspect, wait};

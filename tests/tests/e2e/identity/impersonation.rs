@@ -219,7 +219,7 @@ fn caller_with_another_clusters_identity_is_rejected() {
             ("the same, with west's root behind it", forge::identity(&edge, &id, west.chain())?),
             ("what east's client was", forge::expired(&east, &SpiffeId::parse(&id)?)?),
             ("an agent of the federation", forge::agent(&three.edge)?),
-            // This identity is from an allowed cluster, but is not a workload's.
+            // This identity is from an allowed cluster, but is a gateway's and not a workload's.
             ("east's gateway", DirectCaller::enrol_as(&three.east, &["--gateway"]).await?.identity),
         ];
         let addresses = [three.west.gateway_address(), three.west.pod("echo-1")?.inbound()];

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The lifetime of all certificates: those of servers, agents and proxies.
 const CERTIFICATE_TTL: &str = "5s";
-/// The number of renewals per component, which takes many certificate lifetimes.
+/// The number of certificate renewals that the test waits for in each component. They take many certificate lifetimes.
 const RENEWALS: usize = 10;
 /// The timeout for all renewals.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);

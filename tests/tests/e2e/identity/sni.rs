@@ -19,7 +19,7 @@ const UNRECOGNIZED: &str = "UnrecognisedName";
 
 /// Names that `west` must not route.
 const UNROUTABLE_NAMES: [&str; 10] = [
-    // This service runs in the cluster, but is never exported.
+    // The server name of a service that runs in `west`, but is never exported.
     LEDGER,
     // `shop/cart` is exported by east and only imported by west. West's gateway must not forward it to another cluster.
     "p80.cart.shop.svc.clusterset.local",

@@ -73,7 +73,7 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
         let theirs = LocalFederation::create(&elsewhere, &[]).await?;
         let path = elsewhere.path().join("east");
         let whole = token(&theirs, &path, &["--cluster", "east"]).await?;
-        // A token of the other federation, pointed at our servers.
+        // A join token issued by the other federation, edited to name this federation's server addresses.
         let mut foreign = whole.clone();
         foreign.endpoints.clone_from(&late.endpoints);
         let pins = write(lab, "pins-their-root", &foreign)?;
@@ -115,7 +115,7 @@ fn chains(
         forge::identity(&fake, server, real)?,
         forge::identity(&key, server, &[root])?,
         forge::identity(&of_a_member, server, &[])?,
-        // A real federation identity that is not a server's.
+        // A member agent's certificate: a valid federation identity, but not a server's.
         forge::agent(member)?,
     ])
 }

@@ -63,7 +63,7 @@ async fn greet(
             }
         };
         connections.fetch_add(1, Ordering::Relaxed);
-        // Clients that have already disconnected count too.
+        // Ignore a write error: the connection is counted even if the client has already disconnected.
         let _ = stream.write_all(b"J\0\0\0\n8.4.0\0").await;
     }
 }

@@ -304,7 +304,7 @@ async fn serves(admin: SocketAddr, service: &str, endpoints: usize) -> Result<()
     .await
 }
 
-/// Detects the version: released proxies have no `sessions` in `/config`.
+/// Detects whether a proxy runs this build or the released version, which has no `sessions` in `/config`.
 async fn version_of(admin: SocketAddr) -> Result<ProxyVersion> {
     Ok(if config(admin).await?["sessions"].is_null() { ProxyVersion::Released } else { ProxyVersion::New })
 }

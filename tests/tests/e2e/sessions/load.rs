@@ -21,9 +21,9 @@ const CONNECTION_MAX_AGE: Duration = Duration::from_secs(3);
 /// Counts of successful requests.
 #[derive(Debug, Default)]
 pub(super) struct LoadCounts {
-    /// Requests on new connections.
+    /// The number of successful requests on new connections.
     pub(super) single: u64,
-    /// Requests on persistent connections.
+    /// The number of successful requests on persistent connections.
     pub(super) persistent: u64,
 }
 

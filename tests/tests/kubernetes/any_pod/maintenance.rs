@@ -53,7 +53,7 @@ pub(super) async fn without_the_store(
     .await?;
     let since = Instant::now();
     while since.elapsed() < STORE_OUTAGE_PERIOD {
-        // This loop needs no sleep, because each check waits for more responses.
+        // This loop needs no sleep, because each `assert_no_failures` call waits for more responses.
         load.assert_no_failures("the store was away").await?;
     }
     scale(environment, "east", STORE, "--replicas=1").await?;

@@ -1,4 +1,4 @@
-//! An AccessPolicy, from audit mode to enforcement on open connections.
+//! Tests an AccessPolicy, from audit mode to its enforcement on open connections.
 
 use super::sidecars::{GUEST, call_service};
 use crate::clusters::POD_START_TIMEOUT;

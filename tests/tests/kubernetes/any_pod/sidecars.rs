@@ -21,7 +21,7 @@ const CLIENT: &str = "spiffe://east.sealane.local/sealane/gateway/ns/shop/sa/def
 /// The admin ports of sidecars and gateways, which list recent callers.
 const ADMIN: [u16; 2] = [15_020, 15_100];
 
-/// Waits until a new pod would get this injection status. Empty means that no webhook ran.
+/// Waits until a new pod would get this sidecar injection status. An empty status means that no webhook ran.
 pub(super) async fn wait_for_injection_status(
     environment: &Environment,
     cluster: &str,
@@ -44,7 +44,7 @@ pub(super) fn guarded() -> Value {
     pod["metadata"]["labels"] = json!({"app": "guarded", LABEL: "enabled"});
     let mut keeps = pod["spec"]["containers"][0].clone();
     keeps["name"] = json!("guarded");
-    // The greeting may come late on a busy machine.
+    // Give socat a longer timeout (`-t 5`): the server's greeting may come late on a busy machine.
     keeps["args"] = json!(["-t", "5", "TCP-LISTEN:8080,reuseaddr,fork", "SYSTEM:echo here is guarded; cat"]);
     let ends = json!({
         "name": "ends", "image": IMAGE, "imagePullPolicy": "IfNotPresent",

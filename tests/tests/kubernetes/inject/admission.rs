@@ -112,7 +112,7 @@ fn quota() -> Value {
     json!({"requests.cpu": "105m", "limits.cpu": "1", "limits.memory": "200Mi"})
 }
 
-/// Creates the objects of all cases, and two pods that start before the webhook exists.
+/// Creates the Kubernetes objects that the admission test cases need, and two pods that exist before the webhook does.
 pub(super) async fn prepare(plane: &ControlPlane) -> Result<()> {
     let early = |name: &str, annotations: Value| {
         let mut pod = pod(json!({}), json!({}));
@@ -174,7 +174,8 @@ impl AdmissionCase {
     }
 }
 
-/// A pod saved from another cluster must get the same sidecar as a new pod here.
+/// The test case of a pod whose manifest was saved from another cluster. It must get the same sidecar as a new pod in this
+/// one.
 async fn saved_pod(lab: &LocalLab, plane: &ControlPlane) -> Result<AdmissionCase> {
     let mut admitted = Value::Null;
     until_true("a plain pod gets a sidecar", WAIT_TIMEOUT, async || {

@@ -16,7 +16,7 @@ fn service() -> String {
     format!("service/{}", derived::name(&ServiceKey::parse("shop/web").unwrap()))
 }
 
-/// The import `shop/web` with this port.
+/// Builds the import `shop/web` with this port number.
 fn at_port(port: u16) -> Import {
     let mut web = import("web", &["10.2.0.1"]);
     web.ports[0].port = port;
@@ -29,7 +29,8 @@ impl SinkFixture {
         self.plane.kubectl(&["patch", what, "--namespace=shop", &kind, "--patch", &patch]).await.map(drop)
     }
 
-    /// Waits until the derived Service has only this port, routes nowhere else, and has this address.
+    /// Waits until the derived Service (the local Service that backs the import) has only this port, routes nowhere else,
+    /// and has this address.
     async fn wait_for_service(&self, what: &str, port: u16, address: &str) -> Result<()> {
         let began = Instant::now();
         until_true(what, WAIT_TIMEOUT, async || {
@@ -127,7 +128,8 @@ fn edited_derived_service_is_repaired_and_follows_its_exporter() {
         fixture.patch(&service(), "strategic", &more).await?;
         fixture.wait_for_service("what was added goes", 80, &address).await?;
 
-        // Another field manager that applies the same value becomes a co-owner.
+        // Apply the Service's current ports as another field manager, which server-side apply then records as their
+        // co-owner.
         let same = json!({"apiVersion": "v1", "kind": "Service",
             "metadata": {"name": derived::name(&ServiceKey::parse("shop/web")?), "namespace": "shop"},
             "spec": {"ports": [{"name": "http", "port": 80, "protocol": "TCP"}]}});

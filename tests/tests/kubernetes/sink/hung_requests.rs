@@ -8,7 +8,7 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchP
 use kube::client::Body;
 use tokio::sync::{mpsc, oneshot};
 
-/// A request that is held back before it is sent.
+/// A Kubernetes API request that the test holds back until it releases it.
 struct HeldRequest {
     release: oneshot::Sender<()>,
     answered: oneshot::Receiver<StatusCode>,
@@ -39,7 +39,7 @@ fn client_holding_request(
     (Client::new(send, "default"), frozen)
 }
 
-/// The ServiceImports of the namespace `shop`.
+/// An API client for the ServiceImports in the namespace `shop`.
 fn service_imports(client: Client) -> Api<DynamicObject> {
     let kind = GroupVersionKind::gvk("multicluster.x-k8s.io", "v1beta1", "ServiceImport");
     Api::namespaced_with(client, "shop", &ApiResource::from_gvk_with_plural(&kind, "serviceimports"))

@@ -6,7 +6,7 @@ use sealane_agent_model::catalog::ExportShard;
 use sealane_core::model::service::{Export, InvalidExportReason};
 use sealane_core::time::Millis;
 
-/// Sets the export `shop/web` to be invalid for this reason.
+/// Gives the reconciler an export `shop/web` that is invalid for this reason.
 fn exported(fixture: &mut SinkFixture, reason: InvalidExportReason) {
     fixture.set_imports(&[import("cart", &["10.2.0.3"])]);
     let export = Export { spec: Err(reason), importers: None, created: Millis(1) };

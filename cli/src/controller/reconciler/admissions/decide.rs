@@ -17,7 +17,7 @@ pub(super) struct AdmissionSpec {
     pub(super) exports: Vec<String>,
     pub(super) imports: Vec<String>,
     pub(super) removed: bool,
-    /// Why the spec is invalid. The last valid version then stays in effect.
+    /// Why the Admission's spec is invalid. Its last valid spec then stays in effect.
     #[serde(skip)]
     pub(super) mistake: Option<String>,
 }
@@ -40,7 +40,7 @@ pub(super) const REASON_RETURNED: &str = "Returned";
 /// The action for an Admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AdmissionAction {
-    /// Nothing to do.
+    /// Change nothing on the servers for this Admission.
     Keep,
     /// Admit the cluster, or update its admission.
     Add,
@@ -102,13 +102,13 @@ impl AdmissionObject {
             && self.has_condition(|c| c.status == "True" || c.reason == REASON_REMOVED)
     }
 
-    /// Whether the cluster was removed since this generation of the Admission was written, before or after any restore from
-    /// a backup.
+    /// Whether the Admission's status says that its cluster was removed since the current `metadata.generation` was written.
+    /// A restore from a backup does not reset this.
     fn was_removed(&self) -> bool {
         self.has_condition(|c| c.reason == REASON_REMOVED || c.reason == REASON_RETURNED)
     }
 
-    /// Whether the cluster was removed before the servers were restored, so that they know it only from their backup.
+    /// Whether a removed cluster reappeared because the servers were restored from a backup that predates its removal.
     pub(super) fn returned_from_backup(&self, epoch: &str) -> bool {
         let is_previous_epoch = self.status["epoch"] != epoch;
         self.has_condition(|c| {
@@ -134,10 +134,10 @@ pub(super) fn decide(
     match (admission.spec.removed, added) {
         (true, None) if !is_member => AdmissionAction::Keep,
         (true, _) => AdmissionAction::Remove,
-        // The cluster was removed with the CLI, and must not return automatically.
+        // Do not admit the cluster again: it was removed with the CLI, and must not return automatically.
         (false, None) if admission.is_done(epoch) || admission.was_removed() => AdmissionAction::Keep,
-        // The restored backup predates the cluster's removal. It may also predate a rejoin by token, so a person must decide
-        // whether to remove the cluster again.
+        // Change nothing: the removed cluster reappeared because the restored backup predates its removal. The backup may
+        // also predate a rejoin by token, so a person must decide whether to remove the cluster again.
         (false, Some(_)) if admission.returned_from_backup(epoch) => AdmissionAction::Keep,
         (false, Some(added)) if admission.is_done(epoch) && admission.spec.matches(added) => {
             AdmissionAction::Keep
@@ -146,8 +146,9 @@ pub(super) fn decide(
     }
 }
 
-/// The reason why Admissions cannot be applied, if the command version is too old. An older server would treat an Admission
-/// as a manual `sealane cluster add`, and keep the permission after the object is deleted.
+/// The error message if the federation's command version (the version of the raft command format) is too old for Admission
+/// objects. An older server would treat an Admission as a manual `sealane cluster add`, and keep the permission to join
+/// after the object is deleted.
 pub(super) fn version_too_old(version: u32) -> Option<String> {
     (version < DECLARED_ADMISSION_VERSION).then(|| {
         format!(
@@ -304,7 +305,7 @@ mod tests {
             "{condition:?}"
         );
 
-        // The Admission's status after the servers were restored.
+        // Give the Admission the status that it has after the servers were restored from a backup.
         removed.status = json!({"epoch": "7"});
         removed.conditions[0].reason = condition.reason.clone();
         assert_eq!(decide(&removed, Some(&known()), true, "7"), AdmissionAction::Keep);

@@ -105,13 +105,13 @@ fn external_ca_waits_for_running_rotation_unless_root_is_expiring() {
 enum RotationEvent {
     /// The simulated clock advances.
     Pass(u64),
-    /// An operator requests a rotation.
+    /// In the test model, an operator requests a root rotation.
     Request,
-    /// The external CA is replaced.
+    /// In the test model, the external CA is replaced with a new one.
     Offer,
     /// In the test model, a proxy gets a certificate from the current root.
     Issue,
-    /// An importer receives the published roots, if it is connected.
+    /// In the test model, an importing cluster receives the published root certificates, if it is connected.
     Receive(usize),
     /// In the test model, an importing cluster loses its connection to the servers, and its lease expires.
     Leave(usize),
@@ -135,7 +135,8 @@ struct RotationModel {
     sequence: u64,
     requested: bool,
     is_offered: bool,
-    /// For each certificate: its root, the cross-signing root, and its expiry.
+    /// For each issued certificate in the test model: the root that signed it, the root that cross-signed that root, and its
+    /// expiry.
     certificates: Vec<(u64, Option<u64>, u64)>,
     importers: Vec<ModelImporter>,
 }

@@ -52,7 +52,8 @@ impl RotatorFixture {
         RotatorFixture { rotator, holders }
     }
 
-    /// Reconciles once, after the servers reported `missing` as lacking the roots.
+    /// Runs the root rotation reconciler once, after a simulated server report that the clusters in `missing` lack the
+    /// published roots.
     async fn poll(&self, missing: &[&str]) -> RootReport {
         let sequence = self.rotator.ca.roots().sequence();
         let missing = missing.iter().map(ToString::to_string).collect();

@@ -27,11 +27,12 @@ pub struct AccessPolicyObject {
     /// The AccessPolicy's metadata.
     #[serde(default)]
     pub metadata: ObjectMeta,
-    /// The untyped spec. An error in it denies callers instead of rejecting the object.
+    /// The AccessPolicy's spec as raw JSON. An invalid spec makes the policy deny callers, instead of making the object fail
+    /// to parse.
     #[serde(default)]
     pub spec: Option<Value>,
-    /// The errors outside the spec. Only the code that reads the raw object can find them: see
-    /// [`header_errors`](super::header_errors).
+    /// The errors in the AccessPolicy's top-level fields and metadata. Only the code that reads the raw object can find
+    /// them: see [`header_errors`](super::header_errors).
     #[serde(skip)]
     pub header_flaws: FieldErrors,
 }
@@ -98,7 +99,7 @@ impl IndexedPolicy {
     }
 }
 
-/// The spec fields not parsed yet, and the errors so far.
+/// The parser state for an AccessPolicy's spec: the fields not parsed yet, and the errors so far.
 struct PolicySpecParser {
     fields: Map<String, Value>,
     errors: FieldErrors,
@@ -167,7 +168,8 @@ impl PolicySpecParser {
         self.take(name)
     }
 
-    /// Returns `value`, or records its error and returns the default.
+    /// Validates the value of an AccessPolicy spec field. Returns it if it is valid; otherwise records the error and returns
+    /// the default.
     fn checked<T: Default>(&mut self, name: &str, value: T, flaw: impl Fn(&T) -> Option<String>) -> T {
         match flaw(&value) {
             None => value,
@@ -178,7 +180,8 @@ impl PolicySpecParser {
         }
     }
 
-    /// Removes and parses an optional enum field of the spec. An unknown value is an error and yields `strictest`.
+    /// Takes an optional enum field out of the AccessPolicy's spec and parses it. An unknown value is recorded as an error
+    /// and yields `strictest`.
     fn take_enum<T: Copy, const N: usize>(
         &mut self,
         name: &str,
@@ -213,7 +216,8 @@ impl PolicySpecParser {
         rules
     }
 
-    /// Returns all errors. Unknown fields are errors too, since they may have been meant to restrict access.
+    /// Returns all errors in the AccessPolicy's spec. Unknown fields are errors too, since they may have been meant to
+    /// restrict access.
     fn finish(mut self) -> FieldErrors {
         let unknown = self.fields.keys().map(|name| {
             FieldError::new(format!("spec.{name}"), "is not a field that this version of Sealane knows")
@@ -251,7 +255,8 @@ fn rule(path: &str, value: Value) -> Result<AllowRule, FieldError> {
     })
 }
 
-/// Validates a list. An empty list is an error: it looks as if it matched nothing, but would match everything.
+/// Validates a list in an AccessPolicy rule. An empty list is an error: it looks as if it matched nothing, but would match
+/// everything.
 fn items<T>(
     raw: Option<Vec<T>>,
     field: &str,

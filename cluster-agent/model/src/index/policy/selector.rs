@@ -39,7 +39,7 @@ impl PodLabels {
 pub struct PodSelector {
     match_labels: BTreeMap<String, String>,
     match_expressions: Vec<LabelRequirement>,
-    /// Whether the selector, or one of its two fields, was written as `{}` or `[]`.
+    /// Whether the pod selector, its `matchLabels` or its `matchExpressions` was written as an empty `{}` or `[]`.
     #[serde(skip)]
     pub(super) has_empty_field: bool,
 }

@@ -7,7 +7,7 @@ use sealane_core::name::{EndpointId, Namespace, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// All observed objects, by service.
+/// All Kubernetes objects that the reconciler's watches have seen in the API server, grouped by service.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ObservedObjects {
     by_service: BTreeMap<ServiceKey, ServiceObjects>,
@@ -16,7 +16,7 @@ pub struct ObservedObjects {
     condition_counts: ConditionCounts,
 }
 
-/// The observed objects of one service.
+/// One service's Kubernetes objects, as the reconciler's watches last saw them in the API server.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ServiceObjects {
     /// The service's observed objects, by key.

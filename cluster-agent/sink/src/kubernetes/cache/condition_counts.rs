@@ -57,7 +57,7 @@ fn known_or_other(text: &str, list: &[&'static str]) -> &'static str {
 }
 
 impl ConditionLabels {
-    /// The labels of a condition, once per reason.
+    /// The metric label sets of a status condition: one for each of its comma-separated reasons.
     pub(crate) fn of(kind: SinkKind, condition: &Condition) -> impl Iterator<Item = ConditionLabels> {
         let (r#type, status) = (
             known_or_other(&condition.kind, &CONDITION_TYPES),

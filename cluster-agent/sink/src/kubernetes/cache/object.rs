@@ -180,7 +180,8 @@ impl ObservedObject {
         let federation = annotation(FEDERATION_ANNOTATION).and_then(|id| id.parse().ok());
         let endpoint = annotation(ENDPOINT_ANNOTATION).map(EndpointId::parse);
         let gateway_ports = match (kind, &endpoint) {
-            // Ignore the ports if the endpoint annotation is invalid, so that no calls are misrouted.
+            // Ignore the slice's gateway ports if the annotation that names its single remote endpoint is invalid, so that
+            // no calls are misrouted.
             (SinkKind::Slice, None | Some(Ok(_))) => {
                 annotation(GATEWAY_PORTS_ANNOTATION).map(remote_networks::parse_ports_annotation)
             }
@@ -234,7 +235,8 @@ impl ObservedObject {
         self.federation.is_none_or(|theirs| theirs == federation) && self.revision > revision
     }
 
-    /// Whether a part matches the wanted digest.
+    /// Whether the object's main part or status is up to date: its observed digest, or that of the last apply request,
+    /// equals `wanted`.
     #[must_use]
     pub fn matches(&self, part: ObjectPart, wanted: OwnedFieldsDigest) -> bool {
         let (seen, applied) = match part {
@@ -257,7 +259,7 @@ impl ObservedObject {
         }
     }
 
-    /// Records that this state resulted from applying `requested`.
+    /// Records that this object state resulted from a server-side apply whose body had the digest `requested`.
     pub fn record_applied(&mut self, part: ObjectPart, requested: OwnedFieldsDigest) {
         self.applied[part as usize] = Some(requested);
     }
@@ -319,7 +321,7 @@ pub(crate) fn part_of(entry: &ManagedFieldsEntry) -> ObjectPart {
     if ownership::is_status_entry(entry) { ObjectPart::Status } else { ObjectPart::Main }
 }
 
-/// The field managers of the main part.
+/// The field managers that wrote the object's main part: everything except its status.
 fn writers(entries: &[ManagedFieldsEntry]) -> impl Iterator<Item = String> {
     let main = entries.iter().filter(|e| part_of(e) == ObjectPart::Main).filter_map(|e| e.manager.clone());
     main.collect::<BTreeSet<String>>().into_iter()

@@ -28,9 +28,9 @@ const SERVICE_ROUTING_FIELDS: [&str; 12] = [
 /// The exclusively owned fields under one parent field.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ExclusiveFields {
-    /// The parent field.
+    /// The object's top-level field that contains the exclusively owned fields: `spec` or `status`.
     pub(crate) parent: &'static str,
-    /// The field names.
+    /// The names of the fields under `parent` that only the agent may own.
     pub(crate) fields: &'static [&'static str],
 }
 

@@ -102,7 +102,8 @@ pub(crate) async fn watch(
                 continue;
             }
             Some(event) = stream.next() => event,
-            // A resumed watch emits no event, so poll for recovery.
+            // A watch that resumes after a failure emits no event, so poll the API server to learn when the kind is readable
+            // again.
             () = wait_until_readable(&resources, kind, recovery_delay), if failed => {
                 failed = false;
                 if events.send(SinkWatchEvent::Recovered(kind)).await.is_err() {

@@ -88,7 +88,7 @@ pub(crate) fn difference(
             .is_some_and(|of| !ESSENTIAL_METADATA_KEYS.iter().any(|mark| of.ends_with(&format!("[{mark}]"))))
     };
     let severe = all.iter().any(|(path, _)| !is_minor(path));
-    // Severe differences come first.
+    // Only the first few differences are listed in the message, so put the severe ones first.
     all.sort_by_key(|(path, _)| is_minor(path));
     let mut message: Vec<String> =
         all.iter().take(MAX_LISTED_DIFFERENCES).map(|(_, message)| message.clone()).collect();
@@ -152,7 +152,7 @@ fn covers(name: &str, found: &Value, wanted: &Value) -> bool {
         (Value::Array(found), Value::Array(wanted)) => {
             let is = |found: &Value, wanted: &Value| covers("", found, wanted);
             let mut pairs = wanted.iter().enumerate();
-            // Fast path: the order is usually the same.
+            // Fast path: the two lists usually have the same order, so try the item at the same index first.
             let all = pairs.all(|(at, wanted)| {
                 found.get(at).is_some_and(|found| is(found, wanted))
                     || found.iter().any(|found| is(found, wanted))
@@ -187,7 +187,7 @@ fn show(value: &Value) -> String {
 mod tests {
     use super::*;
 
-    /// The message for a derived Service after `change` mutated it.
+    /// Applies `change` to a derived Service. Returns the message that describes the difference, and whether it is severe.
     fn diff_after(change: impl FnOnce(&mut Value)) -> Option<(String, bool)> {
         let wanted = json!({
             "apiVersion": "v1",

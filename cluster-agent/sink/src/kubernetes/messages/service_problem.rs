@@ -45,7 +45,8 @@ fn import(service: &ServiceKey, seen: &ObservedObject, feedback: Option<&WriteFe
     }
 }
 
-/// An export's error. It may repeat the error of the local import.
+/// The error that a ServiceExport's status shows, if any. It may repeat the error of this cluster's import of the same
+/// service.
 fn export(service: &ServiceKey, seen: &ObservedObject) -> Option<String> {
     let import = (ObjectKey::of_service(SinkKind::Import, service), ObjectPart::Main);
     match StatusOwner::of(&ObjectKey::of_service(SinkKind::Export, service), seen, &validities(service)) {

@@ -94,14 +94,14 @@ fn direct_backend<'a>(
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ActivePriorities {
     traffic: TrafficPolicy,
-    /// Whether clients are restricted to their own cluster.
+    /// Whether the import's `internalTrafficPolicy` is `Local`, which restricts clients to endpoints in their own cluster.
     local_only: bool,
     best: BTreeMap<(PortName, IpFamily), FailoverPriority>,
 }
 
 impl ActivePriorities {
-    /// Selects the best priorities. kube-proxy does not serve headless imports, and with the policy `Local` it gets only
-    /// this cluster's endpoints.
+    /// Selects the best failover priority for each port and IP family. kube-proxy does not serve headless imports, and with
+    /// `internalTrafficPolicy: Local` it gets only this cluster's endpoints.
     #[must_use]
     pub fn of(outbound: &OutboundService, backends: &[SliceBackend]) -> Self {
         let import = &outbound.import;

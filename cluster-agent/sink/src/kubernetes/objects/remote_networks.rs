@@ -36,7 +36,8 @@ pub struct RemoteClusterRoute {
     pub draining: bool,
     /// The local gateway ports that lead to the remote cluster, by the import's port names.
     pub gateway_ports: BTreeMap<PortName, u16>,
-    /// The IP family of the slice that records the ports while no gateway listens on them.
+    /// The IP family of the empty EndpointSlice that records the gateway port assignments while no gateway listens on those
+    /// ports.
     pub family: IpFamily,
 }
 
@@ -49,7 +50,7 @@ pub struct RemoteInstance<'a> {
     pub tier: Tier,
     /// The endpoint's hostname.
     pub hostname: Option<&'a Hostname>,
-    /// The import's ports at which the endpoint is called.
+    /// The ports of the import on which this remote endpoint can be called, by port name.
     pub ports: BTreeMap<&'a PortName, u16>,
 }
 
@@ -90,7 +91,8 @@ pub fn clusters(
 }
 
 impl RemoteClusterRoute {
-    /// The gateways that listen on this route's ports, as backends, each with its open ports.
+    /// Returns one EndpointSlice backend for each local gateway that listens on this route's gateway ports, with the ports
+    /// that it has open.
     pub fn backends(
         &self,
         listening: &OpenGatewayPorts,

@@ -73,7 +73,7 @@ pub fn slices(
             if backend.draining && !chosen {
                 continue;
             }
-            // A headless service need not have ports.
+            // A headless service need not have ports, so publish its endpoints even if they have none.
             let bare = headless && !chosen && backend.ports.is_empty();
             if !ports.is_empty() || bare {
                 let family = family_of(backend.address);
@@ -94,8 +94,8 @@ pub fn slices(
             backends.iter().rev().map(|backend| (backend.address, *backend)).collect();
         let wanted: BTreeSet<IpAddr> = backends.keys().copied().collect();
         let packs = match group.gateways {
-            // One EndpointSlice is enough for the gateways. It is needed even if empty, because it records the gateway port
-            // assignments.
+            // All gateways of a group go into one EndpointSlice. It is needed even if empty, because it records the gateway
+            // port assignments.
             true => SliceAssignments::from([(0, wanted.into_iter().take(MAX_ENDPOINTS_PER_SLICE).collect())]),
             false => pack(&existing_slices(observed, &base), &wanted),
         };
@@ -230,8 +230,8 @@ fn annotations(outbound: &OutboundService, group: &SliceGroupKey) -> BTreeMap<St
     group.gateways.then(record).into_iter().collect()
 }
 
-/// The name of a group's first slice. It depends on whether kube-proxy may use the group: kube-proxy keeps the endpoints of
-/// a slice that loses its label, so a change of selection must use another slice.
+/// The name of the first EndpointSlice in a group of slices. It depends on whether kube-proxy may use the group. kube-proxy
+/// keeps the endpoints of a slice that loses its Service label, so endpoints must move to another slice when that changes.
 fn base_name(outbound: &OutboundService, group: &SliceGroupKey) -> String {
     let ports: Vec<String> = group.ports.iter().map(|(name, port)| format!("{name}={port}")).collect();
     let chosen = if group.chosen { "chosen" } else { "known" };
@@ -240,12 +240,12 @@ fn base_name(outbound: &OutboundService, group: &SliceGroupKey) -> String {
     slice_name(&outbound.import.service, &group.cluster, &discriminator)
 }
 
-/// The name of a group's slice with this number.
+/// The name of a group's EndpointSlice with the index `number`: `base` for 0, else `base-number`.
 fn name(base: &str, number: usize) -> String {
     if number == 0 { base.to_owned() } else { format!("{base}-{number}") }
 }
 
-/// The number of a group's slice with this name.
+/// Parses an EndpointSlice's index within its group from its name; `None` if the name is not of the group `base`.
 fn number(base: &str, name: &str) -> Option<usize> {
     match name.strip_prefix(base)? {
         "" => Some(0),
@@ -253,7 +253,7 @@ fn number(base: &str, name: &str) -> Option<usize> {
     }
 }
 
-/// The existing managed slices of a group.
+/// The endpoint addresses of the existing managed EndpointSlices in the group `base`, by slice index.
 fn existing_slices(observed: &ServiceObjects, base: &str) -> SliceAssignments {
     let managed =
         observed.of(SinkKind::Slice).filter(|(_, seen)| !matches!(seen.owner, ObjectOwnership::Foreign(_)));

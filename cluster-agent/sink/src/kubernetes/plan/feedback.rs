@@ -18,7 +18,7 @@ pub struct WriteFeedback {
     pub foreign: BTreeMap<ObjectKey, Vec<String>>,
     /// Rejected writes, with the reason.
     pub refused_writes: BTreeMap<WriteTarget, String>,
-    /// The objects and statuses that did not stay as written, even after a rewrite.
+    /// The objects and statuses that admission or another writer changed, even after the agent rewrote them.
     pub altered: BTreeMap<WriteTarget, DriftReport>,
     /// The objects that keep being changed after each write, and whose next write is in backoff.
     pub contested: BTreeSet<ObjectKey>,
@@ -43,7 +43,7 @@ impl WriteFeedback {
         self.refused_writes.get(&target).map(|why| refusal_message(&target, why))
     }
 
-    /// A rejection or severe drift that affects the import's clients.
+    /// The message of a rejected write, or of a severe change to a managed object, that affects the import's clients.
     pub(super) fn blocking_error(&self) -> Option<String> {
         let found = self.refused_writes.iter().find(|(target, _)| affects_clients(target));
         let mut altered =
@@ -77,7 +77,8 @@ impl WriteFeedback {
             .or_else(|| altered.next().map(|(_, altered)| altered.message.clone()))
     }
 
-    /// Whether an object's main part cannot be written now, in which case its status does not wait for it.
+    /// Whether the object, apart from its status, cannot be written now. Its status is then written without waiting for that
+    /// write.
     pub(super) fn is_deferred(&self, key: &ObjectKey) -> bool {
         self.contested.contains(key) || self.refused_writes.contains_key(&(key.clone(), ObjectPart::Main))
     }

@@ -50,7 +50,7 @@ impl ServicePlanner<'_> {
         let Some(first) = self.context.families.first().copied() else { return Vec::new() };
         let route = |(id, instance): (&'a EndpointId, RemoteInstance<'a>)| {
             let service = self.key(SinkKind::Service, &derived::name_of_endpoint(self.service, id));
-            // An existing Service keeps its IP family.
+            // If the endpoint already has a Service, keep the IP family of that Service's address.
             let address = self.derived(&service).and_then(|seen| seen.addresses.first());
             let family = address.map_or(first, |address| family_of(*address));
             let gateway_ports = instance.gateway_ports(import, id, &self.feedback.gateway_ports);
@@ -104,8 +104,8 @@ impl ServicePlanner<'_> {
         backends
     }
 
-    /// The slice of the gateways that lead to an endpoint; it also records the gateway ports. It lacks the import's label,
-    /// so that DNS servers do not take the gateways for the import's endpoints.
+    /// The EndpointSlice that lists the local gateways which forward to one remote endpoint. It also records the gateway
+    /// ports. It lacks the import's label, so that DNS servers do not take the gateways for the import's endpoints.
     fn slice_of(&self, import: &Import, route: &InstanceRoute<'_>) -> DesiredSlice {
         let text = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let gateway_ports = remote_networks::format_ports_annotation(&import.ports, &route.gateway_ports);

@@ -90,7 +90,7 @@ impl ServicePlanner<'_> {
             );
             return ConditionDraft::new("Ready", "False", IP_FAMILY_NOT_SUPPORTED, shorten(message));
         }
-        // A shortage of gateway ports matters only if there are gateways.
+        // Report a shortage of gateway ports as a failure only if this cluster has gateways.
         let short =
             remote_networks::shortage(import, &self.feedback.gateway_ports, self.context.address_budget);
         if let Some(message) = short.filter(|_| !self.context.gateways.listening.is_empty()) {

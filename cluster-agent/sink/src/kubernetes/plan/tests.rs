@@ -96,7 +96,7 @@ fn plan_of(
     plan(sources, setting, &name("shop/web"), &api.service_objects("shop/web"), feedback)
 }
 
-/// Plans and executes effects until none is left. Returns them in short form.
+/// Plans and executes API server actions until no write is left. Returns a short description of each action.
 fn settle(
     api: &mut InMemoryApiServer,
     sources: &DesiredInputs,
@@ -759,7 +759,7 @@ fn labelled_foreign_object_is_not_adopted() {
         api.objects.remove(&key);
         api.create_foreign(&key, theirs);
         let before = api.objects[&key].clone();
-        // Change the desired state, so that the unmanaged object is out of date.
+        // Change the desired state so that it differs from the unmanaged object, which the agent must still leave alone.
         let newer = PlanContext { revision: Revision { generation: 1, index: 8 }, ..setting() };
         let more = sources(|web| {
             web.service_type = change.unwrap_or(web.service_type);

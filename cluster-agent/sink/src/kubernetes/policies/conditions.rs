@@ -13,12 +13,12 @@ const CALLERS_REFUSED_CONDITION: &str = "CallersRefused";
 /// The conditions of one policy, without transition times.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DesiredPolicyStatus {
-    /// The observed generation.
+    /// The AccessPolicy's `metadata.generation` for which the conditions were computed.
     pub(super) generation: Option<i64>,
     pub(super) drafts: Vec<ConditionDraft>,
 }
 
-/// Callers that a policy denied, or would deny.
+/// The callers that an AccessPolicy denied, and those that it would deny but let through in audit mode.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct DeniedCallers {
     pub(super) refused: BTreeSet<String>,

@@ -34,7 +34,7 @@ const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(300);
 pub struct PolicyEventRecorder {
     /// The index of the cluster's objects.
     pub index: Arc<RwLock<ClusterIndex>>,
-    /// This replica's proxies.
+    /// The status of the proxies connected to this agent replica.
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The name of this replica in Events.
     pub replica: String,

@@ -146,7 +146,8 @@ impl WriteBackoffs {
         contested.collect()
     }
 
-    /// Until when it is unknown whether another writer will change this object or status again.
+    /// When an object or status that another writer keeps changing will count as stable, if the agent's last write stays;
+    /// `None` if no such wait is running.
     pub(crate) fn unsettled_until(&self, target: &WriteTarget, now: Instant) -> Option<Instant> {
         self.contests.unsettled_until(target, now)
     }
@@ -166,7 +167,7 @@ impl WriteBackoffs {
         self.deferred.pop_due(now)
     }
 
-    /// The reason of one rejected or mutated write, if any.
+    /// The error message of the first write that the API server rejected or admission mutated, if any.
     pub(crate) fn first_error(&self) -> Option<String> {
         let refused = self.refused.values().flatten().next();
         let refused = refused.map(|(target, refusal)| format!("{}: {}", target.0, refusal.reason));

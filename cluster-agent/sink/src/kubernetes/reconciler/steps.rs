@@ -65,14 +65,14 @@ impl SinkReconciler {
         let mut effects = plan(sources, setting, service, &observed, feedback);
         feedback.contested = self.write_backoffs.contested(service, &effects, now);
         if !feedback.contested.is_empty() {
-            // Plan again, so that the status does not wait for objects whose write is in backoff.
+            // Plan again, so that a status update does not wait for objects whose write is in backoff.
             effects = plan(sources, setting, service, &observed, feedback);
         }
         let planned: BTreeSet<WriteTarget> = effects.iter().filter_map(SinkEffect::target).collect();
         self.write_backoffs.retain_planned(service, &planned);
         let count_before = feedback.refused_writes.len() + feedback.altered.len();
         feedback.refused_writes.retain(|target, _| planned.contains(target));
-        // Keep drift reports while another writer may change the object again.
+        // Keep the report of how another writer changed an object as long as that writer may change it again.
         let unsettled = |target: &WriteTarget| self.write_backoffs.unsettled_until(target, now);
         feedback.altered.retain(|target, _| planned.contains(target) || unsettled(target).is_some());
         let recheck_at = feedback.altered.keys().filter_map(unsettled).min();

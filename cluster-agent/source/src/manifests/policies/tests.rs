@@ -118,7 +118,7 @@ impl PolicyManifestFixture {
         self.files.backup_job().into_iter().for_each(|write| write());
     }
 
-    /// The calls that a proxy would admit.
+    /// The test calls that a proxy would allow under the current AccessPolicies and mTLS modes.
     fn admitted(&self) -> BTreeSet<TestCall> {
         let mut admitted = BTreeSet::new();
         for (key, pod) in &self.index.pods {

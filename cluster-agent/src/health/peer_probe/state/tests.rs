@@ -9,11 +9,11 @@ fn delicate(hosts: impl IntoIterator<Item = u8>) -> Vec<ProbeEndpoint> {
     hosts.into_iter().map(|host| target(host, ProbeTolerance::Delicate)).collect()
 }
 
-/// The simulated state of a cluster.
+/// The simulated health of the probed peer cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SimulatedHealth {
     Healthy,
-    /// All processes hang, but the kernels run.
+    /// All processes in the peer cluster hang, but its kernels still answer.
     Hangs,
     /// The cluster has no power or no network path.
     Unreachable,
@@ -150,7 +150,7 @@ fn robust_endpoints_spare_delicate_ones() {
     fixture.rounds(2, Live, Healthy);
     assert_eq!(fixture.rounds(30, Lapsed, Healthy), "+".repeat(30));
     assert_eq!(fixture.reached, BTreeMap::new());
-    // Then all processes hang.
+    // Now all processes in the peer cluster hang, while its lease is expired.
     assert_eq!(fixture.rounds(3, Lapsed, Hangs), "+!-");
     assert_eq!(fixture.reached.values().copied().collect::<Vec<_>>(), [1; 8]);
 }
@@ -188,7 +188,7 @@ fn timeout_counts_only_for_previously_responsive_endpoints() {
 fn three_deleted_pods_do_not_mark_cluster_down() {
     let offered = delicate(1..=20);
     let mut witness = ClusterWitness::default();
-    // Only the `alive` hosts respond.
+    // Runs one probe round in which only the `alive` hosts respond.
     let mut round = |alive: &[u8]| {
         let probes = witness.next_probes(&offered, Live);
         let alive = delicate(alive.iter().copied());
@@ -206,7 +206,7 @@ fn three_deleted_pods_do_not_mark_cluster_down() {
     };
     assert_eq!(round(&[1, 2, 3]), (delicate(1..=3), Some(true)));
     assert_eq!(round(&[20]), (delicate(1..=3), Some(false)));
-    // The additionally probed endpoints rotate each round, and only one of them responds.
+    // While no known endpoint responds, each round probes a different set of extra endpoints. Only host 20 responds.
     assert_eq!(round(&[20]), (delicate(1..=15), Some(false)));
     assert_eq!(round(&[20]), (delicate((1..=3).chain(16..=20).chain(4..=10)), Some(true)));
     assert_eq!(round(&[20]), (delicate([20, 1, 2]), Some(true)), "what is silent is forgotten");

@@ -173,7 +173,7 @@ proptest! {
             prop_assert!(texts.iter().all(|text| one_line((*text).clone()) == **text), "{problem:?}");
             prop_assert!(texts.iter().all(|text| !text.is_empty()), "{problem:?}");
         }
-        // The order of an agent's failures must not matter.
+        // The diagnosis must not depend on the order in which an agent lists its failures.
         for (summary, _) in facts.clusters.values_mut().filter_map(|seen| seen.summary.as_mut()) {
             Arc::make_mut(summary).failures.reverse();
         }

@@ -255,7 +255,7 @@ fn a_misspelt_export_takes_the_calls_that_fail_because_of_it() {
 #[test]
 fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
     let mut bench = DiagnosisFixture::shop();
-    // The gateway does not know the caller's identity.
+    // A gateway reports the failure. It does not know the caller's identity, so the report names no calling cluster.
     let mut report =
         failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::PlaceUnreachable, 4);
     report.address = "10.0.0.1:15008 (pod shop/cart-1)".to_owned();

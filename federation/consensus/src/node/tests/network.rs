@@ -12,7 +12,7 @@ use std::path::PathBuf;
 struct MemLog {
     hard_state: HardState,
     entries: Vec<Entry>,
-    /// The requested compaction index.
+    /// The index up to which the node asked this test log to compact, if it did.
     compacted: Option<u64>,
     /// Whether the disk has no space.
     full: bool,
@@ -210,7 +210,8 @@ impl TestNetwork {
         self.nodes.get_mut(&id).unwrap().log_mut().full = full;
     }
 
-    /// Pretends that the leader sent `server` a snapshot at its current index, and sets the log tail to `tail_bytes`.
+    /// Pretends that the leader sent `server` a snapshot at that server's last replicated index, and limits the log that the
+    /// leader normally retains to `tail_bytes`.
     pub(super) fn track_catch_up(&mut self, leader: u64, server: u64, tail_bytes: u64) {
         let node = self.nodes.get_mut(&leader).unwrap();
         node.config.tail_bytes = tail_bytes;
@@ -218,7 +219,8 @@ impl TestNetwork {
         node.catching_up.sent(server, matched, node.ticks);
     }
 
-    /// Compacts a full server's log, with snapshots covering up to `covered`. Returns the compaction index.
+    /// Compacts the log of a server whose disk is full, assuming that snapshots cover it up to index `covered`. Returns the
+    /// compaction index.
     pub(super) fn make_room(&mut self, id: u64, covered: u64) -> Option<u64> {
         let node = self.nodes.get_mut(&id).unwrap();
         node.covered = covered;
@@ -226,7 +228,7 @@ impl TestNetwork {
         node.log().compacted
     }
 
-    /// Whether a leader keeps its log for servers that catch up.
+    /// Whether the leader is retaining log entries for followers that are catching up from a snapshot.
     pub(super) fn has_catch_up_followers(&self, leader: u64) -> bool {
         self.nodes[&leader].catching_up.needed_after().is_some()
     }

@@ -1,4 +1,4 @@
-//! Loading a store that is damaged, unfinished or out of space.
+//! Tests of loading a server's storage when it is damaged, unfinished or out of disk space.
 
 use super::*;
 use crate::replica::tests::cluster::KvMachine;
@@ -42,8 +42,8 @@ fn image_that_cannot_be_opened_on_full_disk_is_deleted() {
     assert_eq!(fs::read_dir(at.path()).unwrap().count(), 0);
 }
 
-/// A kill can leave a log segment without a frame. If the other segments and the restart image are gone, that segment must
-/// not be mistaken for the log of a new server, whose snapshots would be deleted.
+/// A killed process can leave a write-ahead log segment that is still empty. If the other segments and the restart image are
+/// gone, that segment must not be mistaken for the log of a new server, whose snapshots would be deleted.
 #[test]
 fn a_server_with_only_an_empty_segment_is_refused_and_keeps_its_snapshots() {
     for directory in released() {
@@ -66,7 +66,8 @@ fn a_server_with_only_an_empty_segment_is_refused_and_keeps_its_snapshots() {
     }
 }
 
-/// Copying the files while sled is still running simulates a kill.
+/// A rebuilt restart image survives a process kill. The test simulates the kill by copying the files while the sled database
+/// is still open.
 #[test]
 fn rebuilt_image_survives_a_kill() {
     let at = TempDir::new().unwrap();

@@ -109,7 +109,7 @@ impl MemoryNetwork {
         self.0.lock().unwrap().cut.remove(&server);
     }
 
-    /// Holds or releases all snapshots in flight, including later ones.
+    /// Pauses or resumes the delivery of snapshots on the test network, including snapshots sent later.
     pub(crate) fn hold_snapshots(&self, detained: bool) {
         self.0.lock().unwrap().snapshots_held = detained;
     }

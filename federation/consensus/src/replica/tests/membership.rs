@@ -38,7 +38,7 @@ async fn one_server_grows_to_three_and_leadership_moves() {
     for id in [2, 3].map(ServerId) {
         cluster.start(id, &BootstrapMode::Join).await.unwrap();
         first.add_server(id, deadline(20)).await.unwrap();
-        // Repeat the call, as after a lost reply.
+        // Add the same server again, as a client would after a lost reply. This must succeed too.
         first.add_server(id, deadline(20)).await.unwrap();
     }
     cluster.converged().await;

@@ -138,7 +138,7 @@ async fn server_restored_from_older_copy_stops_with_advice() {
     assert!(reason.contains(&format!("sealane server remove {server}")), "{reason}");
 }
 
-/// Flips a bit in the first frames of the last segment.
+/// Corrupts the write-ahead log by flipping a bit near the start of its last segment file.
 fn damage_log(dir: &Path) {
     let mut segments = files(&dir.join("log"));
     segments.retain(|p| p.extension().is_some_and(|e| e == "wal"));
@@ -181,7 +181,8 @@ async fn one_of_three_disks_makes_a_federation_under_a_new_id() {
     for id in [1, 2, 3].map(ServerId) {
         cluster.crash(id).await;
     }
-    // Without restart image and marker, recovery uses only the initial snapshot and the log.
+    // Delete the restart image and the marker file that names the directory's owner, so that recovery has only the initial
+    // snapshot and the raft log.
     let dir = cluster.dir(ServerId(2));
     cluster::remove(&dir.join("state"));
     fs::remove_file(dir.join("marker")).unwrap();

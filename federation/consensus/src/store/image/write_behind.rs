@@ -24,7 +24,8 @@ const MAX_PENDING_BYTES: usize = 8 << 20;
 #[derive(Debug, Default)]
 struct PendingImageWrites {
     records: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// The applied position and required command version of the pending records. `None` if nothing is pending.
+    /// The last applied log position and the required command set version, to be written to the restart image with the
+    /// pending records. `None` if nothing is pending.
     head: Option<(SnapshotMetadata, u32)>,
     bytes: usize,
     /// Whether the restart image was abandoned, so that nothing more is written to it.
@@ -315,7 +316,7 @@ mod tests {
         (WriteBehindImage::start(Some(counted)).unwrap(), batches, discarded)
     }
 
-    /// Asserts that later writes succeed without reaching the store.
+    /// Asserts that, once the restart image is discarded, writes still return `Ok` but no longer reach the underlying store.
     fn goes_on_without(mut image: WriteBehindImage<CountingStore>, batches: &Mutex<Vec<(u64, usize)>>) {
         let before = lock(batches).clone();
         image.apply(vec![set("a", "1")], &at(2), 1).unwrap();

@@ -34,7 +34,7 @@ pub(crate) enum FrameRecord {
     HardState(HardState),
     /// Entries up to this position are dropped.
     Truncated(LogPosition),
-    /// All entries are dropped, and the log continues after this position.
+    /// A log reset: all entries are dropped, and the raft log continues after this position.
     Reset(LogPosition),
 }
 
@@ -42,13 +42,13 @@ pub(crate) enum FrameRecord {
 #[derive(Debug, Default)]
 pub(crate) struct FrameBuilder {
     bytes: Vec<u8>,
-    /// Offset in the payload and length of each entry, in order.
+    /// The offset and length of each log entry within the frame's payload, in order.
     pub(crate) entries: Vec<(u32, u32)>,
 }
 
 impl FrameBuilder {
-    /// Builds the frame of a batch. `checkpoint` repeats the hard state and truncation point, which would otherwise be lost
-    /// when earlier segments are deleted.
+    /// Builds the write-ahead log frame for one batch. `checkpoint` repeats the raft hard state and the last compacted
+    /// position, which would otherwise be lost when earlier segments are deleted.
     pub(crate) fn new(batch: &LogBatch, checkpoint: Option<(&HardState, LogPosition)>) -> Self {
         let mut frame = FrameBuilder {
             bytes: vec![0; FRAME_HEADER_BYTES],
@@ -71,7 +71,7 @@ impl FrameBuilder {
         frame
     }
 
-    /// A frame that moves the truncation point.
+    /// Builds a write-ahead log frame that records that the log is compacted up to `to`.
     pub(crate) fn truncation(to: LogPosition, checkpoint: Option<(&HardState, LogPosition)>) -> Self {
         let mut frame = FrameBuilder::new(&LogBatch::default(), checkpoint);
         frame.record(KIND_TRUNCATED, &position_to_wire(to));
@@ -153,7 +153,8 @@ pub(crate) fn parse(bytes: &[u8], at: usize, salt: u32) -> Option<WalFrame<'_>> 
     })
 }
 
-/// Finds an intact frame after `from`, which proves that the damage before it is not a torn tail.
+/// Finds an intact write-ahead log frame after offset `from`. If there is one, the damage before it is corruption, not a
+/// final write torn by a crash.
 pub(crate) fn find_after(bytes: &[u8], from: usize, salt: u32) -> Option<usize> {
     let start = from.next_multiple_of(FRAME_ALIGNMENT).max(from + 1).next_multiple_of(FRAME_ALIGNMENT);
     (start..used_len(bytes)).step_by(FRAME_ALIGNMENT).find(|at| parse(bytes, *at, salt).is_some())

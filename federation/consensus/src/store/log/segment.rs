@@ -35,7 +35,7 @@ pub(crate) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Erro
 }
 
 impl WalSegment {
-    /// The path of the segment with this first frame.
+    /// The path of the log segment file whose first frame has the sequence number `first`.
     pub(crate) fn path_of(dir: &Path, first: u64) -> PathBuf {
         dir.join(format!("{first:020}.wal"))
     }

@@ -45,7 +45,7 @@ struct EntryLocation {
 struct WalIndex {
     hard_state: HardState,
     truncated: LogPosition,
-    /// The log index of the first entry in `slots`.
+    /// The log index of the first entry in `slots`, the list of the entries' locations on disk.
     first: u64,
     slots: VecDeque<EntryLocation>,
     bytes: u64,
@@ -124,7 +124,8 @@ impl WalIndex {
         }
     }
 
-    /// Applies a record of the frame whose payload starts at `base` in `segment`.
+    /// Applies one record of a write-ahead log frame to the in-memory index. The frame's payload starts at offset `base` in
+    /// `segment`.
     fn replay(&mut self, record: FrameRecord, segment: u64, base: u64, payload: &[u8]) -> Result<(), String> {
         match record {
             FrameRecord::HardState(hard_state) => self.hard_state = hard_state,
@@ -157,9 +158,9 @@ pub struct Wal {
     /// The sequence number of the next frame.
     sequence: u64,
     spare: Option<SpareSegment>,
-    /// The last frame, until it is synced.
+    /// The last frame written to the log, kept in memory until it is fsynced.
     unsynced: Option<UnsyncedFrame>,
-    /// Whether there is a partial write at `end`.
+    /// Whether a failed write may have left a partial frame at offset `end` of the current segment.
     torn: bool,
     stopped: bool,
 }
@@ -188,7 +189,7 @@ struct UnsyncedFrame {
 pub(crate) struct SalvagedLog {
     /// The last raft hard state that could be read from the log.
     pub(crate) hard_state: HardState,
-    /// The last truncation point that could be read from the log.
+    /// The last record of how far the log was compacted (the truncation point) that could still be read.
     pub(crate) truncated: LogPosition,
     /// The entries before the first corruption.
     pub(crate) entries: Vec<Entry>,
@@ -339,7 +340,7 @@ impl Wal {
         Ok((wal, damage))
     }
 
-    /// Checks that some frame is left, and that the log reaches the commit index.
+    /// Checks that the write-ahead log still has an intact frame, and that its entries reach the commit index.
     fn check_complete(&self) -> Option<RaftLogError> {
         // A kill can leave a new segment without its first frame, which repeats the hard state and the truncation point. On
         // its own, such a segment must not be mistaken for a new server's empty log.
@@ -419,7 +420,7 @@ impl Wal {
         // truncation point.
         let bare = self.end == segment::SEGMENT_HEADER_BYTES as u64 && self.sequence > 1;
         let mut built = build(bare.then_some((&self.index.hard_state, self.index.truncated)));
-        // A segment from an earlier run may be larger than the configured size.
+        // Cap the segment's usable length at the configured size, because a segment from an earlier run may be larger.
         let len = self.current()?.len.min(self.config.segment_bytes.max(4096));
         if self.end + built.size() as u64 > len {
             built = build(Some((&self.index.hard_state, self.index.truncated)));
@@ -427,7 +428,8 @@ impl Wal {
         }
         let entry_spans = std::mem::take(&mut built.entries);
         let bytes = Bytes::from(built.finish(self.sequence, self.current()?.salt));
-        // A partial write must be zeroed before a shorter frame is written over it.
+        // Mark the segment as torn until the write succeeds: a partial write must be zeroed before a shorter frame is
+        // written over it.
         self.torn = true;
         self.current()?.write(&bytes, self.end)?;
         self.torn = false;

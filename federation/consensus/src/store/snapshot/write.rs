@@ -30,7 +30,7 @@ impl SnapshotWriter {
         let file = BufWriter::with_capacity(CHUNK_BYTES, file);
         let file = RecordStreamEncoder::begin(file, SNAPSHOT_MAGIC, &header.to_wire().encode_to_vec());
         let file = file.map_err(|error| {
-            // Remove the file here, because no writer exists yet to do it on drop.
+            // Remove the temporary file here, because the `SnapshotWriter` that would remove it on drop does not exist yet.
             let _ = fs::remove_file(&tmp);
             io_error("write", &tmp)(error)
         })?;
@@ -88,7 +88,7 @@ impl IncomingSnapshot {
         Ok(IncomingSnapshot { dir: dir.to_owned(), tmp, file, left: size, expected, finished: false })
     }
 
-    /// Appends the next bytes.
+    /// Appends the next received bytes to the snapshot file. Fails if they exceed the announced size.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         let len = bytes.len() as u64;
         if len > self.left {

@@ -117,7 +117,7 @@ async fn three() -> (ReplicaGroup, TestLinks) {
 async fn writes_reach_everyone_and_large_snapshots_a_newcomer() {
     let (mut cluster, links) = three().await;
     let value = "x".repeat(40_000);
-    // On a busy machine, leadership may move during these writes.
+    // Retry each write, because leadership may move during the writes on a busy machine.
     for n in 0..150 {
         let write = cluster::set(&format!("k{n}"), &value);
         while let Err(error) = cluster.leader().await.propose(write.clone()).await {
@@ -146,7 +146,7 @@ async fn a_peer_that_vanishes_and_comes_back_catches_up() {
     for n in 0..20 {
         leader.propose(cluster::set(&format!("k{n}"), "v")).await.unwrap();
     }
-    // Restart on another port: the address is looked up at every dial.
+    // Restart the server on another port. Peers still reach it, because they look up its address at every dial.
     start(&mut cluster, &links, away, BootstrapMode::Restart).await;
     cluster.converged().await;
 }

@@ -22,7 +22,7 @@ pub(crate) struct MapNode {
     pub(crate) name: String,
     url: String,
     health: HealthLevel,
-    /// A short status summary of the node.
+    /// A short status text for this node (a cluster or region) on the topology map.
     note: String,
 }
 

@@ -25,7 +25,7 @@ async fn raw(chain: &ProxyChain) -> ClientStream {
 /// Waits until the called proxy has closed the session.
 async fn assert_session_ends(stream: &mut ClientStream, what: &str) {
     let mut nowhere = tokio::io::sink();
-    // The connection may be reset instead of closed.
+    // Ignore a read error: the proxy may end the session with a reset instead of a close.
     let ended = timeout(WAIT_TIMEOUT, tokio::io::copy(stream, &mut nowhere)).await;
     assert!(ended.is_ok(), "the session goes on after {what}");
 }
@@ -48,7 +48,7 @@ async fn header_flood_and_window_abuse_end_only_their_session() {
         ("data for no stream", frame(DATA, 0, 1, b"early")),
     ] {
         let mut stream = raw(&chain).await;
-        // The session may end before all frames are written.
+        // Ignore a write error: the proxy may end the session before all frames are written.
         let _ = stream.write_all(&frames).await.and(stream.flush().await);
         assert_session_ends(&mut stream, what).await;
         assert_round_trip(chain.entry).await;

@@ -1,4 +1,4 @@
-//! Migration of bulk transfers from their session to a dedicated connection.
+//! Tests of migrating bulk transfers from their multiplexed session to a dedicated connection.
 
 use super::*;
 use crate::session::migration::ticket::MigrationTicket;
@@ -101,7 +101,7 @@ async fn bidirectional_transfer_arrives_intact_whenever_it_migrates() {
     for (up, down) in [(24, 24), (2, 24), (24, 2), (1, 1), (0, 16), (16, 0)] {
         both_ways(up, down).await;
     }
-    // However busy the machine is, some transfers migrate while they run.
+    // Repeat until at least one transfer has migrated to a dedicated connection while running, however busy the machine is.
     while migration_counts(&chain)[0] == 0 {
         both_ways(24, 24).await;
     }
@@ -126,14 +126,14 @@ async fn stalled_migrated_transfer_does_not_block_its_session() {
     timeout(WAIT_TIMEOUT, talking).await.expect("the server hears that nobody reads").unwrap();
 }
 
-/// The fault injected into connections whose SNI names an endpoint.
+/// The fault to inject into the dedicated connections that are opened for stream migration. Their SNI names an endpoint.
 #[derive(Clone)]
 enum MigrationFault {
     /// The migration connections are refused as an unknown server name.
     Refused,
     /// The migration connections are closed at the first response of the endpoint's proxy.
     Lost,
-    /// The migration connections are closed when the token is cancelled.
+    /// The migration connections are closed when the test cancels this `CancellationToken`.
     Cut(CancellationToken),
 }
 

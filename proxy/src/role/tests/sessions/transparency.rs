@@ -96,7 +96,7 @@ fn abort(stream: TcpStream) {
     reset_on_drop(&stream);
 }
 
-/// How many bytes an end read, and whether a FIN ended them.
+/// What one end of a connection read: the number of bytes, and whether the stream ended with a FIN or an error.
 type Outcome = (usize, Result<(), ErrorKind>);
 
 async fn read_all(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Outcome {
@@ -168,7 +168,7 @@ async fn early_rejection_of_an_upload_always_reaches_the_client() {
             };
             let uploading = async {
                 let mut stream = TcpStream::connect(entry).await.unwrap();
-                // The write fails if the reset arrives first.
+                // Ignore a write error: the server's reset may arrive before the upload is finished.
                 let _ = stream.write_all(&vec![7; 900_000]).await;
                 read_all(&mut stream).await.0
             };
@@ -250,7 +250,8 @@ async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is
         }
         // Send a reset, as the kernel does for a keepalive probe once it has forgotten a closed socket.
         abort(writer);
-        // Wait longer than a dead peer check and the final flush's timeout together.
+        // Wait longer than a dead peer check plus the timeout for delivering a dead socket's remaining data (the final
+        // flush).
         sleep(Duration::from_secs(7)).await;
         assert_eq!(read_all(&mut reader).await, (SIZE, Ok(())), "{via:?}");
         network.freed().await;
@@ -261,7 +262,7 @@ async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is
 #[tokio::test]
 async fn a_storm_of_aborted_connections_spares_the_others_of_their_session() {
     let mut network = Network::new(Via::Session).await;
-    // Set a long drain time, so that the session is not retired for its age.
+    // Set a long gateway drain time, so that the session does not stop accepting streams because of its age.
     network.chain.server.set_gateway_drain(Some(3_600));
     let (mut client, mut server) = network.connect().await;
     let Network { server: listener, entry, chain, .. } = network;
@@ -279,7 +280,7 @@ async fn a_storm_of_aborted_connections_spares_the_others_of_their_session() {
             reset_on_drop(&std::net::TcpStream::connect(entry).unwrap());
         }
         aborted += 50;
-        // The proxy accepts in order, so it has seen the other connections once this one gets a response.
+        // The proxy accepts connections in order, so once this one gets a response, it has seen all the aborted ones.
         assert_eq!(
             timeout(TEST_TIMEOUT, exchange(TcpStream::connect(entry).await.unwrap(), vec![])).await,
             Ok(vec![])
@@ -337,7 +338,7 @@ async fn balanced(via: Via) -> (Network, (TcpStream, TcpStream), Arc<AtomicUsize
 async fn idle_session_sends_pings_through_a_load_balancer() {
     let (_network, (mut client, mut server), reads) = balanced(Via::Session).await;
     for _ in 0..5 {
-        // Exchange a byte first. The response arrives after the reply to the last ping, so that ping is no longer
+        // Exchange a byte first. Its response arrives after the reply to the last HTTP/2 ping, which ensures that no ping is
         // outstanding.
         transfer(&mut client, &mut server, 1).await;
         transfer(&mut server, &mut client, 1).await;

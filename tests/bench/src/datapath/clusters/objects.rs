@@ -87,7 +87,7 @@ impl SidecarTemplate {
         let containers = pod["spec"]["initContainers"].as_array()?;
         let proxy = containers.iter().find(|container| container["name"] == PROXY_CONTAINER)?;
         let mut rules = containers.iter().find(|container| container["args"][0] == "capture")?.clone();
-        // Remove the copied volume mounts: the API server adds each pod's own.
+        // Remove the volume mounts from the copied init container: the API server adds each pod's own.
         rules.as_object_mut()?.remove("volumeMounts");
         Some(SidecarTemplate { rules, requests: proxy["resources"]["requests"].clone() })
     }
@@ -105,7 +105,7 @@ pub(super) struct EnvoyPods {
 }
 
 impl EnvoyPods {
-    /// The client pod. `node` is the address of the server cluster's node.
+    /// Builds the client pod with an Envoy sidecar. `node` is the address of the server cluster's node.
     pub(super) fn caller(&self, node: IpAddr) -> Value {
         let envoy_config = config::outbound_sidecar(
             wildcard_address(OUTBOUND_PORT),
@@ -215,7 +215,7 @@ fn service(name: &str, app: &str, target: u16, node: Option<u16>) -> Value {
     let mut spec = json!({"selector": {"app": app}, "ports": [{"port": SERVICE_PORT, "targetPort": target}]});
     if let Some(node) = node {
         spec["type"] = json!("NodePort");
-        // The same traffic policy as for Sealane's gateways.
+        // Use the same `externalTrafficPolicy` as the Service of Sealane's gateways.
         spec["externalTrafficPolicy"] = json!("Local");
         spec["ports"][0]["nodePort"] = json!(node);
     }

@@ -46,7 +46,7 @@ fn find(directory: &Path) -> Option<PathBuf> {
             return find(path);
         }
         let runnable = path.metadata().is_ok_and(|m| m.permissions().mode() & 0o111 != 0);
-        // Skip the Python wrapper script of the same name.
+        // Accept only an ELF binary, to skip the Python wrapper script that is also named `envoy`.
         let native = std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"\x7fELF"));
         (path.file_name().is_some_and(|n| n == "envoy") && runnable && native)
             .then(|| path.canonicalize().ok())?

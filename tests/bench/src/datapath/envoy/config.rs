@@ -71,7 +71,7 @@ pub(crate) fn inbound_sidecar(
     bootstrap(&listener("in", at, vec![chain]), vec![cluster(UPSTREAM_CLUSTER, application, None)])
 }
 
-/// A gateway. It closes connections with any other SNI name.
+/// Builds the Envoy configuration of a gateway that routes by SNI. It closes connections whose SNI name matches no route.
 pub(crate) fn gateway(at: SocketAddr, routes: &[SniRoute<'_>]) -> Value {
     let chains = routes.iter().map(|route| {
         let mut properties = route.terminate_with.map_or_else(|| json!({}), downstream);
@@ -192,7 +192,7 @@ fn cluster(name: &str, at: SocketAddr, transport: Option<Value>) -> Value {
         "name": name,
         "type": "STATIC",
         "connect_timeout": "5s",
-        // The default circuit breakers reject connections beyond 1,024.
+        // Raise Envoy's circuit breaker thresholds: the defaults reject connections beyond 1,024.
         "circuit_breakers": { "thresholds": [{ "max_connections": 100_000, "max_pending_requests": 100_000 }] },
         "load_assignment": {
             "cluster_name": name,

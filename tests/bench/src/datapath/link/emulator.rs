@@ -101,7 +101,7 @@ impl EmulatedLink {
     }
 }
 
-/// Only logs the error: stalled connections then time out and end the run.
+/// Logs a failure of the link emulator. Nothing more is needed: the stalled connections time out and end the run.
 fn log_failure(ended: io::Result<()>) {
     if let Err(error) = ended {
         eprintln!("the link broke: {error}");
@@ -122,7 +122,8 @@ fn carry(
     loop {
         let length = device.read(&mut packet)?;
         let packet = &packet[..length];
-        // Skip the packets that the kernel itself sends on every device.
+        // Skip packets that are not to or from the emulated port, such as those that the kernel itself sends on every
+        // device.
         let Some(direction) = direction(packet, port) else { continue };
         let (lane, arrivals) = &mut lanes[direction];
         number += 1;
@@ -174,7 +175,7 @@ struct LinkDirection {
     bytes_per_second: f64,
     /// How long a packet may wait. The queue holds one bandwidth-delay product.
     max_queue_delay: Duration,
-    /// When the queue will be empty.
+    /// When the emulated link will have sent all queued packets.
     free: Instant,
 }
 
@@ -209,7 +210,7 @@ mod tests {
     #[test]
     fn packets_are_serialized_and_a_full_queue_drops() {
         let start = Instant::now();
-        // A packet of 1,000 bytes takes a millisecond.
+        // At this link's bandwidth, sending a packet of 1,000 bytes takes a millisecond.
         let mut lane = LinkDirection::new(
             LinkParams { port: 1, round_trip: 10 * MS, bytes_per_second: 1_000_000 },
             start,

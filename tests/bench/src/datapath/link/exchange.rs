@@ -29,7 +29,7 @@ const WARM_UP_PERIOD: Duration = Duration::from_millis(2_500);
 /// The number of persistent connections, and the request interval of each.
 const PERSISTENT_CONNECTIONS: u32 = 8;
 const PERSISTENT_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval between new connections.
+/// The interval at which the link benchmark opens new connections.
 const NEW_CONNECTION_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The pause after each 1 MiB download.
@@ -83,7 +83,7 @@ pub(super) fn turn(
         let received = Rc::new(Cell::new(0u64));
         let moved = || received.get() + backend.bytes_received.load(Ordering::Relaxed);
         let mut large = JoinSet::new();
-        // Open this connection first, so that all others reuse its session.
+        // Open the background load's connection first, so that all other connections reuse its multiplexed session.
         let first = open_verified(entry).await?;
         large.spawn_local(transfer(entry, first, beside, Rc::clone(&received)));
         let streams = try_join_all((0..PERSISTENT_CONNECTIONS).map(|_| open_verified(entry))).await?;

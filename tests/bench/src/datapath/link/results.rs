@@ -6,7 +6,7 @@ use crate::datapath::sealane::{ChainTopology, SessionMode};
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
 
-/// Selects the samples of persistent or of new connections.
+/// A function that selects the latency samples of either the persistent or the new connections.
 type LatencySelector = fn(&TurnStats) -> &LatencySamples;
 const PERSISTENT: LatencySelector = |stats| &stats.persistent;
 const NEW: LatencySelector = |stats| &stats.new;
@@ -21,7 +21,8 @@ pub(super) fn report(args: &LinkArgs, found: &LinkResults, counts: &PacketCounts
     report
 }
 
-/// The latency that a case adds, in round trips: its p99 minus the median without background load and packet loss.
+/// The latency that a benchmark case adds, in round trips: its p99 minus the median of the same case without background load
+/// and packet loss.
 fn added(args: &LinkArgs, found: &LinkResults, case: LinkCase, kind: LatencySelector) -> Option<f64> {
     let quiet = found.get(&LinkCase { loss: 0, beside: BackgroundLoad::Nothing, ..case })?;
     let (slow, usual) = (kind(found.get(&case)?).quantile(0.99)?, kind(quiet).quantile(0.5)?);

@@ -50,7 +50,7 @@ impl UsageLog {
         Ok(())
     }
 
-    /// Restarts the timer.
+    /// Restarts the timer that `record_elapsed` reads.
     pub(super) fn restart_timer(&mut self) {
         self.since = Instant::now();
     }

@@ -69,7 +69,7 @@ struct EtcdPutRequest {
     value: Vec<u8>,
 }
 
-/// etcd's response, which is ignored.
+/// etcd's response to a put. Its fields are ignored.
 #[derive(Clone, PartialEq, Message)]
 struct EtcdPutResponse {}
 

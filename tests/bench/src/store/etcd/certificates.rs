@@ -34,7 +34,8 @@ impl EtcdCertificates {
             std::fs::write(&path, text).with_context(|| format!("can not write {}", path.display()))
         };
         write("ca.pem", authority.pem())?;
-        // A member checks its peer's source address, which on loopback is 127.0.0.1.
+        // Add 127.0.0.1 to the members' certificate: an etcd member checks its peer's source address, which on loopback is
+        // that one.
         let from = [Ipv4Addr::LOCALHOST];
         let member = leaf(&[members, &from].concat())?;
         let key = KeyPair::generate()?;

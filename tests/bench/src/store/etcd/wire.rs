@@ -71,7 +71,7 @@ pub(crate) async fn status(channel: &Channel) -> Result<StatusResponse> {
     call(channel, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await
 }
 
-/// A client that puts values under its own key.
+/// An etcd benchmark client that puts values under its own key.
 #[derive(Debug, Clone)]
 pub(crate) struct EtcdPutClient {
     channel: Channel,
@@ -80,7 +80,7 @@ pub(crate) struct EtcdPutClient {
 }
 
 impl EtcdPutClient {
-    /// Creates a client on this connection.
+    /// Creates an etcd client on this gRPC channel. `number` selects its key.
     pub(crate) fn new(channel: Channel, number: usize) -> Self {
         EtcdPutClient { channel, key: format!("sealane/bench/{number:04}").into_bytes(), count: 0 }
     }

@@ -32,7 +32,7 @@ pub(super) fn pack(existing: &SliceAssignments, wanted: &BTreeSet<IpAddr>) -> Sl
         }
         packs.insert(*number, retained);
     }
-    // Fill the shrunk slices first, since they are rewritten anyway.
+    // Put new endpoints first into the slices that just lost some, since those are rewritten anyway.
     for number in &shrunk {
         if let Some(pack) = packs.get_mut(number) {
             fill(pack, &mut unassigned);
@@ -55,7 +55,7 @@ fn fill(pack: &mut BTreeSet<IpAddr>, unassigned: &mut BTreeSet<IpAddr>) {
     }
 }
 
-/// The number of the fullest slice that has room for `count` more endpoints, or else an unused slice number.
+/// The index of the fullest EndpointSlice that has room for `count` more endpoints, or else an unused index.
 fn best_fit(packs: &SliceAssignments, count: usize) -> usize {
     let fits = packs.iter().filter(|(_, pack)| pack.len() + count <= MAX_ENDPOINTS_PER_SLICE);
     let fullest = fits.max_by_key(|(number, pack)| (pack.len(), usize::MAX - **number));
@@ -63,7 +63,7 @@ fn best_fit(packs: &SliceAssignments, count: usize) -> usize {
     fullest.map_or_else(free, |(number, _)| *number)
 }
 
-/// Merges a small slice with another small one.
+/// Merges the EndpointSlice `number` with another one if together they have at most `MERGE_THRESHOLD` endpoints.
 fn merge_small(packs: &mut SliceAssignments, number: usize) {
     let Some(size) = packs.get(&number).map(BTreeSet::len) else { return };
     let others =
@@ -111,7 +111,7 @@ mod tests {
         // One endpoint replaces another in the same slice.
         let other = pack(&many, &set((0..250).map(|n| if n == 7 { 999 } else { n })));
         assert_eq!((sizes(&other), touched(&many, &other)), (sizes(&many), 1));
-        // The slices stay separate until both are small.
+        // Two EndpointSlices are not merged until their combined endpoint count falls to the merge threshold.
         let fewer = pack(&more, &set((50..101).chain([200])));
         assert_eq!(sizes(&fewer), [(0, 51), (1, 1)]);
         let size = pack(&fewer, &set((52..101).chain([200])));

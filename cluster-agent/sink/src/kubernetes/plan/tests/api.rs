@@ -16,7 +16,7 @@ pub(super) struct InMemoryApiServer {
     pub(super) events: Vec<(String, String)>,
     /// An admission policy that mutates each written object.
     pub(super) policy: Option<fn(&ObjectKey, &mut Value)>,
-    /// Addresses that other Services use.
+    /// The cluster IPs that other Services use, so that the mock API server cannot assign them.
     pub(super) taken: BTreeSet<IpAddr>,
     version: u64,
     addresses: u8,
@@ -125,7 +125,7 @@ impl InMemoryApiServer {
                 .flatten()
                 .collect();
         if part == ObjectPart::Status {
-            // Other managers keep their remaining fields.
+            // The `managedFields` entries of other field managers stay, with the fields that they still own.
             let all = object["metadata"]["managedFields"].as_array().into_iter().flatten();
             entries.extend(all.filter(|entry| entry["manager"] != MANAGER_NAME).cloned());
         }

@@ -6,7 +6,7 @@ use crate::kubernetes::reconciler::SinkReconciler;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A fully reconciled import.
+/// Builds a mock API server and a reconciler that has already written all objects of one import.
 fn reconciled_import(change: impl FnOnce(&mut Import)) -> (InMemoryApiServer, SinkReconciler, Instant) {
     let (mut api, now) = (InMemoryApiServer::default(), Instant::now());
     let mut reconciler = begin(&api, sources(change), now);
@@ -44,7 +44,7 @@ fn contested_import_backs_off_and_names_the_writer() {
     let mut world = reconciled_import(|_| {});
     let local = |object: &mut Value| object["spec"]["internalTrafficPolicy"] = json!("Local");
     let steps = contend(&mut world, 60, |api| api.change(&import, "gitops", local));
-    // The repairs come at 0, 1, 3, 7, 15 and 31 seconds. The status has its own backoff.
+    // The agent rewrites the import at 0, 1, 3, 7, 15 and 31 seconds. Writes of its status have a separate backoff.
     assert_eq!(count(&steps, "apply ServiceImport"), 6, "{steps:?}");
     let of_status = count(&steps, "apply ServiceImport status");
     assert!((1..=7).contains(&of_status), "{of_status}");
@@ -79,7 +79,7 @@ fn status_is_updated_while_spec_is_contested() {
     let local = |object: &mut Value| object["spec"]["internalTrafficPolicy"] = json!("Local");
     contend(&mut world, 10, |api| api.change(&import, "gitops", local));
     let (mut api, mut reconciler, start) = world;
-    // Only the exporters change, so the import's spec stays the same.
+    // Change only the exporting clusters: that affects the import's status, but not its spec.
     reconciler.update_sources(sources(|web| web.clusters = [name("north")].into()));
     rounds(&mut reconciler, &mut api, "nothing", start + Duration::from_secs(10));
     let object = &api.objects[&import];

@@ -6,7 +6,8 @@ use crate::kubernetes::reconciler::SinkReconciler;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// An import whose derived Service was just removed; its address is not free.
+/// Sets up an import whose derived Service was just deleted, while the API server still treats that Service's cluster IP as
+/// in use.
 fn removed() -> (InMemoryApiServer, SinkReconciler, Instant) {
     let (mut api, now) = (InMemoryApiServer::default(), Instant::now());
     let mut reconciler = begin(&api, sources(|_| {}), now);

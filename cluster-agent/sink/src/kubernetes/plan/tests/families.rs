@@ -18,7 +18,7 @@ fn an_address_that_an_import_has_is_never_taken_away() {
     settle(&mut api, &of(&[V6]), &dual, &mut WriteFeedback::default());
     assert_eq!(spec(&api), (json!(["fd00::1"]), json!(["IPv6"])));
     let uid = api.objects[&derived]["metadata"]["uid"].clone();
-    // The oldest export's families change, but existing addresses stay, in order.
+    // The oldest export's IP families change, but the derived Service keeps its existing addresses, in the same order.
     let both = (json!(["fd00::1", "10.96.0.2"]), json!(["IPv6", "IPv4"]));
     let steps: [&[IpFamily]; 5] = [&[V4, V6], &[V6, V4], &[V6], &[V4], &[]];
     for families in steps {

@@ -76,7 +76,7 @@ fn remote_sources(change: impl FnOnce(&mut Import)) -> DesiredInputs {
     })
 }
 
-/// Adds a second port.
+/// Adds a second port, `other`, to the test import.
 fn two_ports(web: &mut Import) {
     web.ports.push(Port { name: name("other"), port: 81, ..port() });
     for candidate in &mut web.candidates {

@@ -81,8 +81,8 @@ pub(super) fn round(
     Some(steps)
 }
 
-/// The key of a possibly conflicting object: one that the effect rechecks, or an existing one with the key that the effect
-/// would create.
+/// The key of an object that may conflict with a desired one: the object that `effect` rechecks, or an existing object with
+/// the key that `effect` would create.
 fn conflicting_object(api: &InMemoryApiServer, effect: &SinkEffect) -> Option<ObjectKey> {
     match effect {
         SinkEffect::CheckForeign(key) => Some(key.clone()),

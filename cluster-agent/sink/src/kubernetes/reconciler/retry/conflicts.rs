@@ -15,8 +15,8 @@ const REPAIR_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::
 const CONTENTION_TTL: Duration = Duration::from_secs(180);
 /// The number of consecutive rewrites of the same content from which an object counts as contested by another writer.
 const CONTENTION_THRESHOLD: u32 = 2;
-/// A written object that stays unchanged for this long is probably stable. When the tracker is full, its entry is evicted if
-/// it needed no rewrite.
+/// An object that stays unchanged this long after the agent wrote it is probably stable. When the table of recent writes is
+/// full, such an object's entry is evicted if it needed no rewrite.
 const SETTLE_PERIOD: Duration = Duration::from_secs(10);
 /// Limit on the objects and statuses whose last write is tracked. Those that another writer keeps changing are evicted last.
 const MAX_TRACKED_TARGETS: usize = 4_096;
@@ -110,7 +110,8 @@ impl ContentionTracker {
         self.written.get(target).is_some_and(|w| w.is_contested(now))
     }
 
-    /// Until when it is unknown whether another writer has stopped changing this object or status.
+    /// When an object or status that another writer keeps changing will count as stable: `SETTLE_PERIOD` after the agent's
+    /// last write. `None` if no such wait is running.
     pub(super) fn unsettled_until(&self, target: &WriteTarget, now: Instant) -> Option<Instant> {
         let written = self.written.get(target).filter(|w| w.is_contested(now))?;
         Some(written.at + SETTLE_PERIOD).filter(|until| *until > now)

@@ -78,8 +78,8 @@ impl MutationBackoffs {
         super::retain_targets(&mut self.by_service, service, |target| planned.contains(target));
     }
 
-    /// Records a write that admission did not mutate. If it mutated this object before, clears the backoffs of all mutated
-    /// objects and returns their services.
+    /// Records a write that no admission webhook or policy mutated. If this object was mutated before, clears the backoffs
+    /// of all mutated objects and returns their services.
     pub(super) fn on_stored_intact(&mut self, service: &ServiceKey, target: &WriteTarget) -> Vec<ServiceKey> {
         match self.by_service.get(service).is_some_and(|entries| entries.contains_key(target)) {
             true => std::mem::take(&mut self.by_service).into_keys().collect(),
@@ -87,7 +87,7 @@ impl MutationBackoffs {
         }
     }
 
-    /// The description of one mutation, if any.
+    /// Describes how admission mutated the first of the tracked objects, if there is one.
     pub(super) fn first(&self) -> Option<&str> {
         self.by_service.values().flat_map(BTreeMap::values).next().map(|entry| entry.reason.as_str())
     }
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn mutated_write_is_retried_with_backoff() {
         let start = Instant::now();
-        // Each delay is random, from 5% to 100% of 1, 2, 4, ... 60 seconds.
+        // Each retry delay is jittered: 5% to 100% of an exponential backoff of 1, 2, 4, ... 60 seconds.
         let first = count_attempts(&mut MutationBackoffs::default(), start, 4);
         assert!((2..=40).contains(&first), "{first}");
         let all = count_attempts(&mut MutationBackoffs::default(), start, 3_600);

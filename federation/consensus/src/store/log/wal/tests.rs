@@ -177,7 +177,8 @@ proptest! {
         drop(wal);
         let file = fs::File::options().write(true).open(&path).unwrap();
         let torn = from + ((to - from) as f64 * kept) as u64;
-        // The frame's last bytes may be padding, whose loss is harmless.
+        // Start the simulated torn write before the frame's last bytes: they may be padding, and losing only padding does no
+        // damage.
         let torn = torn.min(to - frame::FRAME_ALIGNMENT as u64 - 1);
         file.write_all_at(&vec![junk; (to - torn) as usize], torn).unwrap();
         let bytes = fs::read(&path).unwrap();
@@ -209,7 +210,8 @@ proptest! {
         match open(dir.path()) {
             Err(RaftLogError::Damaged { .. } | RaftLogError::Format { .. }) => {}
             Err(other) => prop_assert!(false, "{other}"),
-            // Flips in padding or trailing zeros are harmless, and a damaged last frame may count as torn.
+            // The log may still open: a bit flip in padding or trailing zeros is harmless, and a damaged last frame may be
+            // dropped as a torn write.
             Ok(wal) => {
                 let found = ReferenceLog::of(&wal);
                 let same = found == whole;
@@ -473,7 +475,7 @@ fn failed_write_or_sync_is_repaired_before_the_next_frame() {
     let dir = tempfile::tempdir().unwrap();
     let mut wal = create(dir.path());
     append(&mut wal, 2..4, 2, 300);
-    // The sync failed, and the kernel dropped the page.
+    // Simulate a failed fsync after which the kernel dropped the unwritten page.
     let frame = wal.unsynced.as_mut().unwrap();
     frame.failed = true;
     let (at, len) = (frame.at, frame.bytes.len());
