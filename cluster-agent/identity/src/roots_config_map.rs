@@ -36,8 +36,8 @@ const CREATE_ONLY_VERSION: &str = "1";
 /// The action for one ConfigMap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum RootsMapAction {
-    /// Write the `sealane-roots` ConfigMap, provided that its resource version is still `over`.
-    Write { namespace: String, over: String },
+    /// Write the `sealane-roots` ConfigMap, provided that its resource version is still `version`.
+    Write { namespace: String, version: String },
     /// Delete the `sealane-roots` ConfigMap with this UID, because its namespace no longer needs it.
     Delete { namespace: String, uid: Option<String> },
     /// A ConfigMap named `sealane-roots` exists that Sealane does not manage. Report it and leave it alone.
@@ -105,9 +105,9 @@ async fn update(
 async fn execute(client: &Client, step: RootsMapAction, text: &str) -> Result<(), String> {
     let maps = |namespace: &str| Api::<ConfigMap>::namespaced(client.clone(), namespace);
     match step {
-        RootsMapAction::Write { namespace, over } => {
+        RootsMapAction::Write { namespace, version } => {
             let params = PatchParams::apply(MANAGER_NAME).force();
-            let (maps, patch) = (maps(&namespace), Patch::Apply(body(text, &over)));
+            let (maps, patch) = (maps(&namespace), Patch::Apply(body(text, &version)));
             let written = maps.patch(ROOTS_CONFIG_MAP, &params, &patch);
             leader_request(&format!("write the ConfigMap {namespace}/{ROOTS_CONFIG_MAP}"), written)
                 .await
@@ -137,10 +137,10 @@ fn plan(found: &[ConfigMap], wanted: &BTreeSet<Namespace>, text: &str) -> Vec<Ro
         let namespace = map.metadata.namespace.clone().unwrap_or_default();
         let is_wanted = missing.remove(namespace.as_str());
         let current = map.data.as_ref().and_then(|data| data.get(ROOTS_KEY));
-        let over = map.metadata.resource_version.clone().unwrap_or_default();
+        let version = map.metadata.resource_version.clone().unwrap_or_default();
         steps.extend(match (is_wanted, is_managed(&map.metadata, MANAGED_BY)) {
             (true, true) if current.is_some_and(|current| current == text) => None,
-            (true, true) => Some(RootsMapAction::Write { namespace, over }),
+            (true, true) => Some(RootsMapAction::Write { namespace, version }),
             (true, false) => Some(RootsMapAction::Conflict { namespace }),
             (false, true) => Some(RootsMapAction::Delete { namespace, uid: map.metadata.uid.clone() }),
             (false, false) => None,
@@ -148,18 +148,18 @@ fn plan(found: &[ConfigMap], wanted: &BTreeSet<Namespace>, text: &str) -> Vec<Ro
     }
     let make = |namespace: &str| RootsMapAction::Write {
         namespace: namespace.to_owned(),
-        over: CREATE_ONLY_VERSION.to_owned(),
+        version: CREATE_ONLY_VERSION.to_owned(),
     };
     steps.extend(missing.into_iter().map(make));
     steps
 }
 
 /// The body of the server-side apply.
-fn body(text: &str, over: &str) -> Value {
+fn body(text: &str, version: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": {"name": ROOTS_CONFIG_MAP, "resourceVersion": over, "labels": {MANAGED_BY: MANAGER_NAME}},
+        "metadata": {"name": ROOTS_CONFIG_MAP, "resourceVersion": version, "labels": {MANAGED_BY: MANAGER_NAME}},
         "data": {ROOTS_KEY: text},
     })
 }
@@ -192,10 +192,13 @@ mod tests {
         ];
         let wanted = ["current", "missing", "outdated", "theirs"].map(|name| name.parse().unwrap());
         let expected = [
-            RootsMapAction::Write { namespace: "outdated".to_owned(), over: "7".to_owned() },
+            RootsMapAction::Write { namespace: "outdated".to_owned(), version: "7".to_owned() },
             RootsMapAction::Delete { namespace: "left".to_owned(), uid: Some("u-left".to_owned()) },
             RootsMapAction::Conflict { namespace: "theirs".to_owned() },
-            RootsMapAction::Write { namespace: "missing".to_owned(), over: CREATE_ONLY_VERSION.to_owned() },
+            RootsMapAction::Write {
+                namespace: "missing".to_owned(),
+                version: CREATE_ONLY_VERSION.to_owned(),
+            },
         ];
         assert_eq!(plan(&there, &BTreeSet::from(wanted), "new"), expected);
     }

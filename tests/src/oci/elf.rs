@@ -1,4 +1,4 @@
-//! Reads a program's loader and shared libraries from its ELF header.
+//! Reads a program's loader and shared libraries from its ELF file.
 //!
 //! Supports only 64-bit little-endian Linux programs. Searches for shared objects in the default paths of the build
 //! machine's loader, and ignores environment variables.

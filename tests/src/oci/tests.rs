@@ -183,7 +183,7 @@ fn program_runs_in_its_image_root_alone() {
     }
     assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     assert!(
-        String::from_utf8_lossy(&run.stdout).contains("a_program_with_its_objects"),
+        String::from_utf8_lossy(&run.stdout).contains("program_runs_in_its_image_root_alone"),
         "it did not list its tests"
     );
 }

@@ -20,7 +20,7 @@ fn captured_connections_are_proxied_passed_through_or_refused() {
     let commands = ELSEWHERE.map(|address| format!("address add {address} dev lo"));
     let commands = commands.each_ref().map(String::as_str);
     beside_others(async || {
-        namespace::run("what_is_captured", "capture::inside_the_namespace", &commands);
+        namespace::run("exclusions_come_before_captures", "capture::inside_the_namespace", &commands);
         Ok(())
     });
 }

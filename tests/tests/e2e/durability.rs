@@ -72,48 +72,52 @@ fn power_cuts_of_one_and_of_all_servers_lose_nothing_that_was_acknowledged() {
 /// leader then counts those writes as replicated, so they must be on disk when the power fails and the leader is lost.
 #[test]
 fn unsynced_writes_become_durable_when_a_killed_server_restarts() {
-    in_lab_with("power", "what_killed_servers_had_not_synced", async |lab, library| {
-        let honest = environment(library, UnsyncedDataLoss::All, None);
-        let mut federation = LocalFederation::init(lab, &[], honest.clone()).await?;
-        federation.start(0).await?;
-        federation.leader().await?;
-        for _ in 1..3 {
-            federation.join().await?;
-        }
-        federation.wait_for_voters(3).await?;
-        let site = LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
-        let streams = [ExportStream::start(site, Vec::new())];
-        wait_for_progress(&streams, 3).await?;
-        let leader = federation.leader().await?;
-        let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
-        federation.environment = environment(library, UnsyncedDataLoss::All, Some(BrokenFsync::Sync));
-        restart_each(&mut federation, &others).await?;
-        wait_for_progress(&streams, 8).await?;
-        let [stream] = streams;
-        let (exported, mut site) = stream.stop().await?;
-        site.kill_agent();
-        wait::until_true(
-            "the agent's lease lapsed, and nothing is written any more",
-            WAIT_TIMEOUT,
-            async || {
-                let clusters = federation.client()?.clusters().await?.clusters;
-                Ok(clusters.iter().all(|c| c.lease.state == LeaseState::Lapsed))
-            },
-        )
-        .await?;
-        federation.environment = honest;
-        restart_each(&mut federation, &others).await?;
-        federation.kill_all();
-        for at in &others {
-            power::cut(&federation.servers[*at].directory)?;
-        }
-        for at in &others {
-            federation.start(*at).await?;
-        }
-        let lost = lost(&federation, &exported).await?;
-        ensure!(lost.is_empty(), "{} of {} are lost: {lost:?}", lost.len(), exported.len());
-        Ok(())
-    });
+    in_lab_with(
+        "power",
+        "unsynced_writes_become_durable_when_a_killed_server_restarts",
+        async |lab, library| {
+            let honest = environment(library, UnsyncedDataLoss::All, None);
+            let mut federation = LocalFederation::init(lab, &[], honest.clone()).await?;
+            federation.start(0).await?;
+            federation.leader().await?;
+            for _ in 1..3 {
+                federation.join().await?;
+            }
+            federation.wait_for_voters(3).await?;
+            let site = LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
+            let streams = [ExportStream::start(site, Vec::new())];
+            wait_for_progress(&streams, 3).await?;
+            let leader = federation.leader().await?;
+            let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
+            federation.environment = environment(library, UnsyncedDataLoss::All, Some(BrokenFsync::Sync));
+            restart_each(&mut federation, &others).await?;
+            wait_for_progress(&streams, 8).await?;
+            let [stream] = streams;
+            let (exported, mut site) = stream.stop().await?;
+            site.kill_agent();
+            wait::until_true(
+                "the agent's lease lapsed, and nothing is written any more",
+                WAIT_TIMEOUT,
+                async || {
+                    let clusters = federation.client()?.clusters().await?.clusters;
+                    Ok(clusters.iter().all(|c| c.lease.state == LeaseState::Lapsed))
+                },
+            )
+            .await?;
+            federation.environment = honest;
+            restart_each(&mut federation, &others).await?;
+            federation.kill_all();
+            for at in &others {
+                power::cut(&federation.servers[*at].directory)?;
+            }
+            for at in &others {
+                federation.start(*at).await?;
+            }
+            let lost = lost(&federation, &exported).await?;
+            ensure!(lost.is_empty(), "{} of {} are lost: {lost:?}", lost.len(), exported.len());
+            Ok(())
+        },
+    );
 }
 
 /// Kills and restarts these servers one at a time, while the others keep running.
@@ -196,25 +200,29 @@ impl SingleServerFixture {
 /// A power cut loses no acknowledged write, even though the kernel may write unsynced data in any order, or not at all.
 #[test]
 fn power_cut_with_reordered_writes_loses_nothing_acknowledged() {
-    in_lab_with("power", "whatever_was_written_early", async |lab, library| {
-        let first = environment(library, UnsyncedDataLoss::Some(0), None);
-        let mut alone = SingleServerFixture::new(lab, first.clone(), first).await?;
-        for seed in 1..=6 {
-            alone = alone.export(7).await?;
-            power::cut(alone.directory())?;
-            alone.federation.environment = environment(library, UnsyncedDataLoss::Some(seed), None);
-            alone.has_everything().await?;
-        }
-        println!("{} exports, none lost in 6 cuts", alone.acknowledged().len());
-        Ok(())
-    });
+    in_lab_with(
+        "power",
+        "power_cut_with_reordered_writes_loses_nothing_acknowledged",
+        async |lab, library| {
+            let first = environment(library, UnsyncedDataLoss::Some(0), None);
+            let mut alone = SingleServerFixture::new(lab, first.clone(), first).await?;
+            for seed in 1..=6 {
+                alone = alone.export(7).await?;
+                power::cut(alone.directory())?;
+                alone.federation.environment = environment(library, UnsyncedDataLoss::Some(seed), None);
+                alone.has_everything().await?;
+            }
+            println!("{} exports, none lost in 6 cuts", alone.acknowledged().len());
+            Ok(())
+        },
+    );
 }
 
 /// The durability checks fail on a disk with a broken fsync, which proves that they can detect data loss.
 #[test]
 fn broken_fsync_is_detected_as_data_loss() {
     for lie in [BrokenFsync::Sync, BrokenFsync::Directory] {
-        in_lab_with("power", "a_disk_that_lies_about_its_syncs", async |lab, library| {
+        in_lab_with("power", "broken_fsync_is_detected_as_data_loss", async |lab, library| {
             let honest = environment(library, UnsyncedDataLoss::All, None);
             let liar = environment(library, UnsyncedDataLoss::All, Some(lie));
             let mut alone = SingleServerFixture::new(lab, honest.clone(), liar).await?;

@@ -34,14 +34,20 @@ type AnswersByQuery = BTreeMap<String, Value>;
 
 #[test]
 fn data_of_released_versions_opens_with_the_same_meaning() {
-    in_lab_with("clock", "what_released_versions_stored", async |_, library| {
-        let all = ReleaseFixture::all()?;
-        ensure!(!all.is_empty(), "there is nothing in {}", released::folder().display());
-        for released in all {
-            check_release(&released, library).await.with_context(|| released.folder.display().to_string())?;
-        }
-        Ok(())
-    });
+    in_lab_with(
+        "clock",
+        "released_storage_loads_identically_from_image_and_snapshots",
+        async |_, library| {
+            let all = ReleaseFixture::all()?;
+            ensure!(!all.is_empty(), "there is nothing in {}", released::folder().display());
+            for released in all {
+                check_release(&released, library)
+                    .await
+                    .with_context(|| released.folder.display().to_string())?;
+            }
+            Ok(())
+        },
+    );
 }
 
 #[test]

@@ -147,7 +147,11 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
 fn kernel_redirects_outbound_connections_and_waits_for_the_sidecar() {
     beside_others(async || {
         let commands = ["address add 10.96.0.1 dev lo", "address add fd96::1 dev lo"];
-        namespace::run("the_kernel_leads_connections", "inject::inside_the_namespace", &commands);
+        namespace::run(
+            "kernel_redirects_outbound_connections_and_waits_for_the_sidecar",
+            "inject::inside_the_namespace",
+            &commands,
+        );
         Ok(())
     });
 }
@@ -210,7 +214,11 @@ fn kernel_redirects_inbound_connections_to_the_sidecar() {
     beside_others(async || {
         let commands =
             ["link add pod type veth peer name other", "address add 10.9.0.1/24 dev pod", "link set pod up"];
-        namespace::run("the_kernel_leads_callers", "inject::called_inside_the_namespace", &commands);
+        namespace::run(
+            "kernel_redirects_inbound_connections_to_the_sidecar",
+            "inject::called_inside_the_namespace",
+            &commands,
+        );
         Ok(())
     });
 }

@@ -64,7 +64,8 @@ impl EndpointsPart {
     }
 }
 
-/// Maps a slice's field path back to the Endpoints object. `paths` holds the original path of each endpoint.
+/// Converts a field path in a mirrored EndpointSlice to the matching path in its Endpoints object. `paths[i]` is the path of
+/// the slice's endpoint `i` in that object.
 fn original_field_path(field: &str, paths: &[String]) -> String {
     let of = |(at, path): (usize, &String)| {
         let rest = field.strip_prefix(&format!("endpoints[{at}]"))?;

@@ -13,7 +13,8 @@ const WELL_FORMED_VALUES: [(&str, &str); 3] = [
     ("issuer", "https://made.example.org/"),
 ];
 
-/// How a fake Terraform provider fills computed attributes: in a plan, on apply, or by keeping them.
+/// What a fake Terraform provider does with computed attributes: marks them unknown (plan), generates values (apply), or
+/// leaves them unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ComputedStage {
     /// In a Terraform plan, unset computed attributes are marked as unknown.

@@ -17,7 +17,7 @@ const MAX_RECONNECT_ATTEMPTS: usize = 30;
 /// or later is withdrawn in time.
 #[test]
 fn frozen_server_lapses_no_lease_and_delays_no_withdrawal() {
-    in_lab_with("route", "a_server_that_falls_silent", async |lab, library| {
+    in_lab_with("route", "frozen_server_lapses_no_lease_and_delays_no_withdrawal", async |lab, library| {
         let trio = &mut LivenessFixture::new(lab, library).await?;
         let (leader, silent) = leader_and_busy_follower(trio).await?;
         signal(&trio.federation, silent, Signal::STOP)?;

@@ -26,8 +26,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// How long the background load runs before counting starts. Its slow start overflows the link's queue, with or without
 /// sessions.
 const WARM_UP_PERIOD: Duration = Duration::from_millis(2_500);
-/// The number of persistent connections, and the request interval of each.
+/// The number of persistent connections.
 const PERSISTENT_CONNECTIONS: u32 = 8;
+/// The interval between requests on each persistent connection.
 const PERSISTENT_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which the link benchmark opens new connections.
 const NEW_CONNECTION_INTERVAL: Duration = Duration::from_millis(20);
