@@ -336,7 +336,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
         ensure!(output.contains(r#""multicluster.x-k8s.io/crd-schema-revision":"7""#), "{output}");
         let refused =
             run("upgrade", &["--set", "mcs.install=always"]).err().context("a schema was lowered")?;
-        ensure!(format!("{refused:#}").contains("would downgrade it"), "{refused:#}");
+        ensure!(format!("{refused:#}").contains("would lower it"), "{refused:#}");
 
         run("uninstall", &[])?;
         let left = plane.kubectl(&["get", "crd", "--output=name"]).await?;
