@@ -251,19 +251,19 @@ async fn relay_upstream(
     };
     let Err(broken) = result else { return Ok(()) };
     let ours = call.identity(context).current();
-    let on_accepted = match broken.has_read_data {
+    let replay = match broken.has_read_data {
         false => ReplayState::NothingRead,
         true if opening.can_replay(traffic) => ReplayState::Buffered,
         true => ReplayState::Unreplayable,
     };
     let cause = match (broken.side, UnacceptedStream::of(&broken.source)) {
         (RelaySide::Plain, _) => FailureCause::Application,
-        (RelaySide::Tls, Some(ending)) => ending.failure_cause(on_accepted),
+        (RelaySide::Tls, Some(ending)) => ending.failure_cause(replay),
         (RelaySide::Tls, None) if !tls::is_cert_rejection(&broken.source) => FailureCause::Peer,
         (RelaySide::Tls, None) if ours.is_expired(clock::now()) => FailureCause::CertExpired,
         (RelaySide::Tls, None) => FailureCause::CertRejected,
     };
-    let decision = decide_retry(cause, on_accepted);
+    let decision = decide_retry(cause, replay);
     let reason = match cause {
         FailureCause::Application => None,
         FailureCause::CertExpired => Some(CallFailureReason::Certificate),

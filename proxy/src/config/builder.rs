@@ -368,11 +368,12 @@ impl SnapshotBuilder {
         for port in item.import.ports.iter().filter(|p| p.protocol == Protocol::Tcp) {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
-                let existing = self.affinity_choices(item, port, candidate);
+                let by_endpoint = self.affinity_choices(item, port, candidate);
                 // Also add the gateway as a last resort with no endpoint named in the SNI, so that the gateway picks the
                 // endpoint. It may know pods that started while no federation server was reachable.
-                let rest = (!existing.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
-                choices.extend(existing);
+                let rest =
+                    (!by_endpoint.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
+                choices.extend(by_endpoint);
                 let candidate = rest.as_ref().unwrap_or(candidate);
                 self.choices(&item.import.service, port, (candidate, item.traffic), &mut choices);
             }
@@ -401,9 +402,10 @@ impl SnapshotBuilder {
         choices: &[Arc<UpstreamChoice>],
     ) -> BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>> {
         let of_port = item.gateway_ports.values().filter(|target| target.port == port.port);
-        let spec: BTreeSet<&EndpointId> = of_port.filter_map(|target| target.endpoint.as_ref()).collect();
-        let mut ends = BTreeMap::new();
-        for endpoint in spec {
+        let endpoints: BTreeSet<&EndpointId> =
+            of_port.filter_map(|target| target.endpoint.as_ref()).collect();
+        let mut by_endpoint = BTreeMap::new();
+        for endpoint in endpoints {
             let leads = |choice: &&Arc<UpstreamChoice>| choice.via.endpoint() == Some(endpoint);
             let mut routes: Vec<Arc<UpstreamChoice>> = choices.iter().filter(leads).cloned().collect();
             for candidate in &item.import.candidates {
@@ -413,9 +415,9 @@ impl SnapshotBuilder {
                 }
             }
             routes.sort_by_key(|route| (route.priority, route.tier));
-            ends.insert(endpoint.clone(), routes);
+            by_endpoint.insert(endpoint.clone(), routes);
         }
-        ends
+        by_endpoint
     }
 
     /// With ClientIP affinity, returns one upstream choice for each endpoint behind a gateway, since the gateway does not
@@ -431,9 +433,9 @@ impl SnapshotBuilder {
             return Vec::new();
         };
         let import = &item.import;
-        let is_kept = import.session_affinity == SessionAffinity::ClientIp
+        let has_affinity = import.session_affinity == SessionAffinity::ClientIp
             && import.service_type == ServiceType::ClusterSetIp;
-        if !is_kept || answered.contains_key(&port.name) || !weights.contains_key(&port.name) {
+        if !has_affinity || answered.contains_key(&port.name) || !weights.contains_key(&port.name) {
             return Vec::new();
         }
         endpoints.iter().filter_map(|(id, _)| self.choice_for_endpoint(item, port, candidate, id)).collect()
@@ -454,14 +456,14 @@ impl SnapshotBuilder {
             address: Ok(address.clone()),
             identities: identities.clone(),
         };
-        let turn = self.priority(candidate, item.traffic);
-        Some(Arc::new(self.choice(&item.import.service, port.port, (candidate, turn), spec)))
+        let priority = self.priority(candidate, item.traffic);
+        Some(Arc::new(self.choice(&item.import.service, port.port, (candidate, priority), spec)))
     }
 
     /// The failover priority of a candidate, from its tier, its zone and whether it is draining.
     fn priority(&self, candidate: &Candidate, traffic: TrafficPolicy) -> FailoverPriority {
-        let turn = traffic.priority(candidate.tier, self.is_same_zone(&candidate.path));
-        if candidate.draining { turn.of_draining() } else { turn }
+        let priority = traffic.priority(candidate.tier, self.is_same_zone(&candidate.path));
+        if candidate.draining { priority.of_draining() } else { priority }
     }
 
     /// Adds the upstream choices of a candidate for a port: none, one, or one for each gateway that terminates TLS for the
@@ -473,25 +475,26 @@ impl SnapshotBuilder {
         (candidate, traffic): (&Candidate, TrafficPolicy),
         into: &mut Vec<Arc<UpstreamChoice>>,
     ) {
-        let mut spec = Vec::new();
+        let mut specs = Vec::new();
         match &candidate.path {
             CandidateRoute::Direct { id, address, ports, spiffe_id, inbound_port, stray, .. } => {
                 if !ports.contains_key(&port.name) {
                     return;
                 }
                 let has_gateway = |peer: &Arc<PeerCluster>| !peer.probes.is_empty();
-                let stands_in = !stray && self.peers.get(&candidate.cluster).is_some_and(has_gateway);
-                match reachability::endpoint_ingress(*inbound_port, stands_in) {
-                    Some(EndpointIngress::Inbound(port)) => spec.push(ChoiceSpec {
+                let gateway_terminates =
+                    !stray && self.peers.get(&candidate.cluster).is_some_and(has_gateway);
+                match reachability::endpoint_ingress(*inbound_port, gateway_terminates) {
+                    Some(EndpointIngress::Inbound(port)) => specs.push(ChoiceSpec {
                         via: UpstreamRoute::Direct(id.clone()),
                         share: ENDPOINT_SHARE,
                         address: Ok(GatewayAddress { host: GatewayHost::Ip(*address), port }),
                         identities: spiffe_id.iter().cloned().collect(),
                     }),
                     Some(EndpointIngress::TerminatingGateway) => {
-                        self.terminating_gateway_choices(candidate, id, &mut spec)
+                        self.terminating_gateway_choices(candidate, id, &mut specs)
                     }
-                    None => spec.push(ChoiceSpec {
+                    None => specs.push(ChoiceSpec {
                         via: UpstreamRoute::GatewayFor(id.clone()),
                         share: ENDPOINT_SHARE,
                         address: Err(UndialableReason::NoProxy),
@@ -504,12 +507,12 @@ impl SnapshotBuilder {
                     || weights.get(&port.name).map_or(0, |weight| weight.saturating_mul(MILLI_WEIGHT));
                 let milli_weight = milli_weights.get(&port.name).copied().unwrap_or_else(whole);
                 let by = answered.get(&port.name).copied();
-                self.gateway_choices(candidate, (address, identities), milli_weight, by, &mut spec);
+                self.gateway_choices(candidate, (address, identities), milli_weight, by, &mut specs);
             }
         }
-        let turn = self.priority(candidate, traffic);
-        for spec in spec.into_iter().filter(|w| w.share > 0) {
-            into.push(Arc::new(self.choice(service, port.port, (candidate, turn), spec)));
+        let priority = self.priority(candidate, traffic);
+        for spec in specs.into_iter().filter(|spec| spec.share > 0) {
+            into.push(Arc::new(self.choice(service, port.port, (candidate, priority), spec)));
         }
     }
 
@@ -569,22 +572,22 @@ impl SnapshotBuilder {
         (candidate, priority): (&Candidate, FailoverPriority),
         spec: ChoiceSpec,
     ) -> UpstreamChoice {
-        let ChoiceSpec { via, share, address: place, identities } = spec;
+        let ChoiceSpec { via, share, address, identities } = spec;
         let cluster = candidate.cluster.clone();
-        let named = match &place {
+        let named = match &address {
             Ok(address) => format!("{via} {address}"),
             Err(_) => via.to_string(),
         };
-        let spec =
+        let selector =
             via.endpoint().cloned().map_or(sni::EndpointSelector::Any, sni::EndpointSelector::Endpoint);
-        let target = SniTarget { selector: spec, port, service: service.clone() };
+        let target = SniTarget { selector, port, service: service.clone() };
         // Several gateways can reach one endpoint. Leave the gateway out of the hash, so that affinity holds through any of
         // them.
-        let existing =
+        let affinity_key =
             if matches!(via, UpstreamRoute::GatewayTo(_)) { via.to_string() } else { named.clone() };
-        let affinity_hash = picker::stable_hash(format!("{cluster} {existing}").as_bytes());
+        let affinity_hash = picker::stable_hash(format!("{cluster} {affinity_key}").as_bytes());
         let health = self.health(named, &cluster, service, port);
-        let dial = place.and_then(|address| self.dial(&cluster, address, target, identities, &via));
+        let dial = address.and_then(|address| self.dial(&cluster, address, target, identities, &via));
         UpstreamChoice { cluster, tier: candidate.tier, priority, share, via, dial, health, affinity_hash }
     }
 

@@ -105,8 +105,8 @@ fn service(snapshot: &ConfigSnapshot, target: SniTarget) -> Result<InboundRoute,
     };
     let Some(inbound) = snapshot.inbound.get(&service) else { return Err(RouteError::NotExported(service)) };
     let Some(backends) = inbound.ports.get(&port) else { return Err(RouteError::NoPort(service, port)) };
-    let selector = |p: &&Arc<Backend>| p.ready && endpoint.as_ref().is_none_or(|e| *e == p.endpoint);
-    let backends: Vec<Arc<Backend>> = backends.iter().filter(selector).cloned().collect();
+    let is_eligible = |p: &&Arc<Backend>| p.ready && endpoint.as_ref().is_none_or(|e| *e == p.endpoint);
+    let backends: Vec<Arc<Backend>> = backends.iter().filter(is_eligible).cloned().collect();
     match (backends.is_empty(), endpoint) {
         (false, _) => Ok(InboundRoute::Service(Arc::clone(inbound), backends, slot)),
         (true, Some(endpoint)) => Err(RouteError::NoEndpoint(endpoint)),

@@ -110,10 +110,10 @@ pub(super) async fn serve(
     let is_proxied = first.dialled.backend.inbound_port.is_some();
     let opened = SessionOrigin { name, from, caller, peer, is_proxied };
     let session = Arc::new(InboundSession::new(opened));
-    let carrier =
+    let transport =
         SessionTransport::new(stream, FrameScanner::for_client_bytes(), Arc::clone(&session.transport_state));
     // Box the future, so that an open session does not keep the memory of its HTTP/2 handshake.
-    match Box::pin(timeout(HANDSHAKE_TIMEOUT, session::server().handshake(carrier))).await {
+    match Box::pin(timeout(HANDSHAKE_TIMEOUT, session::server().handshake(transport))).await {
         Ok(Ok(streams)) => drive(context, permit, &session, streams, first).await,
         Ok(Err(error)) => first.unused(ConnectionResult::Failed, &format!("session setup failed: {error}")),
         Err(_) => first.unused(ConnectionResult::Failed, "session setup timed out after 5 s"),

@@ -158,8 +158,8 @@ pub(crate) async fn handshake(
 ) -> Result<(Arc<ClientSession>, Connection<SessionTransport<ClientStream>, Bytes>), h2::Error> {
     let state = Arc::<TransportState>::default();
     let peer_cert_expiry = tls::client::peer_cert_expiry(&stream);
-    let carrier = SessionTransport::new(stream, FrameScanner::default(), Arc::clone(&state));
-    let (requests, connection) = super::client().handshake(carrier).await?;
+    let transport = SessionTransport::new(stream, FrameScanner::default(), Arc::clone(&state));
+    let (requests, connection) = super::client().handshake(transport).await?;
     let peer = reached.peer.as_ref().map(ToString::to_string).unwrap_or_default();
     let session = ClientSession {
         requests,
@@ -511,13 +511,13 @@ impl SessionPool {
     ) -> Option<PoolCheckout> {
         let now = clock::now();
         let mut entries = self.entries();
-        entries.retain(|entries| {
-            !entries.session.is_retired.load(Ordering::Relaxed)
-                && !is_expired(entries.session.began.elapsed(), rules.max_age)
-                && now <= entries.session.peer_cert_expiry
+        entries.retain(|entry| {
+            !entry.session.is_retired.load(Ordering::Relaxed)
+                && !is_expired(entry.session.began.elapsed(), rules.max_age)
+                && now <= entry.session.peer_cert_expiry
         });
-        let own = entries.iter().filter(|entries| reuse != ReusePolicy::Never && entries.key == *pool_key);
-        let own: Vec<&Arc<ClientSession>> = own.map(|entries| &entries.session).collect();
+        let own = entries.iter().filter(|entry| reuse != ReusePolicy::Never && entry.key == *pool_key);
+        let own: Vec<&Arc<ClientSession>> = own.map(|entry| &entry.session).collect();
         let may_wait = reuse == ReusePolicy::OrWait
             && !rules.max_age.is_zero()
             && !self.is_single.load(Ordering::Relaxed);
@@ -565,7 +565,7 @@ impl SessionPool {
     }
 
     fn remove(&self, session: &Arc<ClientSession>) {
-        self.entries().retain(|entries| !Arc::ptr_eq(&entries.session, session));
+        self.entries().retain(|entry| !Arc::ptr_eq(&entry.session, session));
     }
 
     /// Whether to leave the slot number (endpoint selector) out of the SNI, because the gateway recently rejected one.
@@ -580,9 +580,9 @@ impl SessionPool {
 
     /// The pooled sessions, for the config dump.
     pub(crate) fn dump(&self) -> Vec<PooledSessionDump> {
-        let dump = |entries: &PoolEntry| {
-            let SessionLoad { streams, age, latency_us, has_bulk, .. } = entries.session.load();
-            let slot = entries.session.reached.slot.map(|slot| slot.to_string());
+        let dump = |entry: &PoolEntry| {
+            let SessionLoad { streams, age, latency_us, has_bulk, .. } = entry.session.load();
+            let slot = entry.session.reached.slot.map(|slot| slot.to_string());
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             PooledSessionDump { streams, age_ms, slot, answers_us: latency_us, has_bulk }
         };
@@ -631,7 +631,7 @@ fn slot_states(
 
 fn has_room(entries: &[PoolEntry], pool_key: &PoolKey) -> bool {
     entries.len() < MAX_POOLED_SESSIONS
-        && entries.iter().filter(|entries| entries.key == *pool_key).count() < MAX_SESSIONS_PER_CALLER
+        && entries.iter().filter(|entry| entry.key == *pool_key).count() < MAX_SESSIONS_PER_CALLER
 }
 
 /// Drives a session until it ends. The pool evicts it after the idle timeout, or sooner during a drain. The drain waits for
@@ -698,9 +698,9 @@ mod tests {
 
     #[tokio::test]
     async fn stream_waits_briefly_for_a_session_that_is_being_opened() {
-        let dump = ProxyChain::to(closed_address().await).await.client.context.identity.certified();
+        let certificate = ProxyChain::to(closed_address().await).await.client.context.identity.certified();
         let (pool_key, rules) = (
-            PoolKey { origin: None, certificate: dump },
+            PoolKey { origin: None, certificate },
             PoolRules { max_age: crate::session::MAX_SESSION_AGE, endpoints: None },
         );
         let pool = Arc::<SessionPool>::default();

@@ -395,20 +395,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_overflow_buffer_is_bounded_and_keeps_the_order() {
         let (near, mut far) = duplex(64);
-        let mut carrier =
+        let mut transport =
             SessionTransport::new(BufReader::new(near), FrameScanner::default(), Arc::default());
         let sent: Vec<u8> = (0..2 * MAX_OVERFLOW).map(|at| (at % 251) as u8).collect();
         let mut rest = &sent[..];
-        timeout(Duration::from_secs(1), carrier.write_all_buf(&mut rest)).await.unwrap_err();
-        assert_eq!(carrier.overflow.len(), MAX_OVERFLOW);
+        timeout(Duration::from_secs(1), transport.write_all_buf(&mut rest)).await.unwrap_err();
+        assert_eq!(transport.overflow.len(), MAX_OVERFLOW);
         let sending = async {
-            carrier.write_all(rest).await.unwrap();
-            carrier.shutdown().await.unwrap();
+            transport.write_all(rest).await.unwrap();
+            transport.shutdown().await.unwrap();
         };
         let mut received = Vec::new();
         tokio::join!(sending, far.read_to_end(&mut received)).1.unwrap();
         assert!(received == sent);
-        assert_eq!(carrier.overflow.capacity(), 0);
+        assert_eq!(transport.overflow.capacity(), 0);
     }
 
     #[tokio::test]
@@ -417,13 +417,13 @@ mod tests {
         far.write_all(&vec![7u8; 7 * MAX_BYTES_PER_TURN]).await.unwrap();
         let mut piece = vec![0u8; MAX_BYTES_PER_TURN / 4];
         let near = BufReader::with_capacity(piece.len(), near);
-        let mut carrier = SessionTransport::new(near, FrameScanner::default(), Arc::default());
+        let mut transport = SessionTransport::new(near, FrameScanner::default(), Arc::default());
         for _ in 0..3 {
             let turn = poll_fn(|cx| {
                 let mut read = 0;
                 loop {
                     let mut into = ReadBuf::new(&mut piece);
-                    match Pin::new(&mut carrier).poll_read(cx, &mut into) {
+                    match Pin::new(&mut transport).poll_read(cx, &mut into) {
                         Poll::Ready(result) => result.unwrap(),
                         Poll::Pending => return Poll::Ready(read),
                     }
@@ -436,7 +436,7 @@ mod tests {
         }
         let rest = async {
             for _ in 0..16 {
-                carrier.read_exact(&mut piece).await.unwrap();
+                transport.read_exact(&mut piece).await.unwrap();
                 assert!(piece.iter().all(|byte| *byte == 7));
             }
         };
@@ -448,14 +448,14 @@ mod tests {
         const FRAME: [u8; 10] = [0, 0, 1, 0, 0, 0, 0, 0, 1, b'!'];
         let (near, mut far) = duplex(MAX_BYTES_PER_TURN);
         far.write_all(&FRAME.repeat(3 * MAX_FRAMES_PER_TURN)).await.unwrap();
-        let mut carrier =
+        let mut transport =
             SessionTransport::new(BufReader::new(near), FrameScanner::default(), Arc::default());
         let mut piece = [0u8; 7];
         let (mut read, mut turns) = (0, Vec::new());
         poll_fn(|cx| {
             for _ in 0..3 * FRAME.len() * MAX_FRAMES_PER_TURN {
                 let mut into = ReadBuf::new(&mut piece);
-                let _ = Pin::new(&mut carrier).poll_read(cx, &mut into);
+                let _ = Pin::new(&mut transport).poll_read(cx, &mut into);
                 read += into.filled().len();
             }
             turns.push(read.div_ceil(FRAME.len()));
@@ -468,9 +468,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_peer_receives_everything_before_close() {
         let (near, mut far) = duplex(64);
-        let mut carrier =
+        let mut transport =
             SessionTransport::new(BufReader::new(near), FrameScanner::default(), Arc::default());
-        let closing = tokio::spawn(async move { carrier.shutdown().await });
+        let closing = tokio::spawn(async move { transport.shutdown().await });
         for _ in 0..5 {
             sleep(Duration::from_secs(1)).await;
             far.write_all(b"more room").await.expect("somebody is there");

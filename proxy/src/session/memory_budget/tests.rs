@@ -88,11 +88,11 @@ fn one_peer_does_not_take_all_sessions() {
     let (budget, greedy, other) = (Arc::<MemoryBudget>::default(), Arc::from("a"), Arc::from("b"));
     let sessions: Vec<SessionPermit> = std::iter::from_fn(|| budget.admit_session(&greedy)).collect();
     assert_eq!(sessions.len(), MAX_SESSIONS_PER_PEER);
-    let guest = budget.admit_session(&other);
-    assert!(guest.is_some());
+    let permit = budget.admit_session(&other);
+    assert!(permit.is_some());
     drop(sessions);
     assert!(budget.admit_session(&greedy).is_some());
-    drop(guest);
+    drop(permit);
     assert!(budget.peers().is_empty());
 }
 

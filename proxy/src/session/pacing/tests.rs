@@ -68,8 +68,8 @@ async fn open_session(trip: Duration, count: u32) -> (Vec<Stream>, JoinHandle<()
                 let send = respond.send_response(Response::new(()), false).unwrap();
                 let (budget, revocation) = (Arc::default(), Arc::default());
                 let holder = BufferAccount { budget, peer: "caller".into(), is_outbound: false, revocation };
-                let came = (request.into_body(), RecvBuffer::default());
-                let _ = give.send(Tunnel::inbound(came, send, Arc::clone(&transport), holder));
+                let inbound = (request.into_body(), RecvBuffer::default());
+                let _ = give.send(Tunnel::inbound(inbound, send, Arc::clone(&transport), holder));
             }
         };
         tokio::select! {
