@@ -65,7 +65,7 @@ fn ready(test: &str) -> bool {
 /// Runs `work` on each item, with one thread per processor.
 fn for_each_parallel<T: Sync>(things: &[T], work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
     let left = Mutex::new(things.iter());
-    let next = || left.lock().expect("nobody panics while choosing").next();
+    let next = || left.lock().expect("the lock is not poisoned").next();
     let worker = || -> Result<()> {
         while let Some(thing) = next() {
             work(thing)?;
@@ -164,10 +164,10 @@ fn apply() -> Result<Vec<AppliedExample>> {
             }
             None => Value::Null,
         };
-        states.lock().expect("nobody panics with it").push((example, reach, state, plan));
+        states.lock().expect("the lock is not poisoned").push((example, reach, state, plan));
         Ok(())
     })?;
-    Ok(states.into_inner().expect("nobody panicked with it"))
+    Ok(states.into_inner().expect("the lock is not poisoned"))
 }
 
 #[test]

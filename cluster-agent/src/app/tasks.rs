@@ -92,7 +92,7 @@ mod tests {
         tasks.spawn(stop.clone().cancelled_owned());
         tasks.spawn(async { tokio::task::yield_now().await });
         tokio::task::yield_now().await;
-        assert!(!stop.is_cancelled(), "who ends without one stops nobody");
+        assert!(!stop.is_cancelled(), "a task that ends without an error stops no other");
         tasks.spawn(async {
             tokio::task::yield_now().await;
             panic!("on purpose");

@@ -663,6 +663,6 @@ async fn an_expired_certificate_is_renewed_and_kept() {
     let (stored, roots) = enroll::load(&key_store.credentials().await.unwrap().unwrap()).unwrap();
     assert_eq!(stored.current(), script.store.identity().current());
     assert_eq!(roots, script.store.roots());
-    assert!(file::read_private(&state.identity(), 1 << 20).is_ok(), "nobody else may read it");
+    assert!(file::read_private(&state.identity(), 1 << 20).is_ok(), "the file is private");
     let _: ClusterName = script.store.membership().cluster;
 }

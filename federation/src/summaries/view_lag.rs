@@ -73,7 +73,7 @@ mod tests {
         for n in 0..10 {
             sent.record(at(n), (EAST, 1), revision(n));
         }
-        assert_eq!(sent.lagging_since(|_| None), BTreeMap::new(), "nobody says what it applied");
+        assert_eq!(sent.lagging_since(|_| None), BTreeMap::new(), "no applied revision is reported");
         assert_eq!(sent.lagging_since(|_| Some(revision(4))), BTreeMap::from([(EAST, at(5))]));
         // A second agent replica connects later and receives the whole view.
         sent.record(at(20), (EAST, 2), revision(9));

@@ -705,7 +705,7 @@ mod tests {
         );
         let pool = Arc::<SessionPool>::default();
         tokio::time::pause();
-        let first = pool.checkout(&pool_key, rules).now_or_never().expect("nobody opens one");
+        let first = pool.checkout(&pool_key, rules).now_or_never().expect("no session is being opened");
         let mut second = pin!(pool.checkout(&pool_key, rules));
         assert!(second.as_mut().now_or_never().is_none());
         drop(first);

@@ -473,7 +473,7 @@ mod tests {
         let closing = tokio::spawn(async move { transport.shutdown().await });
         for _ in 0..5 {
             sleep(Duration::from_secs(1)).await;
-            far.write_all(b"more room").await.expect("somebody is there");
+            far.write_all(b"more room").await.expect("the peer still reads");
         }
         drop(far);
         closing.await.unwrap().unwrap();

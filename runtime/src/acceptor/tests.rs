@@ -239,7 +239,7 @@ async fn shutdown_drains_and_then_cuts() {
     wait_for_close(&mut open).await;
     tokio::time::timeout(TEST_TIMEOUT, served.done).await.unwrap().unwrap();
     drop(half_open);
-    assert!(TcpStream::connect(served.address).await.is_err(), "nobody listens any more");
+    assert!(TcpStream::connect(served.address).await.is_err(), "the listener is closed");
 }
 
 #[tokio::test]

@@ -134,7 +134,7 @@ impl SimulatedProxy {
 }
 
 fn stream_ended(ended: Option<Result<Result<()>, tokio::task::JoinError>>) -> Result<()> {
-    ended.context("nobody listens any more")???;
+    ended.context("the listener is closed")???;
     bail!("the agent's stream ended")
 }
 

@@ -63,7 +63,7 @@ fn takeover_requires_unchanged_lease_for_full_duration() {
     b.on_read(start + s(18), Some(record("a", 3, "8")));
     assert_eq!(b.step(start + s(19)), write(4, "8"));
     b.on_conflict();
-    assert_eq!(b.step(start + s(19)), ElectionStep::Read, "somebody was faster");
+    assert_eq!(b.step(start + s(19)), ElectionStep::Read, "another replica was faster");
     b.on_read(start + s(20), Some(record("c", 4, "9")));
     assert_eq!((b.step(start + s(29)), b.role()), (ElectionStep::Read, ReplicaRole::Follower));
 }

@@ -443,6 +443,6 @@ fn an_endpoint_has_the_policies_of_its_pod_as_they_are() {
         assert!(cluster.put(policy(serde_json::json!({ "rules": [{ "clusters": [name] }] }))));
         assert_eq!(clusters(&cluster), [[name]]);
     }
-    assert!(cluster.put(policy(serde_json::json!({}))), "without rules it keeps nobody out");
+    assert!(cluster.put(policy(serde_json::json!({}))), "a policy without rules denies no caller");
     assert_eq!(clusters(&cluster), Vec::<Vec<String>>::new());
 }

@@ -182,7 +182,7 @@ fn draining_endpoints_are_served_while_none_is_ready() {
     assert_eq!(served(&both, &both, None), 2);
     assert_eq!(served(&["cart-0"], &both, None), 1);
     assert_eq!(served(&[], &both, None), 2);
-    assert_eq!(served(&["cart-0"], &both, Some("cart-1")), 1, "whoever comes to this pod means it");
+    assert_eq!(served(&["cart-0"], &both, Some("cart-1")), 1, "a caller that dials this pod is served");
 }
 
 fn keys(items: &[ProxyConfigItem]) -> Vec<ProxyConfigItemKey> {

@@ -110,6 +110,6 @@ mod tests {
         assert!(!trust.is_active(None, start), "another replica writes");
         assert!(trust.is_active(Some(1), start) && trust.is_active(Some(1), start + SLICE_TRUST_PERIOD / 2));
         assert!(!trust.is_active(Some(1), start + SLICE_TRUST_PERIOD));
-        assert!(trust.is_active(Some(2), start + SLICE_TRUST_PERIOD), "somebody else wrote meanwhile");
+        assert!(trust.is_active(Some(2), start + SLICE_TRUST_PERIOD), "another writer changed it meanwhile");
     }
 }

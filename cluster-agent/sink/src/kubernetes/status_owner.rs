@@ -87,7 +87,7 @@ mod tests {
             "a person is no controller"
         );
         assert_eq!(owner_of("by hand", &["kubectl-edit"]), StatusOwner::Unowned);
-        assert_eq!(owner_of(matches_agent, &[]), StatusOwner::Agent, "somebody took the names out");
+        assert_eq!(owner_of(matches_agent, &[]), StatusOwner::Agent, "the manager names were removed");
         assert_eq!(owner_of(matches_agent, &["before-first-apply"]), StatusOwner::Agent);
         assert_eq!(owner_of("exported", &[]), theirs("somebody unnamed"));
         assert_eq!(owner_of("exported", &["lighthouse"]), theirs("lighthouse"));

@@ -111,6 +111,6 @@ fn a_broken_view_is_noticed() {
     assert!(!check_view(&world.state, east, &sound, &partial).is_empty(), "a place without a decision");
     let mut narrow = world.state.clone();
     cluster(&mut narrow, 1, |c| c.interest = Arc::new([Namespace::parse("bank").unwrap()].into()));
-    assert!(!check_view(&narrow, east, &sound, &report).is_empty(), "an import that nobody wants");
+    assert!(!check_view(&narrow, east, &sound, &report).is_empty(), "an unwanted import");
     assert!(!check_view(&world.state, ClusterId(99), &sound, &report).is_empty(), "a stranger's view");
 }

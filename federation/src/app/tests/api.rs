@@ -215,7 +215,7 @@ async fn request_body_is_read_before_taking_a_permit() {
     let max = u32::try_from(crate::rest::MAX_CONCURRENT_READS).unwrap();
     let others = reads.acquire_many(max).await.unwrap();
     let ask = async |body: &str| bench.post(1, "/api/v1/what-if", body).await.0;
-    assert_eq!(ask("clusters: [").await, 400, "what was sent was read, though nobody had a turn left");
+    assert_eq!(ask("clusters: [").await, 400, "the request was read although no permit was left");
     assert_eq!(ask("clusters: {west: {down: true}}").await, 503);
     drop(others);
     assert_eq!(ask("clusters: {west: {down: true}}").await, 404);

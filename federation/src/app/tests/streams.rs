@@ -253,7 +253,7 @@ async fn cluster_learns_which_peers_lack_its_roots() {
     };
     assert_eq!(heartbeat(None).await, None);
     let later = published.map(|r| Revision { index: r.index + 1_000_000, ..r });
-    assert_eq!(heartbeat(later).await, None, "nobody knows that one yet");
+    assert_eq!(heartbeat(later).await, None, "that version is not known yet");
     let reply = heartbeat(published).await.unwrap();
     assert_eq!((reply.published, reply.missing), (published, vec!["east".to_owned()]));
     let applied = pb::Applied { revision: published, ..pb::Applied::default() };

@@ -255,6 +255,6 @@ fn views_share_encodings_until_unreferenced() {
     assert!(Arc::ptr_eq(&cached, &encodings.of(&item(1, 1))));
     assert!(!Arc::ptr_eq(&cached, &encodings.of(&item(1, 2))));
     (0..10_000).for_each(|n| drop(encodings.of(&item(n, 3))));
-    assert!(encodings.known() <= 1_024, "{} encodings that nobody holds are known", encodings.known());
+    assert!(encodings.known() <= 1_024, "{} unused encodings are cached", encodings.known());
     assert!(Arc::ptr_eq(&cached, &encodings.of(&item(1, 1))));
 }

@@ -65,7 +65,7 @@ async fn terminating_gateway_routes_to_backends_that_allow_the_caller() {
     for _ in 0..20 {
         assert_eq!(read_response(chain.entry).await.as_deref(), Ok("open"));
     }
-    assert!(audit_report(&chain.gateway).is_empty(), "nobody was refused");
+    assert!(audit_report(&chain.gateway).is_empty(), "no caller was denied");
 }
 
 #[tokio::test]
@@ -104,7 +104,11 @@ async fn ends_when_refused(carried: fn(ConfigItem) -> ConfigItem, before: usize)
         }
     }
     let end = tokio::time::timeout(Duration::from_secs(5), client.read_u8()).await.unwrap();
-    assert_ne!(end.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof, "nobody takes it for the whole");
+    assert_ne!(
+        end.unwrap_err().kind(),
+        std::io::ErrorKind::UnexpectedEof,
+        "a truncated response must not look complete"
+    );
     assert_eq!(chain.server.connections("inbound", before + 1).await[before]["reason"], POLICY_REVOKED.why);
     assert_eq!(audit_report(&chain.server), [(WEB.to_owned(), "shop/only-pay".to_owned(), false, 1)]);
 }

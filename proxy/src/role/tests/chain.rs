@@ -341,7 +341,7 @@ async fn gateway_decrypts_only_for_endpoint_without_proxy() {
     let records = chain.client.connections("outbound", 40).await;
     let as_gateway = |c: &&serde_json::Value| c["peer_identity"] == "spiffe://west.test/sealane/gateway";
     assert_eq!(records.iter().filter(as_gateway).count(), by_gateway);
-    assert_eq!(chain.client.context.metrics.ejections.get(), 0, "nobody else was asked in vain");
+    assert_eq!(chain.client.context.metrics.ejections.get(), 0, "no other endpoint was dialled");
 }
 
 #[tokio::test]

@@ -154,7 +154,7 @@ async fn preauth_limit_bounds_concurrent_unauthenticated_peers_and_serves_others
         silent.push(stream);
     }
     assert_eq!(counted.load(Ordering::Relaxed), 3);
-    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"), "whoever proves itself is served");
+    assert_eq!(read_response(chain.entry).await.as_deref(), Ok("hello"), "an authenticated caller is served");
     assert_eq!(counted.load(Ordering::Relaxed), 4);
 }
 

@@ -260,7 +260,7 @@ async fn disabling_sessions_switches_to_dedicated_connections_at_once() {
         assert_round_trip(chain.entry).await;
     }
     eventually("the session ends", || outbound_session_counts(&chain.client).0 == 0).await;
-    assert_eq!(chain.client.context.metrics.ejections.get(), 0, "nobody failed");
+    assert_eq!(chain.client.context.metrics.ejections.get(), 0, "no endpoint failed");
 }
 
 #[tokio::test]

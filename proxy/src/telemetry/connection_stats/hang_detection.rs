@@ -78,7 +78,7 @@ mod tests {
         };
         assert!(!hangs(&answers, 9, 99_999), "it has never answered anybody");
         answers.record_response(application(80), 1_000);
-        assert!(!hangs(&answers, 9, 10_999), "somebody was answered just now");
+        assert!(!hangs(&answers, 9, 10_999), "the application responded recently");
         assert!(!hangs(&answers, 2, 11_000), "two may wait for what takes long");
         assert!(hangs(&answers, 3, 11_000));
         answers.record_response(application(80), 12_000);

@@ -90,7 +90,7 @@ fn a_token_that_ran_out_or_is_of_another_federation_is_refused_with_the_reason()
         agent_is_refused(lab, &lab.path().join("server"), "the join token is for a federation server")
             .await?;
         let clusters = ours.client()?.clusters().await?.clusters;
-        ensure!(clusters.is_empty(), "somebody joined: {clusters:?}");
+        ensure!(clusters.is_empty(), "a cluster joined: {clusters:?}");
         // Control: an agent with a valid token joins, so the invalid tokens caused the refusals.
         LabCluster::enrol(&ours, lab, LabClusterSpec::new("east", 1)).await?;
         Ok(())

@@ -310,7 +310,7 @@ mod tests {
         removed.conditions[0].reason = condition.reason.clone();
         assert_eq!(decide(&removed, Some(&known()), true, "7"), AdmissionAction::Keep);
         assert_eq!(accepted_condition(&removed, None, true, "7"), condition);
-        assert_eq!(decide(&removed, None, false, "7"), AdmissionAction::Keep, "somebody removed it again");
+        assert_eq!(decide(&removed, None, false, "7"), AdmissionAction::Keep, "it was removed again");
         assert_eq!(accepted_condition(&removed, None, false, "7").reason, REASON_REMOVED);
         removed.generation = Some(2);
         assert_eq!(

@@ -413,7 +413,7 @@ fn an_application_that_failed_earlier_does_not_hide_that_its_service_is_gone() {
         [found] => (found.code, found.affects.split(" from ").next().unwrap().to_owned()),
         _ => panic!("{:?}", bench.codes()),
     };
-    assert_eq!(report(&bench), (Code::NoEndpoints, "4 calls".to_owned()), "nobody has called since");
+    assert_eq!(report(&bench), (Code::NoEndpoints, "4 calls".to_owned()), "there was no later call");
     bench.fail_calls(("east", None), "shop/till", CallFailureReason::NowhereToGo, 2);
     assert_eq!(report(&bench), (Code::NoEndpoints, "2 calls".to_owned()));
     let misspelt = put("shop/tlil", Export { spec: Err(InvalidExportReason::NoService), ..http() });

@@ -123,7 +123,7 @@ async fn stalled_migrated_transfer_does_not_block_its_session() {
     let _other = connected(&chain, &listener).await;
     assert_eq!(outbound_session_counts(&chain.client).0, 1);
     drop(client);
-    timeout(WAIT_TIMEOUT, talking).await.expect("the server hears that nobody reads").unwrap();
+    timeout(WAIT_TIMEOUT, talking).await.expect("the server sees that the client is gone").unwrap();
 }
 
 /// The fault to inject into the dedicated connections that are opened for stream migration. Their SNI names an endpoint.
@@ -192,7 +192,7 @@ async fn failed_migration_leaves_transfer_in_session() {
         ends(&mut server, &mut client).await;
         ends(&mut client, &mut server).await;
         assert_eq!(chain.client.connections("outbound", 1).await[0]["result"], "closed");
-        assert_eq!(chain.client.context.metrics.ejections.get(), 0, "nobody is to blame");
+        assert_eq!(chain.client.context.metrics.ejections.get(), 0, "no endpoint is ejected");
     }
 }
 

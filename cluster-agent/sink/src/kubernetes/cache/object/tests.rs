@@ -97,7 +97,7 @@ fn revision_is_read_only_from_owned_fields() {
     let seen = |entries| ObservedObject::of(SinkKind::Service, &meta(entries), &object).revision;
     assert_eq!(seen(vec![entry(MANAGER_NAME, "Apply", None, field())]), Revision { generation: 9, index: 1 });
     let of_somebody = vec![agent_entry(), entry("kubectl-annotate", "Update", None, field())];
-    assert_eq!(seen(of_somebody), Revision::default(), "who annotates it keeps nobody from putting it right");
+    assert_eq!(seen(of_somebody), Revision::default(), "an annotation does not prevent the repair");
 }
 
 #[test]

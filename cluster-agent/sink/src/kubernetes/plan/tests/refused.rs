@@ -263,7 +263,7 @@ fn blocked_import_is_a_service_error_in_every_replica() {
     rounds(&mut reconciler, &mut api, "", now);
     assert_eq!(api.events, [("ServiceImport shop/web".to_owned(), format!("ForeignObject: {why}"))]);
     reconciler.update_sources(sources_of(vec![], &[]));
-    assert_eq!(service_error(&reconciler), None, "where it is not imported it is in nobody's way");
+    assert_eq!(service_error(&reconciler), None, "it conflicts with nothing where it is not imported");
     reconciler.update_sources(sources(|_| {}));
     assert_eq!(service_error(&reconciler), Some(error));
     reconciler.observe(SinkWatchEvent::Deleted(import));
