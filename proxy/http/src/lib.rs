@@ -1,0 +1,1 @@
+//! HTTP for the proxy: protocol detection, HTTP/1 and HTTP/2.
