@@ -17,6 +17,12 @@ pub const GATEWAY_ADDRESS_ANNOTATION: &str = "sealane.dev/gateway-address";
 
 /// The label with which a namespace or a pod opts in to sidecar injection (`enabled`), or a pod opts out (`disabled`).
 pub const INJECT_LABEL: &str = "sealane.dev/inject";
+/// The label with which a namespace or a pod joins the mesh (`sidecar`), or stays out of it (`disabled`).
+pub const MESH_LABEL: &str = "sealane.dev/mesh";
+/// The annotation of a pod whose sidecar was injected for [`MESH_LABEL`]. Its value is `sidecar`.
+pub const INJECTED_MESH: &str = "sealane.dev/injected-mesh";
+/// The Service annotation that lists ports, by number or name, whose traffic is never handled as HTTP.
+pub const OPAQUE_PORTS: &str = "sealane.dev/opaque-ports";
 /// The pod annotation with the result of sidecar injection.
 pub const STATUS_ANNOTATION: &str = "sealane.dev/inject-status";
 /// The annotation of a mirror pod (a static pod's API object). Such a pod gets no sidecar.
@@ -32,3 +38,52 @@ pub const DEFAULT_PROXY_UID: u32 = 5678;
 pub const PROXY_CONTAINER: &str = "sealane-proxy";
 /// The name of the init container that writes the iptables capture rules.
 pub const CAPTURE_CONTAINER: &str = "sealane-capture";
+
+/// What the labels of a pod or a namespace request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MeshMode {
+    /// No proxy.
+    Disabled,
+    /// A sidecar for calls to imports only, as opaque TCP.
+    ImportsOnly,
+    /// A sidecar for all calls.
+    Sidecar,
+}
+
+/// A value of [`MESH_LABEL`] that this version does not know.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the label {MESH_LABEL} is {0:?}; it must be sidecar or disabled")]
+pub struct UnknownMeshMode(pub String);
+
+impl MeshMode {
+    /// Reads the labels of one object; `None` if it has neither label. [`MESH_LABEL`] wins over [`INJECT_LABEL`]. A pod's
+    /// mode wins over its namespace's.
+    ///
+    /// # Errors
+    /// Fails if [`MESH_LABEL`] has an unknown value.
+    pub fn requested<'a>(label: impl Fn(&str) -> Option<&'a str>) -> Result<Option<Self>, UnknownMeshMode> {
+        match (label(MESH_LABEL), label(INJECT_LABEL)) {
+            (Some("sidecar"), _) => Ok(Some(MeshMode::Sidecar)),
+            (Some("disabled"), _) => Ok(Some(MeshMode::Disabled)),
+            (Some(unknown), _) => Err(UnknownMeshMode(unknown.to_owned())),
+            (None, Some("enabled")) => Ok(Some(MeshMode::ImportsOnly)),
+            (None, inject) => Ok(inject.map(|_| MeshMode::Disabled)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mesh_label_wins_over_inject_label() {
+        let mode = |mesh, inject| MeshMode::requested(|name| if name == MESH_LABEL { mesh } else { inject });
+        assert_eq!(mode(None, None), Ok(None));
+        assert_eq!(mode(None, Some("enabled")), Ok(Some(MeshMode::ImportsOnly)));
+        assert_eq!(mode(None, Some("disabled")), Ok(Some(MeshMode::Disabled)));
+        assert_eq!(mode(Some("sidecar"), Some("disabled")), Ok(Some(MeshMode::Sidecar)));
+        assert_eq!(mode(Some("disabled"), Some("enabled")), Ok(Some(MeshMode::Disabled)));
+        assert_eq!(mode(Some("on"), Some("enabled")), Err(UnknownMeshMode("on".into())));
+    }
+}

@@ -64,7 +64,7 @@ pub fn downgrade_proxy_config(delta: &mut agent::ProxyDelta) {
             true
         }
         Some(Kind::Peer(peer)) => is_short(&peer.name),
-        None => true,
+        Some(Kind::Local(_)) | None => true,
     });
     delta.deletes.retain(|key| match &key.kind {
         Some(Key::Peer(name)) => is_short(name),

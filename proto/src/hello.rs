@@ -25,6 +25,8 @@ pub const FEATURE_SUMMARIES: &str = "summaries";
 pub const FEATURE_SERVER_LIST: &str = "server-list";
 /// Protocol feature: the server keeps draining gateways in views, as a last resort.
 pub const FEATURE_DRAINING_GATEWAYS: &str = "draining-gateways";
+/// A sidecar accepts and makes mTLS calls inside its own cluster. An agent answers the lookups for them.
+pub const FEATURE_LOCAL_CALLS: &str = "local-calls";
 
 /// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -370,6 +370,7 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
         pod_namespace: pod.map(|p| p.namespace.to_string()).unwrap_or_default(),
         pod_name: pod.map(|p| p.name.clone()).unwrap_or_default(),
         inbound_address: args.advertise.unwrap_or(inbound).to_string(),
+        local_subscriptions: Vec::new(),
     }
 }
 

@@ -342,6 +342,7 @@ impl ConfigService {
                     origins: callers,
                     mtls: mtls.into(),
                     gateway_drain_s,
+                    mesh: None,
                 };
                 if !proxy.supports_policies {
                     authz::without_policies(&mut delta);
@@ -454,7 +455,9 @@ impl ConfigService {
                 Some(Request::Probes(report)) => self.on_probes(proxy, report).await?,
                 Some(Request::Answer(answer)) => self.proxies.on_answer(proxy.id, answer),
                 Some(Request::Hello(_)) => return Err(Refusal::invalid_argument("duplicate hello")),
-                None => tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy"),
+                Some(Request::Subscriptions(_)) | None => {
+                    tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy")
+                }
             }
         }
         Ok(())

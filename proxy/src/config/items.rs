@@ -192,6 +192,7 @@ fn item_key(message: &wire::ProxyItem) -> Option<ConfigKey> {
         Kind::Outbound(o) => service(&o.import.as_ref()?.service).map(ConfigKey::Outbound),
         Kind::Inbound(i) => service(&i.service).map(ConfigKey::Inbound),
         Kind::Peer(p) => ClusterName::parse(&p.name).ok().map(ConfigKey::Peer),
+        Kind::Local(_) => None,
     }
 }
 
@@ -201,7 +202,9 @@ fn key(message: wire::ProxyItemKey) -> Result<ConfigKey, InvalidMessage> {
         Some(Kind::Outbound(service)) => Ok(ConfigKey::Outbound(field::inner(service, "outbound")?)),
         Some(Kind::Inbound(service)) => Ok(ConfigKey::Inbound(field::inner(service, "inbound")?)),
         Some(Kind::Peer(name)) => Ok(ConfigKey::Peer(field::name(&name, "peer")?)),
-        None => Err(InvalidMessage::new("kind", "is missing, or comes from a newer version")),
+        Some(Kind::Local(_)) | None => {
+            Err(InvalidMessage::new("kind", "is missing, or comes from a newer version"))
+        }
     }
 }
 
@@ -211,7 +214,9 @@ fn item(message: wire::ProxyItem) -> Result<(ConfigKey, ConfigItem), InvalidMess
         Some(Kind::Outbound(o)) => outbound(o).map_err(|e| e.within("outbound")),
         Some(Kind::Inbound(i)) => inbound(i).map_err(|e| e.within("inbound")),
         Some(Kind::Peer(p)) => peer(p).map_err(|e| e.within("peer")),
-        None => Err(InvalidMessage::new("kind", "is missing, or comes from a newer version")),
+        Some(Kind::Local(_)) | None => {
+            Err(InvalidMessage::new("kind", "is missing, or comes from a newer version"))
+        }
     }
 }
 

@@ -197,6 +197,7 @@ impl ConfigServiceFixture {
             pod_namespace: "shop".to_owned(),
             pod_name: pod.to_owned(),
             inbound_address: "127.0.0.1:15008".to_owned(),
+            local_subscriptions: Vec::new(),
         };
         let (sender, requests) = mpsc::channel(8);
         sender.send(wire::ProxyRequest { kind: Some(Request::Hello(hello)) }).await.unwrap();
