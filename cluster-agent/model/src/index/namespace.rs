@@ -1,6 +1,7 @@
 //! The indexed form of Namespaces. A cluster imports services only into namespaces that exist in it.
 
 use super::{FieldError, NamespaceObject, name_of};
+use sealane_core::labels::{MeshMode, UnknownMeshMode};
 use sealane_core::name::Namespace;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -27,6 +28,14 @@ impl NamespacePart {
             Namespace::parse(name_of(&object.metadata)?).map_err(|e| FieldError::new("metadata.name", e))?;
         let terminating = object.metadata.deletion_timestamp.is_some();
         Ok((name, NamespacePart { labels: object.metadata.labels.unwrap_or_default(), terminating }))
+    }
+
+    /// The mode that the namespace's labels request for its pods; `None` if it has neither label.
+    ///
+    /// # Errors
+    /// Fails if the mesh label has an unknown value.
+    pub fn mesh_mode(&self) -> Result<Option<MeshMode>, UnknownMeshMode> {
+        MeshMode::requested(|name| self.labels.get(name).map(String::as_str))
     }
 
     /// Whether the namespace accepts imports: it is not terminating and has not opted out.
