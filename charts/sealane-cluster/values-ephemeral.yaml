@@ -1,3 +1,3 @@
-# Without volumes, for clusters that have no StorageClass and for trying things out: what is on a disk goes with its pod.
+# No volumes, for clusters without a StorageClass and for trials. Data is lost with its pod.
 agent:
   persistence: {enabled: false}

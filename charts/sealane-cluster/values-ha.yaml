@@ -1,4 +1,4 @@
-# Two agents on two nodes: when one goes, the other writes on, and proxies and DNS keep being answered.
+# Two agents on two nodes: if one fails, the other becomes the leader and keeps serving proxies and DNS.
 agent:
   replicas: 2
   affinity:

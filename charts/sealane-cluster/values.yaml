@@ -1,5 +1,5 @@
 global:
-  # -- The registry of every image of every Sealane chart, such as `registry.example.org`; goes before `image.registry`
+  # -- The registry for the images of all Sealane charts, such as `registry.example.org`; overrides `image.registry`
   imageRegistry: ""
 
 image:
@@ -9,11 +9,11 @@ image:
   repository: ""
   # -- The tag; empty for the chart's appVersion
   tag: ""
-  # -- The digest, `sha256:…`; when given, the tag says nothing
+  # -- The image digest, `sha256:…`; overrides the tag
   digest: ""
-  # -- When the image is pulled: `Always`, `IfNotPresent` or `Never`
+  # -- The image pull policy: `Always`, `IfNotPresent` or `Never`
   pullPolicy: IfNotPresent
-  # -- Secrets for the registry, as a list of `{name: …}`
+  # -- Image pull Secrets, as a list of `{name: …}`
   pullSecrets: []
 
 # -- Labels for every object of the chart
@@ -33,7 +33,7 @@ join:
   # ServiceAccount, which need no secret. The other values of `join` are for `serviceAccount`, and `sealane cluster add NAME`
   # prints them
   method: token
-  # -- The name by which the cluster was added to the federation
+  # -- The cluster's name in the federation
   cluster: ""
   # -- The federation's id, which is the only audience of the tokens
   federation: ""
@@ -41,51 +41,51 @@ join:
   root: ""
   # -- `HOST:PORT` of the federation's servers
   servers: []
-  # -- For how long a token lasts; the kubelet renews it before. A token joins once
+  # -- The token's lifetime in seconds; the kubelet renews it before it expires. Each token can be used for one join
   tokenExpirationSeconds: 600
 
 cluster:
   # -- The network of this cluster's pods. Clusters that name the same network dial each other's pods directly; empty for a
   # network of its own
   network: ""
-  # -- The region of endpoints whose Node has no label `topology.kubernetes.io/region`
+  # -- The default region, for endpoints whose Node has no label `topology.kubernetes.io/region`
   region: ""
-  # -- The zone of endpoints whose Node and EndpointSlice name none
+  # -- The default zone, for endpoints whose Node and EndpointSlice have no zone
   zone: ""
   # -- Import only into namespaces with these labels: `key=value` or `key`, comma-separated. Other selectors (`!=`, `in`) are not
   # supported
   interestSelector: ""
-  # -- Where callers in this cluster go first, for services whose owner did not choose by the annotation `sealane.dev/traffic` of
-  # the ServiceExport: `local`, to this cluster; `spread`, evenly to all clusters; `zone`, to their own zone
+  # -- The default traffic policy for callers in this cluster: `local` prefers this cluster, `spread` balances evenly over all
+  # clusters, `zone` prefers the caller's zone. The annotation `sealane.dev/traffic` of a ServiceExport overrides it
   traffic: local
-  # -- `HOST:PORT` where other clusters dial this cluster's gateways; several are possible. Where it is empty, the agent finds them
-  # out: by the gateways' load balancer, or by the nodes that gateways are on
+  # -- The `HOST:PORT` addresses at which other clusters dial this cluster's gateways. If empty, the agent discovers them from
+  # the gateways' load balancer or nodes
   gatewayAddresses: []
 
 derivedServices:
-  # -- Labels of every Service that the agent creates for an import, such as those that a policy of this cluster demands. Keys are
-  # refused by which Sealane, Kubernetes, or tools such as Helm and Argo CD know their objects
+  # -- Labels for every Service that the agent creates for an import, such as those that a cluster policy requires. Keys that
+  # Sealane, Kubernetes, Helm, Argo CD and similar tools use to track their objects are rejected
   labels: {}
-  # -- Annotations of these Services; the same keys are refused
+  # -- Annotations for these Services; the same keys are rejected
   annotations: {}
 
 agent:
-  # -- How many agents; one of them holds the Lease and writes, all of them serve
+  # -- The number of agent replicas. All serve requests; only the leader, which holds the Lease, writes
   replicas: 1
-  # -- Which messages are logged: a level, or directives such as `info,sealane_agent=debug`
+  # -- The log filter: a level, or directives such as `info,sealane_agent=debug`
   log: info
-  # -- How they are written: `text` or `json`
+  # -- The log format: `text` or `json`
   logFormat: json
   # -- The address that every port of the agent listens on; empty for every address of the pod. Its Services then have the
   # cluster's first address family. With `[::]` they have both families, with `0.0.0.0` only IPv4
   listenAddress: ""
-  # -- For how long a pod that goes answers on, no longer ready, until every node's kube-proxy has heard of it, in seconds; 0
-  # for not at all, and at most 60, because an uninstall waits for it
+  # -- The shutdown delay in seconds: a terminating pod is not ready but keeps serving, so that kube-proxy on every node can
+  # remove it. 0 disables the delay. At most 60, because an uninstall waits for it
   lingerSeconds: 10
-  # -- A Secret with an authority of your own, which signs the certificates of this cluster's proxies, under the keys `tls.crt`
-  # and `tls.key`, as cert-manager writes it; empty for a root certificate that the agent makes
+  # -- A Secret with your own CA, which signs the certificates of this cluster's proxies. It has the keys `tls.crt` and
+  # `tls.key`, as cert-manager writes them. If empty, the agent creates a root certificate
   rootSecretName: ""
-  # -- More arguments of `sealane agent run`
+  # -- Extra arguments for `sealane agent run`
   extraArgs: []
   # -- More environment variables, as a list of `{name: …, value: …}` or `{name: …, valueFrom: …}`: for instance `HTTPS_PROXY`
   # and `NO_PROXY`, where the agent reaches the federation through an HTTP proxy
@@ -94,74 +94,73 @@ agent:
   # `{secretRef: {name: …}}`
   extraEnvFrom: []
   persistence:
-    # -- Keep the last view on a volume, so that an agent that restarts while the federation is away goes on with it
+    # -- Store the last view on a volume, so that an agent can restart with it while the servers are unreachable
     enabled: true
     # -- The volume's size
     size: 1Gi
     # -- The StorageClass; empty for the cluster's default
     storageClassName: ""
   resources:
-    # -- What the agent is given
+    # -- The agent's resource requests
     requests: {cpu: 50m, memory: 64Mi}
-    # -- What it may take; memory only, because an agent that is slowed down delays every failover
+    # -- The agent's resource limits; memory only, because CPU throttling delays every failover
     limits: {memory: 1Gi}
-  # -- An existing PriorityClass, of the gateway too; empty for the one that this chart makes
+  # -- An existing PriorityClass for the agent and the gateways; empty for the one that this chart creates
   priorityClassName: ""
-  # -- Nodes that it may run on
+  # -- The pods' node selector
   nodeSelector: {}
-  # -- Taints that it bears
+  # -- The pods' tolerations
   tolerations: []
-  # -- Further rules of where it runs
+  # -- The pods' affinity rules
   affinity: {}
-  # -- How replicas are spread; empty for: over nodes and zones as well as possible
+  # -- Topology spread constraints; if empty, replicas are spread over nodes and zones where possible
   topologySpreadConstraints: []
   # -- Annotations of the pods
   podAnnotations: {}
   podDisruptionBudget:
-    # -- Whether evictions may take one agent at a time only
+    # -- Whether a PodDisruptionBudget limits evictions to one agent at a time
     enabled: true
 
 dns:
-  # -- Whether the agent answers for the zone `clusterset.local`, behind the Service `sealane-dns`
+  # -- Whether the agent serves the DNS zone `clusterset.local`, behind the Service `sealane-dns`
   enabled: true
   service:
-    # -- A fixed address for the Service, for the configuration of the cluster's DNS to forward to; empty for any
+    # -- A fixed cluster IP for the Service, to which the cluster's DNS can forward; empty to allocate one
     clusterIP: ""
 
 gateway:
-  # -- Whether this chart runs gateways: through them pods call clusters of other networks, and are called from there, and
-  # this cluster probes others
+  # -- Whether to run gateways. They carry calls to and from clusters in other networks, and probe other clusters
   enabled: false
-  # -- How many gateways
+  # -- The number of gateway replicas
   replicas: 2
-  # -- Has no effect: gateways get their certificates by the ServiceAccount of their pods
+  # -- Has no effect: gateways get their certificates with their pods' ServiceAccount tokens
   tokenSecretName: sealane-gateway-token
-  # -- Which messages are logged
+  # -- The log filter, as for the agent
   log: info
-  # -- How they are written: `text` or `json`
+  # -- The log format: `text` or `json`
   logFormat: json
-  # -- The address that it listens on, and the address families of its Service: as for the agent
+  # -- The listen address, which also sets the IP families of the Service, as for the agent
   listenAddress: ""
-  # -- For how long a gateway that goes takes new connections, no longer ready, until every node's kube-proxy and the load
-  # balancer have heard of it, in seconds
+  # -- The shutdown delay in seconds: a terminating gateway is not ready but accepts connections, so that kube-proxy on every
+  # node and the load balancer can remove it
   lingerSeconds: 10
-  # -- For how long open connections may go on after that, in seconds
+  # -- The drain timeout in seconds: how long open connections may continue after the shutdown delay
   drainSeconds: 30
-  # -- Load balancers that tell the caller's address by the PROXY protocol, version 2, as ranges of their addresses such as
-  # `10.0.0.0/8`. They must begin every connection so
+  # -- The CIDR ranges of load balancers that send the client's address with PROXY protocol version 2, such as `10.0.0.0/8`.
+  # Every connection from them must start with the PROXY header
   proxyProtocolFrom: []
-  # -- More arguments of `sealane proxy`
+  # -- Extra arguments for `sealane proxy`
   extraArgs: []
   service:
-    # -- How other clusters reach it: `LoadBalancer`, `NodePort` or `ClusterIP`
+    # -- The Service type: `LoadBalancer`, `NodePort` or `ClusterIP`
     type: LoadBalancer
-    # -- The port that they dial
+    # -- The port that other clusters dial
     port: 15443
-    # -- The node's port, for `NodePort`; null for any
+    # -- The node port, for `NodePort`; null to allocate one
     nodePort: null
     # -- Annotations, such as those that a cloud's load balancer reads
     annotations: {}
-    # -- `Local` keeps the caller's address, by which the gateway bounds what one source may take
+    # -- `Local` preserves the client's address, which the gateway needs for its per-source limits
     externalTrafficPolicy: Local
   persistence:
     # -- Has no effect: gateways keep nothing on a disk
@@ -171,17 +170,17 @@ gateway:
     # -- Has no effect
     storageClassName: ""
   resources:
-    # -- What the gateway is given
+    # -- A gateway's resource requests
     requests: {cpu: 100m, memory: 64Mi}
-    # -- What it may take
+    # -- The resource limits
     limits: {memory: 512Mi}
-  # -- Nodes that it may run on
+  # -- The pods' node selector
   nodeSelector: {}
-  # -- Taints that it bears
+  # -- The pods' tolerations
   tolerations: []
-  # -- Further rules of where it runs
+  # -- The pods' affinity rules
   affinity: {}
-  # -- How replicas are spread; empty for: over nodes and zones as well as possible
+  # -- Topology spread constraints; if empty, replicas are spread over nodes and zones where possible
   topologySpreadConstraints: []
   # -- Annotations of the pods
   podAnnotations: {}
@@ -191,7 +190,7 @@ serviceAccount:
   annotations: {}
 
 rbac:
-  # -- Whether the agent's roles and their bindings are made; without them it can do nothing
+  # -- Whether to create the agent's roles and role bindings; the agent cannot work without them
   create: true
   aggregate:
     # -- Whether the ClusterRole `view` also reads ServiceImports, ServiceExports and AccessPolicies
@@ -199,8 +198,8 @@ rbac:
     # -- Whether the ClusterRoles `edit` and `admin` also write ServiceExports and AccessPolicies
     edit: false
   coreDNS:
-    # -- Whether CoreDNS may read ServiceImports, which its standard role does not allow. It needs this to answer for
-    # `clusterset.local` by itself. An uninstall keeps this role, because CoreDNS goes on using it
+    # -- Whether CoreDNS may read ServiceImports, which its standard role does not allow. It needs this to serve
+    # `clusterset.local` itself. An uninstall keeps this role, because CoreDNS still uses it
     create: false
     # -- The ServiceAccount of CoreDNS
     serviceAccount: coredns
@@ -208,58 +207,57 @@ rbac:
     namespace: kube-system
 
 cleanup:
-  # -- Whether `helm uninstall` takes out what the agents wrote into the cluster, by a Job that runs before the deletion
+  # -- Whether `helm uninstall` runs a pre-delete Job that removes the objects that the agents created
   enabled: true
-  # -- Render this Job even where Helm has no cluster, as in `helm template`. Only for tools that know Helm's hook `pre-delete`,
-  # such as newer versions of Argo CD: with `kubectl apply`, the Job would uninstall Sealane at once
+  # -- Render this Job even if Helm has no cluster access, as in `helm template`. Only for tools that support Helm's
+  # `pre-delete` hook, such as newer versions of Argo CD: with `kubectl apply`, the Job would uninstall Sealane at once
   always: false
 
 priorityClass:
-  # -- Whether the PriorityClass `sealane-cluster` is made
+  # -- Whether to create the PriorityClass `sealane-cluster`
   create: true
-  # -- Its value; higher goes first
+  # -- The priority value; pods with higher values are scheduled first
   value: 100000000
 
 networkPolicy:
-  # -- Whether NetworkPolicies bound who may connect to the agent and the gateway
+  # -- Whether NetworkPolicies restrict ingress to the agent and the gateways
   enabled: true
-  # -- Who may read the metrics of agent and gateway, as a list of NetworkPolicy peers; nobody where it is empty. The agent's
-  # status is not among them: it is told within its pod alone, as to `kubectl port-forward`
+  # -- The NetworkPolicy peers that may scrape the metrics of agents and gateways; none if empty. They cannot read the agent's
+  # status, which is served only inside its pod, for example to `kubectl port-forward`
   metricsFrom: []
-  # -- Whose load balancers may ask the gateways for `/readyz` on port 15100, as a list of NetworkPolicy peers. They can read the
-  # gateways' metrics there too, but not those of the agents
+  # -- The NetworkPolicy peers, such as load balancers, that may check the gateways' `/readyz` on port 15100. They can also
+  # read the gateways' metrics there, but not the agents'
   healthChecksFrom: []
 
 monitoring:
-  # -- Labels by which a Prometheus operator finds the objects below, such as `{release: prometheus}`
+  # -- Labels that a Prometheus operator uses to select the objects below, such as `{release: prometheus}`
   labels: {}
   podMonitor:
-    # -- Whether a PodMonitor tells the Prometheus operator to read the metrics of agents and gateways.
-    # Prometheus must be in `networkPolicy.metricsFrom`
+    # -- Whether to create a PodMonitor for agents and gateways. Prometheus must be in `networkPolicy.metricsFrom`
     enabled: false
-    # -- How often
+    # -- The scrape interval
     interval: 30s
   rules:
-    # -- Whether a PrometheusRule has the alerts of `monitoring/rules.yaml`
+    # -- Whether to create a PrometheusRule with the alerts of `monitoring/rules.yaml`
     enabled: false
-    # -- Where the links in alerts lead: the address under which your team reads Sealane's docs
+    # -- The base URL of Sealane's docs, for the links in alerts
     docs: docs
   dashboards:
-    # -- Whether ConfigMaps have the Grafana dashboards of the folder `monitoring`
+    # -- Whether to create ConfigMaps with the Grafana dashboards of the folder `monitoring`
     enabled: false
-    # -- The labels by which Grafana's sidecar finds them
+    # -- The labels that Grafana's sidecar uses to select them
     labels: {grafana_dashboard: "1"}
 
 injection:
-  # -- Whether the agent adds a sidecar to each new pod that asks for it by the label `sealane.dev/inject: enabled`, its own or its
-  # namespace's
+  # -- Whether the agent injects a sidecar into new pods that have the label `sealane.dev/inject: enabled`, or whose namespace
+  # has it
   enabled: false
-  # -- What becomes of such a pod while no agent answers: `Ignore` starts it without a sidecar, `Fail` refuses it
+  # -- The webhook's failure policy while no agent responds: `Ignore` starts the pod without a sidecar, `Fail` rejects it
   failurePolicy: Ignore
-  # -- The address ranges (CIDR) of the cluster's Services; where it is empty, the API server tells them
+  # -- The cluster's Service CIDR ranges; if empty, the agent reads them from the API server
   serviceRanges: []
   resources:
-    # -- What a sidecar is given, unless its pod says otherwise
+    # -- A sidecar's default resource requests; a pod can override them
     requests: {cpu: 10m, memory: 24Mi}
-    # -- What it may take, unless its pod says otherwise
+    # -- A sidecar's default resource limits; a pod can override them
     limits: {memory: 256Mi}

@@ -1,6 +1,7 @@
 mcs:
-  # -- Whether to install ServiceExport and ServiceImport (multicluster.x-k8s.io): `auto` where nobody else installed
-  # them, and never over a newer schema; `always`, refusing where that would lower the schema; or `never`
+  # -- Whether to install ServiceExport and ServiceImport (multicluster.x-k8s.io). `auto` installs them unless another
+  # installer owns them or their schema is newer. `always` installs them, but fails instead of downgrading the schema. `never`
+  # skips them
   install: auto
 about:
   # -- Whether to install ClusterProperty (about.k8s.io): `auto`, `always` or `never`, as above
@@ -13,9 +14,9 @@ job:
   # -- Whether a Job installs the CRDs where Helm cannot ask the cluster which ones it has, as in `helm template` and Argo CD.
   # Without the Job, the CRDs themselves are rendered there, and replace any others, even newer ones
   enabled: true
-  # -- Nodes that the Job may run on
+  # -- The Job's node selector
   nodeSelector: {}
-  # -- Taints that it bears
+  # -- The pods' tolerations
   tolerations: []
 
 image:
@@ -25,11 +26,11 @@ image:
   repository: ""
   # -- The tag; empty for the chart's appVersion
   tag: ""
-  # -- The digest, `sha256:…`; when given, the tag says nothing
+  # -- The image digest, `sha256:…`; overrides the tag
   digest: ""
-  # -- When the image is pulled: `Always`, `IfNotPresent` or `Never`
+  # -- The image pull policy: `Always`, `IfNotPresent` or `Never`
   pullPolicy: IfNotPresent
-  # -- Secrets for the registry, as a list of `{name: …}`
+  # -- Image pull Secrets, as a list of `{name: …}`
   pullSecrets: []
 
 # -- Labels for every object of the chart
@@ -40,5 +41,5 @@ commonLabels: {}
 openshift: auto
 
 global:
-  # -- The registry of every image of every Sealane chart, such as `registry.example.org`; goes before `image.registry`
+  # -- The registry for the images of all Sealane charts, such as `registry.example.org`; overrides `image.registry`
   imageRegistry: ""

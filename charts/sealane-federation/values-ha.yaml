@@ -1,4 +1,4 @@
-# Five servers, no two on one node: the federation goes on while any two are away.
+# Five servers on different nodes: the federation tolerates the loss of any two.
 servers:
   replicas: 5
   affinity:

@@ -1,5 +1,5 @@
 global:
-  # -- The registry of every image of every Sealane chart, such as `registry.example.org`; goes before `image.registry`
+  # -- The registry for the images of all Sealane charts, such as `registry.example.org`; overrides `image.registry`
   imageRegistry: ""
 
 image:
@@ -9,11 +9,11 @@ image:
   repository: ""
   # -- The tag; empty for the chart's appVersion
   tag: ""
-  # -- The digest, `sha256:…`; when given, the tag says nothing
+  # -- The image digest, `sha256:…`; overrides the tag
   digest: ""
-  # -- When the image is pulled: `Always`, `IfNotPresent` or `Never`
+  # -- The image pull policy: `Always`, `IfNotPresent` or `Never`
   pullPolicy: IfNotPresent
-  # -- Secrets for the registry, as a list of `{name: …}`
+  # -- Image pull Secrets, as a list of `{name: …}`
   pullSecrets: []
 
 # -- Labels for every object of the chart
@@ -24,31 +24,31 @@ commonLabels: {}
 openshift: auto
 
 federation:
-  # -- The trust domain of servers, agents and administrators; it can not be changed later
+  # -- The trust domain of servers, agents and administrators; it cannot be changed later
   trustDomain: sealane.local
-  # -- The Secret that records which federation this is and holds its root key. The chart makes it empty, the founding
-  # server fills it once, and an uninstall keeps it
+  # -- The Secret with the federation's identity and root key. The chart creates it empty, the founding server fills it once,
+  # and an uninstall keeps it
   secretName: sealane-federation
 
 servers:
-  # -- How many servers: 1, 3 or 5. More join by themselves; before fewer are asked for, take the last ones out by
+  # -- The number of servers: 1, 3 or 5. New servers join automatically. Before you scale down, remove the last servers with
   # `sealane server remove`
   replicas: 3
-  # -- Where others dial the servers, one entry `{grpc: HOST:PORT, status: HOST:PORT}` each, in the order of the pods.
-  # Empty for their names in this cluster, which clusters elsewhere can not dial. They are recorded when a server joins
+  # -- The servers' advertised addresses, one entry `{grpc: HOST:PORT, status: HOST:PORT}` each, in pod order. If empty, their
+  # in-cluster DNS names are used, which other clusters cannot reach. They are recorded when a server joins
   addresses: []
   # -- The domain of this cluster's Services
   clusterDomain: cluster.local
-  # -- Which messages are logged: a level, or directives such as `info,sealane_federation=debug`
+  # -- The log filter: a level, or directives such as `info,sealane_federation=debug`
   log: info
-  # -- How they are written: `text` or `json`
+  # -- The log format: `text` or `json`
   logFormat: json
   # -- The address that every port of a server listens on; empty for every address of the pod. Their Services then have the
   # cluster's first address family. With `[::]` they have both families, with `0.0.0.0` only IPv4
   listenAddress: ""
-  # -- How long the certificates of agents and servers last, `2s` to `7d`
+  # -- The lifetime of agent and server certificates, `2s` to `7d`
   certificateTtl: 7d
-  # -- More arguments of `sealane federation run`
+  # -- Extra arguments for `sealane federation run`
   extraArgs: []
   # -- More environment variables, as a list of `{name: …, value: …}` or `{name: …, valueFrom: …}`: for instance `HTTPS_PROXY`
   # and `NO_PROXY`, where the servers fetch the keys of a cluster's issuer through an HTTP proxy
@@ -57,40 +57,39 @@ servers:
   # `{secretRef: {name: …}}`
   extraEnvFrom: []
   persistence:
-    # -- Keep the log on a volume. Without one, a server that is moved joins anew, and one server alone loses everything
+    # -- Store the raft log on a volume. Without one, a rescheduled server must join again, and a single server loses all data
     enabled: true
     # -- The volume's size
     size: 8Gi
-    # -- The StorageClass, best one of local disks; empty for the cluster's default
+    # -- The StorageClass, preferably with local disks; empty for the cluster's default
     storageClassName: ""
   resources:
-    # -- What a server is given
+    # -- A server's resource requests
     requests: {cpu: 100m, memory: 128Mi}
-    # -- What it may take; memory only, because a server that is slowed down is taken for dead
+    # -- A server's resource limits; memory only, because a CPU-throttled server can be mistaken for a failed one
     limits: {memory: 2Gi}
-  # -- An existing PriorityClass; empty for the one that this chart makes
+  # -- An existing PriorityClass; empty for the one that this chart creates
   priorityClassName: ""
-  # -- Nodes that they may run on
+  # -- The pods' node selector
   nodeSelector: {}
-  # -- Taints that they bear
+  # -- The pods' tolerations
   tolerations: []
-  # -- Further rules of where they run
+  # -- The pods' affinity rules
   affinity: {}
-  # -- How they are spread; empty for: over nodes and zones as well as possible
+  # -- Topology spread constraints; if empty, servers are spread over nodes and zones where possible
   topologySpreadConstraints: []
   # -- Annotations of the pods
   podAnnotations: {}
   podDisruptionBudget:
-    # -- Whether evictions may take one server at a time only
+    # -- Whether a PodDisruptionBudget limits evictions to one server at a time
     enabled: true
 
 external:
-  # -- Whether each server gets a Service of its own, for clusters elsewhere to dial. State the addresses that result in
-  # `servers.addresses`
+  # -- Whether each server gets its own Service for other clusters to dial. Put the resulting addresses in `servers.addresses`
   enabled: false
   # -- `LoadBalancer` or `NodePort`
   type: LoadBalancer
-  # -- The nodes' ports, for `NodePort`: one entry `{grpc: PORT, status: PORT}` each, in the order of the pods
+  # -- The node ports, for `NodePort`: one entry `{grpc: PORT, status: PORT}` each, in pod order
   nodePorts: []
   # -- Annotations, such as those that a cloud's load balancer reads
   annotations: {}
@@ -98,33 +97,32 @@ external:
 metrics:
   # -- Whether metrics are served to other pods (port 7445); otherwise only inside the pod
   enabled: false
-  # -- Who may read them, as a list of NetworkPolicy peers; everybody where it is empty
+  # -- The NetworkPolicy peers that may scrape the metrics; all if empty
   from: []
 
 monitoring:
-  # -- Labels by which a Prometheus operator finds the objects below, such as `{release: prometheus}`
+  # -- Labels that a Prometheus operator uses to select the objects below, such as `{release: prometheus}`
   labels: {}
   podMonitor:
-    # -- Whether a PodMonitor tells the Prometheus operator to read the metrics of the servers. It needs `metrics.enabled`
+    # -- Whether to create a PodMonitor for the servers. It needs `metrics.enabled`
     enabled: false
-    # -- How often
+    # -- The scrape interval
     interval: 30s
   rules:
-    # -- Whether a PrometheusRule has the alerts of `monitoring/rules.yaml`
+    # -- Whether to create a PrometheusRule with the alerts of `monitoring/rules.yaml`
     enabled: false
-    # -- Where the links in alerts lead: the address under which your team reads Sealane's docs
+    # -- The base URL of Sealane's docs, for the links in alerts
     docs: docs
   dashboards:
-    # -- Whether ConfigMaps have the Grafana dashboards of the folder `monitoring`
+    # -- Whether to create ConfigMaps with the Grafana dashboards of the folder `monitoring`
     enabled: false
-    # -- The labels by which Grafana's sidecar finds them
+    # -- The labels that Grafana's sidecar uses to select them
     labels: {grafana_dashboard: "1"}
 
 web:
-  # -- Whether people who sign in at your identity provider can open the web pages, at the Service `sealane-web`. They can read
-  # and change nothing
+  # -- Whether to serve the read-only web UI at the Service `sealane-web`, for users who sign in at your identity provider
   enabled: false
-  # -- The Secret with the certificate for the pages: the keys `tls.crt` and `tls.key`, as cert-manager writes them
+  # -- The Secret with the web UI's certificate: the keys `tls.crt` and `tls.key`, as cert-manager writes them
   certificateSecret: ""
   # -- The https URL of the issuer whose tokens are accepted (OpenID Connect)
   issuer: ""
@@ -138,50 +136,51 @@ web:
   adminGroups: []
 
 serviceAccount:
-  # -- Annotations of the ServiceAccounts `sealane-federation` (servers) and `sealane-backup` (backups), such as those by which a
-  # cloud gives them a role
+  # -- Annotations for the ServiceAccounts `sealane-federation` (servers) and `sealane-backup` (backups), such as those that
+  # assign a cloud IAM role
   annotations: {}
 
 priorityClass:
-  # -- Whether the PriorityClass `sealane-federation` is made
+  # -- Whether to create the PriorityClass `sealane-federation`
   create: true
-  # -- Its value; higher goes first
+  # -- The priority value; pods with higher values are scheduled first
   value: 100000000
 
 networkPolicy:
-  # -- Whether a NetworkPolicy bounds which ports of the servers can be dialled
+  # -- Whether a NetworkPolicy restricts ingress to the servers' ports
   enabled: true
 
 backup:
   # -- Whether a CronJob backs up the federation into a bucket. Backups hold no secret, and not the root key: keep a copy of the
   # Secret `federation.secretName` elsewhere
   enabled: false
-  # -- When, as CronJobs say it, in UTC
+  # -- The cron schedule, in UTC
   schedule: "17 */6 * * *"
   # -- The folder of the bucket: `s3://BUCKET/FOLDER`, `gs://BUCKET/FOLDER` or `azblob://ACCOUNT/CONTAINER/FOLDER`
   destination: ""
-  # -- How many backups stay there; older ones are deleted
+  # -- The number of backups to keep; older ones are deleted
   keep: 28
-  # -- A Secret whose entries become environment variables, with the credentials for the bucket, such as `AWS_ACCESS_KEY_ID` and
-  # `AWS_SECRET_ACCESS_KEY`. Empty where the ServiceAccount gives them, by `serviceAccount.annotations`
+  # -- A Secret with the bucket's credentials, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`; its entries become
+  # environment variables. Leave it empty if `serviceAccount.annotations` provides the credentials
   existingSecret: ""
-  # -- Whether the nodes' metadata service may be asked for credentials, as GKE needs it
+  # -- Whether credentials may come from the node's metadata service, which GKE requires
   metadataCredentials: false
   resources:
-    # -- What a backup is given
+    # -- The backup Job's resource requests
     requests: {cpu: 10m, memory: 32Mi}
-    # -- What it may take
+    # -- The resource limits
     limits: {memory: 128Mi}
 
 restore:
-  # -- A backup, or the folder of a bucket with backups, from which the first server restores a federation whose servers are all
-  # lost. First restore the Secret `federation.secretName` from its copy. It happens once; `backup.existingSecret` and
-  # `backup.metadataCredentials` hold for it, too
+  # -- A backup, or a bucket folder with backups, from which the first server restores a federation that has lost all servers.
+  # First restore the Secret `federation.secretName` from its copy. The restore runs once, and also uses
+  # `backup.existingSecret` and `backup.metadataCredentials`
   from: ""
 
 attend:
   resources:
-    # -- What the container is given that keeps objects of this cluster up to date, beside each server
+    # -- The resource requests of the controller container, which runs beside each server and reconciles this cluster's
+    # objects
     requests: {cpu: 10m, memory: 32Mi}
-    # -- What it may take
+    # -- The resource limits
     limits: {memory: 128Mi}

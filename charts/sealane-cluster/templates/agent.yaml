@@ -10,7 +10,7 @@ metadata:
 spec:
   replicas: {{ .Values.agent.replicas }}
   serviceName: sealane-agent-pods
-  # Replicas do not wait for each other: the Lease says who writes.
+  # Replicas start in parallel: the Lease elects the writer.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "sealane.selector" $agent | nindent 6 }}
@@ -24,7 +24,7 @@ spec:
       serviceAccountName: sealane-agent
       automountServiceAccountToken: true
       priorityClassName: {{ .Values.agent.priorityClassName | default (ternary "sealane-cluster" "" .Values.priorityClass.create) | quote }}
-      # It answers on, and then stops by itself within 8 s.
+      # The agent serves during the shutdown delay, then exits within 8 s.
       terminationGracePeriodSeconds: {{ add .Values.agent.lingerSeconds 10 }}
       securityContext: {{- include "sealane.podSecurity" . | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
@@ -81,7 +81,7 @@ spec:
             {{- range $key, $value := .labels }}
             - {{ printf "--service-label=%s=%s" $key $value | quote }}
             {{- end }}
-            {{- /* The kubelet would take $(NAME) for a variable. */}}
+            {{- /* The kubelet would expand $(NAME) as a variable. */}}
             {{- range $key, $value := .annotations }}
             - {{ printf "--service-annotation=%s=%s" $key $value | replace "$(" "$$(" | quote }}
             {{- end }}
@@ -121,7 +121,7 @@ spec:
             {{- if include "sealane.injection" . }}
             - {name: webhook, containerPort: 7452, protocol: TCP}
             {{- end }}
-          # Agents of the first version do not answer while they wait to join, and that may take an hour.
+          # Agents of the first version do not respond while they wait to join, which may take an hour.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 2
@@ -193,14 +193,14 @@ spec:
         storageClassName: {{ . }}
         {{- end }}
         resources: {requests: {storage: {{ .Values.agent.persistence.size }}}}
-  # What is on the volume is of one cluster's membership: it goes with the release.
+  # The volume's data belongs to one cluster membership, so it is deleted with the release.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
   {{- end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  # Where proxies find an agent.
+  # The Service through which proxies reach an agent.
   name: sealane-agent
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" $agent | nindent 4 }}
@@ -214,7 +214,7 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  # The agent's replicas tell each other in it what their proxies report of callers.
+  # The agent's replicas share their proxies' caller reports in this ConfigMap.
   name: sealane-agent-reports
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" $agent | nindent 4 }}
@@ -222,7 +222,7 @@ metadata:
 apiVersion: v1
 kind: Service
 metadata:
-  # The names of the replicas.
+  # DNS names for the replicas.
   name: sealane-agent-pods
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" $agent | nindent 4 }}
@@ -239,7 +239,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  # What a cluster's DNS forwards `clusterset.local` to, where it does not serve that zone itself.
+  # The cluster's DNS forwards `clusterset.local` to this Service, unless it serves that zone itself.
   name: sealane-dns
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" (dict "root" . "component" "dns") | nindent 4 }}
@@ -265,7 +265,7 @@ metadata:
   labels: {{- include "sealane.labels" $agent | nindent 4 }}
 spec:
   maxUnavailable: 1
-  # A pod that is not ready holds no node back.
+  # An unready pod must not block a node drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "sealane.selector" $agent | nindent 6 }}

@@ -1,8 +1,8 @@
-{{- /* To whoever only applies what is rendered, a hook is an object like any other: this one would uninstall at once. */ -}}
+{{- /* Tools that only apply the rendered manifests treat a hook as a normal object, so this Job would uninstall at once. */ -}}
 {{- if and .Values.cleanup.enabled (or .Values.cleanup.always (include "sealane.hasCluster" .)) }}
 {{- $cleanup := dict "root" . "component" "cleanup" }}
-# Before an uninstall: stops the agents and takes out what they wrote, as `sealane uninstall` does. It acts as the agent, with
-# the few more rights that are needed for it, and only while it runs.
+# Pre-delete hook: stops the agents and deletes the objects that they created, as `sealane uninstall` does. It runs as the
+# agent, with a few extra permissions that exist only while it runs.
 {{- if .Values.rbac.create }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -15,7 +15,7 @@ metadata:
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 rules:
-  # The agents would make everything anew. Each object is looked at before: what is not ours stays.
+  # Running agents would recreate everything. Each object is checked first, and kept if it is not Sealane's.
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [sealane-agent]
@@ -57,7 +57,7 @@ metadata:
 spec:
   backoffLimit: 3
   activeDeadlineSeconds: 300
-  # One that failed stays for its log, and not for ever.
+  # Keep a failed Job for a limited time, so that its log can be read.
   ttlSecondsAfterFinished: 3600
   template:
     metadata:

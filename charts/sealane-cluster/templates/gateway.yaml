@@ -9,7 +9,7 @@ metadata:
   name: sealane-gateway
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" $gateway | nindent 4 }}
-# It has no rights at the API server. Its pods are given a token that only the agent takes.
+# Gateways have no API server permissions. Their pods get a token that only the agent accepts.
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
@@ -22,16 +22,16 @@ spec:
   replicas: {{ $replicas }}
   strategy:
     type: RollingUpdate
-    # A new one is ready before a former one goes.
+    # A new gateway must be ready before an old one terminates.
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
-  # A former one waits for so long: by then the agent leads calls to the new one, and every node's kube-proxy has heard of it.
+  # An old gateway stays this long, until the agent routes calls to the new one and kube-proxy on every node knows it.
   minReadySeconds: 5
   selector:
     matchLabels: {{- include "sealane.selector" $gateway | nindent 6 }}
   template:
     metadata:
       labels: {{- include "sealane.labels" $gateway | nindent 8 }}
-        # By the shortest one, callers know how long they may keep a session through the gateways.
+        # The shortest value among the gateways limits how long callers keep a session through them.
         sealane.dev/drain-seconds: {{ .Values.gateway.drainSeconds | quote }}
       {{- with .Values.gateway.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
@@ -40,7 +40,7 @@ spec:
       serviceAccountName: sealane-gateway
       automountServiceAccountToken: false
       priorityClassName: {{ .Values.agent.priorityClassName | default (ternary "sealane-cluster" "" .Values.priorityClass.create) | quote }}
-      # It takes connections for a while, then lets open ones go on, and stops by itself a little later.
+      # A terminating gateway accepts connections during the shutdown delay, drains them, and exits soon after.
       terminationGracePeriodSeconds: {{ add $linger .Values.gateway.drainSeconds 5 }}
       securityContext: {{- include "sealane.podSecurity" . | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
@@ -70,11 +70,11 @@ spec:
             {{- range .Values.gateway.extraArgs }}
             - {{ . | quote }}
             {{- end }}
-          # Beside these, it listens at 20000 to 32767 for pods of this cluster: a port for each port of an import.
+          # It also listens on ports 20000 to 32767 for this cluster's pods: one for each port of an import.
           ports:
             - {name: gateway, containerPort: 15443, protocol: TCP}
             - {name: admin, containerPort: 15100, protocol: TCP}
-          # It may wait for an agent for its first certificate.
+          # A gateway may have to wait for an agent to issue its first certificate.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 2
@@ -99,9 +99,9 @@ spec:
           projected:
             defaultMode: 0400
             sources:
-              # The agent takes this audience from its own gateways alone.
+              # The agent accepts this audience only from its own gateways.
               - serviceAccountToken: {path: token, audience: sealane.dev/gateway, expirationSeconds: 3600}
-              # The agent makes it as soon as the cluster has joined; the pod starts then.
+              # The agent creates it once the cluster has joined; the pod waits until then.
               - configMap:
                   name: sealane-roots
                   items:
@@ -127,7 +127,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" $gateway | nindent 4 }}
 spec:
-  # Of one replica, evictions may take that one: it holds no node back.
+  # A single replica may be evicted, so that it does not block a node drain.
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
@@ -154,15 +154,15 @@ spec:
       port: {{ .Values.gateway.service.port }}
       targetPort: gateway
       protocol: TCP
-      {{- /* A Service of the type ClusterIP may have none, and a release that becomes one still has the value. */}}
+      {{- /* A ClusterIP Service must not set this field, but a release that changes to ClusterIP still has the value. */}}
       {{- if and .Values.gateway.service.nodePort (ne .Values.gateway.service.type "ClusterIP") }}
       nodePort: {{ .Values.gateway.service.nodePort }}
       {{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "sealane-gateway" }}
 {{- if eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" .) $.Release.Name }}
 ---
-# The gateway of an earlier chart, as it is. Helm would delete it at once; the agent does so when those above are ready. It knows
-# it by the annotation, which a rollback to the earlier chart takes off.
+# Keeps an earlier chart's gateway unchanged. Helm would delete it at once; the agent deletes it when the gateways above are
+# ready. The agent identifies it by the annotation, which a rollback to the earlier chart removes.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,6 +1,6 @@
 {{- if .Values.networkPolicy.enabled }}
-# Who may connect. What Sealane connects to is not bounded here: the API server and the federation's servers have
-# addresses that a chart can not know. The kubelet's probes are never bounded.
+# Ingress rules only. Egress is not restricted, because the chart cannot know the addresses of the API server and the
+# federation servers. Kubelet probes are always allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -17,18 +17,18 @@ spec:
       ports:
         - {port: 7450, protocol: TCP}
     {{- if .Values.dns.enabled }}
-    # The cluster's DNS, and whoever asks directly.
+    # The cluster's DNS, and direct DNS clients.
     - ports:
         - {port: 5353, protocol: UDP}
         - {port: 5353, protocol: TCP}
     {{- end }}
     {{- if include "sealane.injection" . }}
-    # The API server, whose address a chart can not know.
+    # The API server, whose address the chart cannot know.
     - ports:
         - {port: 7452, protocol: TCP}
     {{- end }}
     {{- with .Values.networkPolicy.metricsFrom }}
-    # Metrics; what else the agent tells of itself it tells within its pod alone.
+    # Metrics. The agent's other admin endpoints are served only inside its pod.
     - from: {{- toYaml . | nindent 8 }}
       ports:
         - {port: 7451, protocol: TCP}
@@ -46,10 +46,10 @@ spec:
     matchLabels: {{- include "sealane.selector" (dict "root" . "component" "gateway") | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # Other clusters; who may go further is decided by names and certificates.
+    # Other clusters. Server names (SNI) and certificates decide access.
     - ports:
         - {port: 15443, protocol: TCP}
-    # Pods of this cluster: a port for each port of an import. Who calls is decided by the pod's address.
+    # This cluster's pods: one port for each port of an import. The pod's address identifies the caller.
     - from: [{namespaceSelector: {}}]
       ports:
         - {port: 20000, endPort: 32767, protocol: TCP}
@@ -59,7 +59,7 @@ spec:
         - {port: 15100, protocol: TCP}
     {{- end }}
     {{- with .Values.networkPolicy.healthChecksFrom }}
-    # Load balancers ask here which gateways are ready.
+    # Health checks of load balancers.
     - from: {{- toYaml . | nindent 8 }}
       ports:
         - {port: 15100, protocol: TCP}

@@ -8,23 +8,23 @@ metadata:
   {{- with .Values.serviceAccount.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
-# The pod states for itself that it is given a token.
+# The pod spec requests its token explicitly.
 automountServiceAccountToken: false
 {{- if .Values.rbac.create }}
 ---
-# Every verb is here for a reason that is written beside it; RBAC.md is the same list as a table, and a test holds both
-# together. There are no Secrets in it: those of sealane-system are in the Role below.
+# Each rule has its reason beside it. RBAC.md lists the same rules, and a test compares them. This role has no access to
+# Secrets: the Role below covers those in sealane-system.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: sealane-agent
   labels: {{- $labels | nindent 4 }}
 rules:
-  # Source: where endpoints are, and who is behind them.
+  # Source: the locality and identity of endpoints.
   - apiGroups: [""]
     resources: [nodes, pods]
     verbs: [list, watch]
-  # Identity: whose the ServiceAccount token is by which a pod's proxy asks for its certificate.
+  # Identity: verifies the ServiceAccount token with which a proxy requests its certificate.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
@@ -32,29 +32,29 @@ rules:
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [list, watch]
-  # Source: what is exported. Sink: the derived Service of an import, by server-side apply; deleted with its import, or to be
-  # made anew with its address.
+  # Source: exported Services. Sink: writes an import's derived Service by server-side apply; deletes it with the import, or
+  # to recreate it with its address.
   - apiGroups: [""]
     resources: [services]
     verbs: [get, list, watch, create, patch, delete]
-  # The addresses of the cluster's Services. Sink: endpoints of other networks get an eighth of them. Injection: sidecars carry
-  # the connections that go there.
+  # The cluster's Service CIDRs. Sink: allocates an eighth of them to endpoints in other networks. Injection: sidecars capture
+  # connections to them.
   - apiGroups: [networking.k8s.io]
     resources: [servicecidrs]
     verbs: [list]
-  # Source: the endpoints of what is exported. Sink: the slices of other clusters' endpoints, by server-side apply; deleted
-  # when a cluster exports no more.
+  # Source: the endpoints of exported Services. Sink: writes the slices for other clusters' endpoints by server-side apply;
+  # deletes them when a cluster stops exporting.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, list, watch, create, patch, delete]
   {{- if include "sealane.openshift" . }}
-  # Sink: OpenShift asks for it where a slice has addresses of its own pods and Services.
+  # Sink: OpenShift requires this for slices with addresses in its own pod and Service ranges.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices/restricted]
     verbs: [create]
   {{- end }}
-  # Source: what tenants want to export; read again by the sink where its conditions met a newer one. The agent never makes,
-  # changes or deletes one.
+  # Source: the tenants' exports. Sink: reads one again after a conflict on its conditions. The agent never creates, changes
+  # or deletes one.
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceexports]
     verbs: [get, list, watch]
@@ -62,7 +62,7 @@ rules:
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceexports/status]
     verbs: [patch]
-  # Sink: an import lives from the first export to the last.
+  # Sink: creates an import with the first export, and deletes it with the last.
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceimports]
     verbs: [get, list, watch, create, patch, delete]
@@ -70,7 +70,7 @@ rules:
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceimports/status]
     verbs: [patch]
-  # Source: who may call which pods. Sink: read where its conditions differ from what was written last.
+  # Source: access policies. Sink: reads one if its conditions differ from the last write.
   - apiGroups: [sealane.dev]
     resources: [accesspolicies]
     verbs: [get, list, watch]
@@ -78,8 +78,8 @@ rules:
   - apiGroups: [sealane.dev]
     resources: [accesspolicies/status]
     verbs: [patch]
-  # Sink: who this cluster is, and in which federation; another value is never overwritten. Deleted by the cleanup before an
-  # uninstall. A rule by name can not cover create.
+  # Sink: the cluster's name and federation; a different value is never overwritten. The pre-delete Job deletes them.
+  # resourceNames cannot restrict create.
   - apiGroups: [about.k8s.io]
     resources: [clusterproperties]
     verbs: [create]
@@ -87,13 +87,13 @@ rules:
     resources: [clusterproperties]
     resourceNames: [cluster.clusterset.k8s.io, clusterset.k8s.io]
     verbs: [get, patch, delete]
-  # Roots: by what proxies recognize their agent. They are listed by this name alone, and that includes those that are not
-  # needed any more.
+  # Roots: the root certificates with which proxies verify their agent. The agent lists only ConfigMaps of this name,
+  # including stale ones.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [sealane-roots]
     verbs: [list, patch, delete]
-  # Sink: what happened to an export or an import, where its owner looks for it.
+  # Sink: Events on exports and imports.
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
@@ -114,7 +114,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- $labels | nindent 4 }}
 rules:
-  # Lease: which replica writes. A rule by name can not cover create.
+  # Lease: leader election. resourceNames cannot restrict create.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
@@ -122,7 +122,7 @@ rules:
     resources: [leases]
     resourceNames: [sealane-agent]
     verbs: [get, update]
-  # Vault: the cluster's membership and its CA, made once and read by every replica.
+  # Key store: the cluster's membership and CA, created once and read by every replica.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
@@ -130,18 +130,18 @@ rules:
     resources: [secrets]
     resourceNames: [sealane-agent-identity, sealane-agent-ca]
     verbs: [get, update]
-  # Roots: for the gateways beside the agent. An apply says the name of what it makes.
+  # Roots: for the gateways in the agent's namespace. Server-side apply names the object that it creates.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [sealane-roots]
     verbs: [create]
-  # Reports: what replicas tell each other of callers. The chart makes the ConfigMap.
+  # Reports: the caller reports that replicas share. The chart creates the ConfigMap.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [sealane-agent-reports]
     verbs: [get, patch]
-  # The gateway of an earlier chart goes when those in its place are ready, and the agents too: `helm upgrade --wait` waits for
-  # all of them.
+  # Deletes an earlier chart's gateway when its replacements and the agents are ready: `helm upgrade --wait` waits for all of
+  # them.
   - apiGroups: [apps]
     resources: [deployments]
     resourceNames: [sealane-gateway]
@@ -167,7 +167,7 @@ subjects:
 {{- end }}
 {{- if .Values.rbac.aggregate.view }}
 ---
-# Tenants: who may look at a namespace may look at its exports, imports and access policies.
+# Tenants: users who can view a namespace can read its exports, imports and access policies.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -185,7 +185,7 @@ rules:
 {{- end }}
 {{- if .Values.rbac.aggregate.edit }}
 ---
-# Tenants: who may write in a namespace may export from it, and say who may call its pods. Nobody but the agent writes imports.
+# Tenants: users who can edit a namespace can write its exports and access policies. Only the agent writes imports.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -201,12 +201,12 @@ rules:
     resources: [accesspolicies]
     verbs: [create, update, patch, delete, deletecollection]
 {{- end }}
-{{- /* An upgrade that reuses the values of an earlier chart has no `coreDNS`, or what is set of it now. */}}
+{{- /* If an upgrade reuses an earlier chart's values, `coreDNS` is missing or has only the keys set now. */}}
 {{- $coreDNS := .Values.rbac.coreDNS | default dict }}
 {{- if $coreDNS.create }}
 ---
-# CoreDNS: what it answers for `clusterset.local` from. Without this right it answers nothing from that server block, and after an
-# uninstall it still has the block: the role goes when people delete it.
+# CoreDNS: reads these to serve `clusterset.local`. Without this permission, that server block answers no query. The block
+# outlives an uninstall, so the role stays until it is deleted by hand.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

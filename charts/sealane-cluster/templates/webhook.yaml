@@ -1,11 +1,11 @@
-{{- /* What the agent is told to add sidecars; an upgrade that reuses the values of an earlier chart has no `injection`. */}}
+{{- /* The sidecar injection settings. `injection` is missing if an upgrade reuses an earlier chart's values. */}}
 {{- define "sealane.injection" -}}
 {{- if (.Values.injection | default dict).enabled -}}
 true
 {{- end -}}
 {{- end -}}
 
-{{- /* Amounts as an argument: cpu=10m,memory=24Mi. */}}
+{{- /* Resource quantities as an argument: cpu=10m,memory=24Mi. */}}
 {{- define "sealane.amounts" -}}
 {{- $amounts := list -}}
 {{- range $name, $amount := . -}}
@@ -52,14 +52,14 @@ metadata:
   labels: {{- $labels | nindent 4 }}
   annotations: {admissions.enforcer/disabled: "true"}
 webhooks:
-  # A pod is asked for by one of these at most: by its own label, else by its namespace's. The agent writes the caBundle.
+  # At most one of these webhooks matches a pod: by the pod's label, else by its namespace's. The agent writes the caBundle.
   {{- range $who := tuple "pods" "namespaces" }}
   - name: {{ $who }}.sealane.dev
     admissionReviewVersions: [v1]
     sideEffects: None
     timeoutSeconds: 3
     failurePolicy: {{ $.Values.injection.failurePolicy | default "Ignore" }}
-    # Another webhook may add containers later, whose probes the sidecar has to answer where it captures inbound connections.
+    # Another webhook may add containers later. A sidecar that captures inbound connections must serve their probes.
     reinvocationPolicy: IfNeeded
     clientConfig:
       service: {name: sealane-webhook, namespace: {{ $.Release.Namespace }}, port: 443, path: /}
@@ -87,7 +87,7 @@ webhooks:
         - {key: sealane.dev/inject, operator: In, values: [enabled]}
         {{- end }}
     matchConditions:
-      # A saved pod may bring along the sidecar of another cluster. A sidecar that its owner added is left alone.
+      # A pod restored from a saved manifest may contain another cluster's sidecar. A manually added sidecar is not changed.
       - name: has-no-sidecar-or-an-injected-one
         expression: >-
           !has(object.spec.initContainers) || !object.spec.initContainers.exists(c, c.name == 'sealane-proxy')
@@ -101,7 +101,7 @@ webhooks:
 apiVersion: v1
 kind: Service
 metadata:
-  # Where the API server asks for the sidecars of new pods.
+  # The Service of the injection webhook.
   name: sealane-webhook
   namespace: {{ .Release.Namespace }}
   labels: {{- $labels | nindent 4 }}
@@ -119,7 +119,8 @@ metadata:
   name: sealane-injection
   labels: {{- $labels | nindent 4 }}
 rules:
-  # Injection: whether the API server takes a pod with a sidecar. The policy below allows the agent no more than such trials.
+  # Injection: a dry run checks that the API server admits the pod with a sidecar. The policy below allows the agent only dry
+  # runs.
   - apiGroups: [""]
     resources: [pods]
     verbs: [create]
@@ -127,12 +128,12 @@ rules:
   - apiGroups: [""]
     resources: [limitranges, resourcequotas]
     verbs: [list]
-  # Injection: the certificate by which the API server knows the agent.
+  # Injection: the caBundle with which the API server verifies the agent.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
     resourceNames: [sealane-injection]
     verbs: [get, patch]
-  # Roots: for sidecars, in their own namespaces. An apply says the name of what it makes.
+  # Roots: for sidecars, in their own namespaces. Server-side apply names the object that it creates.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [sealane-roots]
@@ -147,7 +148,8 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: sealane-
 subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: {{ .Release.Namespace }}}
 ---
-# RBAC can not tell a trial (dry run) from a pod that is made: who may make pods may read every Secret. This tells them apart.
+# RBAC cannot distinguish a dry run from a real create, and creating pods gives access to every Secret. This policy allows
+# only dry runs.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -30,14 +30,14 @@ oldest. Where `lookup` finds no cluster, a Job decides the same there (cli/src/c
 {{- toYaml $crd -}}
 {{- end -}}
 
-{{/* "true" where this release installed the object. */}}
+{{/* "true" if this release installed the object. */}}
 {{- define "sealane-crds.owned" -}}
 {{- $annotations := .object.metadata.annotations | default dict -}}
 {{- and (eq (get $annotations "meta.helm.sh/release-name") .root.Release.Name)
         (eq (get $annotations "meta.helm.sh/release-namespace") .root.Release.Namespace) -}}
 {{- end -}}
 
-{{/* "true" where the schema that is there is newer than ours. */}}
+{{/* "true" if the installed schema is newer than the chart's. */}}
 {{- define "sealane-crds.newer" -}}
 {{- $there := .there.metadata.labels | default dict -}}
 {{- $ours := .ours.metadata.labels | default dict -}}
@@ -52,7 +52,7 @@ oldest. Where `lookup` finds no cluster, a Job decides the same there (cli/src/c
 {{- end -}}
 {{- end -}}
 
-{{/* What is to become of Sealane's own CRDs. An upgrade that reuses the values of an earlier chart has no `sealane`. */}}
+{{/* The install mode for Sealane's own CRDs. `sealane` is missing if an upgrade reuses an earlier chart's values. */}}
 {{- define "sealane-crds.own" -}}
 {{- (.Values.sealane).install | default "auto" -}}
 {{- end -}}
@@ -67,9 +67,8 @@ oldest. Where `lookup` finds no cluster, a Job decides the same there (cli/src/c
 {{- end -}}
 
 {{/*
-"true" where a Job installs the CRDs, because nobody can be asked which ones the cluster has. Where Helm has a cluster,
-`lookup` finds one of the CRDs or, before the first install, a list of Secrets: Helm keeps its releases there, so that whoever
-installs may read it.
+"true" if a Job installs the CRDs, because Helm has no cluster access. With access, `lookup` finds one of the CRDs or,
+before the first install, a list of Secrets. Helm stores its releases in Secrets, so the installing user can list them.
 */}}
 {{- define "sealane-crds.job" -}}
 {{- $version := "apiextensions.k8s.io/v1" -}}

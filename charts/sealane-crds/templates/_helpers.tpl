@@ -1,4 +1,4 @@
-{{/* The labels of every object. The Job knows by the first and by part-of which CRDs this chart installed. */}}
+{{/* The labels of every object. The Job uses the first label and part-of to identify the CRDs that this chart installed. */}}
 {{- define "sealane-crds.labels" -}}
 {{- $labels := dict
     "app.kubernetes.io/name" .Chart.Name
@@ -10,14 +10,14 @@
 {{- toYaml (merge (dict) $labels .Values.commonLabels) -}}
 {{- end -}}
 
-{{/* Argo CD runs the Job before it applies and prunes anything, and makes it anew each time: a Job can not be changed. */}}
+{{/* Argo CD runs the Job before it applies or prunes anything, and recreates it each time, because Jobs are immutable. */}}
 {{- define "sealane-crds.phase" -}}
 argocd.argoproj.io/hook: PreSync
 argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
 argocd.argoproj.io/sync-wave: {{ . | quote }}
 {{- end -}}
 
-{{/* The image. Where no value says anything of it, a released chart names the one that it was released with. */}}
+{{/* The image. If no value overrides it, a released chart uses the image that it was released with. */}}
 {{- define "sealane.image" -}}
 {{- $image := .Values.image -}}
 {{- $registry := .Values.global.imageRegistry | default $image.registry -}}
@@ -34,8 +34,8 @@ argocd.argoproj.io/sync-wave: {{ . | quote }}
 {{- end -}}
 
 {{/*
-"true" on OpenShift, where the cluster chooses the pods' user id, and nobody makes EndpointSlices without a right of its own. An
-upgrade that reuses the values of an earlier chart has no `openshift`.
+"true" on OpenShift, where the cluster assigns the pods' user id and creating EndpointSlices needs an extra permission.
+`openshift` is missing if an upgrade reuses an earlier chart's values.
 */}}
 {{- define "sealane.openshift" -}}
 {{- $openshift := .Values.openshift | default "auto" -}}
@@ -44,7 +44,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* What every pod is: nobody in particular, without rights on its node. 65532 is the image's user. */}}
+{{/* The pod security context: non-root and unprivileged. 65532 is the image's user. */}}
 {{- define "sealane.podSecurity" -}}
 runAsNonRoot: true
 {{- if not (include "sealane.openshift" .) }}
@@ -57,7 +57,7 @@ fsGroupChangePolicy: OnRootMismatch
 seccompProfile: {type: RuntimeDefault}
 {{- end -}}
 
-{{/* What every container is not allowed. */}}
+{{/* The container security context. */}}
 {{- define "sealane.containerSecurity" -}}
 allowPrivilegeEscalation: false
 readOnlyRootFilesystem: true

@@ -9,7 +9,7 @@
 {{- end }}
 {{- $labels := include "sealane-crds.labels" . }}
 {{- $pod := dict "image" (include "sealane.image" .) "files" $files "wanted" $wanted "user" (include "sealane.podSecurity" .) "values" .Values }}
-# Installs the CRDs. Whoever applies this text can not ask the cluster first which ones it has, and the Job can.
+# Installs the CRDs. Unlike a tool that applies rendered manifests, the Job can first check which ones the cluster has.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -26,7 +26,7 @@ metadata:
   labels: {{- $labels | nindent 4 }}
   annotations: {{- include "sealane-crds.phase" "-2" | nindent 4 }}
 rules:
-  # A rule by name can not cover create.
+  # resourceNames cannot restrict create.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     verbs: [create]
@@ -57,14 +57,14 @@ data: {{- toYaml $files | nindent 2 }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # A Job can not be changed, so that another content has another name.
+  # Jobs are immutable, so the name has a hash of the content.
   name: sealane-crds-{{ toJson $pod | sha256sum | trunc 10 }}
   namespace: {{ .Release.Namespace }}
   labels: {{- $labels | nindent 4 }}
   annotations: {{- include "sealane-crds.phase" "-1" | nindent 4 }}
 spec:
   backoffLimit: 6
-  # Then it is made anew by whoever applies this text again, and does nothing where all is well.
+  # The next apply then recreates the Job, which changes nothing if the CRDs are current.
   ttlSecondsAfterFinished: 3600
   template:
     metadata:

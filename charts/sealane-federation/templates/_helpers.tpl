@@ -11,14 +11,14 @@
 {{- toYaml (merge (dict) $labels .root.Values.commonLabels) -}}
 {{- end -}}
 
-{{/* The labels by which pods are found; they never change. Takes a dict: root, component. */}}
+{{/* The selector labels, which must never change. Takes a dict: root, component. */}}
 {{- define "sealane.selector" -}}
 app.kubernetes.io/name: sealane
 app.kubernetes.io/instance: {{ .root.Release.Name }}
 app.kubernetes.io/component: {{ .component }}
 {{- end -}}
 
-{{/* The image. Where no value says anything of it, a released chart names the one that it was released with. */}}
+{{/* The image. If no value overrides it, a released chart uses the image that it was released with. */}}
 {{- define "sealane.image" -}}
 {{- $image := .Values.image -}}
 {{- $registry := .Values.global.imageRegistry | default $image.registry -}}
@@ -35,8 +35,8 @@ app.kubernetes.io/component: {{ .component }}
 {{- end -}}
 
 {{/*
-"true" on OpenShift, where the cluster chooses the pods' user id, and nobody makes EndpointSlices without a right of its own. An
-upgrade that reuses the values of an earlier chart has no `openshift`.
+"true" on OpenShift, where the cluster assigns the pods' user id and creating EndpointSlices needs an extra permission.
+`openshift` is missing if an upgrade reuses an earlier chart's values.
 */}}
 {{- define "sealane.openshift" -}}
 {{- $openshift := .Values.openshift | default "auto" -}}
@@ -45,7 +45,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* What every pod is: nobody in particular, without rights on its node. 65532 is the image's user. */}}
+{{/* The pod security context: non-root and unprivileged. 65532 is the image's user. */}}
 {{- define "sealane.podSecurity" -}}
 runAsNonRoot: true
 {{- if not (include "sealane.openshift" .) }}
@@ -58,14 +58,14 @@ fsGroupChangePolicy: OnRootMismatch
 seccompProfile: {type: RuntimeDefault}
 {{- end -}}
 
-{{/* What every container is not allowed. */}}
+{{/* The container security context. */}}
 {{- define "sealane.containerSecurity" -}}
 allowPrivilegeEscalation: false
 readOnlyRootFilesystem: true
 capabilities: {drop: [ALL]}
 {{- end -}}
 
-{{/* How replicas are spread, where the values do not say it; takes a dict: root, component, given. */}}
+{{/* Topology spread constraints, with a default if the values give none. Takes a dict: root, component, given. */}}
 {{- define "sealane.spread" -}}
 {{- if .given -}}
 {{- toYaml .given -}}
@@ -92,14 +92,14 @@ capabilities: {drop: [ALL]}
 {{- end -}}
 {{- end -}}
 
-{{/* The options by which `sealane kubernetes` learns the federation's servers. */}}
+{{/* The arguments that give `sealane kubernetes` the federation's servers. */}}
 {{- define "sealane.members" -}}
 {{- range $index := until (int .Values.servers.replicas) }}
 - --server=sealane-federation-{{ $index }}={{ include "sealane.addresses" (dict "root" $ "index" $index) }}
 {{- end }}
 {{- end -}}
 
-{{/* The environment by which it learns its pod, and how much to log. */}}
+{{/* The environment variables with its pod's identity and the log filter. */}}
 {{- define "sealane.place" -}}
 - name: POD_NAME
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -120,7 +120,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses an address in brackets that is none; takes a dict: value (its name), address. */}}
+{{/* Rejects an invalid IPv6 address in brackets. Takes a dict: value (its name), address. */}}
 {{- define "sealane.checkAddress" -}}
 {{- $inner := regexFind "^\\[.*\\]" .address | trimPrefix "[" | trimSuffix "]" -}}
 {{- if and $inner (not (include "sealane.ipv6" $inner)) -}}
@@ -128,7 +128,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses an address of a server that can not be dialled; takes a dict: value (its name), address. */}}
+{{/* Rejects a server address that cannot be dialled. Takes a dict: value (its name), address. */}}
 {{- define "sealane.checkDialled" -}}
 {{- include "sealane.checkAddress" . -}}
 {{- if regexMatch "^(0\\.0\\.0\\.0|\\[[0:]+\\]):" .address -}}
@@ -136,7 +136,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses a life of certificates that servers do not grant. */}}
+{{/* Rejects a certificate TTL outside the range that servers accept. */}}
 {{- define "sealane.checkLife" -}}
 {{- $seconds := get (dict "s" 1 "m" 60 "h" 3600 "d" 86400) (regexFind "[smhd]$" .) -}}
 {{- $life := mul (regexFind "^[0-9]+" . | int64) $seconds -}}
@@ -145,7 +145,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses values that the schema can not judge. */}}
+{{/* Rejects invalid values that the schema cannot detect. */}}
 {{- define "sealane.check" -}}
 {{- include "sealane.checkAddress" (dict "value" "servers.listenAddress" "address" .Values.servers.listenAddress) -}}
 {{- include "sealane.checkLife" .Values.servers.certificateTtl -}}
@@ -187,13 +187,15 @@ true
 {{- end -}}
 {{- end -}}
 
-{{/* Where pods listen that are told nothing else: at every address, also where the pod has only IPv6. */}}
+{{/* The default listen address: all addresses, also in IPv6-only pods. */}}
 {{- define "sealane.listen" -}}
 {{- . | default "[::]" -}}
 {{- end -}}
 
-{{/* The address families of a Service, by what its pods listen on: what only hears IPv4 must not be given an IPv6 address, at
-which nobody answers. What hears every address gets one of the cluster's first family, whichever that is. */}}
+{{/*
+A Service's IP families, from its pods' listen address. An IPv4-only listener must not get an IPv6 cluster IP. A listener on
+all addresses gets the cluster's primary family.
+*/}}
 {{- define "sealane.families" -}}
 {{- if not . -}}
 ipFamilyPolicy: SingleStack

@@ -12,7 +12,7 @@ metadata:
   {{- end }}
 automountServiceAccountToken: false
 ---
-# Who makes backups: a reader, who can change nothing. The leading server's pod writes it, and again before it expires.
+# The read-only credentials for backups. The leader's pod writes them, and renews them before they expire.
 apiVersion: v1
 kind: Secret
 metadata:

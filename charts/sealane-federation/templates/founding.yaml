@@ -10,10 +10,10 @@ metadata:
   {{- end }}
 automountServiceAccountToken: false
 ---
-# Which federation this is, and its root key. The founding server writes it, once; whoever finds it written only joins.
-# The chart makes it without content, so that no server needs the right to make Secrets, and says of it that it is new: without
-# that nobody founds. A Secret that an upgrade makes is not new, because there was one. It is the most precious object here: who
-# reads it can become anybody in the federation. Keep a copy where you keep such things.
+# The federation's identity and root key. The founding server writes this Secret once; a server that finds it filled only
+# joins. The chart creates it empty, so that servers need no permission to create Secrets, and marks it as new. No server
+# founds a federation without this mark. A Secret that an upgrade creates is not marked, because one existed before. Read
+# access to it allows impersonating any member of the federation. Keep a secure copy.
 {{- $there := lookup "v1" "Secret" .Release.Namespace .Values.federation.secretName }}
 {{- $marks := dig "metadata" "annotations" dict ($there | default dict) }}
 {{- $unused := and (eq (get $marks "sealane.dev/unused") "true") (not (hasKey $marks "sealane.dev/federation")) }}
@@ -40,12 +40,12 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- $labels | nindent 4 }}
 rules:
-  # `sealane kubernetes enter`: reads what is recorded; the founding server writes it, at the version that it read.
+  # `sealane kubernetes enter`: reads the Secret; the founding server updates it at the resourceVersion that it read.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [{{ .Values.federation.secretName }}]
     verbs: [get, update]
-  # `sealane kubernetes attend`: lets clusters join as these objects say.
+  # `sealane kubernetes attend`: reconciles Admissions, which let clusters join.
   - apiGroups: [sealane.dev]
     resources: [admissions]
     verbs: [list]
@@ -53,7 +53,7 @@ rules:
     resources: [admissions/status]
     verbs: [patch]
   {{- if (.Values.backup | default dict).enabled }}
-  # `sealane kubernetes attend`: keeps the identity by which backups are made.
+  # `sealane kubernetes attend`: renews the backup credentials.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [sealane-backup]
@@ -82,7 +82,7 @@ globalDefault: false
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
-# Which ports can be dialled. By whom is decided by certificates: agents of other clusters come from anywhere.
+# Restricts ports, not sources: agents of other clusters connect from any address, and certificates authenticate them.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -13,7 +13,7 @@ metadata:
 spec:
   replicas: {{ .Values.servers.replicas }}
   serviceName: sealane-federation
-  # A server is ready when there is a leader, which takes a majority: none may wait for another.
+  # Servers must start in parallel: readiness needs a leader, and a leader needs a majority.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "sealane.selector" $server | nindent 6 }}
@@ -27,15 +27,15 @@ spec:
       serviceAccountName: sealane-federation
       automountServiceAccountToken: false
       priorityClassName: {{ .Values.servers.priorityClassName | default (ternary "sealane-federation" "" .Values.priorityClass.create) | quote }}
-      # A leader hands over first, within 5 s.
+      # A leader first transfers leadership, within 5 s.
       terminationGracePeriodSeconds: 30
       securityContext: {{- include "sealane.podSecurity" . | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
       initContainers:
-        # Founds the federation, once and on the first server only, or joins the one that the Secret records; a server that
-        # has its disk goes on. Then it writes an administrator's context for `kubectl exec`.
+        # Founds the federation (once, on the first server only), or joins the one in the Secret. A server that has its data
+        # skips this. Then it writes administrator credentials for `kubectl exec`.
         - name: enter
           image: {{ include "sealane.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -134,8 +134,7 @@ spec:
             {{- if $web.enabled }}
             - {name: web, mountPath: /run/sealane-web, readOnly: true}
             {{- end }}
-        # Works while this server leads the others: lets clusters join as the Admissions say, and keeps the identity by which
-        # backups are made.
+        # Active only while this server is the leader: reconciles Admissions, and renews the backup credentials.
         - name: attend
           image: {{ include "sealane.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -156,7 +155,7 @@ spec:
             - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
-        # The server itself does not speak with the API server, so it is not given the ServiceAccount's token.
+        # The server does not use the API server, so it gets no ServiceAccount token.
         - name: token
           projected:
             defaultMode: 0440
@@ -203,14 +202,14 @@ spec:
         storageClassName: {{ . }}
         {{- end }}
         resources: {requests: {storage: {{ .Values.servers.persistence.size }}}}
-  # The log outlives the release, as the Secret does: together they are the federation.
+  # The raft log and the Secret outlive the release: together they hold the federation's state.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   {{- end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  # The names of the servers; also of those that are not ready, because they become so through each other.
+  # DNS names for the servers, including unready ones: they must reach each other to become ready.
   name: sealane-federation
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" $server | nindent 4 }}
@@ -241,7 +240,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  # The pages for people who sign in.
+  # The web UI, for users who sign in.
   name: sealane-web
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" $server | nindent 4 }}
@@ -258,7 +257,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  # One server, for clusters elsewhere.
+  # Exposes one server to other clusters.
   name: sealane-federation-{{ $index }}
   namespace: {{ $.Release.Namespace }}
   labels: {{- include "sealane.labels" $server | nindent 4 }}
@@ -300,7 +299,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "sealane.labels" $server | nindent 4 }}
 spec:
-  # One away leaves a majority of three, and of five.
+  # With one server unavailable, three or five servers keep a majority.
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "sealane.selector" $server | nindent 6 }}

@@ -18,8 +18,8 @@ globalDefault: false
 
 ---
 # Source: sealane-cluster/templates/networkpolicy.yaml
-# Who may connect. What Sealane connects to is not bounded here: the API server and the federation's servers have
-# addresses that a chart can not know. The kubelet's probes are never bounded.
+# Ingress rules only. Egress is not restricted, because the chart cannot know the addresses of the API server and the
+# federation servers. Kubelet probes are always allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -45,7 +45,7 @@ spec:
     - from: [{namespaceSelector: {}}]
       ports:
         - {port: 7450, protocol: TCP}
-    # The cluster's DNS, and whoever asks directly.
+    # The cluster's DNS, and direct DNS clients.
     - ports:
         - {port: 5353, protocol: UDP}
         - {port: 5353, protocol: TCP}
@@ -73,10 +73,10 @@ spec:
       app.kubernetes.io/component: gateway
   policyTypes: [Ingress]
   ingress:
-    # Other clusters; who may go further is decided by names and certificates.
+    # Other clusters. Server names (SNI) and certificates decide access.
     - ports:
         - {port: 15443, protocol: TCP}
-    # Pods of this cluster: a port for each port of an import. Who calls is decided by the pod's address.
+    # This cluster's pods: one port for each port of an import. The pod's address identifies the caller.
     - from: [{namespaceSelector: {}}]
       ports:
         - {port: 20000, endPort: 32767, protocol: TCP}
@@ -98,7 +98,7 @@ metadata:
     helm.sh/chart: sealane-cluster-0.1.0
 spec:
   maxUnavailable: 1
-  # A pod that is not ready holds no node back.
+  # An unready pod must not block a node drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
@@ -122,7 +122,7 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: sealane-cluster-0.1.0
 spec:
-  # Of one replica, evictions may take that one: it holds no node back.
+  # A single replica may be evicted, so that it does not block a node drain.
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
@@ -146,7 +146,7 @@ metadata:
     app.kubernetes.io/part-of: sealane
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: sealane-cluster-0.1.0
-# It has no rights at the API server. Its pods are given a token that only the agent takes.
+# Gateways have no API server permissions. Their pods get a token that only the agent accepts.
 automountServiceAccountToken: false
 
 ---
@@ -164,7 +164,7 @@ metadata:
     app.kubernetes.io/part-of: sealane
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: sealane-cluster-0.1.0
-# The pod states for itself that it is given a token.
+# The pod spec requests its token explicitly.
 automountServiceAccountToken: false
 
 ---
@@ -172,7 +172,7 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  # The agent's replicas tell each other in it what their proxies report of callers.
+  # The agent's replicas share their proxies' caller reports in this ConfigMap.
   name: sealane-agent-reports
   namespace: sealane-system
   labels:
@@ -186,8 +186,8 @@ metadata:
 
 ---
 # Source: sealane-cluster/templates/rbac.yaml
-# Every verb is here for a reason that is written beside it; RBAC.md is the same list as a table, and a test holds both
-# together. There are no Secrets in it: those of sealane-system are in the Role below.
+# Each rule has its reason beside it. RBAC.md lists the same rules, and a test compares them. This role has no access to
+# Secrets: the Role below covers those in sealane-system.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -201,11 +201,11 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: sealane-cluster-0.1.0
 rules:
-  # Source: where endpoints are, and who is behind them.
+  # Source: the locality and identity of endpoints.
   - apiGroups: [""]
     resources: [nodes, pods]
     verbs: [list, watch]
-  # Identity: whose the ServiceAccount token is by which a pod's proxy asks for its certificate.
+  # Identity: verifies the ServiceAccount token with which a proxy requests its certificate.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
@@ -213,23 +213,23 @@ rules:
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [list, watch]
-  # Source: what is exported. Sink: the derived Service of an import, by server-side apply; deleted with its import, or to be
-  # made anew with its address.
+  # Source: exported Services. Sink: writes an import's derived Service by server-side apply; deletes it with the import, or
+  # to recreate it with its address.
   - apiGroups: [""]
     resources: [services]
     verbs: [get, list, watch, create, patch, delete]
-  # The addresses of the cluster's Services. Sink: endpoints of other networks get an eighth of them. Injection: sidecars carry
-  # the connections that go there.
+  # The cluster's Service CIDRs. Sink: allocates an eighth of them to endpoints in other networks. Injection: sidecars capture
+  # connections to them.
   - apiGroups: [networking.k8s.io]
     resources: [servicecidrs]
     verbs: [list]
-  # Source: the endpoints of what is exported. Sink: the slices of other clusters' endpoints, by server-side apply; deleted
-  # when a cluster exports no more.
+  # Source: the endpoints of exported Services. Sink: writes the slices for other clusters' endpoints by server-side apply;
+  # deletes them when a cluster stops exporting.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, list, watch, create, patch, delete]
-  # Source: what tenants want to export; read again by the sink where its conditions met a newer one. The agent never makes,
-  # changes or deletes one.
+  # Source: the tenants' exports. Sink: reads one again after a conflict on its conditions. The agent never creates, changes
+  # or deletes one.
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceexports]
     verbs: [get, list, watch]
@@ -237,7 +237,7 @@ rules:
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceexports/status]
     verbs: [patch]
-  # Sink: an import lives from the first export to the last.
+  # Sink: creates an import with the first export, and deletes it with the last.
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceimports]
     verbs: [get, list, watch, create, patch, delete]
@@ -245,7 +245,7 @@ rules:
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceimports/status]
     verbs: [patch]
-  # Source: who may call which pods. Sink: read where its conditions differ from what was written last.
+  # Source: access policies. Sink: reads one if its conditions differ from the last write.
   - apiGroups: [sealane.dev]
     resources: [accesspolicies]
     verbs: [get, list, watch]
@@ -253,8 +253,8 @@ rules:
   - apiGroups: [sealane.dev]
     resources: [accesspolicies/status]
     verbs: [patch]
-  # Sink: who this cluster is, and in which federation; another value is never overwritten. Deleted by the cleanup before an
-  # uninstall. A rule by name can not cover create.
+  # Sink: the cluster's name and federation; a different value is never overwritten. The pre-delete Job deletes them.
+  # resourceNames cannot restrict create.
   - apiGroups: [about.k8s.io]
     resources: [clusterproperties]
     verbs: [create]
@@ -262,20 +262,20 @@ rules:
     resources: [clusterproperties]
     resourceNames: [cluster.clusterset.k8s.io, clusterset.k8s.io]
     verbs: [get, patch, delete]
-  # Roots: by what proxies recognize their agent. They are listed by this name alone, and that includes those that are not
-  # needed any more.
+  # Roots: the root certificates with which proxies verify their agent. The agent lists only ConfigMaps of this name,
+  # including stale ones.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [sealane-roots]
     verbs: [list, patch, delete]
-  # Sink: what happened to an export or an import, where its owner looks for it.
+  # Sink: Events on exports and imports.
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
 
 ---
 # Source: sealane-cluster/templates/rbac.yaml
-# Tenants: who may look at a namespace may look at its exports, imports and access policies.
+# Tenants: users who can view a namespace can read its exports, imports and access policies.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -331,7 +331,7 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: sealane-cluster-0.1.0
 rules:
-  # Lease: which replica writes. A rule by name can not cover create.
+  # Lease: leader election. resourceNames cannot restrict create.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
@@ -339,7 +339,7 @@ rules:
     resources: [leases]
     resourceNames: [sealane-agent]
     verbs: [get, update]
-  # Vault: the cluster's membership and its CA, made once and read by every replica.
+  # Key store: the cluster's membership and CA, created once and read by every replica.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
@@ -347,18 +347,18 @@ rules:
     resources: [secrets]
     resourceNames: [sealane-agent-identity, sealane-agent-ca]
     verbs: [get, update]
-  # Roots: for the gateways beside the agent. An apply says the name of what it makes.
+  # Roots: for the gateways in the agent's namespace. Server-side apply names the object that it creates.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [sealane-roots]
     verbs: [create]
-  # Reports: what replicas tell each other of callers. The chart makes the ConfigMap.
+  # Reports: the caller reports that replicas share. The chart creates the ConfigMap.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [sealane-agent-reports]
     verbs: [get, patch]
-  # The gateway of an earlier chart goes when those in its place are ready, and the agents too: `helm upgrade --wait` waits for
-  # all of them.
+  # Deletes an earlier chart's gateway when its replacements and the agents are ready: `helm upgrade --wait` waits for all of
+  # them.
   - apiGroups: [apps]
     resources: [deployments]
     resourceNames: [sealane-gateway]
@@ -396,7 +396,7 @@ subjects:
 apiVersion: v1
 kind: Service
 metadata:
-  # Where proxies find an agent.
+  # The Service through which proxies reach an agent.
   name: sealane-agent
   namespace: sealane-system
   labels:
@@ -422,7 +422,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  # The names of the replicas.
+  # DNS names for the replicas.
   name: sealane-agent-pods
   namespace: sealane-system
   labels:
@@ -450,7 +450,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  # What a cluster's DNS forwards `clusterset.local` to, where it does not serve that zone itself.
+  # The cluster's DNS forwards `clusterset.local` to this Service, unless it serves that zone itself.
   name: sealane-dns
   namespace: sealane-system
   labels:
@@ -521,9 +521,9 @@ spec:
   replicas: 2
   strategy:
     type: RollingUpdate
-    # A new one is ready before a former one goes.
+    # A new gateway must be ready before an old one terminates.
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
-  # A former one waits for so long: by then the agent leads calls to the new one, and every node's kube-proxy has heard of it.
+  # An old gateway stays this long, until the agent routes calls to the new one and kube-proxy on every node knows it.
   minReadySeconds: 5
   selector:
     matchLabels:
@@ -540,13 +540,13 @@ spec:
         app.kubernetes.io/part-of: sealane
         app.kubernetes.io/version: 0.1.0
         helm.sh/chart: sealane-cluster-0.1.0
-        # By the shortest one, callers know how long they may keep a session through the gateways.
+        # The shortest value among the gateways limits how long callers keep a session through them.
         sealane.dev/drain-seconds: "30"
     spec:
       serviceAccountName: sealane-gateway
       automountServiceAccountToken: false
       priorityClassName: "sealane-cluster"
-      # It takes connections for a while, then lets open ones go on, and stops by itself a little later.
+      # A terminating gateway accepts connections during the shutdown delay, drains them, and exits soon after.
       terminationGracePeriodSeconds: 45
       securityContext:
         runAsNonRoot: true
@@ -572,11 +572,11 @@ spec:
             - --drain-timeout=30s
             - --log=info
             - --log-format=json
-          # Beside these, it listens at 20000 to 32767 for pods of this cluster: a port for each port of an import.
+          # It also listens on ports 20000 to 32767 for this cluster's pods: one for each port of an import.
           ports:
             - {name: gateway, containerPort: 15443, protocol: TCP}
             - {name: admin, containerPort: 15100, protocol: TCP}
-          # It may wait for an agent for its first certificate.
+          # A gateway may have to wait for an agent to issue its first certificate.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 2
@@ -609,9 +609,9 @@ spec:
           projected:
             defaultMode: 0400
             sources:
-              # The agent takes this audience from its own gateways alone.
+              # The agent accepts this audience only from its own gateways.
               - serviceAccountToken: {path: token, audience: sealane.dev/gateway, expirationSeconds: 3600}
-              # The agent makes it as soon as the cluster has joined; the pod starts then.
+              # The agent creates it once the cluster has joined; the pod waits until then.
               - configMap:
                   name: sealane-roots
                   items:
@@ -654,7 +654,7 @@ metadata:
 spec:
   replicas: 1
   serviceName: sealane-agent-pods
-  # Replicas do not wait for each other: the Lease says who writes.
+  # Replicas start in parallel: the Lease elects the writer.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -675,7 +675,7 @@ spec:
       serviceAccountName: sealane-agent
       automountServiceAccountToken: true
       priorityClassName: "sealane-cluster"
-      # It answers on, and then stops by itself within 8 s.
+      # The agent serves during the shutdown delay, then exits within 8 s.
       terminationGracePeriodSeconds: 20
       securityContext:
         runAsNonRoot: true
@@ -713,7 +713,7 @@ spec:
             - {name: admin, containerPort: 7451, protocol: TCP}
             - {name: dns, containerPort: 5353, protocol: UDP}
             - {name: dns-tcp, containerPort: 5353, protocol: TCP}
-          # Agents of the first version do not answer while they wait to join, and that may take an hour.
+          # Agents of the first version do not respond while they wait to join, which may take an hour.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 2
@@ -777,5 +777,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 1Gi}}
-  # What is on the volume is of one cluster's membership: it goes with the release.
+  # The volume's data belongs to one cluster membership, so it is deleted with the release.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}

@@ -1,6 +1,6 @@
 ---
 # Source: sealane-crds/templates/job.yaml
-# Installs the CRDs. Whoever applies this text can not ask the cluster first which ones it has, and the Job can.
+# Installs the CRDs. Unlike a tool that applies rendered manifests, the Job can first check which ones the cluster has.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -1314,7 +1314,7 @@ metadata:
     argocd.argoproj.io/hook-delete-policy: BeforeHookCreation
     argocd.argoproj.io/sync-wave: "-2"
 rules:
-  # A rule by name can not cover create.
+  # resourceNames cannot restrict create.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     verbs: [create]
@@ -1354,7 +1354,7 @@ subjects:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # A Job can not be changed, so that another content has another name.
+  # Jobs are immutable, so the name has a hash of the content.
   name: sealane-crds-ec7f1a971a
   namespace: sealane-system
   labels:
@@ -1370,7 +1370,7 @@ metadata:
     argocd.argoproj.io/sync-wave: "-1"
 spec:
   backoffLimit: 6
-  # Then it is made anew by whoever applies this text again, and does nothing where all is well.
+  # The next apply then recreates the Job, which changes nothing if the CRDs are current.
   ttlSecondsAfterFinished: 3600
   template:
     metadata:

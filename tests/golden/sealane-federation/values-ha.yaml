@@ -18,7 +18,7 @@ globalDefault: false
 
 ---
 # Source: sealane-federation/templates/founding.yaml
-# Which ports can be dialled. By whom is decided by certificates: agents of other clusters come from anywhere.
+# Restricts ports, not sources: agents of other clusters connect from any address, and certificates authenticate them.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -62,7 +62,7 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: sealane-federation-0.1.0
 spec:
-  # One away leaves a majority of three, and of five.
+  # With one server unavailable, three or five servers keep a majority.
   maxUnavailable: 1
   selector:
     matchLabels:
@@ -89,10 +89,10 @@ automountServiceAccountToken: false
 
 ---
 # Source: sealane-federation/templates/founding.yaml
-# Which federation this is, and its root key. The founding server writes it, once; whoever finds it written only joins.
-# The chart makes it without content, so that no server needs the right to make Secrets, and says of it that it is new: without
-# that nobody founds. A Secret that an upgrade makes is not new, because there was one. It is the most precious object here: who
-# reads it can become anybody in the federation. Keep a copy where you keep such things.
+# The federation's identity and root key. The founding server writes this Secret once; a server that finds it filled only
+# joins. The chart creates it empty, so that servers need no permission to create Secrets, and marks it as new. No server
+# founds a federation without this mark. A Secret that an upgrade creates is not marked, because one existed before. Read
+# access to it allows impersonating any member of the federation. Keep a secure copy.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -130,12 +130,12 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: sealane-federation-0.1.0
 rules:
-  # `sealane kubernetes enter`: reads what is recorded; the founding server writes it, at the version that it read.
+  # `sealane kubernetes enter`: reads the Secret; the founding server updates it at the resourceVersion that it read.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [sealane-federation]
     verbs: [get, update]
-  # `sealane kubernetes attend`: lets clusters join as these objects say.
+  # `sealane kubernetes attend`: reconciles Admissions, which let clusters join.
   - apiGroups: [sealane.dev]
     resources: [admissions]
     verbs: [list]
@@ -167,7 +167,7 @@ subjects:
 apiVersion: v1
 kind: Service
 metadata:
-  # The names of the servers; also of those that are not ready, because they become so through each other.
+  # DNS names for the servers, including unready ones: they must reach each other to become ready.
   name: sealane-federation
   namespace: sealane-system
   labels:
@@ -234,7 +234,7 @@ metadata:
 spec:
   replicas: 5
   serviceName: sealane-federation
-  # A server is ready when there is a leader, which takes a majority: none may wait for another.
+  # Servers must start in parallel: readiness needs a leader, and a leader needs a majority.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -255,7 +255,7 @@ spec:
       serviceAccountName: sealane-federation
       automountServiceAccountToken: false
       priorityClassName: "sealane-federation"
-      # A leader hands over first, within 5 s.
+      # A leader first transfers leadership, within 5 s.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -266,8 +266,8 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        # Founds the federation, once and on the first server only, or joins the one that the Secret records; a server that
-        # has its disk goes on. Then it writes an administrator's context for `kubectl exec`.
+        # Founds the federation (once, on the first server only), or joins the one in the Secret. A server that has its data
+        # skips this. Then it writes administrator credentials for `kubectl exec`.
         - name: enter
           image: sealane:0.1.0
           imagePullPolicy: IfNotPresent
@@ -350,8 +350,7 @@ spec:
             - {name: state, mountPath: /var/lib/sealane}
             - {name: admin, mountPath: /run/sealane}
             - {name: tmp, mountPath: /tmp}
-        # Works while this server leads the others: lets clusters join as the Admissions say, and keeps the identity by which
-        # backups are made.
+        # Active only while this server is the leader: reconciles Admissions, and renews the backup credentials.
         - name: attend
           image: sealane:0.1.0
           imagePullPolicy: IfNotPresent
@@ -386,7 +385,7 @@ spec:
             - {name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
-        # The server itself does not speak with the API server, so it is not given the ServiceAccount's token.
+        # The server does not use the API server, so it gets no ServiceAccount token.
         - name: token
           projected:
             defaultMode: 0440
@@ -438,5 +437,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 8Gi}}
-  # The log outlives the release, as the Secret does: together they are the federation.
+  # The raft log and the Secret outlive the release: together they hold the federation's state.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
