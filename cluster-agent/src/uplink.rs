@@ -60,10 +60,10 @@ pub enum UplinkError {
     #[error("{0}")]
     OtherCluster(String),
     /// The cluster was removed from the federation.
-    #[error("{said}")]
+    #[error("{message}")]
     Removed {
         /// The federation server's message about this cluster's removal.
-        said: String,
+        message: String,
         /// The server's unparsed goodbye message, which proves that the cluster was removed from the federation; empty if it
         /// sent none.
         goodbye: Vec<u8>,
@@ -98,9 +98,10 @@ impl From<tonic::Status> for UplinkError {
             (tonic::Code::FailedPrecondition, Some(("other-cluster", message))) => {
                 UplinkError::OtherCluster(message.to_owned())
             }
-            (tonic::Code::PermissionDenied, _) if is_removal(status.message()) => {
-                UplinkError::Removed { said: status.message().to_owned(), goodbye: status.details().to_vec() }
-            }
+            (tonic::Code::PermissionDenied, _) if is_removal(status.message()) => UplinkError::Removed {
+                message: status.message().to_owned(),
+                goodbye: status.details().to_vec(),
+            },
             _ => UplinkError::Call(Box::new(status)),
         }
     }

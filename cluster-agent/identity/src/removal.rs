@@ -31,10 +31,10 @@ impl RemovalSignal {
     /// Records that the servers report this cluster as removed, and logs it once. The agent keeps reconnecting, because
     /// servers restored from a backup may know the cluster again. It deletes imports only after a signed removal notice
     /// (goodbye).
-    pub fn set_removed(&self, cluster: &ClusterName, said: &str) {
+    pub fn set_removed(&self, cluster: &ClusterName, server_message: &str) {
         let why = advice(cluster);
         if sealane_runtime::watch_ext::send_if_changed(&self.0, Some(why.clone())) {
-            tracing::error!(said, "{why}");
+            tracing::error!(said = server_message, "{why}");
         }
     }
 

@@ -113,10 +113,10 @@ pub(super) fn refuse(pod: &Value, reason: &str) -> Vec<Value> {
 pub(super) fn annotate(pod: &Value, annotations: &[(&str, String)]) -> Vec<Value> {
     let add = |path: String, value: Value| json!({"op": "add", "path": path, "value": value});
     if pod["metadata"]["annotations"].is_object() {
-        return annotations.iter().map(|(name, said)| add(annotation_path(name), json!(said))).collect();
+        return annotations.iter().map(|(name, value)| add(annotation_path(name), json!(value))).collect();
     }
     let all: Map<String, Value> =
-        annotations.iter().map(|(name, said)| ((*name).to_owned(), json!(said))).collect();
+        annotations.iter().map(|(name, value)| ((*name).to_owned(), json!(value))).collect();
     vec![add("/metadata/annotations".to_owned(), Value::Object(all))]
 }
 

@@ -139,14 +139,14 @@ pub async fn run_catalog_stream(mut inner: ExportLoop, stop: CancellationToken) 
                     "another agent of this cluster has the session with the federation"
                 );
             }
-            UplinkError::OtherCluster(said) => {
+            UplinkError::OtherCluster(reason) => {
                 tracing::error!(
-                    reason = said, retry_in = ?pause,
+                    reason, retry_in = ?pause,
                     "another Kubernetes cluster is a member of the federation under this name"
                 );
             }
-            UplinkError::Removed { said, .. } => {
-                inner.removal.set_removed(&inner.store.membership().cluster, said)
+            UplinkError::Removed { message, .. } => {
+                inner.removal.set_removed(&inner.store.membership().cluster, message)
             }
             _ => {
                 tracing::info!(

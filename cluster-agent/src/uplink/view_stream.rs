@@ -163,8 +163,8 @@ pub async fn run_view_stream(inner: ViewWatchLoop, stop: CancellationToken) {
                     "a federation server sent an invalid view: keeping the last valid one"
                 )
             }
-            UplinkError::Removed { said, goodbye: signed } => {
-                inner.removal.set_removed(&inner.store.membership().cluster, said);
+            UplinkError::Removed { message, goodbye: signed } => {
+                inner.removal.set_removed(&inner.store.membership().cluster, message);
                 removal_notice::apply_goodbye(signed, &inner.store, &inner.cached_view);
             }
             _ => {

@@ -76,8 +76,8 @@ async fn reconcile_server_records(
         write(serving, Action::PutServer { id: me.server, address, status_address }).await?;
     }
     let state = serving.state();
-    let said = state.servers.get(&me.server).is_none_or(|server| server.capacity == capacity);
-    if !said && state.meta.cluster_version >= CAPACITY_VERSION {
+    let is_recorded = state.servers.get(&me.server).is_none_or(|server| server.capacity == capacity);
+    if !is_recorded && state.meta.cluster_version >= CAPACITY_VERSION {
         write(serving, Action::PutCapacity { id: me.server, bytes: capacity }).await?;
     }
     if leader == serving.id {

@@ -277,7 +277,9 @@ fn gateway(
 ) -> api::Gateway {
     let reporting = |verdict| {
         let witnesses = liveness.witnesses.iter();
-        witnesses.filter(move |w| matches!(w.report, Ok((said, _)) if said == verdict)).map(|w| &w.cluster)
+        witnesses
+            .filter(move |w| matches!(w.report, Ok((reported, _)) if reported == verdict))
+            .map(|w| &w.cluster)
     };
     let failing = failing.get(&(of.clone(), gateway.address.to_string())).into_iter().flatten();
     let unreached: BTreeSet<&ClusterName> = reporting(state::LaneVerdict::Down).chain(failing).collect();

@@ -309,8 +309,11 @@ impl CaRoots {
 
     /// Records a completed rotation request.
     #[must_use]
-    pub fn with_completed_request(self, request: RotationRequest, said: Vec<String>) -> Self {
-        CaRoots { completed: Some(CompletedRotation { id: request.id, now: request.now, said }), ..self }
+    pub fn with_completed_request(self, request: RotationRequest, messages: Vec<String>) -> Self {
+        CaRoots {
+            completed: Some(CompletedRotation { id: request.id, now: request.now, said: messages }),
+            ..self
+        }
     }
 
     /// Returns a copy of the cluster's root CAs with an incremented edition, the change counter by which other agent

@@ -142,7 +142,7 @@ impl LeaderElector {
         let error = error.map(|e| e.to_string());
         // Log a Lease error only if it differs from the previous one.
         if let Some(error) = &error
-            && self.status.borrow().as_ref().and_then(|told| told.error.as_ref()) != Some(error)
+            && self.status.borrow().as_ref().and_then(|status| status.error.as_ref()) != Some(error)
         {
             tracing::warn!(error, "cannot read or write the Lease");
         }

@@ -200,14 +200,14 @@ pub(super) fn follow<T: SlimObject>(
         backoffs: ListWatchBackoffs::default(),
     };
     stream::unfold((begin, restored), |(mut watcher, mut restored)| async move {
-        let told = loop {
+        let event = loop {
             tokio::select! {
                 biased;
                 () = watch_ext::next_change(&mut restored) => watcher.restart(),
-                told = watcher.step() => break told,
+                event = watcher.step() => break event,
             }
         };
-        Some(((T::KIND, told), (watcher, restored)))
+        Some(((T::KIND, event), (watcher, restored)))
     })
 }
 

@@ -132,7 +132,7 @@ fn never_connected(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<
 
 /// The importing clusters whose health checks report the cluster with the verdict `reported` (up or down).
 fn witnesses(verdict: &Liveness, reported: LaneVerdict) -> Vec<&ClusterName> {
-    let all = verdict.witnesses.iter().filter(|w| matches!(w.report, Ok((said, _)) if said == reported));
+    let all = verdict.witnesses.iter().filter(|w| matches!(w.report, Ok((state, _)) if state == reported));
     all.map(|witness| &witness.cluster).collect()
 }
 

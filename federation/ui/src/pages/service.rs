@@ -185,9 +185,9 @@ fn explained(it: &Explanation) -> Markup {
             p { "Calls to " (cluster(&cause.cluster)) " " (cause.effect()) ": " (cause.message) }
             p { "Next step: " (prose(&cause.next_step)) }
         }
-        @let told = it.troubles.iter().chain(&it.access).map(|told| format!("{}: {}", told.cluster, told.message));
-        @let said: Vec<String> = it.reach.iter().cloned().chain(told).collect();
-        @if !said.is_empty() { ul { @for sentence in &said { li { (sentence) } } } }
+        @let messages = it.troubles.iter().chain(&it.access).map(|m| format!("{}: {}", m.cluster, m.message));
+        @let sentences: Vec<String> = it.reach.iter().cloned().chain(messages).collect();
+        @if !sentences.is_empty() { ul { @for sentence in &sentences { li { (sentence) } } } }
         .wide {
             table {
                 caption { "Every endpoint and gateway, used or not" }

@@ -188,10 +188,10 @@ impl PolicySpecParser {
         choices: [(&str, T); N],
         strictest: T,
     ) -> Option<T> {
-        let said = self.take::<Option<Value>>(name)?;
-        let matched = choices.iter().find(|(choice, _)| said.as_str() == Some(*choice));
+        let value = self.take::<Option<Value>>(name)?;
+        let matched = choices.iter().find(|(choice, _)| value.as_str() == Some(*choice));
         if matched.is_none() {
-            let truncated: String = said.to_string().chars().take(80).collect();
+            let truncated: String = value.to_string().chars().take(80).collect();
             let reason =
                 format!("{truncated} is not one of {}", choices.map(|(choice, _)| choice).join(", "));
             self.errors.push(FieldError::new(format!("spec.{name}"), reason));

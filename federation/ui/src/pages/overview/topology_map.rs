@@ -70,7 +70,7 @@ impl ClusterMap {
     /// Renders the SVG. The tables are its accessible alternative.
     pub(crate) fn render(&self) -> Markup {
         let at = |index: usize| position(index, self.nodes.len());
-        let said = format!(
+        let summary = format!(
             "{}, {}",
             count(self.nodes.len(), "place"),
             match self.edges.values().filter(|edge| edge.down > 0).count() {
@@ -80,7 +80,7 @@ impl ClusterMap {
         );
         html! {
             figure.map {
-                svg viewBox={ "0 0 " (MAP_SIZE.0) " " (MAP_SIZE.1) } role="group" aria-label=(format!("Map: {said}")) {
+                svg viewBox={ "0 0 " (MAP_SIZE.0) " " (MAP_SIZE.1) } role="group" aria-label=(format!("Map: {summary}")) {
                     g aria-hidden="true" {
                         @for ((a, b), edge) in &self.edges {
                             path class={ "lane " (edge.health().class()) } d=(curve(at(*a), at(*b)))
@@ -100,7 +100,7 @@ impl ClusterMap {
                     }
                 }
                 figcaption {
-                    (said) ". A dashed red line means that the lane's probes fail. A thicker line means more calls."
+                    (summary) ". A dashed red line means that the lane's probes fail. A thicker line means more calls."
                     @if self.omitted > 0 {
                         " " (count(self.omitted, "cluster")) " do not fit on the map; the table lists all."
                     }
