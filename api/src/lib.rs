@@ -645,11 +645,11 @@ pub struct Explanation {
     pub causes: Vec<Cause>,
     /// The agents' errors about the service, such as a refused export or a conflicting object.
     #[serde(default)]
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<AgentMessage>,
     /// Access control messages. They list the exporting clusters' AccessPolicies for the service, the callers that these
     /// policies recently denied or would deny, and the callers that the importing cluster's own gateways refused.
     #[serde(default)]
-    pub access: Vec<Trouble>,
+    pub access: Vec<AgentMessage>,
     /// The view (imports and their endpoints) that the importing cluster has actually applied. While it is outdated,
     /// connections there do not follow this explanation. Older servers omit it.
     #[serde(default)]
@@ -677,7 +677,8 @@ impl Explanation {
 
 /// An agent's message about a service in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Trouble {
+#[schema(as = Trouble)]
+pub struct AgentMessage {
     /// The cluster's name.
     pub cluster: String,
     /// The text of the agent's message about the service.

@@ -87,11 +87,14 @@ pub enum FailureReason {
     /// The application does not accept the connection in time, or accepts it and never responds.
     ApplicationHangs,
     /// The caller's view has no endpoint or gateway for the service.
-    NowhereToGo,
+    #[serde(rename = "nowhere_to_go")]
+    NoHealthyUpstream,
     /// A gateway or pod of the called cluster is unreachable.
-    PlaceUnreachable,
+    #[serde(rename = "place_unreachable")]
+    UpstreamUnreachable,
     /// The called proxy refused the connection. Only the called cluster knows why.
-    FarEnd,
+    #[serde(rename = "far_end")]
+    PeerRefused,
     /// The caller is not authorized to call the service.
     NotAllowed,
     /// A certificate has expired, or is not trusted.

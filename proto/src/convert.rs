@@ -115,16 +115,20 @@ pub trait WireEnum: Sized + Copy {
 
 macro_rules! wire_enum {
     ($domain:ty, $wire:ty, [$($variant:ident),+ $(,)?]) => {
+        $crate::convert::wire_enum!($domain, $wire, [$($variant = $variant),+]);
+    };
+    // For enums whose variants have other names on the wire: `Domain = Wire`.
+    ($domain:ty, $wire:ty, [$($variant:ident = $wire_variant:ident),+ $(,)?]) => {
         impl $crate::convert::WireEnum for $domain {
             fn to_number(self) -> i32 {
                 match self {
-                    $(Self::$variant => <$wire>::$variant as i32,)+
+                    $(Self::$variant => <$wire>::$wire_variant as i32,)+
                 }
             }
 
             fn from_number(number: i32, field: &str) -> Result<Self, $crate::convert::InvalidMessage> {
                 match <$wire>::try_from(number) {
-                    $(Ok(<$wire>::$variant) => Ok(Self::$variant),)+
+                    $(Ok(<$wire>::$wire_variant) => Ok(Self::$variant),)+
                     Ok(<$wire>::Unspecified) => Err($crate::convert::InvalidMessage::new(field, "is unspecified")),
                     Err(_) => Err($crate::convert::InvalidMessage::new(
                         field,

@@ -140,7 +140,7 @@ pub(crate) async fn serve(
         let ImportPort { service, port } = &import;
         let why = format!("port {port} of {service} is not imported here");
         // The connection log names the service only if it is imported, so count this failure for the service separately.
-        let failure = ConnectFailure::new(CallFailureReason::NowhereToGo, &why);
+        let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &why);
         context.connections.failed(TrafficDirection::Outbound, service, failure);
         return connection.end(ConnectionResult::Refused, why);
     };
@@ -267,10 +267,10 @@ async fn relay_upstream(
     let reason = match cause {
         FailureCause::Application => None,
         FailureCause::CertExpired => Some(CallFailureReason::Certificate),
-        FailureCause::CertRejected => Some(CallFailureReason::FarEnd),
+        FailureCause::CertRejected => Some(CallFailureReason::PeerRefused),
         // A TLS alert here means that the peer is still in its handshake, and refuses for a reason other than our
         // certificate.
-        FailureCause::Peer if tls::alert_of(&broken.source).is_some() => Some(CallFailureReason::FarEnd),
+        FailureCause::Peer if tls::alert_of(&broken.source).is_some() => Some(CallFailureReason::PeerRefused),
         FailureCause::SessionClosed | FailureCause::Peer => Some(CallFailureReason::Broken),
     };
     let why = tls::error_text(&broken.source);
@@ -368,7 +368,7 @@ impl<'a> ConnectAttempts<'a> {
         }
         let none_usable = tried.iter().all(|tried| *tried);
         let failures = none_usable
-            .then(|| ConnectFailure::new(CallFailureReason::NowhereToGo, &reasons))
+            .then(|| ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &reasons))
             .into_iter()
             .collect();
         ConnectAttempts {
@@ -552,7 +552,7 @@ impl<'a> ConnectAttempts<'a> {
             self.record_failure(
                 choice,
                 why,
-                ConnectFailure::new(CallFailureReason::PlaceUnreachable, why).at(&dial.address),
+                ConnectFailure::new(CallFailureReason::UpstreamUnreachable, why).at(&dial.address),
             );
         }
     }

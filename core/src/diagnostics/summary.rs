@@ -138,11 +138,11 @@ pub enum CallFailureReason {
     /// The application does not accept in time, or accepts and never responds.
     ApplicationHangs,
     /// The caller's view has no endpoint or gateway for the service (Envoy's "no healthy upstream").
-    NowhereToGo,
+    NoHealthyUpstream,
     /// A gateway or pod of the target cluster is not responding.
-    PlaceUnreachable,
+    UpstreamUnreachable,
     /// The destination proxy refused the connection. Only the destination cluster knows why.
-    FarEnd,
+    PeerRefused,
     /// The caller is not authorized to call the service.
     NotAllowed,
     /// A certificate has expired, or is not trusted.

@@ -159,7 +159,7 @@ fn failing(state: &state::State, collected: &CollectedObservations) -> FailingCa
             continue;
         };
         let is_missed = |f: &&CallFailure| {
-            f.reason == CallFailureReason::PlaceUnreachable && f.count >= MIN_GATEWAY_FAILURES
+            f.reason == CallFailureReason::UpstreamUnreachable && f.count >= MIN_GATEWAY_FAILURES
         };
         for failure in summary.failures.iter().filter(is_missed) {
             if let Some(called) = &failure.cluster {

@@ -101,7 +101,7 @@ fn held_view(reading: &ReadContext, key: &ServiceKey, importer: &Cluster, now: M
 /// Whether the importer's clients can connect to the service, with the reasons for those that cannot. Even with usable
 /// candidates, the result is not ready if the importer's agent reports the import as not ready. This matches the import's
 /// condition.
-fn reachability(report: &ServiceReport, agent_messages: &[api::Trouble]) -> (Option<bool>, Vec<String>) {
+fn reachability(report: &ServiceReport, agent_messages: &[api::AgentMessage]) -> (Option<bool>, Vec<String>) {
     let own = agent_messages.iter().find(|reported| reported.cluster == report.importer.as_str());
     let failed =
         own.and_then(|reported| reported.message.strip_prefix(service_errors::IMPORT_NOT_READY_PREFIX));
@@ -114,7 +114,7 @@ fn reachability(report: &ServiceReport, agent_messages: &[api::Trouble]) -> (Opt
 }
 
 /// The agents' latest errors about the service, including unreadable manifests that may define it.
-fn agent_errors(reading: &ReadContext, key: &ServiceKey, exported: bool) -> Vec<api::Trouble> {
+fn agent_errors(reading: &ReadContext, key: &ServiceKey, exported: bool) -> Vec<api::AgentMessage> {
     let contacts = reading.serving.leasing.contacts();
     let mut agent_messages = Vec::new();
     for cluster in reading.state.clusters.values() {
@@ -125,12 +125,10 @@ fn agent_errors(reading: &ReadContext, key: &ServiceKey, exported: bool) -> Vec<
         let export = reading.state.shard(key, cluster.id).map(|shard| &shard.export.spec);
         let lacks_service = matches!(export, Some(Err(InvalidExportReason::NoService)));
         let reported = messages_about_service(agent_text, key, exported, lacks_service).into_iter();
-        agent_messages.extend(
-            reported.map(|message| api::Trouble {
-                cluster: cluster.name.to_string(),
-                message: message.to_owned(),
-            }),
-        );
+        agent_messages.extend(reported.map(|message| api::AgentMessage {
+            cluster: cluster.name.to_string(),
+            message: message.to_owned(),
+        }));
     }
     agent_messages.sort_by(|a, b| a.cluster.cmp(&b.cluster));
     agent_messages
@@ -138,7 +136,11 @@ fn agent_errors(reading: &ReadContext, key: &ServiceKey, exported: bool) -> Vec<
 
 /// The exporting agents' latest reports on the service's access policies and callers, and the callers that the importer's
 /// gateways refused.
-fn access_policy_messages(reading: &ReadContext, key: &ServiceKey, importer: ClusterId) -> Vec<api::Trouble> {
+fn access_policy_messages(
+    reading: &ReadContext,
+    key: &ServiceKey,
+    importer: ClusterId,
+) -> Vec<api::AgentMessage> {
     let contacts = reading.serving.leasing.contacts();
     let mut all = Vec::new();
     for cluster in reading.state.clusters.values() {
@@ -151,12 +153,10 @@ fn access_policy_messages(reading: &ReadContext, key: &ServiceKey, importer: Clu
         } else {
             continue;
         };
-        all.extend(
-            reported.into_iter().map(|message| api::Trouble {
-                cluster: cluster.name.to_string(),
-                message: message.to_owned(),
-            }),
-        );
+        all.extend(reported.into_iter().map(|message| api::AgentMessage {
+            cluster: cluster.name.to_string(),
+            message: message.to_owned(),
+        }));
     }
     // The sort is stable, so each agent's messages keep their order.
     all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
@@ -519,7 +519,7 @@ mod tests {
     fn importer_agent_not_ready_report_is_shown() {
         let reachable = ServiceReport { reach: Some(Ok(ReachabilityGaps::default())), ..report(vec![]) };
         let reported = |cluster: &str, message: &str| {
-            let error = api::Trouble { cluster: cluster.to_owned(), message: message.to_owned() };
+            let error = api::AgentMessage { cluster: cluster.to_owned(), message: message.to_owned() };
             reachability(&reachable, &[error])
         };
         let refused = "the import is not ready: exceeded quota";

@@ -27,15 +27,15 @@ wire_enum!(
     CallFailureReason,
     wire::Reason,
     [
-        ApplicationRefused,
-        ApplicationHangs,
-        NowhereToGo,
-        PlaceUnreachable,
-        FarEnd,
-        NotAllowed,
-        Certificate,
-        Broken,
-        OwnLimit,
+        ApplicationRefused = ApplicationRefused,
+        ApplicationHangs = ApplicationHangs,
+        NoHealthyUpstream = NowhereToGo,
+        UpstreamUnreachable = PlaceUnreachable,
+        PeerRefused = FarEnd,
+        NotAllowed = NotAllowed,
+        Certificate = Certificate,
+        Broken = Broken,
+        OwnLimit = OwnLimit,
     ]
 );
 

@@ -38,9 +38,9 @@ fn failure() -> impl Strategy<Value = CallFailure> {
     let reasons = vec![
         CallFailureReason::ApplicationRefused,
         CallFailureReason::ApplicationHangs,
-        CallFailureReason::NowhereToGo,
-        CallFailureReason::PlaceUnreachable,
-        CallFailureReason::FarEnd,
+        CallFailureReason::NoHealthyUpstream,
+        CallFailureReason::UpstreamUnreachable,
+        CallFailureReason::PeerRefused,
         CallFailureReason::NotAllowed,
         CallFailureReason::Certificate,
         CallFailureReason::Broken,

@@ -601,7 +601,7 @@ async fn connection_stats_go_only_to_agents_that_support_them() {
         let reports = || setup.agent.stats.lock().unwrap().clone();
         if listens {
             let fails = |report: &ProxyStatsReport| {
-                report.failures.iter().any(|f| f.reason == CallFailureReason::NowhereToGo)
+                report.failures.iter().any(|f| f.reason == CallFailureReason::NoHealthyUpstream)
             };
             eventually("the failure is told", || reports().iter().any(fails)).await;
             assert!(reports()[0].not_after > sealane_trust::clock::now());

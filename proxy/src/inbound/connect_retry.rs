@@ -176,7 +176,7 @@ impl<'a> BackendAttempts<'a> {
                     self.record(
                         to,
                         UNAVAILABLE_MESSAGE,
-                        ConnectFailure::new(CallFailureReason::FarEnd, UNAVAILABLE_MESSAGE).at(to),
+                        ConnectFailure::new(CallFailureReason::PeerRefused, UNAVAILABLE_MESSAGE).at(to),
                     );
                 }
                 Ok(Err(BackendAttemptError::Broken(error))) => {
@@ -213,7 +213,8 @@ impl<'a> BackendAttempts<'a> {
             match to {
                 Some(to) if self.context.is_own(to) => {
                     let why = format!("{to} is this proxy itself");
-                    self.failures.push(ConnectFailure::new(CallFailureReason::NowhereToGo, &why).at(to));
+                    self.failures
+                        .push(ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &why).at(to));
                     self.reasons.push(why);
                 }
                 Some(to) => return Some((backend, to)),

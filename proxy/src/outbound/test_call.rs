@@ -259,7 +259,7 @@ async fn try_candidates(
                 }
                 if decision != RetryDecision::Fail {
                     let failure =
-                        ConnectFailure::new(CallFailureReason::FarEnd, message.as_str()).at(address);
+                        ConnectFailure::new(CallFailureReason::PeerRefused, message.as_str()).at(address);
                     attempts.eject_and_record(context, choice, &message, failure);
                 }
                 if decision == RetryDecision::EjectAndRetry {

@@ -75,7 +75,7 @@ pub(crate) async fn reject_unroutable(
     connection.update(|info| info.sni.clone_from(&hello.parsed.server_name));
     drop(hello);
     let why = route_error.to_string();
-    let failure = ConnectFailure::new(CallFailureReason::NowhereToGo, &why);
+    let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &why);
     connection.fail(ConnectionResult::Refused, why, &[failure]);
     refuse(stream, route_error.alert()).await;
 }

@@ -150,7 +150,7 @@ mod tests {
         let west = ClusterName::parse("west").unwrap();
         let pair = |direction| StatsKey { direction, service: &service, cluster: Some(&west) };
         let failure =
-            [ConnectFailure::new(CallFailureReason::PlaceUnreachable, "no answer").at("10.0.0.1:15008")];
+            [ConnectFailure::new(CallFailureReason::UpstreamUnreachable, "no answer").at("10.0.0.1:15008")];
         for direction in [
             TrafficDirection::Gateway,
             TrafficDirection::Probe,

@@ -26,7 +26,7 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
             groups.entry((&call.failure.service, call.reporter, reason)).or_default().push(call);
         }
     }
-    let lost = calls.unexplained().filter(|call| call.failure.reason == CallFailureReason::NowhereToGo);
+    let lost = calls.unexplained().filter(|call| call.failure.reason == CallFailureReason::NoHealthyUpstream);
     let lost: BTreeSet<&ServiceKey> = lost.map(|call| &call.failure.service).collect();
     let mut problems = Vec::new();
     for ((service, cluster, reason), mut group) in groups {
@@ -39,7 +39,7 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
                 calls.take_of(service, |call| {
                     names_cause(call)
                         || (call.is_upstream_of(cluster)
-                            && call.failure.reason != CallFailureReason::NowhereToGo)
+                            && call.failure.reason != CallFailureReason::NoHealthyUpstream)
                 });
             }
             continue;

@@ -64,7 +64,7 @@ impl<'a> ReportedFailure<'a> {
         let reasons = [
             CallFailureReason::ApplicationRefused,
             CallFailureReason::ApplicationHangs,
-            CallFailureReason::PlaceUnreachable,
+            CallFailureReason::UpstreamUnreachable,
         ];
         let address = self.address().filter(|_| reasons.contains(&self.failure.reason))?;
         Some((&self.failure.service, self.called()?, address.ip()))
@@ -76,7 +76,7 @@ impl<'a> ReportedFailure<'a> {
         match self.failure.side {
             ConnectionSide::Calling => self.failure.cluster.as_ref().is_none_or(|other| other == cluster),
             ConnectionSide::Called => {
-                self.reporter == cluster && self.failure.reason == CallFailureReason::FarEnd
+                self.reporter == cluster && self.failure.reason == CallFailureReason::PeerRefused
             }
         }
     }
@@ -140,7 +140,7 @@ impl<'a> FailureIndex<'a> {
         // same pod are obsolete.
         let is_of_application = |report: &ReportedFailure<'_>| {
             report.failure.side == ConnectionSide::Called
-                && report.failure.reason != CallFailureReason::PlaceUnreachable
+                && report.failure.reason != CallFailureReason::UpstreamUnreachable
         };
         for report in calls.unexplained().filter(is_of_application).collect::<Vec<_>>() {
             calls.supersede_with(&report);
@@ -183,7 +183,7 @@ impl<'a> FailureIndex<'a> {
         });
         let lost = self.unexplained().filter(|call| {
             call.failure.side == ConnectionSide::Calling
-                && call.failure.reason == CallFailureReason::NowhereToGo
+                && call.failure.reason == CallFailureReason::NoHealthyUpstream
         });
         let lost = lost.filter_map(|call| {
             let cluster = context.facts.state.cluster_named(call.reporter)?;
@@ -229,7 +229,9 @@ impl<'a> FailureIndex<'a> {
             let failure = call.report.failure;
             let is_vague = matches!(
                 failure.reason,
-                CallFailureReason::FarEnd | CallFailureReason::Broken | CallFailureReason::NowhereToGo
+                CallFailureReason::PeerRefused
+                    | CallFailureReason::Broken
+                    | CallFailureReason::NoHealthyUpstream
             ) && (impact.ongoing || !call.report.ongoing);
             if !is_vague || !call.report.is_upstream_of(cluster) || (call.explained && !call.is_shared) {
                 continue;

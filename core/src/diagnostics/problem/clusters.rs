@@ -52,8 +52,11 @@ fn take_unreachable_failures<'a>(
     calls.take_towards(&cluster.name, |report| report.failure.side == ConnectionSide::Called);
     let mut impact = calls.take_towards(&cluster.name, |_| true);
     for service in &only {
-        impact = impact
-            .merge(calls.take_of(service, |report| report.failure.reason == CallFailureReason::NowhereToGo));
+        impact =
+            impact
+                .merge(calls.take_of(service, |report| {
+                    report.failure.reason == CallFailureReason::NoHealthyUpstream
+                }));
     }
     (impact, only)
 }
@@ -169,7 +172,7 @@ fn silent<'a>(
 ) -> Problem {
     let name = &cluster.name;
     let impact =
-        calls.take_towards(name, |report| report.failure.reason == CallFailureReason::PlaceUnreachable);
+        calls.take_towards(name, |report| report.failure.reason == CallFailureReason::UpstreamUnreachable);
     let [up, down] = [LaneVerdict::Up, LaneVerdict::Down].map(|reported| witnesses(verdict, reported));
     let (others, cut) = (list(&up), list(&down));
     let reached = match (up.len(), down.len()) {

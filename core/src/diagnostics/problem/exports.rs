@@ -124,7 +124,10 @@ fn refused(
     let meant = requested.iter().find(|(other, _)| may_be_typo_of((service, reason), other));
     let is_lost = |call: &ReportedFailure<'_>| {
         call.failure.side == ConnectionSide::Calling
-            && matches!(call.failure.reason, CallFailureReason::NowhereToGo | CallFailureReason::FarEnd)
+            && matches!(
+                call.failure.reason,
+                CallFailureReason::NoHealthyUpstream | CallFailureReason::PeerRefused
+            )
     };
     let mut impact = calls.take_of(service, is_lost);
     if let Some((other, _)) = meant {
@@ -242,8 +245,8 @@ fn conflict<'a>(
     if messages.is_empty() {
         return None;
     }
-    let impact =
-        calls.take_of(service, |call| has_grave && call.failure.reason == CallFailureReason::NowhereToGo);
+    let impact = calls
+        .take_of(service, |call| has_grave && call.failure.reason == CallFailureReason::NoHealthyUpstream);
     let severity = match (has_grave, impact.is_empty()) {
         (_, false) => ProblemSeverity::Error,
         (true, true) => ProblemSeverity::Warning,

@@ -71,7 +71,7 @@ fn find_partitions<'a>(
     let unreached = |call: &ReportedFailure<'_>| {
         call.ongoing
             && call.failure.side == ConnectionSide::Calling
-            && call.failure.reason == CallFailureReason::PlaceUnreachable
+            && call.failure.reason == CallFailureReason::UpstreamUnreachable
     };
     for call in calls.unexplained().filter(unreached) {
         let to = call.failure.cluster.as_ref().and_then(|to| state.cluster_named(to));
@@ -201,7 +201,9 @@ fn is_up(from: &Cluster, to: &ClusterId) -> bool {
 fn is_unreached(reason: CallFailureReason) -> bool {
     matches!(
         reason,
-        CallFailureReason::PlaceUnreachable | CallFailureReason::NowhereToGo | CallFailureReason::Broken
+        CallFailureReason::UpstreamUnreachable
+            | CallFailureReason::NoHealthyUpstream
+            | CallFailureReason::Broken
     )
 }
 
@@ -277,7 +279,7 @@ fn unreachable<'a>(
         calls.take_towards(name, |report| report.is_towards(name) && is_unreached(report.failure.reason));
     for service in &only {
         impact = impact.merge(calls.take_of(service, |report| {
-            report.ongoing && report.failure.reason == CallFailureReason::NowhereToGo
+            report.ongoing && report.failure.reason == CallFailureReason::NoHealthyUpstream
         }));
     }
     let (message, next_step) = if gateways.are_down() {

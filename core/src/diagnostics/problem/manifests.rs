@@ -139,7 +139,10 @@ fn problem<'a>(
         let impact = calls.take_of(service, |call| {
             let is_own = code != Code::ViewOutdated || call.reporter == name;
             is_own
-                && matches!(call.failure.reason, CallFailureReason::NowhereToGo | CallFailureReason::FarEnd)
+                && matches!(
+                    call.failure.reason,
+                    CallFailureReason::NoHealthyUpstream | CallFailureReason::PeerRefused
+                )
         });
         (impact_text, since) = (impact.describe(), impact.since);
         if code != Code::ViewOutdated && survey.explains(service, cluster.id) {

@@ -138,7 +138,9 @@ fn take_failures_between<'a>(
     calls.take_towards(&to.name, |report| {
         let is_lost = !matches!(
             report.failure.reason,
-            CallFailureReason::NowhereToGo | CallFailureReason::NotAllowed | CallFailureReason::OwnLimit
+            CallFailureReason::NoHealthyUpstream
+                | CallFailureReason::NotAllowed
+                | CallFailureReason::OwnLimit
         );
         report.failure.side == ConnectionSide::Calling && *report.reporter == from.name && is_lost
     })

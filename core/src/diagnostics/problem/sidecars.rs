@@ -20,7 +20,8 @@ pub(super) fn find<'a>(
     calls: &mut FailureIndex<'a>,
 ) -> (Vec<Problem>, PodSet<'a>) {
     let mut groups: BTreeMap<(&'a ServiceKey, &'a ClusterName), Vec<ReportedFailure<'a>>> = BTreeMap::new();
-    for call in calls.unexplained().filter(|call| call.failure.reason == CallFailureReason::PlaceUnreachable)
+    for call in
+        calls.unexplained().filter(|call| call.failure.reason == CallFailureReason::UpstreamUnreachable)
     {
         if let Some(cluster) = call.called().filter(|cluster| is_sidecar(context, cluster, &call)) {
             groups.entry((&call.failure.service, cluster)).or_default().push(call);
@@ -41,7 +42,7 @@ pub(super) fn find<'a>(
     let problem = |((service, cluster), group): ((&ServiceKey, &ClusterName), Vec<ReportedFailure<'a>>)| {
         let addresses: BTreeSet<&str> = group.iter().map(|call| call.failure.address.as_str()).collect();
         let impact = calls.take_caused(service, cluster, |call| {
-            call.failure.reason == CallFailureReason::PlaceUnreachable
+            call.failure.reason == CallFailureReason::UpstreamUnreachable
                 && addresses.contains(call.failure.address.as_str())
         });
         let at = list(addresses.into_iter().map(quote_untrusted));

@@ -29,7 +29,7 @@ pub(super) fn find(context: &DiagnosisContext<'_>, calls: &FailureIndex<'_>) -> 
         // If a caller saw only that the remote proxy refused, use the specific failure reason that the called side reports.
         let callee_reason = to.and_then(|to| reasons.get(&(&failure.service, to)).copied());
         let reason = callee_reason.filter(|_| {
-            failure.side == ConnectionSide::Calling && failure.reason == CallFailureReason::FarEnd
+            failure.side == ConnectionSide::Calling && failure.reason == CallFailureReason::PeerRefused
         });
         kinds.entry((&failure.service, reason.unwrap_or(failure.reason), to)).or_default().push(call);
     }
@@ -40,11 +40,11 @@ pub(super) fn find(context: &DiagnosisContext<'_>, calls: &FailureIndex<'_>) -> 
         calls.iter().for_each(|call| impact.add(call));
         // Do not yet report calls that the remote proxy only just began to refuse: the called side reports its specific
         // reason a little later.
-        let is_new = kind.1 == CallFailureReason::FarEnd
+        let is_new = kind.1 == CallFailureReason::PeerRefused
             && impact.since.is_some_and(|since| since > context.ago(CALLEE_REPORT_GRACE_PERIOD_MS));
         if impact.ongoing
             && !is_new
-            && (impact.count() >= MIN_BROKEN_CALLS || kind.1 == CallFailureReason::NowhereToGo)
+            && (impact.count() >= MIN_BROKEN_CALLS || kind.1 == CallFailureReason::NoHealthyUpstream)
         {
             problems.push(problem(context, kind, &calls, &impact, &mut explanations));
         }
@@ -60,8 +60,9 @@ fn problem(
     explanations: &mut usize,
 ) -> Problem {
     let from = impact.callers().next();
-    let computed =
-        from.filter(|_| reason == CallFailureReason::NowhereToGo && *explanations > 0).and_then(|from| {
+    let computed = from
+        .filter(|_| reason == CallFailureReason::NoHealthyUpstream && *explanations > 0)
+        .and_then(|from| {
             *explanations -= 1;
             let from = context.facts.state.cluster_named(from)?;
             context.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
@@ -122,9 +123,9 @@ fn default_reason_text(reason: CallFailureReason) -> &'static str {
     match reason {
         CallFailureReason::ApplicationRefused => "the application refuses connections",
         CallFailureReason::ApplicationHangs => "the application does not answer",
-        CallFailureReason::NowhereToGo => "the callers' clusters have no endpoint or gateway for them",
-        CallFailureReason::PlaceUnreachable => "the target pods are not responding",
-        CallFailureReason::FarEnd => "the target side refuses them without giving a reason",
+        CallFailureReason::NoHealthyUpstream => "the callers' clusters have no endpoint or gateway for them",
+        CallFailureReason::UpstreamUnreachable => "the target pods are not responding",
+        CallFailureReason::PeerRefused => "the target side refuses them without giving a reason",
         CallFailureReason::NotAllowed => "the callers are not authorized",
         CallFailureReason::Certificate => "a certificate has expired, or is not trusted",
         CallFailureReason::Broken => "established connections break",

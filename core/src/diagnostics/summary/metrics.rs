@@ -137,9 +137,9 @@ const fn reason_label(reason: CallFailureReason) -> &'static str {
     match reason {
         CallFailureReason::ApplicationRefused => "application_refused",
         CallFailureReason::ApplicationHangs => "application_hangs",
-        CallFailureReason::NowhereToGo => "nowhere_to_go",
-        CallFailureReason::PlaceUnreachable => "place_unreachable",
-        CallFailureReason::FarEnd => "far_end",
+        CallFailureReason::NoHealthyUpstream => "nowhere_to_go",
+        CallFailureReason::UpstreamUnreachable => "place_unreachable",
+        CallFailureReason::PeerRefused => "far_end",
         CallFailureReason::NotAllowed => "not_allowed",
         CallFailureReason::Certificate => "certificate",
         CallFailureReason::Broken => "broken",
@@ -217,7 +217,7 @@ mod tests {
         let mut totals = ConnectionMetrics::default();
         for number in 0..3 * MAX_SERVICES {
             let service = format!("shop/s{number:03}");
-            totals.failed(&failure(&service, CallFailureReason::FarEnd));
+            totals.failed(&failure(&service, CallFailureReason::PeerRefused));
             totals.add(&traffic(&service, ConnectionSide::Calling));
         }
         let text = totals.text("sealane_agent");

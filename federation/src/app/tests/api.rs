@@ -269,7 +269,7 @@ async fn explain_shows_agent_reports_for_the_service() {
         Some(pb::watch_request::Kind::Applied(pb::Applied { revision, error, ..pb::Applied::default() }));
     watching.requests.send(pb::WatchRequest { kind }).await.unwrap();
     let said =
-        |message: &str| sealane_api::Trouble { cluster: "west".to_owned(), message: message.to_owned() };
+        |message: &str| sealane_api::AgentMessage { cluster: "west".to_owned(), message: message.to_owned() };
     let explained = eventually("it is shown", || async {
         let (_, body) = bench.get(1, "/api/v1/explain/shop/cart?from=east").await;
         let explained: sealane_api::Explanation = serde_json::from_slice(&body).unwrap();

@@ -100,7 +100,7 @@ pub(super) fn pod_failure_causes(
         let Problem { code, severity, subject, .. } = problem;
         let AffectedObject::Service(service, Some(cluster)) = subject else { return None };
         let reason = match code {
-            Code::SidecarUnreachable => FailureReason::PlaceUnreachable,
+            Code::SidecarUnreachable => FailureReason::UpstreamUnreachable,
             Code::ApplicationRefuses => FailureReason::ApplicationRefused,
             Code::ApplicationHangs => FailureReason::ApplicationHangs,
             _ => return None,
@@ -185,9 +185,9 @@ fn reason(reason: CallFailureReason) -> FailureReason {
     match reason {
         CallFailureReason::ApplicationRefused => FailureReason::ApplicationRefused,
         CallFailureReason::ApplicationHangs => FailureReason::ApplicationHangs,
-        CallFailureReason::NowhereToGo => FailureReason::NowhereToGo,
-        CallFailureReason::PlaceUnreachable => FailureReason::PlaceUnreachable,
-        CallFailureReason::FarEnd => FailureReason::FarEnd,
+        CallFailureReason::NoHealthyUpstream => FailureReason::NoHealthyUpstream,
+        CallFailureReason::UpstreamUnreachable => FailureReason::UpstreamUnreachable,
+        CallFailureReason::PeerRefused => FailureReason::PeerRefused,
         CallFailureReason::NotAllowed => FailureReason::NotAllowed,
         CallFailureReason::Certificate => FailureReason::Certificate,
         CallFailureReason::Broken => FailureReason::Broken,

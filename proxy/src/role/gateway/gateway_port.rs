@@ -187,7 +187,7 @@ async fn forward(
         reset_on_drop(&client);
         let GatewayPortTarget { service, port, .. } = gateway_port;
         let why = format!("port {port} of {service} is not imported here");
-        let failure = ConnectFailure::new(CallFailureReason::NowhereToGo, &why);
+        let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &why);
         return connection.fail(ConnectionResult::Refused, why, &[failure]);
     };
     let identity = match delegated_certs.get(workload).await {

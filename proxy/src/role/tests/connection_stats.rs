@@ -38,12 +38,12 @@ async fn dead_application_is_reported_by_its_proxy_and_as_far_end_by_caller() {
     let (west, address) = (Some(name("west")), chain.gateway_address.to_string());
     assert_eq!(
         reported_failures(&chain.client),
-        [(ConnectionSide::Calling, CallFailureReason::FarEnd, address, west)]
+        [(ConnectionSide::Calling, CallFailureReason::PeerRefused, address, west)]
     );
     let refused = (ConnectionSide::Called, CallFailureReason::ApplicationRefused, app.to_string(), None);
     assert_eq!(reported_failures(&chain.server), [refused]);
     let through = reported_failures(&chain.gateway);
-    assert_eq!((through.len(), through[0].1), (1, CallFailureReason::FarEnd));
+    assert_eq!((through.len(), through[0].1), (1, CallFailureReason::PeerRefused));
 }
 
 #[tokio::test]
@@ -54,20 +54,24 @@ async fn unreachable_gateway_and_unauthorized_caller_are_reported() {
     assert!(read_response(chain.entry).await.is_err());
     chain.server.connections("inbound", 1).await;
     assert_eq!(reported_failures(&chain.server)[0].1, CallFailureReason::NotAllowed);
-    assert_eq!(reported_failures(&chain.client)[0].1, CallFailureReason::FarEnd);
+    assert_eq!(reported_failures(&chain.client)[0].1, CallFailureReason::PeerRefused);
 
     let (gone, accepted) = (closed_address().await, [chain.west.id("ns/shop/sa/cart")]);
     chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, gone, &accepted)])]);
     assert!(read_response(chain.entry).await.is_err());
-    let unreachable =
-        (ConnectionSide::Calling, CallFailureReason::PlaceUnreachable, gone.to_string(), Some(name("west")));
+    let unreachable = (
+        ConnectionSide::Calling,
+        CallFailureReason::UpstreamUnreachable,
+        gone.to_string(),
+        Some(name("west")),
+    );
     assert_eq!(reported_failures(&chain.client), [unreachable]);
 
     chain.client.apply(vec![outbound(Vec::new())]);
     assert!(read_response(chain.entry).await.is_err());
     assert_eq!(
         reported_failures(&chain.client),
-        [(ConnectionSide::Calling, CallFailureReason::NowhereToGo, String::new(), None)]
+        [(ConnectionSide::Calling, CallFailureReason::NoHealthyUpstream, String::new(), None)]
     );
 }
 

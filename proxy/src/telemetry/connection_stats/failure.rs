@@ -65,11 +65,11 @@ impl ConnectFailure {
                 format!("the application did not accept the connection at {to} in time"),
             ),
             (TargetKind::Application, _) => (
-                CallFailureReason::PlaceUnreachable,
+                CallFailureReason::UpstreamUnreachable,
                 format!("the application's pod is unreachable at {to}: {why}"),
             ),
             (TargetKind::Proxy, _) => (
-                CallFailureReason::PlaceUnreachable,
+                CallFailureReason::UpstreamUnreachable,
                 format!("the endpoint's proxy at {to} is not responding: {why}"),
             ),
         };
@@ -86,11 +86,11 @@ impl ConnectFailure {
     pub(crate) fn from_dial_error(error: &DialError) -> Self {
         let reason = match error {
             _ if error.is_local_exhaustion() => CallFailureReason::OwnLimit,
-            DialError::Resolve { .. } | DialError::Connect { .. } => CallFailureReason::PlaceUnreachable,
+            DialError::Resolve { .. } | DialError::Connect { .. } => CallFailureReason::UpstreamUnreachable,
             DialError::Handshake { source, .. } => match tls_error(source) {
-                None => CallFailureReason::PlaceUnreachable,
+                None => CallFailureReason::UpstreamUnreachable,
                 Some(rustls::Error::InvalidCertificate(_)) => CallFailureReason::Certificate,
-                Some(_) => CallFailureReason::FarEnd,
+                Some(_) => CallFailureReason::PeerRefused,
             },
         };
         let failure = ConnectFailure::new(reason, error.to_string());
@@ -109,7 +109,7 @@ impl ConnectFailure {
                 CallFailureReason::NotAllowed
             }
             Some(rustls::Error::InvalidCertificate(_)) => CallFailureReason::Certificate,
-            Some(rustls::Error::AlertReceived(_)) => CallFailureReason::FarEnd,
+            Some(rustls::Error::AlertReceived(_)) => CallFailureReason::PeerRefused,
             _ => return None,
         };
         Some(ConnectFailure::new(reason, error_text(error)))
@@ -153,10 +153,10 @@ mod tests {
         for (errno, expected) in [
             (
                 Errno::CONNREFUSED,
-                [CallFailureReason::ApplicationRefused, CallFailureReason::PlaceUnreachable],
+                [CallFailureReason::ApplicationRefused, CallFailureReason::UpstreamUnreachable],
             ),
-            (Errno::TIMEDOUT, [CallFailureReason::ApplicationHangs, CallFailureReason::PlaceUnreachable]),
-            (Errno::HOSTUNREACH, [CallFailureReason::PlaceUnreachable; 2]),
+            (Errno::TIMEDOUT, [CallFailureReason::ApplicationHangs, CallFailureReason::UpstreamUnreachable]),
+            (Errno::HOSTUNREACH, [CallFailureReason::UpstreamUnreachable; 2]),
             (Errno::MFILE, [CallFailureReason::OwnLimit; 2]),
         ] {
             assert_eq!(
@@ -179,10 +179,10 @@ mod tests {
         let shake = |source| ConnectFailure::from_dial_error(&DialError::Handshake { address, source });
         let connect = |source| ConnectFailure::from_dial_error(&DialError::Connect { address, source });
         for (failure, expected) in [
-            (connect(Errno::CONNREFUSED.into()), CallFailureReason::PlaceUnreachable),
+            (connect(Errno::CONNREFUSED.into()), CallFailureReason::UpstreamUnreachable),
             (connect(Errno::ADDRNOTAVAIL.into()), CallFailureReason::OwnLimit),
-            (shake(io::ErrorKind::TimedOut.into()), CallFailureReason::PlaceUnreachable),
-            (shake(alert()), CallFailureReason::FarEnd),
+            (shake(io::ErrorKind::TimedOut.into()), CallFailureReason::UpstreamUnreachable),
+            (shake(alert()), CallFailureReason::PeerRefused),
             (shake(certificate(CertificateError::UnknownIssuer)), CallFailureReason::Certificate),
         ] {
             assert_eq!((failure.reason, failure.address.as_str()), (expected, TO), "{}", failure.message);
@@ -200,7 +200,7 @@ mod tests {
             reason(certificate(CertificateError::UnknownIssuer)),
             Some(CallFailureReason::Certificate)
         );
-        assert_eq!(reason(alert()), Some(CallFailureReason::FarEnd));
+        assert_eq!(reason(alert()), Some(CallFailureReason::PeerRefused));
         assert_eq!(reason(io::ErrorKind::UnexpectedEof.into()), None);
     }
 }

@@ -13,9 +13,9 @@ const SERVICES: [&str; 4] = ["shop/cart", "shop/till", "shop/crat", "bank/vault"
 const REASONS: [CallFailureReason; 9] = [
     CallFailureReason::ApplicationRefused,
     CallFailureReason::ApplicationHangs,
-    CallFailureReason::NowhereToGo,
-    CallFailureReason::PlaceUnreachable,
-    CallFailureReason::FarEnd,
+    CallFailureReason::NoHealthyUpstream,
+    CallFailureReason::UpstreamUnreachable,
+    CallFailureReason::PeerRefused,
     CallFailureReason::NotAllowed,
     CallFailureReason::Certificate,
     CallFailureReason::Broken,

@@ -18,8 +18,8 @@ fn withdrawn_cluster_hides_its_other_problems() {
     bench.summary("west").proxies.push(gateway);
     for witness in ["east", "north"] {
         bench.world.put(witness, vec![lanes(&[("west", Down)])]);
-        bench.fail_calls((witness, None), "shop/till", CallFailureReason::NowhereToGo, 9);
-        bench.fail_calls((witness, Some("west")), "shop/web", CallFailureReason::PlaceUnreachable, 9);
+        bench.fail_calls((witness, None), "shop/till", CallFailureReason::NoHealthyUpstream, 9);
+        bench.fail_calls((witness, Some("west")), "shop/web", CallFailureReason::UpstreamUnreachable, 9);
     }
     bench.world.lapse("west");
     assert_eq!(bench.codes(), [(Code::ClusterGone, cluster("west"))]);
@@ -140,7 +140,7 @@ fn a_mistake_in_a_manifest_is_why_its_service_has_no_endpoint() {
     let why = "endpoints[0].addresses: has none (shop.yaml: it is not used)".to_owned();
     let subject = "EndpointSlice shop/till".to_owned();
     bench.summary("west").invalid_objects.push(InvalidObjectReport { subject, why });
-    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NowhereToGo, 2);
+    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NoHealthyUpstream, 2);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::ManifestInvalid, ProblemSeverity::Error));
     assert!(found.affects.contains("shop/till: no cluster serves it"), "{}", found.affects);
@@ -187,11 +187,15 @@ fn certificates_are_named_once_they_should_have_been_renewed() {
 #[test]
 fn called_side_reason_replaces_callers_generic_one() {
     let mut bench = DiagnosisFixture::shop();
-    let mut away =
-        failure("shop/cart", (ConnectionSide::Called, Some("east")), CallFailureReason::PlaceUnreachable, 5);
+    let mut away = failure(
+        "shop/cart",
+        (ConnectionSide::Called, Some("east")),
+        CallFailureReason::UpstreamUnreachable,
+        5,
+    );
     away.message = "the application's pod is not reached at 10.0.0.1:8080: no route to host".to_owned();
     bench.summary("west").failures.push(away);
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 5);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PeerRefused, 5);
     bench.summary("east").failures[0].message = "the handshake failed: InternalError".to_owned();
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!(found.affects, "5 calls from east failed in the last minute");
@@ -201,7 +205,7 @@ fn called_side_reason_replaces_callers_generic_one() {
 #[test]
 fn a_gateway_that_is_reached_again_is_no_problem_any_more() {
     let mut bench = DiagnosisFixture::shop();
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 9);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 9);
     let place = |bench: &mut DiagnosisFixture, last_ms| {
         let failure = bench.summary("east").failures.first_mut().unwrap();
         (failure.address, failure.last_ms) = ("192.0.2.1:15443".to_owned(), last_ms);
@@ -215,7 +219,7 @@ fn a_gateway_that_is_reached_again_is_no_problem_any_more() {
 #[test]
 fn a_gateway_is_not_blamed_for_calls_that_failed_before_its_lane_came_up() {
     let mut bench = DiagnosisFixture::shop();
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 9);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 9);
     bench.summary("east").failures[0].address = "192.0.2.1:15443".to_owned();
     bench.world.at = NOW.0 - 1_000;
     bench.world.put("east", vec![lanes(&[("west", Up)])]);
@@ -231,9 +235,11 @@ fn gateway_rejected_by_sidecar_adds_no_second_problem() {
         let mut bench = DiagnosisFixture::shop();
         let mut own = failure("shop/cart", (ConnectionSide::Called, None), reason, 9);
         own.address = "10.0.0.1:8080".to_owned();
-        bench.summary("west").failures =
-            vec![own, failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::FarEnd, 9)];
-        bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 9);
+        bench.summary("west").failures = vec![
+            own,
+            failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::PeerRefused, 9),
+        ];
+        bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PeerRefused, 9);
         if reason == CallFailureReason::Certificate {
             let ended = ProxySummary { not_after: Millis(1), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
             bench.summary("west").proxies.push(ended);
@@ -294,8 +300,8 @@ fn a_lost_majority_comes_before_older_errors() {
 #[test]
 fn gateway_unreachable_since_ignores_earlier_failures() {
     let mut bench = DiagnosisFixture::shop();
-    bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NowhereToGo, 5);
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 2);
+    bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NoHealthyUpstream, 5);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 2);
     let missed = &mut bench.summary("east").failures[1];
     (missed.address, missed.first_ms) = ("192.0.2.1:15443".to_owned(), 3_000);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };

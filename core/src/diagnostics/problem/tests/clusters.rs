@@ -13,7 +13,7 @@ fn dead_gateway_lists_services_without_failover() {
     let mut gateway = proxy(ProxyRole::Gateway, "sealane-system/gateway-0");
     gateway.disconnected_ms = Some(5_000);
     bench.summary("west").proxies.push(gateway);
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 2);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 2);
     let expected = problem(
         (Code::GatewayUnreachable, Error),
         cluster("west"),
@@ -66,7 +66,7 @@ fn a_cluster_that_is_gone_is_one_problem() {
     }
     let since = bench.next();
     bench.world.lapse("west");
-    bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NowhereToGo, 3);
+    bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NoHealthyUpstream, 3);
     let expected = problem(
         (Code::ClusterGone, Error),
         cluster("west"),
@@ -91,7 +91,7 @@ fn two_clusters_of_three_that_are_gone_are_named_together() {
     for gone in ["west", "north"] {
         bench.observation(gone).last_seen_ms = Some(15_000);
     }
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 3);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 3);
     let expected = problem(
         (Code::MostClustersSilent, Error),
         AffectedObject::Federation,

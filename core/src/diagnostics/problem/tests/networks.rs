@@ -41,7 +41,7 @@ fn overlapping_pod_cidrs_in_one_network_are_reported() {
     assert_eq!(bench.problems(), [expected(None, calls)]);
 
     // Calls that fail because of the overlap yield no separate problem.
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 4);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 4);
     bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::Certificate, 3);
     let calls = format!("7 calls from east failed in the last minute; {calls}");
     assert_eq!(bench.problems(), [expected(Some(BEGAN), &calls)]);

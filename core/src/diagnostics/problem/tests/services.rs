@@ -11,7 +11,7 @@ fn fails(bench: &mut DiagnosisFixture, reason: CallFailureReason, address: &str)
     let mut report = failure("shop/cart", (ConnectionSide::Called, Some("east")), reason, 4);
     report.address = address.to_owned();
     bench.summary("west").failures.push(report);
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 4);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PeerRefused, 4);
 }
 
 fn ask(bench: &mut DiagnosisFixture, from: &str, service: &str) {
@@ -54,7 +54,7 @@ fn terminated_pod_is_not_a_dead_application_while_callers_fail_over() {
     refused(&mut bench, "10.0.0.9:8080 (pod shop/cart-0)");
     refused(&mut bench, "10.0.0.8:8080");
     assert!(bench.codes().is_empty(), "{:?}", bench.codes());
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 1);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PeerRefused, 1);
     assert_eq!(bench.codes(), [(Code::ApplicationRefuses, service("shop/cart", Some("west")))]);
     bench.summary("east").failures.clear();
     refused(&mut bench, "10.0.0.1:8080");
@@ -204,7 +204,7 @@ fn missing_manifest_directory_reports_its_impact() {
 fn a_label_that_matches_nothing_is_named_where_a_service_has_no_endpoint() {
     let mut bench = DiagnosisFixture::shop();
     bench.world.put("west", vec![put("shop/till", http())]);
-    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NowhereToGo, 1);
+    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NoHealthyUpstream, 1);
     let expected = problem(
         (Code::NoEndpoints, Error),
         service("shop/till", None),
@@ -243,7 +243,7 @@ fn a_misspelt_export_takes_the_calls_that_fail_because_of_it() {
     bench
         .world
         .put("west", vec![put("shop/tlil", Export { spec: Err(InvalidExportReason::NoService), ..http() })]);
-    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NowhereToGo, 3);
+    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NoHealthyUpstream, 3);
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!((found.code, found.severity), (Code::ExportRefused, Error));
     assert!(
@@ -257,10 +257,10 @@ fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
     let mut bench = DiagnosisFixture::shop();
     // A gateway reports the failure. It does not know the caller's identity, so the report names no calling cluster.
     let mut report =
-        failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::PlaceUnreachable, 4);
+        failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::UpstreamUnreachable, 4);
     report.address = "10.0.0.1:15008 (pod shop/cart-1)".to_owned();
     bench.summary("west").failures.push(report);
-    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::FarEnd, 4);
+    bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PeerRefused, 4);
     let lost = ProxySummary { disconnected_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/cart-1") };
     bench.summary("west").proxies.push(lost);
     let expected = problem(
@@ -280,7 +280,7 @@ fn a_dead_sidecar_is_one_problem_that_names_its_pod() {
 #[test]
 fn single_failure_blames_sidecar_only_if_disconnected() {
     let mut bench = DiagnosisFixture::shop();
-    fails(&mut bench, CallFailureReason::PlaceUnreachable, "10.0.0.1:15008 (pod shop/cart-1)");
+    fails(&mut bench, CallFailureReason::UpstreamUnreachable, "10.0.0.1:15008 (pod shop/cart-1)");
     for cluster in ["east", "west"] {
         let failure = &mut bench.summary(cluster).failures[0];
         (failure.count, failure.last_ms) = (1, 25_000);
@@ -295,7 +295,7 @@ fn single_failure_blames_sidecar_only_if_disconnected() {
 fn dead_sidecar_and_dead_application_both_affect_callers() {
     let mut bench = DiagnosisFixture::shop();
     bench.world.put("west", vec![put_endpoints("shop/cart", vec![endpoint("west", 1), endpoint("west", 2)])]);
-    fails(&mut bench, CallFailureReason::PlaceUnreachable, "10.0.0.1:15008");
+    fails(&mut bench, CallFailureReason::UpstreamUnreachable, "10.0.0.1:15008");
     fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.2:8080");
     let report: Vec<_> = bench.problems().into_iter().map(|found| (found.code, found.severity)).collect();
     assert_eq!(report, [(Code::SidecarUnreachable, Error), (Code::ApplicationRefuses, Error)]);
@@ -305,7 +305,7 @@ fn dead_sidecar_and_dead_application_both_affect_callers() {
 fn flat_network_callers_report_dead_sidecar_of_endpoint() {
     let codes = |address: &str| {
         let mut bench = DiagnosisFixture::shop();
-        bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, 3);
+        bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 3);
         bench.summary("east").failures[0].address = address.to_owned();
         bench.codes()
     };
@@ -341,7 +341,7 @@ fn an_application_is_not_blamed_once_its_sidecar_has_died() {
         fails(&mut bench, CallFailureReason::ApplicationRefused, "10.0.0.1:8080");
         bench.summary("west").failures[0].last_ms = 9_000;
         let mut dead =
-            failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::PlaceUnreachable, 4);
+            failure("shop/cart", (ConnectionSide::Called, None), CallFailureReason::UpstreamUnreachable, 4);
         (dead.first_ms, dead.address) = (5_000, sidecar.to_owned());
         bench.summary("west").failures.push(dead);
         bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
@@ -361,7 +361,7 @@ fn an_application_is_not_blamed_again_when_its_sidecar_is_back() {
     };
     bench.summary("west").failures = vec![
         report(CallFailureReason::ApplicationRefused, "10.0.0.1:8080", (50_000, 45_000)),
-        report(CallFailureReason::PlaceUnreachable, "10.0.0.1:15008", (35_000, 25_000)),
+        report(CallFailureReason::UpstreamUnreachable, "10.0.0.1:15008", (35_000, 25_000)),
     ];
     assert!(bench.codes().is_empty(), "{:?}", bench.codes());
 }
@@ -374,7 +374,7 @@ fn only_reported_sidecar_problem_supersedes_application_problem() {
         bench.summary("west").failures[0].last_ms = refused_ms;
         // Within one network no gateway is involved, so the caller's proxy reports the unreachable sidecar.
         bench.summary("east").failures.clear();
-        bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::PlaceUnreachable, count);
+        bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, count);
         let missed = &mut bench.summary("east").failures[0];
         (missed.first_ms, missed.address) = (began_ms, "10.0.0.1:15008".to_owned());
         bench.problems().iter().map(|found| found.code).collect::<Vec<_>>()
@@ -408,13 +408,13 @@ fn an_application_that_failed_earlier_does_not_hide_that_its_service_is_gone() {
     );
     refused.address = "10.0.0.1:8080".to_owned();
     bench.summary("west").failures.push(refused);
-    bench.fail_calls(("east", Some("west")), "shop/till", CallFailureReason::FarEnd, 4);
+    bench.fail_calls(("east", Some("west")), "shop/till", CallFailureReason::PeerRefused, 4);
     let report = |bench: &DiagnosisFixture| match &bench.problems()[..] {
         [found] => (found.code, found.affects.split(" from ").next().unwrap().to_owned()),
         _ => panic!("{:?}", bench.codes()),
     };
     assert_eq!(report(&bench), (Code::NoEndpoints, "4 calls".to_owned()), "there was no later call");
-    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NowhereToGo, 2);
+    bench.fail_calls(("east", None), "shop/till", CallFailureReason::NoHealthyUpstream, 2);
     assert_eq!(report(&bench), (Code::NoEndpoints, "2 calls".to_owned()));
     let misspelt = put("shop/tlil", Export { spec: Err(InvalidExportReason::NoService), ..http() });
     bench.world.put("west", vec![CatalogChange::RemoveExport { service: key("shop/till") }, misspelt]);
@@ -494,6 +494,6 @@ fn what_may_not_be_imported_is_an_error_once_calls_fail() {
         bench.problems().iter().map(|problem| problem.severity).collect::<Vec<_>>()
     };
     assert_eq!(severity(&bench), [Warning]);
-    bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NowhereToGo, 3);
+    bench.fail_calls(("east", None), "shop/cart", CallFailureReason::NoHealthyUpstream, 3);
     assert_eq!(severity(&bench), [Error]);
 }

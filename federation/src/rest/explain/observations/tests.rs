@@ -130,7 +130,7 @@ fn a_pod_is_a_cause_only_while_calls_fail_there_for_that_reason() {
             ..ClusterObservation::default()
         };
         let vague = CallFailure {
-            reason: CallFailureReason::FarEnd,
+            reason: CallFailureReason::PeerRefused,
             ..failure(ConnectionSide::Calling, "west", 500)
         };
         let refused = failure(ConnectionSide::Called, "east", refused_ms);
