@@ -5,6 +5,7 @@
 
 use super::system_pods::ReadyGateways;
 use sealane_agent_model::gateway_ports::OpenGatewayPorts;
+use sealane_runtime::backoff::{self, Jitter};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -34,8 +35,8 @@ pub(super) struct PortProbe {
 struct PortProbeState {
     /// Whether the port was open at the last probe; `None` before the first result.
     listens: Option<bool>,
-    /// The retry delay if the next probe of this port fails.
-    backoff: Duration,
+    /// The number of consecutive failed probes of this port.
+    failures: u32,
     /// When to probe again; `None` while a probe is in flight.
     due: Option<Instant>,
 }
@@ -99,8 +100,7 @@ impl PortProbeSchedule {
     }
 
     fn add(&mut self, now: Instant, probe: PortProbe) {
-        self.states
-            .insert(probe, PortProbeState { listens: None, backoff: INITIAL_PROBE_BACKOFF, due: Some(now) });
+        self.states.insert(probe, PortProbeState { listens: None, failures: 0, due: Some(now) });
         self.due.insert((now, probe));
     }
 
@@ -134,9 +134,12 @@ impl PortProbeSchedule {
         let Some(state) = self.states.get_mut(&probe).filter(|state| state.due.is_none()) else { return };
         self.changed |= state.listens != Some(listens);
         state.listens = Some(listens);
-        let wait = if listens { OPEN_PORT_PROBE_INTERVAL } else { state.backoff };
-        state.backoff =
-            if listens { INITIAL_PROBE_BACKOFF } else { (state.backoff * 2).min(MAX_PROBE_BACKOFF) };
+        let wait = if listens {
+            OPEN_PORT_PROBE_INTERVAL
+        } else {
+            backoff::delay(INITIAL_PROBE_BACKOFF, MAX_PROBE_BACKOFF, state.failures, Jitter::None)
+        };
+        state.failures = if listens { 0 } else { state.failures.saturating_add(1) };
         state.due = Some(now + wait);
         self.due.insert((now + wait, probe));
     }

@@ -9,6 +9,7 @@ use crate::inbox::{ControlRequest, InboxBatch};
 use crate::node::{self, NodeEffect, NodeInput};
 use crate::state_machine::{FatalReplicaError, StateMachine};
 use crate::store::log::RaftLog;
+use sealane_runtime::backoff::{self, Jitter};
 use std::time::{Duration, Instant};
 
 /// The delay before the first retry of a write on a full disk. Discarding the restart image (the on-disk copy of the applied
@@ -20,8 +21,8 @@ const DISK_FULL_MAX_BACKOFF: Duration = Duration::from_secs(3);
 /// The retry state while the disk is full.
 #[derive(Debug, Default)]
 pub(crate) struct DiskFullState {
-    /// The time of the next retry, and the current backoff.
-    next: Option<(Instant, Duration)>,
+    /// The time of the next retry, and the number of failed retries.
+    next: Option<(Instant, u32)>,
     /// Peer and snapshot status reports to give raft when it resumes, at most one per kind and peer.
     reports: Vec<NodeInput>,
 }
@@ -52,7 +53,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         self.reject_work(work);
         // Skip the raft ticks, because raft cannot act on them while the disk is full.
         (self.last_tick, self.status.ticked) = (now, now);
-        let Some((at, backoff)) = self.disk_full.next else {
+        let Some((at, failures)) = self.disk_full.next else {
             let why = self.node.waits_for_space().unwrap_or_default();
             tracing::error!(
                 why,
@@ -60,7 +61,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
             );
             self.actor.release_disk_space();
             node::compact_for_space(&mut self.node)?;
-            self.disk_full.next = Some((now + DISK_FULL_INITIAL_BACKOFF, DISK_FULL_INITIAL_BACKOFF));
+            self.disk_full.next = Some((now + DISK_FULL_INITIAL_BACKOFF, 0));
             self.publish(true);
             return Ok(());
         };
@@ -70,8 +71,10 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
                 before(&effect)?;
                 actor.act(effect)
             })?;
-            let backoff = (backoff * 2).min(DISK_FULL_MAX_BACKOFF);
-            self.disk_full.next = self.node.waits_for_space().map(|_| (now + backoff, backoff));
+            let failures = failures.saturating_add(1);
+            let delay =
+                backoff::delay(DISK_FULL_INITIAL_BACKOFF, DISK_FULL_MAX_BACKOFF, failures, Jitter::None);
+            self.disk_full.next = self.node.waits_for_space().map(|_| (now + delay, failures));
             if self.disk_full.next.is_none() {
                 tracing::info!("disk space is available again: this server resumes replication");
             }

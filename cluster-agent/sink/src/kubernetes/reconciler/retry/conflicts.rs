@@ -3,6 +3,7 @@
 
 use crate::kubernetes::cache::object::OwnedFieldsDigest;
 use crate::kubernetes::effect::WriteTarget;
+use sealane_runtime::backoff::{self, Jitter};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,7 +52,7 @@ impl LastWrite {
 
 /// The delay before the next rewrite of an object that was already rewritten `repairs` times.
 fn repair_delay(repairs: u32) -> Duration {
-    REPAIR_BACKOFF.0.saturating_mul(1 << repairs.saturating_sub(1).min(20)).min(REPAIR_BACKOFF.1)
+    backoff::delay(REPAIR_BACKOFF.0, REPAIR_BACKOFF.1, repairs.saturating_sub(1), Jitter::None)
 }
 
 /// Tracks recent writes to detect contention.
