@@ -37,7 +37,7 @@ Examples:
   sealane backup s3://acme-backups/sealane --keep 30
   sealane backup - --federation-context hub > federation.backup
 
-A backup holds everything that the federation knows: clusters, their permissions and exports, and what may join. It \
+A backup holds the federation's whole state: clusters, their permissions and exports, and what may join. It \
 holds no secret. To restore it, you need the federation's root key, so keep a copy of that in another place.
 
 The environment gives the credentials for a bucket, by the variables that the cloud's own tools use.";

@@ -54,8 +54,8 @@ Examples:
   sealane history --service shop/cart --watch
   sealane history --since 2026-11-21T02:50:00Z -o json | jq '.entries[] | select(.by == \"ada\")'
 
-Each server keeps what it applied for seven days, or the latest 64 MiB. The server that knows most answers. A line \
-that begins with `gap` says that changes are missing.";
+Each server keeps what it applied for seven days, or the latest 64 MiB. The server with the most complete history \
+answers. A line that begins with `gap` says that changes are missing.";
 
 /// The examples of `sealane what-if`.
 pub(super) const WHAT_IF: &str = "\

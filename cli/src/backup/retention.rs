@@ -42,7 +42,7 @@ pub(super) fn check(name: &str, created_at: Millis) -> Result<(), String> {
     match parse_name(name) {
         Some((_, time)) if first.as_str() <= time && time <= last.as_str() => Ok(()),
         _ => Err(format!(
-            "{name} has the name of the newest backup, but it was made at {}: somebody renamed it. Choose \
+            "{name} has the name of the newest backup, but it was made at {}: it was renamed. Choose \
              a backup, and append its name to the folder",
             clock::rfc3339(created_at)
         )),

@@ -54,12 +54,10 @@ fn text(e: &Explanation) -> String {
     for export in &e.exports {
         let counted = if export.counted { "included" } else { "not included" };
         let reason = export.reason.as_ref().map(|r| format!(": {r}")).unwrap_or_default();
-        text.push_str(&format!(
-            "  {} ({}, {counted}{reason}): {}\n",
-            export.cluster,
-            super::enum_label(&export.standing),
-            export.liveness
-        ));
+        let standing = super::enum_label(&export.standing);
+        // The server's text starts with the standing, which this line already shows.
+        let liveness = export.liveness.strip_prefix(&format!("{standing}: ")).unwrap_or(&export.liveness);
+        text.push_str(&format!("  {} ({standing}, {counted}{reason}): {liveness}\n", export.cluster));
         for witness in &export.witnesses {
             let since = witness.since.as_ref().map(|s| format!(" since {s}")).unwrap_or_default();
             text.push_str(&format!(
@@ -157,7 +155,7 @@ fn traffic_policy_line(traffic: Option<&str>, from: &str) -> String {
     };
     let chosen = match traffic {
         None => format!("unless the agent of {from} is set otherwise (--traffic)"),
-        Some(_) => "as the oldest export says".to_owned(),
+        Some(_) => "as set by the oldest export".to_owned(),
     };
     format!("callers: they try {tried}, {chosen}\n")
 }
@@ -208,7 +206,7 @@ mod tests {
         let unset = "callers: they try endpoints in their own cluster first, unless the agent of east is set otherwise \
                      (--traffic)\n";
         assert_eq!(traffic_policy_line(None, "east"), unset);
-        let chosen = "callers: they try endpoints in their own zone first, as the oldest export says\n";
+        let chosen = "callers: they try endpoints in their own zone first, as set by the oldest export\n";
         assert_eq!(traffic_policy_line(Some("zone"), "east"), chosen);
     }
 

@@ -25,7 +25,7 @@ Examples:
   sealane reader create anna --out anna
   sealane reader create wall --out wall --ttl 7d --federation-context hub
 
-Give the whole directory to the reader, by a way that nobody else can read. With `--credentials DIR` the reader can run `sealane \
+Give the whole directory to the reader over a secure channel. With `--credentials DIR` the reader can run `sealane \
 status`, `sealane ui` and every other command that changes nothing. The certificate cannot be taken back before it expires.";
 
 /// Subcommands of `sealane reader`.

@@ -122,7 +122,7 @@ fn removed_server_text(removed: &RemoveServerOutput) -> String {
     }
     format!(
         "removed server {id}, which was running: it stops now, and whenever it is started again.\n{ROOT_KEY_WARNING}\n\
-         To have a new server in its place, empty the directory and let the new server join there.\n\
+         To replace the server, empty the directory and let the new server join there.\n\
          On Kubernetes, the pod restarts again and again until you do one of these:\n  \
          - lower servers.replicas in the chart's values, which removes the last pods\n  \
          - delete the pod's PersistentVolumeClaim (state-POD) and then the pod, which joins as a new server"

@@ -55,7 +55,7 @@ impl RecordSecret {
         Ok(match (&self.record, mark) {
             (Some(record), Some(mark)) if record.federation != mark => {
                 bail!(
-                    "it records the federation {}, but its annotation {FEDERATION_ANNOTATION} says {mark}: somebody changed one of them. \
+                    "it records the federation {}, but its annotation {FEDERATION_ANNOTATION} says {mark}: one of them was changed. \
                      Restore the Secret from its copy",
                     record.federation
                 )

@@ -137,7 +137,7 @@ pub(super) enum DnsPlanError {
     #[error("{key} in the ConfigMap kube-system/{name} cannot be changed: {why}")]
     Malformed { name: &'static str, key: &'static str, why: String },
     #[error(
-        "somebody changed the {ZONE} configuration that `sealane dns apply` wrote to {key} of the \
+        "another user or tool changed the {ZONE} configuration that `sealane dns apply` wrote to {key} of the \
          ConfigMap kube-system/{name}. Nothing was removed: remove it manually, and run the command again"
     )]
     Changed { name: &'static str, key: &'static str },
@@ -266,7 +266,7 @@ fn coredns(
         TextEdit::Text(next) if !is_foreign => next,
         _ => {
             plan.notes.push(format!(
-                "somebody else configured {ZONE} in CoreDNS, or changed what this command wrote: it is left unchanged"
+                "another user or tool configured {ZONE} in CoreDNS, or changed what this command wrote: it is left unchanged"
             ));
             return Ok(());
         }
@@ -327,7 +327,8 @@ fn kube_dns(observed: &ObservedDns, plan: &mut DnsPlan) -> Result<(), DnsPlanErr
     let mark = map.and_then(|map| map.annotations.get(STUB_DOMAIN_ANNOTATION)).map(String::as_str);
     match stub_domains::apply(before, mark, &servers).map_err(|why| malformed(KUBE_DNS, &why))? {
         TextEdit::Unmanaged => {
-            plan.notes.push(format!("somebody else configured {ZONE} in kube-dns: it is left unchanged"));
+            plan.notes
+                .push(format!("another user or tool configured {ZONE} in kube-dns: it is left unchanged"));
         }
         TextEdit::Text(next) if next != before => {
             let part = ValueDiff::Added(format!("{ZONE:?}: {servers}"));

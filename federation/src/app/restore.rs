@@ -22,9 +22,9 @@ use std::path::Path;
 const MAX_CONTEXT_BYTES: u64 = 1024 * 1024;
 
 /// The warning that a restored backup lacks the revocations made after it was taken.
-const UNKNOWN_REVOCATIONS_WARNING: &str = "the backup cannot know what was revoked after it was taken. Removed clusters, replaced \
-    agent keys and dropped roots are revoked again when an agent that knows of them connects. If no such agent is left, they \
-    count again: check `sealane clusters`, and repeat `sealane cluster remove`. No agent knows of later changes to which \
+const UNKNOWN_REVOCATIONS_WARNING: &str = "the backup lacks the revocations made after it was taken. Removed clusters, replaced \
+    agent keys and dropped roots are revoked again when an agent that recorded them connects. If no such agent is left, they \
+    are valid again: check `sealane clusters`, and repeat `sealane cluster remove`. Agents do not record later changes to which \
     clusters may join by their issuer's tokens: repeat those";
 
 /// Creates a server from a backup.

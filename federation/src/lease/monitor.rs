@@ -416,8 +416,8 @@ impl LeaseManager {
 fn log_suspicion_change(before: bool, after: bool) {
     match (before, after) {
         (false, true) => tracing::warn!(
-            "most clusters fell silent at once, so the cause may be the servers' network: no lease expires until the clusters are \
-             heard again, or an administrator runs `sealane cluster expire-leases`"
+            "most clusters stopped sending heartbeats at once, so the cause may be the servers' network: lease expiry is \
+             suspended until heartbeats resume, or an administrator runs `sealane cluster expire-leases`"
         ),
         (true, false) => tracing::info!("enough clusters send heartbeats again: leases expire as usual"),
         _ => {}

@@ -107,7 +107,7 @@ fn query_error_message(
              clusters are not affected. `sealane status` lists the missing servers"
         ),
         (AgentQueryError::NoAgent, Lease::Lapsed { since }) => format!(
-            "cluster {cluster} is gone: the servers have not heard its agent since {}; `sealane status` says what to do",
+            "the agent of {cluster} is not connected: its lease expired at {}. Run `sealane status` for the next step",
             rfc3339(since)
         ),
         _ => error.to_string(),
@@ -289,7 +289,8 @@ mod tests {
         let (gone, live) = (Lease::Lapsed { since: Millis(0) }, Lease::Live { since: Millis(0) });
         let reply = why(gone, AgentQueryError::NoAgent);
         assert!(
-            reply.starts_with("cluster west is gone: ") && reply.contains("since 1970-01-01T00:00:00Z"),
+            reply.starts_with("the agent of west is not connected: ")
+                && reply.contains("expired at 1970-01-01T00:00:00Z"),
             "{reply}"
         );
         assert_eq!(why(live, AgentQueryError::NoAgent), AgentQueryError::NoAgent.to_string());

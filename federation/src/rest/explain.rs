@@ -209,7 +209,7 @@ fn export(export: &ExportReport, now: Millis) -> api::ExplainedExport {
 fn describe_liveness(liveness: &Liveness, now: Millis) -> String {
     let lease = match liveness.lease {
         Lease::Never => return "joining: its agent has not opened a session yet".to_owned(),
-        Lease::Live { .. } => return "live: its lease is live".to_owned(),
+        Lease::Live { .. } => return "live: its agent is sending heartbeats".to_owned(),
         Lease::Lapsed { since } => {
             format!("its lease expired {} ago", humanize_seconds(now.since(since) / 1000))
         }

@@ -150,8 +150,8 @@ fn warnings(
     }
     if suspected {
         all.push(
-            "most clusters fell silent at once, so the cause may be the servers or their network: no lease expires for \
-             now. If the clusters really are gone, run `sealane cluster expire-leases`"
+            "most clusters stopped sending heartbeats at once, so the cause may be the servers or their network. Lease \
+             expiry is suspended. If the clusters really are down, run `sealane cluster expire-leases`"
                 .to_owned(),
         );
     }

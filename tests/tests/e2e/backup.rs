@@ -169,7 +169,7 @@ fn a_restore_brings_back_no_dropped_root_and_no_removed_cluster() {
         std::fs::remove_dir_all(&server.directory)?;
         // Restore into the directory that still has the administrator's old context (CLI credentials).
         let log = restore_to(lab, server, &backup, &root_key, admin).await?;
-        ensure!(log.contains("cannot know what was revoked"), "{log}");
+        ensure!(log.contains("lacks the revocations made after"), "{log}");
         pair.federation.start(0).await?;
 
         wait::until_true("north is removed again", WAIT_TIMEOUT, async || {

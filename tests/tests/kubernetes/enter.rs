@@ -170,7 +170,7 @@ fn a_federation_is_founded_once_and_a_first_server_that_lost_its_disk_joins_it()
         let other = r#"--patch={"stringData":{"federation":"00000000000000000000000000000000"}}"#;
         plane.kubectl(&["--namespace", NAMESPACE, "patch", "secret/sealane-federation", other]).await?;
         let refused = pods.enter(2).await.err().context("a foreign record was taken")?;
-        ensure!(format!("{refused:#}").contains("somebody changed one of them"), "{refused:#}");
+        ensure!(format!("{refused:#}").contains("one of them was changed"), "{refused:#}");
         let marked = "sealane.dev/federation=00000000000000000000000000000000";
         let mark = ["annotate", "--overwrite", "secret/sealane-federation", marked];
         plane.kubectl(&[&["--namespace", NAMESPACE][..], &mark].concat()).await?;

@@ -42,7 +42,7 @@ pub async fn refused(world: &mut DemoEnvironment, console: &mut DemoConsole) -> 
     })
     .await?;
     console.timed(
-        "and east's own proxy no longer knows the service",
+        "and east's own proxy no longer has a route to the service",
         "export removal reaches the caller",
         start.elapsed(),
     );

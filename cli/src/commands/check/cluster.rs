@@ -185,7 +185,7 @@ async fn check_permissions(client: &Client) -> CheckResult {
     }
     CheckResult::failed(
         format!("you lack permission to create {}", missing.join(", ")),
-        "ask somebody with these permissions to install Sealane, or give them the manifests of `sealane \
+        "ask a user with these permissions to install Sealane, or give them the manifests of `sealane \
          cluster add --dry-run`",
     )
 }

@@ -135,7 +135,7 @@ fn managed_corefile_gets_block_in_custom_config_map() {
     assert_eq!((write.key, &write.version), ("sealane.server", &None));
     let theirs = map("theirs.server", "clusterset.local {\n    forward . 10.0.0.1\n}");
     let plan = apply(&ObservedDns { custom: Some(theirs), ..aks() }, None).unwrap();
-    assert!(plan.changes.is_empty() && plan.notes[0].contains("somebody else"), "{plan:?}");
+    assert!(plan.changes.is_empty() && plan.notes[0].contains("another user or tool"), "{plan:?}");
 }
 
 #[test]

@@ -47,7 +47,7 @@ impl EndpointChange {
     #[must_use]
     pub fn to_change(&self) -> HistoryChange {
         let Self { service, cluster, added, removed, changed, ready, all, .. } = self;
-        let counts = [(added, "came"), (removed, "went"), (changed, "changed")];
+        let counts = [(added, "added"), (removed, "removed"), (changed, "changed")];
         let counts = counts.into_iter().filter(|(n, _)| **n > 0).map(|(n, what)| format!("{n} {what}"));
         let counts = counts.collect::<Vec<_>>().join(", ");
         HistoryChange {

@@ -46,7 +46,7 @@ fn export_and_endpoint_changes_are_recorded_with_author() {
     slow.ready = false;
     let filled =
         world.write_described("east", vec![put_endpoints("shop/cart", vec![endpoint("east", 1), slow])]);
-    let expected = "agent of east [endpoints-changed] service shop/cart in east: endpoints of shop/cart in east: 2 came; \
+    let expected = "agent of east [endpoints-changed] service shop/cart in east: endpoints of shop/cart in east: 2 added; \
                 1 of 2 are ready";
     assert_eq!(lines(&filled), [expected]);
     let mut changed = crate::testing::export(spec(vec![port("http", 81)]));
@@ -86,7 +86,7 @@ fn endpoint_changes_add_up_to_what_is_there_now() {
     sum.add(&world.write_described("east", vec![both]).endpoints[0]);
     assert_eq!(
         sum.to_change().message,
-        "endpoints of shop/cart in east: 2 came, 1 changed; 1 of 2 are ready"
+        "endpoints of shop/cart in east: 2 added, 1 changed; 1 of 2 are ready"
     );
 }
 

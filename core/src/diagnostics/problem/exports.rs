@@ -134,7 +134,7 @@ fn refused(
         impact = impact.merge(calls.take_of(other, is_lost));
     }
     let asks = meant.map_or_else(String::new, |(other, from)| {
-        format!("programs in {} ask for {other}, which nobody exports", list(from))
+        format!("programs in {} ask for {other}, which no cluster exports", list(from))
     });
     let (message, next_step) = match (reason, meant) {
         (InvalidExportReason::NoService, Some((other, _))) => (

@@ -387,7 +387,7 @@ fn one_down(cluster: &Cluster, gateways: &GatewayHealth) -> Problem {
         severity: ProblemSeverity::Warning,
         subject: AffectedObject::Cluster(name.clone()),
         since: None,
-        affects: "nobody now: calls go through the other gateways".to_owned(),
+        affects: "none yet: calls go through the other gateways".to_owned(),
         message: format!(
             "{down} of {} gateways of {name} {verb} down: {}",
             gateways.all,

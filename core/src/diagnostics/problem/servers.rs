@@ -93,8 +93,8 @@ fn unreachable(context: &DiagnosisContext<'_>, id: ServerId, spare: bool) -> Pro
                 list(disconnected)
             )
         }
-        () if spare => "nobody now: enough other servers are running".to_owned(),
-        () => "nobody now; if one more server fails, no changes are possible".to_owned(),
+        () if spare => "none yet: enough other servers are running".to_owned(),
+        () => "none yet; if one more server fails, no changes are possible".to_owned(),
     };
     Problem {
         code: Code::ServerUnreachable,
@@ -195,8 +195,8 @@ fn disk(facts: &DiagnosisInput<'_>, id: ServerId, health: &ServerHealthReport) -
     };
     let affects = match (code, facts.has_leader) {
         (Code::ServerDiskFull, false) => "all clusters: no changes are possible; calls continue",
-        (Code::ServerDiskFull, true) => "nobody now: the other servers continue without this one",
-        _ => "nobody now; once it is full, the server stops participating",
+        (Code::ServerDiskFull, true) => "none yet: the other servers continue without this one",
+        _ => "none yet; once it is full, the server stops participating",
     };
     let severity = if code == Code::ServerDiskFull { severity(facts) } else { ProblemSeverity::Warning };
     let (subject, affects, next_step) =

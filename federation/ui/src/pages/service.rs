@@ -150,7 +150,7 @@ fn exports(it: &Service) -> Markup {
             }
             p {
                 "Imported by: "
-                @if it.importers.is_empty() { "nobody" }
+                @if it.importers.is_empty() { "no cluster" }
                 (comma_separated(it.importers.iter().map(|importer| cluster(importer))))
             }
         }

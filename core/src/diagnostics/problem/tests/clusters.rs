@@ -116,7 +116,7 @@ fn a_server_that_is_gone_is_named_with_its_address() {
         AffectedObject::Server(ServerId(2)),
         since,
         [
-            "nobody now; if one more server fails, no changes are possible",
+            "none yet; if one more server fails, no changes are possible",
             "server 2 (10.0.0.2:7443) does not answer",
             "start it, or repair its network. If its disk is lost, run `sealane server remove 2` and let a new server join",
         ],
@@ -129,7 +129,7 @@ fn a_dead_server_names_the_clusters_whose_agents_have_not_failed_over() {
     let mut bench = DiagnosisFixture::shop();
     bench.stop(2, 9_000);
     bench.observation("west").last_seen_ms = Some(9_000);
-    assert!(bench.problems()[0].affects.starts_with("nobody now"), "it has sent a summary since");
+    assert!(bench.problems()[0].affects.starts_with("none yet"), "it has sent a summary since");
     bench.observation("west").summary = None;
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert!(found.affects.starts_with("west: no agent is connected to another server"), "{found:?}");
@@ -137,7 +137,7 @@ fn a_dead_server_names_the_clusters_whose_agents_have_not_failed_over() {
     bench.observation("east").last_seen_ms = None;
     let problems = bench.problems();
     assert_eq!(problems.len(), 2);
-    assert!(problems.iter().all(|problem| !problem.affects.contains("nobody")), "{problems:?}");
+    assert!(problems.iter().all(|problem| !problem.affects.contains("none yet")), "{problems:?}");
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn full_server_disk_reports_what_is_blocked() {
         AffectedObject::Server(ServerId(2)),
         None,
         [
-            "nobody now: the other servers continue without this one",
+            "none yet: the other servers continue without this one",
             "the disk of server 2 (10.0.0.2:7443) is full: No space left on device",
             "free up disk space: the server goes on by itself",
         ],

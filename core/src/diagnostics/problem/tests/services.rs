@@ -229,7 +229,7 @@ fn misspelled_export_reports_the_requested_name() {
         service("shop/tlil", Some("west")),
         None,
         [
-            "programs in east ask for shop/till, which nobody exports",
+            "programs in east ask for shop/till, which no cluster exports",
             "west exports shop/tlil, but it has no Service of that name",
             "if shop/till is meant, rename the ServiceExport in west",
         ],

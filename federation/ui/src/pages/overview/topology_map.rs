@@ -72,7 +72,7 @@ impl ClusterMap {
         let at = |index: usize| position(index, self.nodes.len());
         let summary = format!(
             "{}, {}",
-            count(self.nodes.len(), "place"),
+            count(self.nodes.len(), "location"),
             match self.edges.values().filter(|edge| edge.down > 0).count() {
                 0 => "all lanes between them are up".to_owned(),
                 broken => format!("{} with lanes down", count(broken, "connection")),
