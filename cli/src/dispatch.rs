@@ -7,7 +7,7 @@ use crate::commands::reader::ReaderCommand;
 use crate::commands::{clusters, explain, history, services, status, what_if};
 use crate::controller::{self, KubernetesCommand};
 use crate::k8s::hub::{HubCluster, ServerAccess};
-use crate::options::{GlobalArgs, credentials_from_env};
+use crate::options::GlobalArgs;
 use crate::{backup, commands, completion, dns, install, uninstall};
 use anyhow::{Context, Result, bail, ensure};
 use sealane_client::credentials::Context as AdminContext;
@@ -30,7 +30,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
     }
     if let Some(context) = &global.federation_context {
         ensure!(
-            !has_context_flag(&global),
+            global.context.is_none(),
             "--credentials and --federation-context both select the federation: give only one of them"
         );
         if !runs_locally(&command) {
@@ -99,7 +99,7 @@ fn runs_locally(command: &Command) -> bool {
 /// otherwise act on the wrong cluster.
 fn reject_global_options(global: &GlobalArgs, has_format: bool) -> Result<()> {
     ensure!(
-        !has_context_flag(global) && global.federation_context.is_none(),
+        global.context.is_none() && global.federation_context.is_none(),
         "this command does not ask the federation's servers, so --credentials and --federation-context have no effect here. \
          For the context of a kubeconfig, use --kube-context"
     );
@@ -122,14 +122,6 @@ fn federation(args: FederationArgs) -> Result<()> {
         FederationCommand::Server(command) => multi_thread_runtime()?
             .block_on(sealane_federation::run(sealane_federation::Args { command, log })),
     }
-}
-
-/// Whether --credentials was given on the command line, not only by the environment.
-fn has_context_flag(global: &GlobalArgs) -> bool {
-    global
-        .context
-        .as_ref()
-        .is_some_and(|dir| credentials_from_env(std::env::var_os).all(|named| named != *dir))
 }
 
 async fn administer(global: GlobalArgs, command: Command) -> Result<()> {

@@ -15,9 +15,11 @@ const LEGACY_CREDENTIALS_ENV: &str = "SEALANE_CONTEXT";
 /// The options of every operator command.
 #[derive(Debug, Clone, ClapArgs)]
 pub struct GlobalArgs {
-    /// The directory with your client certificate, its key and the server addresses [default: ~/.sealane].
+    /// The directory with your client certificate, its key and the server addresses [default: $SEALANE_CREDENTIALS, or
+    /// ~/.sealane].
     // `--context` is a legacy alias of `--credentials`. Charts and scripts still use it.
-    #[arg(long = "credentials", alias = "context", global = true, env = CREDENTIALS_ENV, value_name = "DIR")]
+    // `credentials_dir` reads the environment, because clap's `env` rejects an empty variable.
+    #[arg(long = "credentials", alias = "context", global = true, value_name = "DIR")]
     pub context: Option<PathBuf>,
     /// Query the federation whose servers run in the Kubernetes cluster of this kubeconfig context. The command runs in a
     /// server's pod, so it needs `kubectl`, and no --credentials.
@@ -44,9 +46,7 @@ pub(crate) fn credentials_dir(flag: Option<PathBuf>) -> PathBuf {
 }
 
 /// The credentials directories that the environment names, by precedence.
-pub(crate) fn credentials_from_env(
-    lookup: impl Fn(&'static str) -> Option<OsString>,
-) -> impl Iterator<Item = PathBuf> {
+fn credentials_from_env(lookup: impl Fn(&'static str) -> Option<OsString>) -> impl Iterator<Item = PathBuf> {
     let values = [CREDENTIALS_ENV, LEGACY_CREDENTIALS_ENV].into_iter().filter_map(lookup);
     values.filter(|value| !value.is_empty()).map(PathBuf::from)
 }
@@ -88,5 +88,13 @@ mod tests {
         assert_eq!(first(&[old, new]), Some("new".into()));
         assert_eq!(first(&[old]), Some("old".into()));
         assert_eq!(first(&[("SEALANE_CONTEXT", "")]), None);
+    }
+
+    #[test]
+    fn empty_credentials_variable_counts_as_unset() {
+        let lookup = |name: &str| Some(OsString::from(if name == CREDENTIALS_ENV { "" } else { "old" }));
+        assert_eq!(credentials_from_env(lookup).next(), Some("old".into()));
+        let command = GlobalArgs::augment_args(clap::Command::new("sealane"));
+        assert!(command.get_arguments().all(|arg| arg.get_env().is_none()), "clap would reject it");
     }
 }
