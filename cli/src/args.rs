@@ -36,6 +36,7 @@ use sealane_demo::echo_app::call::CallArgs;
 use sealane_demo::echo_app::sniff::OverhearArgs;
 use sealane_log::LogArgs;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Connects clusters into one federation. Workloads in one cluster can call the services that other clusters export: by
@@ -55,11 +56,30 @@ impl Args {
     /// Parses this process's command line. On an error, prints it and exits.
     #[must_use]
     pub fn read() -> Self {
-        Args::try_parse().unwrap_or_else(|error| {
+        Args::try_read(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| {
             let is_help = error.kind() == ErrorKind::DisplayHelp;
             let described = if is_help { command_with_descriptions().try_get_matches().err() } else { None };
             fix_suggestion(described.unwrap_or(error)).exit()
         })
+    }
+
+    /// Parses a command line, and rejects different credentials before and after the command name.
+    fn try_read(line: &[OsString]) -> Result<Self, clap::Error> {
+        let args = Args::try_parse_from(line)?;
+        // clap keeps only the last value of a global option, so parse the options before the command name separately.
+        let root = GlobalArgs::augment_args(clap::Command::new("sealane")).allow_external_subcommands(true);
+        let first = root.try_get_matches_from(line).ok().and_then(|mut m| m.remove_one::<PathBuf>("context"));
+        match (first, &args.global.context) {
+            (Some(first), Some(last)) if first != *last => {
+                let message = format!(
+                    "--credentials (or its alias --context) is given twice, as {} and {}: give only one\n",
+                    first.display(),
+                    last.display()
+                );
+                Err(clap::Error::raw(ErrorKind::ArgumentConflict, message))
+            }
+            _ => Ok(args),
+        }
     }
 }
 
@@ -399,6 +419,20 @@ mod tests {
         }
         let help = described.clone().try_get_matches_from(["sealane", "clusters", "--help"]).unwrap_err();
         assert!(help.to_string().starts_with("Show all clusters"), "{help}");
+    }
+
+    #[test]
+    fn different_credentials_before_and_after_the_command_are_rejected() {
+        let read = |line: &str| Args::try_read(&Vec::from_iter(line.split(' ').map(OsString::from)));
+        let error = read("sealane --context a clusters --credentials b").unwrap_err().to_string();
+        assert!(error.contains("is given twice, as a and b"), "{error}");
+        for line in [
+            "sealane --context a clusters --credentials a",
+            "sealane --context a clusters",
+            "sealane clusters --credentials a",
+        ] {
+            assert_eq!(read(line).unwrap().global.context, Some("a".into()), "{line}");
+        }
     }
 
     #[test]
