@@ -17,9 +17,10 @@ const MAX_FILE_SIZE: u64 = 2 * 1024 * 1024;
 
 /// Arguments of `sealane what-if`.
 #[derive(Debug, Clone, clap::Args)]
+#[command(group = clap::ArgGroup::new("assumptions").args(["cluster_down", "file"]).required(true).multiple(true))]
 pub struct WhatIfArgs {
     /// Assume that this cluster is down. For several clusters, separate them by commas or repeat the option.
-    #[arg(long, value_name = "CLUSTER", value_delimiter = ',', required_unless_present = "file")]
+    #[arg(long, value_name = "CLUSTER", value_delimiter = ',')]
     pub cluster_down: Vec<ClusterName>,
     /// A YAML or JSON file with the assumed changes, or with Services and ServiceExports; `-` reads standard input.
     #[arg(short, long, value_name = "FILE")]
@@ -113,6 +114,17 @@ fn row(moved: &CallersMoved) -> [String; 4] {
 mod tests {
     use super::*;
     use sealane_api::Freshness;
+
+    #[test]
+    fn missing_assumptions_error_names_both_options() {
+        let parse = |line: &str| <crate::args::Args as clap::Parser>::try_parse_from(line.split(' '));
+        let error = parse("sealane what-if").unwrap_err().to_string();
+        assert!(error.contains("--cluster-down") && error.contains("--file"), "{error}");
+        for options in ["--cluster-down west", "-f facts.yaml", "-f facts.yaml --cluster-down west"] {
+            assert!(parse(&format!("sealane what-if {options}")).is_ok(), "{options}");
+        }
+        assert!(parse("sealane what-if --cluster-down west --cluster east").is_err(), "it needs a file");
+    }
 
     #[test]
     fn rerouted_callers_are_distinguished_from_those_that_lose_a_service() {
