@@ -1,0 +1,130 @@
+//! The syntax that request and response heads share: lines, header names and header values.
+
+use super::{MAX_HEAD_BYTES, MAX_LENGTH, ParseError};
+
+/// The size of the first header array that a parser tries. An array for `MAX_HEADERS` takes 32 KiB of stack, and stack probes
+/// touch each of its pages even though it is uninitialised.
+pub(super) const COMMON_HEADERS: usize = 96;
+
+/// The headers that the codec reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum KnownHeader {
+    /// WWW-Authenticate or Proxy-Authenticate.
+    Authenticate,
+    /// Authorization or Proxy-Authorization.
+    Authorization,
+    Connection,
+    ContentLength,
+    Expect,
+    KeepAlive,
+    TransferEncoding,
+    Upgrade,
+}
+
+impl KnownHeader {
+    pub(super) fn from_name(name: &[u8]) -> Option<Self> {
+        let is = |known: &[u8]| name.eq_ignore_ascii_case(known);
+        Some(match name.len() {
+            6 if is(b"expect") => Self::Expect,
+            7 if is(b"upgrade") => Self::Upgrade,
+            10 if is(b"connection") => Self::Connection,
+            10 if is(b"keep-alive") => Self::KeepAlive,
+            13 if is(b"authorization") => Self::Authorization,
+            14 if is(b"content-length") => Self::ContentLength,
+            16 if is(b"www-authenticate") => Self::Authenticate,
+            17 if is(b"transfer-encoding") => Self::TransferEncoding,
+            18 if is(b"proxy-authenticate") => Self::Authenticate,
+            19 if is(b"proxy-authorization") => Self::Authorization,
+            _ => return None,
+        })
+    }
+}
+
+/// The options in all Connection headers of a head.
+#[derive(Debug, Default)]
+pub(super) struct ConnectionOptions {
+    close: bool,
+    keep_alive: bool,
+    /// An option is Content-Length or Transfer-Encoding. The next proxy would remove that header as hop-by-hop.
+    pub(super) names_framing_header: bool,
+}
+
+impl ConnectionOptions {
+    pub(super) fn add(&mut self, value: &[u8]) {
+        for option in list_elements(value) {
+            self.close |= option.eq_ignore_ascii_case(b"close");
+            self.keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
+            self.names_framing_header |= is_framing_header(option);
+        }
+    }
+
+    /// Whether the connection persists after this message (RFC 9112, 9.3).
+    pub(super) fn is_persistent(&self, is_http10: bool) -> bool {
+        !self.close && (self.keep_alive || !is_http10)
+    }
+}
+
+/// Whether a method or a header name may contain this byte (RFC 9110, 5.6.2).
+pub(crate) fn is_token_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
+}
+
+pub(super) fn is_framing_header(name: &[u8]) -> bool {
+    matches!(KnownHeader::from_name(name), Some(KnownHeader::ContentLength | KnownHeader::TransferEncoding))
+}
+
+/// The elements of a comma-separated list, without surrounding whitespace. Empty elements are included.
+pub(super) fn list_elements(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
+}
+
+/// Whether credentials or a challenge use a scheme that authenticates the connection instead of the request.
+pub(super) fn is_connection_auth(value: &[u8]) -> bool {
+    let scheme = value.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"negotiate")
+}
+
+/// Parses a Content-Length value, and checks it against the earlier one of the same head.
+pub(super) fn parse_content_length(value: &[u8], earlier: Option<u64>) -> Result<u64, ParseError> {
+    let append_digit =
+        |length: u64, byte: &u8| length.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
+    match value.iter().try_fold(0, append_digit).filter(|length| !value.is_empty() && *length <= MAX_LENGTH) {
+        None => Err(ParseError::Invalid("invalid Content-Length")),
+        Some(length) if earlier.is_some_and(|earlier| earlier != length) => {
+            Err(ParseError::Invalid("conflicting Content-Length values"))
+        }
+        Some(length) => Ok(length),
+    }
+}
+
+/// The part of the input that a head may occupy.
+pub(super) fn limit_to_head_size(bytes: &[u8]) -> &[u8] {
+    &bytes[..bytes.len().min(MAX_HEAD_BYTES)]
+}
+
+/// The result for input that ends inside its head.
+pub(super) fn incomplete<T>(bytes: &[u8]) -> Result<Option<T>, ParseError> {
+    if bytes.len() < MAX_HEAD_BYTES { Ok(None) } else { Err(ParseError::HeadTooLarge) }
+}
+
+/// The offset of `part`, which must be a subslice of `bytes`.
+pub(super) fn offset_of(part: &[u8], bytes: &[u8]) -> usize {
+    part.as_ptr().addr() - bytes.as_ptr().addr()
+}
+
+/// The lines of the input, each with its line ending.
+pub(super) fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.split_inclusive(|byte| *byte == b'\n')
+}
+
+/// Splits a head after its start line. Empty lines before the start line belong to the first part.
+pub(super) fn split_start_line(head: &[u8]) -> (&[u8], &[u8]) {
+    let start_line = lines(head).find(|line| !matches!(line, [b'\r', b'\n'] | [b'\n']));
+    head.split_at(start_line.map_or(head.len(), |line| offset_of(line, head) + line.len()))
+}
+
+/// Splits a header line at its colon, into the name and the value with their whitespace.
+pub(super) fn split_header(line: &[u8]) -> Option<(&[u8], &[u8])> {
+    let colon = line.iter().position(|byte| *byte == b':')?;
+    Some((&line[..colon], &line[colon + 1..]))
+}
