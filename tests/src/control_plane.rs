@@ -9,8 +9,12 @@
 //! let kubeconfig = east.kubeconfig();   // of an admin, for any client
 //! # Ok(()) }
 //! ```
+//!
+//! [`PooledControlPlane::acquire`] reuses the control plane of an earlier test instead.
 
 mod archive;
+mod etcd;
+pub(crate) mod pool;
 mod program;
 
 use crate::kubernetes::kubeconfig::{self, KubeconfigEntry};
@@ -28,6 +32,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 pub use archive::UncachedApiServer;
+pub use pool::PooledControlPlane;
 pub use sealane_demo::harness::ChildProcess;
 
 /// The number of the test lab's subnet for Kubernetes control planes.
@@ -118,6 +123,12 @@ impl Shape {
         self.arguments.push(argument.to_owned());
         self
     }
+
+    /// Whether no option is set, so that any control plane of the pool fits.
+    fn is_default(&self) -> bool {
+        let Shape { name: _, host_number: _, controllers, own_issuer, issuer, arguments: extra } = self;
+        !controllers && !own_issuer && *issuer == arguments::ISSUER && extra.is_empty()
+    }
 }
 
 /// A running control plane. Dropping it stops its processes.
@@ -145,11 +156,6 @@ impl ControlPlane {
         let folder = lab.directory(&format!("{}-control-plane", shape.name))?;
         let pki = certificates(&folder.join("pki"), address)?;
         let kubeconfig = folder.join("kubeconfig");
-        let server = format!("https://{}", SocketAddr::new(address, arguments::PORT));
-        kubeconfig::write(
-            &kubeconfig,
-            &[KubeconfigEntry { name: &shape.name, server, pki: pki.folder(), client: "admin" }],
-        )?;
         let logs = lab.launcher().logs();
         let program = |tool: &tools::GoTool, binary: PathBuf, args: Vec<String>| {
             RestartableProgram::new(logs, format!("{}-{}", shape.name, tool.name()), binary, args)
@@ -169,6 +175,7 @@ impl ControlPlane {
         server.start()?;
         let mut plane =
             ControlPlane { shape, address, folder, pki, kubeconfig, kubectl, controllers, server, etcd };
+        plane.write_admin_kubeconfig()?;
         plane.ready().await?;
         if let Some(controllers) = &mut plane.controllers {
             controllers.start()?;
@@ -276,6 +283,12 @@ impl ControlPlane {
     /// Fails if there is no backup or the API server does not become ready again.
     pub async fn restore(&mut self) -> Result<()> {
         self.replace_data("backup", "etcd").await
+    }
+
+    fn write_admin_kubeconfig(&self) -> Result<()> {
+        let server = format!("https://{}", self.address());
+        let entry = KubeconfigEntry { name: self.name(), server, pki: self.pki.folder(), client: "admin" };
+        kubeconfig::write(&self.kubeconfig, &[entry])
     }
 
     async fn replace_data(&mut self, from: &str, to: &str) -> Result<()> {

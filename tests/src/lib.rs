@@ -54,6 +54,7 @@ pub fn alone(test: impl AsyncFnOnce() -> Result<()>) {
         "this test needs the machine for itself, but other tests run: add it to the group `kubernetes-exclusive` in tests/tiers"
     );
     let _alone = MACHINE_LOCK.write().unwrap_or_else(PoisonError::into_inner);
+    control_plane::pool::drain();
     run(test);
 }
 
@@ -72,7 +73,9 @@ pub fn beside_others(test: impl AsyncFnOnce() -> Result<()>) {
 /// # Panics
 /// Panics if the test fails.
 pub fn in_lab(test: impl AsyncFnOnce(&LocalLab) -> Result<()>) {
+    let pool = control_plane::pool::PoolScope::enter();
     beside_others(async || with_lab(test).await);
+    pool.recycle();
 }
 
 /// Runs a test in its own lab (a local test environment), while no other test runs (see [`alone`]).

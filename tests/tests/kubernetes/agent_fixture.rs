@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use sealane_demo::harness::{ChildProcess, LocalFederation, LocalLab, inspect, wait};
 use sealane_runtime::file::{self, FileAccess};
 use sealane_tests::WAIT_TIMEOUT;
-use sealane_tests::control_plane::{ControlPlane, Shape};
+use sealane_tests::control_plane::{ControlPlane, PooledControlPlane, Shape};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ const NETWORK: u8 = 14;
 pub(crate) struct AgentFixture {
     // These fields are dropped in declaration order, so that the agents stop before the API server and the federation.
     pub(crate) replicas: BTreeMap<&'static str, ChildProcess>,
-    pub(crate) plane: ControlPlane,
+    pub(crate) plane: PooledControlPlane,
     pub(crate) federation: LocalFederation,
     /// The agent's command-line arguments for joining the federation.
     join_args: Vec<String>,
@@ -48,7 +48,7 @@ impl AgentFixture {
     /// Creates the fixture's cluster and federation, without an agent or any join credential.
     async fn bare(lab: &LocalLab, shape: Shape) -> Result<Self> {
         let federation = LocalFederation::create(lab, &[]).await?;
-        let plane = ControlPlane::start(lab, shape).await?;
+        let plane = PooledControlPlane::acquire(lab, shape).await?;
         for namespace in ["sealane-system", "shop"] {
             plane.kubectl(&["create", "namespace", namespace]).await?;
         }

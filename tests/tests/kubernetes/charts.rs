@@ -6,7 +6,7 @@ use sealane_demo::harness::wait::{until, until_true};
 use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::charts::golden::GoldenRender;
 use sealane_tests::charts::{CHARTS, NAMESPACE, WITHOUT_JOB, helm, objects, path, render};
-use sealane_tests::control_plane::{ControlPlane, Shape};
+use sealane_tests::control_plane::{ControlPlane, PooledControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -84,18 +84,21 @@ fn api_server_accepts_every_manifest_and_pod_in_a_restricted_namespace() {
         return;
     }
     in_lab(async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("charts", 2)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("charts", 2)).await?;
         prepare_namespace(&plane).await?;
         let directory = lab.directory("manifests")?;
-        let mut tried = 0;
+        let mut tried = std::collections::BTreeSet::new();
         for golden in GoldenRender::all()? {
             let name = format!("{} {}", golden.chart, golden.variant.as_deref().unwrap_or("values"));
             let render = golden.render()?;
             let accepted = server_dry_run(&plane, &directory, &name, &render).await?;
             ensure!(accepted.lines().count() == objects(&render)?.len(), "{name}: {accepted}");
             for (pod, manifest) in pods(&render)? {
+                // Many variants render the same pod, and a dry run of the same manifest has the same result.
+                if !tried.insert(manifest.to_string()) {
+                    continue;
+                }
                 server_dry_run(&plane, &directory, &format!("{name}: {pod}"), &manifest.to_string()).await?;
-                tried += 1;
                 // Control: the namespace does enforce the `restricted` Pod Security Standard.
                 let mut bare = manifest;
                 bare["spec"]["containers"][0]["securityContext"] = json!({});
@@ -104,7 +107,7 @@ fn api_server_accepts_every_manifest_and_pod_in_a_restricted_namespace() {
                 ensure!(format!("{refused:#}").contains("violates PodSecurity"), "{refused:#}");
             }
         }
-        ensure!(tried >= CHARTS.len(), "only {tried} pods were tried");
+        ensure!(tried.len() >= CHARTS.len(), "only {} pods were tried", tried.len());
         Ok(())
     });
 }
@@ -115,7 +118,7 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
         return;
     }
     in_lab(async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("crds", 3)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("crds", 3)).await?;
         // The CRD files can be applied with kubectl alone, without Helm.
         let files = format!("--filename={}", path("sealane-crds").join("files").display());
         plane.kubectl(&["apply", "--server-side", &files]).await?;
@@ -181,7 +184,7 @@ fn a_release_cleans_up_when_it_is_uninstalled_and_a_render_has_no_hook() {
         return;
     }
     in_lab(async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("hooks", 8)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("hooks", 8)).await?;
         let kubeconfig = plane.kubeconfig().display().to_string();
         let chart = path("sealane-cluster").display().to_string();
         let at = ["--namespace", NAMESPACE, "--kubeconfig", &kubeconfig];
@@ -247,7 +250,7 @@ fn the_defaults_suit_the_address_family_of_the_cluster() {
         let six = ["--service-cluster-ip-range=fd00:96::/112", "--advertise-address=fd00::1"];
         let six = six.iter().fold(Shape::new("six", 10), |shape, argument| shape.with(argument));
         for (shape, family) in [(six, "IPv6"), (Shape::new("four", 11), "IPv4")] {
-            let plane = ControlPlane::start(lab, shape).await?;
+            let plane = PooledControlPlane::acquire(lab, shape).await?;
             let kubeconfig = plane.kubeconfig().display().to_string();
             let run = |verb: &str, chart: &str, more: &[&str]| {
                 let directory = path(chart).display().to_string();
@@ -279,7 +282,7 @@ fn foreign_and_newer_crds_are_left_alone_and_an_uninstall_keeps_ours() {
         return;
     }
     in_lab(async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("foreign", 4)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("foreign", 4)).await?;
         plane.kubectl(&["create", "namespace", NAMESPACE]).await?;
         let kubeconfig = plane.kubeconfig().display().to_string();
         let chart = path("sealane-crds").display().to_string();

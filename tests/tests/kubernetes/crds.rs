@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::LocalLab;
 use sealane_tests::charts::{NAMESPACE, objects, path, render};
-use sealane_tests::control_plane::{ControlPlane, Shape};
+use sealane_tests::control_plane::{ControlPlane, PooledControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};
 use serde_json::Value;
 use std::path::PathBuf;
@@ -46,7 +46,7 @@ fn crd_job_installs_crds_and_never_downgrades_one() {
         return skip(name, &reason);
     }
     in_lab(async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("rendered", 9)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("rendered", 9)).await?;
         plane.kubectl(&["create", "namespace", NAMESPACE]).await?;
         plane.apply(&render("sealane-crds", None, &[])?).await?;
         let (auto, always) =

@@ -7,7 +7,7 @@ use sealane_demo::harness::LocalLab;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::clusters::Environment;
-use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
+use sealane_tests::control_plane::{ControlPlane, PooledControlPlane, Shape, with_plane};
 use sealane_tests::third_party::nslookup;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -61,7 +61,7 @@ async fn dns(lab: &LocalLab, plane: &ControlPlane, args: &[&str], expected: &[&s
 #[test]
 fn zone_is_added_to_and_removed_from_the_coredns_config() {
     with_plane("zone_is_added_to_and_removed_from_the_coredns_config", async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("names", 12)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("names", 12)).await?;
         let namespace =
             |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         let service = json!({

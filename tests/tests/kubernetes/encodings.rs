@@ -1,7 +1,7 @@
 //! Tests kubeconfigs and Helm values that were saved on Windows, with the real kubectl, Helm and API server.
 
 use anyhow::{Context, Result, ensure};
-use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
+use sealane_tests::control_plane::{ControlPlane, PooledControlPlane, Shape, with_plane};
 use sealane_tests::{skip, tools};
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ fn kubeconfigs_and_values_are_read_in_every_encoding() {
         return skip(name, &reason);
     }
     with_plane(name, async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("hub", 1)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("hub", 1)).await?;
         let helm = tools::HELM.ready().await?;
         let tools = helm.parent().context("helm has no directory")?.display().to_string();
         let directory = lab.directory("windows")?;

@@ -7,7 +7,7 @@ use sealane_client::rest::StatusClient;
 use sealane_demo::harness::wait::until_true;
 use sealane_demo::harness::{ChildProcess, LocalLab};
 use sealane_tests::charts::{NAMESPACE, helm, path, render};
-use sealane_tests::control_plane::{ControlPlane, Shape};
+use sealane_tests::control_plane::{PooledControlPlane, Shape};
 use sealane_tests::{WAIT_TIMEOUT, in_lab, skip, tools};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -78,8 +78,8 @@ impl ServerPods<'_> {
 
 /// Starts an API server with the federation chart's objects. Returns it with a kubeconfig that has the server pods' RBAC
 /// permissions.
-pub(crate) async fn hub(lab: &LocalLab) -> Result<(ControlPlane, String)> {
-    let plane = ControlPlane::start(lab, Shape::new("home", 5)).await?;
+pub(crate) async fn hub(lab: &LocalLab) -> Result<(PooledControlPlane, String)> {
+    let plane = PooledControlPlane::acquire(lab, Shape::new("home", 5)).await?;
     plane.kubectl(&["create", "namespace", NAMESPACE]).await?;
     plane.apply(&render("sealane-federation", None, &[])?).await?;
     let account = format!("system:serviceaccount:{NAMESPACE}:sealane-federation");
@@ -88,7 +88,7 @@ pub(crate) async fn hub(lab: &LocalLab) -> Result<(ControlPlane, String)> {
 }
 
 /// Starts the API server that hosts the federation, and returns it with its simulated server pods.
-async fn home(lab: &LocalLab) -> Result<(ControlPlane, ServerPods<'_>)> {
+async fn home(lab: &LocalLab) -> Result<(PooledControlPlane, ServerPods<'_>)> {
     let (plane, kubeconfig) = hub(lab).await?;
     Ok((plane, ServerPods { lab, kubeconfig }))
 }
@@ -228,7 +228,7 @@ fn chart_marks_only_an_installs_secret_as_new() {
         return skip(name, &reason);
     }
     in_lab(async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("home", 7)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("home", 7)).await?;
         plane.kubectl(&["create", "namespace", NAMESPACE]).await?;
         let chart = path("sealane-federation").display().to_string();
         let kubeconfig = plane.kubeconfig().display().to_string();

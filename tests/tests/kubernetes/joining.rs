@@ -4,7 +4,7 @@ use crate::agent_fixture::{AgentFixture, IssuerKeySource};
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::WAIT_TIMEOUT;
-use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
+use sealane_tests::control_plane::{PooledControlPlane, Shape, with_plane};
 use serde_json::Value;
 
 /// The federation's list of clusters.
@@ -111,7 +111,7 @@ fn a_cluster_of_another_clusterset_does_not_join_and_keeps_its_token() {
 fn tokens_of_a_real_api_server_are_refused_by_what_is_wrong_with_them() {
     with_plane("tokens_of_a_real_api_server_are_refused_by_what_is_wrong_with_them", async |lab| {
         let mut east = AgentFixture::added(lab, IssuerKeySource::File).await?;
-        let west = ControlPlane::start(lab, Shape::new("west", 2)).await?;
+        let west = PooledControlPlane::acquire(lab, Shape::new("west", 2)).await?;
         west.kubectl(&["create", "namespace", "sealane-system"]).await?;
         west.kubectl(&["create", "serviceaccount", "sealane-agent", "--namespace=sealane-system"]).await?;
         east.plane.kubectl(&["create", "serviceaccount", "other", "--namespace=sealane-system"]).await?;
@@ -163,7 +163,7 @@ fn another_cluster_under_the_same_name_is_refused() {
         }
         let uid = ["get", "namespace", "kube-system", "--output=jsonpath={.metadata.uid}"];
         let first = east.plane.kubectl(&uid).await?;
-        east.plane = ControlPlane::start(lab, Shape::new("copy", 2)).await?;
+        east.plane = PooledControlPlane::acquire(lab, Shape::new("copy", 2)).await?;
         let second = east.plane.kubectl(&uid).await?;
         east.plane.kubectl(&["create", "namespace", "sealane-system"]).await?;
         east.plane.apply(&bare(&copied)?).await?;

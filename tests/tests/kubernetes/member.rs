@@ -6,7 +6,7 @@ use sealane_demo::harness::wait::until_true;
 use sealane_demo::harness::{ChildProcess, LocalFederation, LocalLab, inspect};
 use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::clusters::export;
-use sealane_tests::control_plane::{ControlPlane, Shape};
+use sealane_tests::control_plane::{PooledControlPlane, Shape};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct MemberCluster {
     // Drop order matters: the agents stop before the API server.
     pub(crate) agents: BTreeMap<&'static str, ChildProcess>,
-    pub(crate) plane: ControlPlane,
+    pub(crate) plane: PooledControlPlane,
     lab: LocalLab,
     place: u8,
     token: PathBuf,
@@ -31,7 +31,7 @@ impl MemberCluster {
         shape: Shape,
         place: u8,
     ) -> Result<Self> {
-        let plane = ControlPlane::start(lab, shape).await?;
+        let plane = PooledControlPlane::acquire(lab, shape).await?;
         crds(&plane).await?;
         for namespace in ["sealane-system", "shop"] {
             plane.kubectl(&["create", "namespace", namespace]).await?;

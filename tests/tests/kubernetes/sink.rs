@@ -30,7 +30,7 @@ use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, CandidateRoute, Import};
 use sealane_demo::harness::LocalLab;
 use sealane_demo::harness::wait::{until, until_true};
-use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
+use sealane_tests::control_plane::{ControlPlane, PooledControlPlane, Shape, with_plane};
 use sealane_tests::{WAIT_TIMEOUT, benchmark};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,7 @@ const REMOVALS: usize = 4;
 
 /// A sink (the agent's reconciler for imports) that runs against a cluster, with inputs set by the test.
 struct SinkFixture {
-    plane: ControlPlane,
+    plane: PooledControlPlane,
     common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
     outcome: watch::Sender<SinkStatus>,
     import_errors: watch::Sender<Arc<BTreeMap<ServiceKey, String>>>,
@@ -71,7 +71,7 @@ struct SinkTask {
 
 impl SinkFixture {
     async fn new(lab: &LocalLab, index: u8) -> Result<Self> {
-        let plane = ControlPlane::start(lab, Shape::new("east", index)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("east", index)).await?;
         crds(&plane).await?;
         plane.kubectl(&["create", "namespace", "shop"]).await?;
         let (common, outcome, import_errors) =

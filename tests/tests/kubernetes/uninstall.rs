@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use sealane_demo::harness::LocalLab;
 use sealane_tests::charts::{NAMESPACE, RELEASE, WITHOUT_JOB, render};
-use sealane_tests::control_plane::{ControlPlane, Shape};
+use sealane_tests::control_plane::{ControlPlane, PooledControlPlane, Shape};
 use sealane_tests::{in_lab, skip, tools};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -139,7 +139,7 @@ fn uninstall_removes_only_managed_objects() {
         return skip("uninstall_removes_only_managed_objects", &reason);
     }
     in_lab(async |lab| {
-        let plane = ControlPlane::start(lab, Shape::new("leaving", 6)).await?;
+        let plane = PooledControlPlane::acquire(lab, Shape::new("leaving", 6)).await?;
         for namespace in [NAMESPACE, "shop"] {
             plane.kubectl(&["create", "namespace", namespace]).await?;
         }
