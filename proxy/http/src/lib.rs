@@ -1,4 +1,24 @@
-//! HTTP for the proxy: protocol detection, HTTP/1 and HTTP/2.
+//! HTTP for the proxy: protocol detection, HTTP/1 and HTTP/2, and connection pools.
+//!
+//! The crate knows nothing of identities, clusters or configuration. For each request the proxy provides a [`Dispatch`],
+//! which picks an endpoint and opens byte streams to it.
+//!
+//! Invariant: the proxy is invisible. Both ends see the messages that they would see without it, except for the headers
+//! `Connection` and `Keep-Alive`, and for ambiguous framing. There is no timeout for a response.
 
 pub mod codec;
 pub mod detect;
+mod dispatch;
+mod error;
+pub mod http1;
+pub mod http2;
+mod pool;
+mod read;
+mod settings;
+mod stream;
+
+pub use dispatch::{AttemptFailure, Dispatch};
+pub use error::{ProxyError, ProxyErrorKind};
+pub use pool::ConnectionPool;
+pub use read::{ClientProtocol, read_protocol};
+pub use stream::{ConnectFuture, UpstreamStream};

@@ -1,0 +1,49 @@
+//! What the proxy provides for each request: an endpoint, connections to it, and accounting.
+
+use crate::error::ProxyError;
+use crate::pool::ConnectionPool;
+use crate::stream::ConnectFuture;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// How an attempt failed at its endpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AttemptFailure {
+    /// The request reached no application. The client gets this error if no other endpoint is left.
+    Refused(ProxyError),
+    /// The connection broke, or the response was invalid.
+    Broken,
+}
+
+/// The proxy's side of one request. Dropping it ends the request.
+pub trait Dispatch: Send {
+    /// Picks the endpoint for the next attempt, and returns its pool.
+    ///
+    /// # Errors
+    /// Fails if no endpoint or no attempt is left.
+    fn pick(&mut self) -> Result<Arc<ConnectionPool>, ProxyError>;
+
+    /// Opens a new connection to the picked endpoint. If that fails, the request fails.
+    fn connect(&self) -> ConnectFuture;
+
+    /// Whether the client's connection should end after this request, because its port is no longer handled as HTTP.
+    fn closes_connection(&self) -> bool;
+
+    /// Counts a stream's unread data in the memory budget. The future completes if the stream must be reset.
+    fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()>;
+
+    /// The attempt has a connection, and begins to send. `round_trip` is the network's share of the response time.
+    fn on_sent(&mut self, round_trip: std::time::Duration);
+
+    /// The attempt failed at its endpoint.
+    fn on_failure(&mut self, failure: AttemptFailure);
+
+    /// The application sent the head of its final response.
+    fn on_response(&mut self, status: u16);
+
+    /// The response has this gRPC status.
+    fn on_grpc_status(&mut self, status: u8);
+
+    /// The proxy answered with its own error.
+    fn on_proxy_error(&mut self, status: u16, grpc_status: Option<u8>);
+}

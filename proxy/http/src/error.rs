@@ -1,0 +1,144 @@
+//! The proxy's own error responses. Each names its cause in `Proxy-Status` (RFC 9209), and for gRPC in `grpc-status`.
+
+use crate::codec::ParseError;
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+
+/// The most characters of an error's details that go into a response.
+const MAX_DETAILS_LENGTH: usize = 512;
+
+/// Why the proxy answers a request itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProxyErrorKind {
+    /// The request is malformed or ambiguous.
+    BadRequest,
+    /// The request's head exceeds a limit.
+    HeadTooLarge,
+    /// The request's head did not arrive in time.
+    HeadTimeout,
+    /// The called proxy does not authorize the caller.
+    Denied,
+    /// The service or its port does not exist.
+    NotFound,
+    /// No endpoint accepts the request.
+    Unavailable,
+    /// A connection limit is reached.
+    ConnectionLimit,
+    /// The application's response is not valid HTTP.
+    BadResponse,
+    /// The upstream connection ended before the response did.
+    ConnectionTerminated,
+}
+
+impl ProxyErrorKind {
+    /// The HTTP status, the error type of RFC 9209, and the gRPC status.
+    fn codes(self) -> (StatusCode, &'static str, u8) {
+        match self {
+            Self::BadRequest => (StatusCode::BAD_REQUEST, "http_request_error", 13),
+            Self::HeadTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "http_request_error", 8),
+            Self::HeadTimeout => (StatusCode::REQUEST_TIMEOUT, "http_request_error", 4),
+            Self::Denied => (StatusCode::FORBIDDEN, "http_request_denied", 7),
+            Self::NotFound => (StatusCode::SERVICE_UNAVAILABLE, "destination_not_found", 14),
+            Self::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "destination_unavailable", 14),
+            Self::ConnectionLimit => (StatusCode::SERVICE_UNAVAILABLE, "connection_limit_reached", 14),
+            Self::BadResponse => (StatusCode::BAD_GATEWAY, "http_protocol_error", 14),
+            Self::ConnectionTerminated => (StatusCode::BAD_GATEWAY, "connection_terminated", 14),
+        }
+    }
+}
+
+/// An error that the proxy sends to the client instead of the application's response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyError {
+    kind: ProxyErrorKind,
+    /// Printable ASCII that needs no escaping in `Proxy-Status` or `grpc-message`.
+    details: String,
+}
+
+impl ProxyError {
+    /// Creates an error. `details` is shortened, and characters that headers would have to escape are replaced.
+    #[must_use]
+    pub fn new(kind: ProxyErrorKind, details: &str) -> Self {
+        let printable = |c| match c {
+            '"' => '\'',
+            '\\' | '%' => '?',
+            ' '..='~' => c,
+            _ => '?',
+        };
+        ProxyError { kind, details: details.trim().chars().take(MAX_DETAILS_LENGTH).map(printable).collect() }
+    }
+
+    pub(crate) fn invalid_request(error: ParseError) -> Self {
+        let kind = match error {
+            ParseError::HeadTooLarge | ParseError::TooManyHeaders => ProxyErrorKind::HeadTooLarge,
+            ParseError::Invalid(_) => ProxyErrorKind::BadRequest,
+        };
+        ProxyError::new(kind, &error.to_string())
+    }
+
+    pub(crate) fn status(&self) -> u16 {
+        self.kind.codes().0.as_u16()
+    }
+
+    pub(crate) fn grpc_status(&self) -> u8 {
+        self.kind.codes().2
+    }
+
+    fn proxy_status(&self) -> String {
+        format!("sealane; error={}; details=\"{}\"", self.kind.codes().1, self.details)
+    }
+
+    /// The whole HTTP/1 response. It announces that the connection closes.
+    pub(crate) fn to_http1(&self, with_body: bool) -> String {
+        let (status, body) = (self.kind.codes().0, format!("{}\n", self.details));
+        format!(
+            "HTTP/1.1 {status}\r\nProxy-Status: {}\r\nContent-Type: text/plain\r\nContent-Length: {}\r\n\
+             Connection: close\r\n\r\n{}",
+            self.proxy_status(),
+            body.len(),
+            if with_body { &body } else { "" }
+        )
+    }
+
+    /// The HTTP/2 response, which has no body. For gRPC it has the form "Trailers-Only".
+    pub(crate) fn to_http2(&self, is_grpc: bool) -> Response<()> {
+        let mut response = Response::new(());
+        if is_grpc {
+            *response.headers_mut() = self.to_grpc_trailers();
+            response.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
+        } else {
+            *response.status_mut() = self.kind.codes().0;
+            insert(response.headers_mut(), "proxy-status", self.proxy_status());
+        }
+        response
+    }
+
+    pub(crate) fn to_grpc_trailers(&self) -> HeaderMap {
+        let mut trailers = HeaderMap::new();
+        trailers.insert("grpc-status", u16::from(self.grpc_status()).into());
+        insert(&mut trailers, "grpc-message", format!("sealane: {}", self.details));
+        insert(&mut trailers, "proxy-status", self.proxy_status());
+        trailers
+    }
+}
+
+fn insert(headers: &mut HeaderMap, name: &'static str, printable: String) {
+    if let Ok(value) = HeaderValue::try_from(printable) {
+        headers.insert(name, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_cannot_break_out_of_their_header() {
+        let error = ProxyError::new(ProxyErrorKind::Unavailable, "a\"b\\\r\nX: 100% ü");
+        let expected = "sealane; error=destination_unavailable; details=\"a'b???X: 100? ?\"";
+        assert_eq!(error.to_http2(false).headers()["proxy-status"], expected);
+        assert!(error.to_http1(true).starts_with("HTTP/1.1 503 Service Unavailable\r\n"));
+        assert!(error.to_http1(false).ends_with("Connection: close\r\n\r\n"));
+        let grpc = error.to_http2(true);
+        assert_eq!((grpc.status().as_u16(), &grpc.headers()["grpc-status"]), (200, &HeaderValue::from(14)));
+    }
+}

@@ -1,0 +1,302 @@
+//! Serves an HTTP/1 client connection, one request after the other. Each request may go to another endpoint.
+//!
+//! Messages are forwarded as their own bytes. There are two retries. A request that reached no application goes to another
+//! endpoint, whatever its method. An idempotent request is repeated once if a reused connection ends before any response
+//! byte. Both need the request's bytes, which are kept up to a limit.
+
+mod request;
+mod response;
+
+use crate::codec::{MAX_HEAD_BYTES, RequestHead, parse_request};
+use crate::dispatch::{AttemptFailure, Dispatch};
+use crate::error::{ProxyError, ProxyErrorKind};
+use crate::read::{MAX_READ_BYTES, poll_append};
+use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
+use request::{RequestError, RequestForwarder};
+use response::{ResponseError, ResponseForwarder};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// How long a client may take for a request head, from its first byte.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a closing connection discards what the client still sends. A close with unread data would reset the connection,
+/// and the client might lose the response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most buffer capacity that an idle connection keeps.
+const MAX_IDLE_CAPACITY: usize = 1024;
+
+/// What to do with the client's connection at the end.
+pub enum ConnectionEnd {
+    /// Close it.
+    Close,
+    /// Reset it, so that a truncated response does not look complete.
+    Reset,
+    /// Relay it to this upstream as opaque TCP: the application has accepted an upgrade or a CONNECT.
+    Upgrade(Box<dyn UpstreamStream>),
+}
+
+/// What follows a request.
+enum AfterRequest {
+    KeepAlive,
+    /// Close, though the client may still be sending.
+    Linger,
+    /// Send the proxy's own error, and close.
+    Reply(ProxyError),
+    End(ConnectionEnd),
+}
+
+/// Why an exchange on one upstream connection failed.
+enum ExchangeError {
+    Request(RequestError),
+    Response(ResponseError),
+}
+
+struct ClientConnection<'a, C> {
+    client: &'a mut C,
+    /// The received bytes of the current request, and of pipelined ones.
+    buffer: Vec<u8>,
+    /// The upstream connection that only this client may use, because NTLM or Negotiate authenticates connections.
+    pinned: Option<Box<dyn UpstreamStream>>,
+}
+
+/// Serves a connection whose first bytes were already read. `dispatch` is called for each request.
+pub async fn serve<C, D>(client: &mut C, first_bytes: Vec<u8>, dispatch: impl Fn() -> D) -> ConnectionEnd
+where
+    C: AsyncRead + AsyncWrite + Unpin,
+    D: Dispatch,
+{
+    let mut connection = ClientConnection { client, buffer: first_bytes, pinned: None };
+    let end = loop {
+        let Some(head) = connection.read_head().await.transpose() else { break ConnectionEnd::Close };
+        let (mut dispatch, is_head) = (dispatch(), head.as_ref().is_ok_and(|head| head.is_head));
+        let after = match head {
+            // Box the future, so that an idle connection does not keep its memory.
+            Ok(head) => Box::pin(connection.forward(head, &mut dispatch)).await,
+            Err(error) => AfterRequest::Reply(error),
+        };
+        let reply = match after {
+            AfterRequest::KeepAlive => continue,
+            AfterRequest::End(end) => break end,
+            AfterRequest::Linger => String::new(),
+            AfterRequest::Reply(error) => {
+                dispatch.on_proxy_error(error.status(), None);
+                error.to_http1(!is_head)
+            }
+        };
+        drop(dispatch);
+        // The connection closes in any case, so errors and the timeout change nothing.
+        let _ = Box::pin(timeout(LINGER_TIMEOUT, connection.reply_and_linger(&reply))).await;
+        break ConnectionEnd::Close;
+    };
+    connection.pinned.into_iter().for_each(close_gracefully);
+    end
+}
+
+/// Whether the bytes from `from` on complete the empty line that ends a head. Parsing only then keeps the cost of a head
+/// that arrives byte by byte linear.
+fn may_end_head(bytes: &[u8], from: usize) -> bool {
+    let tail = &bytes[from.saturating_sub(2)..];
+    bytes.len() >= MAX_HEAD_BYTES
+        || tail.windows(2).any(|pair| pair == b"\n\n")
+        || tail.windows(3).any(|triple| triple == b"\n\r\n")
+}
+
+impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
+    /// Reads more bytes; false if the connection has ended.
+    async fn read_more(&mut self) -> bool {
+        matches!(poll_fn(|cx| poll_append(self.client, &mut self.buffer, MAX_READ_BYTES, cx)).await, Ok(1..))
+    }
+
+    /// Reads the next request head; `None` if the client ends the connection first.
+    async fn read_head(&mut self) -> Result<Option<RequestHead>, ProxyError> {
+        loop {
+            // Some clients send an empty line after a body.
+            let empty_lines = self.buffer.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
+            self.buffer.drain(..empty_lines);
+            if !self.buffer.is_empty() {
+                break;
+            }
+            if self.buffer.capacity() > MAX_IDLE_CAPACITY {
+                self.buffer = Vec::new();
+            }
+            if !self.read_more().await {
+                return Ok(None);
+            }
+        }
+        if let Some(head) = parse_request(&self.buffer).map_err(ProxyError::invalid_request)? {
+            return Ok(Some(head));
+        }
+        Box::pin(timeout(HEAD_TIMEOUT, self.read_rest_of_head())).await.unwrap_or_else(|_| {
+            Err(ProxyError::new(ProxyErrorKind::HeadTimeout, "the request head was not complete after 30 s"))
+        })
+    }
+
+    async fn read_rest_of_head(&mut self) -> Result<Option<RequestHead>, ProxyError> {
+        loop {
+            let parsed = self.buffer.len();
+            if !self.read_more().await {
+                return Ok(None);
+            }
+            if may_end_head(&self.buffer, parsed)
+                && let Some(head) = parse_request(&self.buffer).map_err(ProxyError::invalid_request)?
+            {
+                return Ok(Some(head));
+            }
+        }
+    }
+
+    async fn reply_and_linger(&mut self, reply: &str) -> std::io::Result<()> {
+        self.client.write_all(reply.as_bytes()).await?;
+        self.client.shutdown().await?;
+        while self.read_more().await {
+            self.buffer.clear();
+        }
+        Ok(())
+    }
+
+    /// Forwards one request and its response, with retries.
+    async fn forward(&mut self, head: RequestHead, dispatch: &mut impl Dispatch) -> AfterRequest {
+        let must_close = dispatch.closes_connection();
+        let mut request = match RequestForwarder::new(head, &mut self.buffer) {
+            Ok(request) => request,
+            Err(error) => return AfterRequest::Reply(ProxyError::invalid_request(error)),
+        };
+        let mut is_repeated = false;
+        loop {
+            let pinned = self.pinned.take().and_then(|mut stream| is_quiet(&mut *stream).then_some(stream));
+            let pool = match pinned.is_none().then(|| dispatch.pick()).transpose() {
+                Ok(pool) => pool,
+                Err(error) => return AfterRequest::Reply(error),
+            };
+            // After one pooled connection has died, the others may have too.
+            let reused = pinned.or_else(|| pool.as_ref().filter(|_| !is_repeated)?.checkout_http1());
+            let is_reused = reused.is_some();
+            let mut upstream = match reused {
+                Some(stream) => stream,
+                None => match request.connect(self.client, dispatch.connect()).await {
+                    Ok(Ok(stream)) => stream,
+                    Ok(Err(error)) => return AfterRequest::Reply(error),
+                    Err(_) => return AfterRequest::End(ConnectionEnd::Reset),
+                },
+            };
+            dispatch.on_sent(upstream.round_trip());
+            let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive);
+            let error =
+                match exchange(self.client, &mut *upstream, &mut request, &mut response, dispatch).await {
+                    Ok(()) if response.is_upgrade() => return upgrade(upstream, request.unsent()).await,
+                    Ok(()) => {
+                        let after = after_response(&request, &response);
+                        match pool.filter(|_| !request.head.pins_connection && !response.pins_connection()) {
+                            _ if !request.is_sent() => drop(upstream),
+                            _ if !request.keeps_upstream() || !response.keeps_upstream() => {
+                                close_gracefully(upstream)
+                            }
+                            Some(pool) => pool.checkin_http1(upstream),
+                            None => self.pinned = Some(upstream),
+                        }
+                        request.finish();
+                        return after;
+                    }
+                    Err(error) => error,
+                };
+            let may_retry =
+                matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
+                    && !response.has_received_bytes()
+                    && request.rewind();
+            match upstream.refusal() {
+                Some(refusal) if may_retry => dispatch.on_failure(AttemptFailure::Refused(refusal)),
+                Some(refusal) => return AfterRequest::Reply(refusal),
+                None if may_retry
+                    && request.head.is_idempotent
+                    && (is_reused || !upstream.is_accepted())
+                    && !request.has_client_closed()
+                    && !is_repeated =>
+                {
+                    is_repeated = true;
+                }
+                None => {
+                    if error.is_upstream_fault() && !request.has_client_closed() {
+                        dispatch.on_failure(AttemptFailure::Broken);
+                    }
+                    return after_error(error, &response);
+                }
+            }
+        }
+    }
+}
+
+/// Forwards a request and its response at the same time, until the response is complete and the request is too, or cannot be.
+async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
+    client: &mut C,
+    upstream: &mut dyn UpstreamStream,
+    request: &mut RequestForwarder<'_>,
+    response: &mut ResponseForwarder,
+    dispatch: &mut impl Dispatch,
+) -> Result<(), ExchangeError> {
+    poll_fn(|cx| {
+        // Poll the response first: an early response must be seen even if the application has stopped reading.
+        let is_complete = response
+            .poll(upstream, client, request, dispatch, cx)
+            .map_err(ExchangeError::Response)?
+            .is_ready();
+        if is_complete && (request.is_sent() || response.is_upgrade() || response.declines_body()) {
+            return Poll::Ready(Ok(()));
+        }
+        request.poll(client, upstream, cx).map_err(ExchangeError::Request)?;
+        // An application may answer early and still read the body. So the upload goes on until one side ends it.
+        if is_complete && (request.is_over() || Pin::new(&mut *upstream).poll_fill_buf(cx).is_ready()) {
+            return Poll::Ready(Ok(()));
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+async fn upgrade(mut upstream: Box<dyn UpstreamStream>, unsent: &[u8]) -> AfterRequest {
+    match async { upstream.write_all(unsent).await.and(upstream.flush().await) }.await {
+        Ok(()) => AfterRequest::End(ConnectionEnd::Upgrade(upstream)),
+        Err(_) => AfterRequest::End(ConnectionEnd::Reset),
+    }
+}
+
+fn after_response(request: &RequestForwarder<'_>, response: &ResponseForwarder) -> AfterRequest {
+    if request.is_sent() && response.keeps_client() {
+        AfterRequest::KeepAlive
+    } else if request.is_sent() && !request.head.keep_alive && request.unsent().is_empty() {
+        AfterRequest::End(ConnectionEnd::Close)
+    } else {
+        AfterRequest::Linger
+    }
+}
+
+impl ExchangeError {
+    fn is_upstream_fault(&self) -> bool {
+        matches!(
+            self,
+            ExchangeError::Response(
+                ResponseError::Closed | ResponseError::Broken | ResponseError::Invalid(_)
+            )
+        )
+    }
+}
+
+fn after_error(error: ExchangeError, response: &ResponseForwarder) -> AfterRequest {
+    match error {
+        _ if response.has_begun() => AfterRequest::End(ConnectionEnd::Reset),
+        ExchangeError::Request(RequestError::Invalid(error)) => {
+            AfterRequest::Reply(ProxyError::invalid_request(error))
+        }
+        ExchangeError::Response(ResponseError::Invalid(error)) => {
+            let details = format!("the application's response is invalid: {error}");
+            AfterRequest::Reply(ProxyError::new(ProxyErrorKind::BadResponse, &details))
+        }
+        // The client's connection ends as the application's did, so that the client's own retry rules apply.
+        ExchangeError::Response(ResponseError::Closed) => AfterRequest::Linger,
+        ExchangeError::Response(ResponseError::Broken | ResponseError::ClientGone)
+        | ExchangeError::Request(RequestError::ClientGone) => AfterRequest::End(ConnectionEnd::Reset),
+    }
+}

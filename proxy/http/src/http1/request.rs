@@ -1,0 +1,205 @@
+//! Forwards one HTTP/1 request, and keeps its bytes for a retry.
+//!
+//! Invariant: the application receives only bytes that the body scanner has accepted, and none of the next request.
+
+use crate::codec::{BodyScanner, ParseError, RequestHead};
+use crate::error::ProxyError;
+use crate::read::{MAX_READ_BYTES, poll_append};
+use crate::stream::{ConnectFuture, UpstreamStream};
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::AsyncRead;
+
+/// A request is kept for a retry until it needs more bytes than these and one read.
+const MAX_REPLAY_BYTES: usize = 64 * 1024;
+
+/// Why a request cannot be forwarded.
+pub(super) enum RequestError {
+    /// The body's framing is invalid.
+    Invalid(ParseError),
+    /// The client reset its connection.
+    ClientGone,
+}
+
+/// The state of the upstream connection's write side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WriteState {
+    Flushed,
+    Unflushed,
+    /// The client's half-close was passed on.
+    ShutDown,
+    /// A write failed. The read side has the cause, and perhaps a response.
+    Failed,
+}
+
+pub(super) struct RequestForwarder<'a> {
+    pub(super) head: RequestHead,
+    buffer: &'a mut Vec<u8>,
+    body: BodyScanner,
+    /// How many bytes of the buffer belong to this request.
+    scanned: usize,
+    /// How many bytes of the buffer were written.
+    sent: usize,
+    /// Whether the buffer still begins with the head.
+    is_replayable: bool,
+    has_client_closed: bool,
+    write_state: WriteState,
+}
+
+impl<'a> RequestForwarder<'a> {
+    /// Prepares the request at the start of the buffer, and checks the part of its body that has arrived.
+    pub(super) fn new(mut head: RequestHead, buffer: &'a mut Vec<u8>) -> Result<Self, ParseError> {
+        if let Some(line) = head.close_header.clone() {
+            head.len -= line.len();
+            buffer.drain(line);
+        }
+        let mut request = RequestForwarder {
+            body: BodyScanner::request(head.body),
+            scanned: head.len,
+            head,
+            buffer,
+            sent: 0,
+            is_replayable: true,
+            has_client_closed: false,
+            write_state: WriteState::Flushed,
+        };
+        request.scan()?;
+        Ok(request)
+    }
+
+    fn scan(&mut self) -> Result<(), ParseError> {
+        if !self.body.is_done() {
+            self.scanned += self.body.scan(&self.buffer[self.scanned..])?;
+        }
+        Ok(())
+    }
+
+    fn poll_read(
+        &mut self,
+        client: &mut (impl AsyncRead + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.has_client_closed = ready!(poll_append(client, self.buffer, MAX_READ_BYTES, cx))? == 0;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Waits for a new connection. Fails if the client resets first: its request must not arrive late.
+    pub(super) async fn connect(
+        &mut self,
+        client: &mut (impl AsyncRead + Unpin),
+        mut connecting: ConnectFuture,
+    ) -> io::Result<Result<Box<dyn UpstreamStream>, ProxyError>> {
+        poll_fn(|cx| {
+            if let Poll::Ready(connected) = connecting.as_mut().poll(cx) {
+                return Poll::Ready(Ok(connected));
+            }
+            while !self.has_client_closed && self.buffer.len() < MAX_REPLAY_BYTES {
+                ready!(self.poll_read(client, cx))?;
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Forwards what the client has sent. After the request, watches the client for a close or a reset.
+    pub(super) fn poll(
+        &mut self,
+        client: &mut (impl AsyncRead + Unpin),
+        upstream: &mut dyn UpstreamStream,
+        cx: &mut Context<'_>,
+    ) -> Result<(), RequestError> {
+        while matches!(self.write_state, WriteState::Flushed | WriteState::Unflushed) {
+            self.scan().map_err(RequestError::Invalid)?;
+            match self.poll_write(upstream, cx) {
+                Poll::Pending => break,
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(_)) => self.write_state = WriteState::Failed,
+            }
+            let is_pipelined = self.buffer.len() > self.scanned;
+            if self.write_state != WriteState::Flushed || is_pipelined {
+                break;
+            }
+            if !self.body.is_done() && (!self.is_replayable || self.buffer.len() >= MAX_REPLAY_BYTES) {
+                if !upstream.is_accepted() {
+                    // The response side waits for the acceptance, and wakes the task.
+                    break;
+                }
+                self.buffer.clear();
+                (self.scanned, self.sent, self.is_replayable) = (0, 0, false);
+            }
+            match self.poll_read(client, cx) {
+                Poll::Pending => break,
+                Poll::Ready(read) => read.map_err(|_| RequestError::ClientGone)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes all scanned bytes, and then the client's half-close if nothing else precedes it.
+    fn poll_write(
+        &mut self,
+        upstream: &mut dyn UpstreamStream,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.sent < self.scanned {
+            match ready!(Pin::new(&mut *upstream).poll_write(cx, &self.buffer[self.sent..self.scanned]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => (self.sent, self.write_state) = (self.sent + written, WriteState::Unflushed),
+            }
+        }
+        if self.write_state == WriteState::Unflushed {
+            ready!(Pin::new(&mut *upstream).poll_flush(cx))?;
+            self.write_state = WriteState::Flushed;
+        }
+        if self.has_client_closed && self.unsent().is_empty() {
+            ready!(Pin::new(upstream).poll_shutdown(cx))?;
+            self.write_state = WriteState::ShutDown;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Whether the whole request was written.
+    pub(super) fn is_sent(&self) -> bool {
+        self.body.is_done() && self.sent == self.scanned && self.write_state != WriteState::Unflushed
+    }
+
+    /// Whether nothing more will be written.
+    pub(super) fn is_over(&self) -> bool {
+        self.is_sent() || matches!(self.write_state, WriteState::ShutDown | WriteState::Failed)
+    }
+
+    /// Whether the client holds its body back until it gets `100 Continue`.
+    pub(super) fn awaits_continue(&self) -> bool {
+        self.head.expects_continue
+            && !self.body.is_done()
+            && self.is_replayable
+            && self.scanned == self.head.len
+    }
+
+    pub(super) fn has_client_closed(&self) -> bool {
+        self.has_client_closed
+    }
+
+    /// Whether the application expects another request on the connection.
+    pub(super) fn keeps_upstream(&self) -> bool {
+        (self.head.keep_alive || self.head.close_header.is_some()) && self.write_state == WriteState::Flushed
+    }
+
+    /// The received bytes that were not written, including those after the request.
+    pub(super) fn unsent(&self) -> &[u8] {
+        &self.buffer[self.sent..]
+    }
+
+    /// Prepares to send the request again; false if its bytes are gone.
+    pub(super) fn rewind(&mut self) -> bool {
+        (self.sent, self.write_state) = (0, WriteState::Flushed);
+        self.is_replayable
+    }
+
+    /// Removes the request from the buffer.
+    pub(super) fn finish(self) {
+        self.buffer.drain(..self.scanned);
+    }
+}

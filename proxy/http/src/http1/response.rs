@@ -1,0 +1,195 @@
+//! Forwards one HTTP/1 response with its interim responses, straight from the upstream's buffer.
+
+use super::may_end_head;
+use super::request::RequestForwarder;
+use crate::codec::{BodyFraming, BodyScanner, ParseError, ResponseHead, parse_response};
+use crate::dispatch::Dispatch;
+use crate::stream::UpstreamStream;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::AsyncWrite;
+
+/// Why a response cannot be forwarded.
+pub(super) enum ResponseError {
+    /// The upstream connection was closed early.
+    Closed,
+    /// The upstream connection broke.
+    Broken,
+    /// The response is not valid HTTP.
+    Invalid(ParseError),
+    /// The client reset its connection.
+    ClientGone,
+}
+
+#[derive(Default)]
+pub(super) struct ResponseForwarder {
+    /// The start of a head that did not arrive in one piece.
+    partial_head: Vec<u8>,
+    /// The final response.
+    head: Option<(ResponseHead, BodyScanner)>,
+    /// Bytes to write before the upstream's: a head that was assembled or rewritten, with the start of its body.
+    output: Vec<u8>,
+    /// How many bytes at the front of the upstream's buffer were scanned, and are still to be written.
+    scanned: usize,
+    closes_client: bool,
+    /// Whether the application sent `100 Continue`.
+    has_continued: bool,
+    declines_body: bool,
+    is_upgrade: bool,
+    has_received_bytes: bool,
+    has_upstream_closed: bool,
+}
+
+impl ResponseForwarder {
+    /// With `closes_client`, the client's connection ends after the response.
+    pub(super) fn new(closes_client: bool) -> Self {
+        ResponseForwarder { closes_client, ..ResponseForwarder::default() }
+    }
+
+    /// Ready when the whole response is written.
+    pub(super) fn poll(
+        &mut self,
+        upstream: &mut dyn UpstreamStream,
+        client: &mut (impl AsyncWrite + Unpin),
+        request: &RequestForwarder<'_>,
+        dispatch: &mut impl Dispatch,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), ResponseError>> {
+        loop {
+            if self.poll_write(upstream, client, cx)?.is_pending() {
+                upstream.poll_blocked(cx);
+                return Poll::Pending;
+            }
+            if self.has_upstream_closed || self.head.as_ref().is_some_and(|(_, body)| body.is_done()) {
+                return Pin::new(client).poll_flush(cx).map_err(|_| ResponseError::ClientGone);
+            }
+            let bytes = ready!(poll_received(upstream, cx))?;
+            self.has_received_bytes |= !bytes.is_empty();
+            match &mut self.head {
+                Some((head, _)) if bytes.is_empty() && head.body == BodyFraming::UntilClose => {
+                    self.has_upstream_closed = true;
+                }
+                _ if bytes.is_empty() => return Poll::Ready(Err(ResponseError::Closed)),
+                Some((_, body)) => self.scanned = body.scan(bytes).map_err(ResponseError::Invalid)?,
+                None => {
+                    let copied = self.read_head(bytes, request).map_err(ResponseError::Invalid)?;
+                    Pin::new(&mut *upstream).consume(copied);
+                    self.head.iter().for_each(|(head, _)| dispatch.on_response(head.status));
+                }
+            }
+        }
+    }
+
+    fn poll_write(
+        &mut self,
+        upstream: &mut dyn UpstreamStream,
+        client: &mut (impl AsyncWrite + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), ResponseError>> {
+        while !self.output.is_empty() {
+            let written = ready!(poll_write_some(client, &self.output, cx))?;
+            self.output.drain(..written);
+        }
+        while self.scanned > 0 {
+            let bytes = ready!(poll_received(upstream, cx))?;
+            let written = ready!(poll_write_some(client, &bytes[..self.scanned.min(bytes.len())], cx))?;
+            Pin::new(&mut *upstream).consume(written);
+            self.scanned -= written;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Takes the next bytes of a head. Returns how many of them it copied, which the upstream must consume.
+    fn read_head(&mut self, bytes: &[u8], request: &RequestForwarder<'_>) -> Result<usize, ParseError> {
+        let mut partial = std::mem::take(&mut self.partial_head);
+        let earlier = partial.len();
+        if earlier > 0 {
+            partial.extend_from_slice(bytes);
+        }
+        let received = if earlier > 0 { &partial[..] } else { bytes };
+        let may_be_complete = earlier == 0 || may_end_head(received, earlier);
+        let Some(head) =
+            may_be_complete.then(|| parse_response(received, &request.head)).transpose()?.flatten()
+        else {
+            self.partial_head = if earlier > 0 { partial } else { bytes.to_vec() };
+            return Ok(bytes.len());
+        };
+        self.is_upgrade = head.status == 101 || request.head.is_connect && (200..300).contains(&head.status);
+        if head.status < 200 && !self.is_upgrade {
+            if !request.head.is_http10 {
+                self.output.extend_from_slice(&received[..head.len]);
+            }
+            self.has_continued |= head.status == 100;
+            return Ok(head.len - earlier);
+        }
+        // After a final response instead of `100 Continue`, it is unknown whether the client will send its body.
+        self.declines_body = request.awaits_continue() && !self.has_continued;
+        self.closes_client |= self.declines_body;
+        // A request that passed on its own wish to close gets the application's answer to it unchanged.
+        let announces_close = self.closes_client
+            && head.keep_alive
+            && !self.is_upgrade
+            && (request.head.keep_alive || request.head.close_header.is_some());
+        let mut body = BodyScanner::response(head.body);
+        let end = head.len + if body.is_done() { 0 } else { body.scan(&received[head.len..])? };
+        let copied = if announces_close || head.is_ambiguous {
+            head.rewrite(&received[..head.len], announces_close, &mut self.output);
+            self.output.extend_from_slice(&received[head.len..end]);
+            end - earlier
+        } else if earlier > 0 {
+            self.output.extend_from_slice(&received[..end]);
+            end - earlier
+        } else {
+            self.scanned = end;
+            0
+        };
+        self.head = Some((head, body));
+        Ok(copied)
+    }
+
+    pub(super) fn has_received_bytes(&self) -> bool {
+        self.has_received_bytes
+    }
+
+    /// Whether the client may have received a part of the final response.
+    pub(super) fn has_begun(&self) -> bool {
+        self.head.is_some() || !self.output.is_empty()
+    }
+
+    pub(super) fn is_upgrade(&self) -> bool {
+        self.is_upgrade
+    }
+
+    /// Whether the application answered a client that waits for `100 Continue` without it.
+    pub(super) fn declines_body(&self) -> bool {
+        self.declines_body
+    }
+
+    pub(super) fn pins_connection(&self) -> bool {
+        self.head.as_ref().is_some_and(|(head, _)| head.pins_connection)
+    }
+
+    pub(super) fn keeps_client(&self) -> bool {
+        !self.closes_client && self.head.as_ref().is_some_and(|(head, _)| head.keep_alive)
+    }
+
+    pub(super) fn keeps_upstream(&self) -> bool {
+        self.head.as_ref().is_some_and(|(head, _)| head.keep_alive && !head.is_ambiguous)
+    }
+}
+
+fn poll_received<'a>(
+    upstream: &'a mut dyn UpstreamStream,
+    cx: &mut Context<'_>,
+) -> Poll<Result<&'a [u8], ResponseError>> {
+    Pin::new(upstream).poll_fill_buf(cx).map_err(|_| ResponseError::Broken)
+}
+
+fn poll_write_some(
+    client: &mut (impl AsyncWrite + Unpin),
+    bytes: &[u8],
+    cx: &mut Context<'_>,
+) -> Poll<Result<usize, ResponseError>> {
+    let written = ready!(Pin::new(client).poll_write(cx, bytes));
+    Poll::Ready(written.ok().filter(|written| *written > 0).ok_or(ResponseError::ClientGone))
+}

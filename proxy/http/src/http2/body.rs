@@ -1,0 +1,171 @@
+//! Forwards one direction of an HTTP/2 stream: its data and its trailers.
+//!
+//! Invariant: flow-control credit goes back to the sender only for data that was passed on, so a stream buffers at most one
+//! window.
+
+use crate::dispatch::Dispatch;
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+use h2::{RecvStream, SendStream};
+use http::HeaderMap;
+use std::task::{Context, Poll, ready};
+
+/// The most request data that is kept for a retry.
+const MAX_REPLAY_BYTES: usize = 64 * 1024;
+/// How much data is queued without waiting for send capacity. A new stream gets capacity only after its HEADERS frame is
+/// written, and waiting for that would cost a second write.
+const INITIAL_ALLOWANCE_BYTES: usize = 16 * 1024;
+/// The least that a frame takes from the allowance: about its overhead in the HTTP/2 library.
+const MIN_FRAME_COST: usize = 256;
+/// A stream that buffers this much is counted in the proxy's memory budget.
+const TRACKED_BUFFER_BYTES: usize = 16 * 1024;
+
+/// Why a body cannot be forwarded.
+pub(super) enum BodyError {
+    /// The sender reset the stream, or its connection ended.
+    Receive(h2::Error),
+    /// The receiver reset the stream, or its connection ended.
+    Send,
+    /// The proxy's memory budget is exhausted.
+    OverBudget,
+}
+
+pub(super) struct BodyForwarder {
+    /// Completes if the memory budget ends the stream. Declared first, because it would keep the stream alive.
+    budget: Option<BoxFuture<'static, ()>>,
+    receive: RecvStream,
+    /// The data that waits for send capacity.
+    queue: BytesMut,
+    /// Whether the sender has ended the stream, and its trailers.
+    is_received: bool,
+    trailers: Option<HeaderMap>,
+    is_sent: bool,
+    allowance: usize,
+    /// All data sent so far, while a retry is possible.
+    replay: Option<BytesMut>,
+    /// How much of the queued data was sent before, so that its credit is already returned.
+    credited: usize,
+}
+
+impl BodyForwarder {
+    /// With `is_replayable`, keeps the sent data for a retry.
+    pub(super) fn new(receive: RecvStream, is_replayable: bool) -> Self {
+        let is_empty = receive.is_end_stream();
+        BodyForwarder {
+            budget: None,
+            receive,
+            queue: BytesMut::new(),
+            is_received: is_empty,
+            trailers: None,
+            is_sent: is_empty,
+            allowance: INITIAL_ALLOWANCE_BYTES,
+            replay: is_replayable.then(BytesMut::new),
+            credited: 0,
+        }
+    }
+
+    /// Whether the end of the stream was passed on. For a message without a body, its HEADERS frame does that.
+    pub(super) fn is_sent(&self) -> bool {
+        self.is_sent
+    }
+
+    pub(super) fn trailers(&self) -> Option<&HeaderMap> {
+        self.trailers.as_ref()
+    }
+
+    pub(super) fn disable_replay(&mut self) {
+        self.replay = None;
+    }
+
+    /// Prepares to send the body again; false if its data is gone.
+    pub(super) fn rewind(&mut self) -> bool {
+        let Some(mut sent) = self.replay.as_mut().map(BytesMut::split) else { return false };
+        self.credited += sent.len();
+        sent.extend_from_slice(&self.queue);
+        self.is_sent = self.is_received && sent.is_empty() && self.trailers.is_none();
+        (self.queue, self.allowance) = (sent, INITIAL_ALLOWANCE_BYTES);
+        true
+    }
+
+    /// Returns the next data; `None` at the end of the stream.
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BodyError>> {
+        if self.is_received {
+            return Poll::Ready(Ok(None));
+        }
+        let data = ready!(self.receive.poll_data(cx)).transpose().map_err(BodyError::Receive)?;
+        if data.is_none() {
+            self.trailers = ready!(self.receive.poll_trailers(cx)).map_err(BodyError::Receive)?;
+        }
+        self.is_received = data.is_none() || self.receive.is_end_stream();
+        Poll::Ready(Ok(data))
+    }
+
+    /// Ready when the end of the stream was passed on.
+    pub(super) fn poll(
+        &mut self,
+        send: &mut SendStream<Bytes>,
+        dispatch: &impl Dispatch,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), BodyError>> {
+        // Take all frames out of the HTTP/2 library, which stores small ones at a high cost.
+        while let Poll::Ready(Some(data)) = self.poll_data(cx)? {
+            if self.queue.is_empty() && self.room(send, data.len()) >= data.len() {
+                self.send(send, data)?;
+            } else {
+                self.queue.extend_from_slice(&data);
+            }
+        }
+        while !self.queue.is_empty() {
+            let room = self.room(send, self.queue.len()).min(self.queue.len());
+            if room > 0 {
+                let data = self.queue.split_to(room).freeze();
+                self.send(send, data)?;
+            } else if let Poll::Ready(capacity) = send.poll_capacity(cx) {
+                capacity.and_then(Result::ok).ok_or(BodyError::Send)?;
+            } else {
+                return self.poll_budget(dispatch, cx).map(Err);
+            }
+        }
+        self.queue = BytesMut::new();
+        if self.is_received && !std::mem::replace(&mut self.is_sent, true) {
+            let ended = match self.trailers.clone() {
+                Some(trailers) => send.send_trailers(trailers),
+                None => send.send_data(Bytes::new(), true),
+            };
+            ended.map_err(|_| BodyError::Send)?;
+        }
+        if self.is_sent { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    /// How many bytes may be sent now.
+    fn room(&mut self, send: &mut SendStream<Bytes>, wanted: usize) -> usize {
+        if let Some(left) = self.allowance.checked_sub(wanted.max(MIN_FRAME_COST)) {
+            self.allowance = left;
+            return wanted;
+        }
+        send.reserve_capacity(wanted);
+        send.capacity()
+    }
+
+    fn send(&mut self, send: &mut SendStream<Bytes>, data: Bytes) -> Result<(), BodyError> {
+        self.replay.take_if(|sent| sent.len() + data.len() > MAX_REPLAY_BYTES);
+        if let Some(sent) = &mut self.replay {
+            sent.extend_from_slice(&data);
+        }
+        let repeated = self.credited.min(data.len());
+        self.credited -= repeated;
+        // Returning credit fails only for a closed stream, which needs none.
+        let _ = self.receive.flow_control().release_capacity(data.len() - repeated);
+        self.is_sent = self.is_received && self.queue.is_empty() && self.trailers.is_none();
+        send.send_data(data, self.is_sent).map_err(|_| BodyError::Send)
+    }
+
+    fn poll_budget(&mut self, dispatch: &impl Dispatch, cx: &mut Context<'_>) -> Poll<BodyError> {
+        if self.budget.is_none() && self.queue.len() >= TRACKED_BUFFER_BYTES {
+            self.budget = Some(dispatch.track_buffer(self.receive.flow_control().clone()));
+        }
+        self.budget
+            .as_mut()
+            .map_or(Poll::Pending, |budget| budget.as_mut().poll(cx).map(|()| BodyError::OverBudget))
+    }
+}

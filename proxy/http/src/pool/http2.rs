@@ -1,0 +1,204 @@
+//! An HTTP/2 connection to an application, which the requests of many client connections share.
+//!
+//! The proxy sends no pings to applications: gRPC servers close connections that ping too often.
+
+use super::CheckoutError;
+use crate::dispatch::AttemptFailure;
+use crate::error::{ProxyError, ProxyErrorKind};
+use crate::settings::{self, STREAMS_PER_WINDOW};
+use crate::stream::UpstreamStream;
+use bytes::Bytes;
+use h2::SendStream;
+use h2::client::{ResponseFuture, SendRequest};
+use http::Request;
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{sleep, timeout};
+
+/// How long an application may take to send its SETTINGS frame.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between checks whether a connection is idle or no longer reusable.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a connection without new streams stays pooled. Servers announce a close with GOAWAY, so it can be long.
+const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The stream of a connection, shared between the HTTP/2 library and the pool.
+#[derive(Clone)]
+struct SharedStream(Arc<Mutex<Box<dyn UpstreamStream>>>);
+
+impl SharedStream {
+    fn lock(&self) -> MutexGuard<'_, Box<dyn UpstreamStream>> {
+        // Ignore poisoning: a panic also ends the connection's task.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl AsyncRead for SharedStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut **self.lock()).poll_read(cx, into)
+    }
+}
+
+impl AsyncWrite for SharedStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let mut stream = self.lock();
+        let written = Pin::new(&mut **stream).poll_write(cx, bytes);
+        if written.is_pending() {
+            stream.poll_blocked(cx);
+        }
+        written
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut **self.lock()).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut **self.lock()).poll_shutdown(cx)
+    }
+}
+
+/// The handle that opens streams. The connection closes when the handle is dropped and its last stream has ended.
+pub(crate) struct Http2Connection {
+    requests: Mutex<SendRequest<Bytes>>,
+    stream: SharedStream,
+    streams: AtomicUsize,
+    max_streams: usize,
+    round_trip: Duration,
+    /// Whether a stream was opened since the last idle check.
+    was_used: AtomicBool,
+    is_retired: AtomicBool,
+}
+
+/// Reads and writes the frames of a connection.
+pub(super) struct ConnectionDriver {
+    connection: h2::client::Connection<SharedStream, Bytes>,
+    stream: SharedStream,
+}
+
+/// Starts HTTP/2, and waits for the application's settings. They show that it accepts the connection, and how many streams.
+pub(super) async fn handshake(
+    stream: Box<dyn UpstreamStream>,
+) -> Result<(Arc<Http2Connection>, ConnectionDriver), CheckoutError> {
+    let stream = SharedStream(Arc::new(Mutex::new(stream)));
+    let handshake = async {
+        let (requests, mut connection) = settings::client().handshake(stream.clone()).await.ok()?;
+        let max_streams = poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
+            Poll::Ready(_) => Poll::Ready(None),
+            Poll::Pending if connection.max_concurrent_send_streams() == 0 => Poll::Pending,
+            Poll::Pending => Poll::Ready(Some(connection.max_concurrent_send_streams())),
+        });
+        Some((max_streams.await?, requests, connection))
+    };
+    let Ok(Some((max_streams, requests, connection))) = timeout(SETTINGS_TIMEOUT, handshake).await else {
+        let details = "the application did not answer the HTTP/2 connection preface with its settings";
+        let refusal = stream.lock().refusal();
+        let error = refusal.unwrap_or_else(|| ProxyError::new(ProxyErrorKind::BadResponse, details));
+        return Err(CheckoutError::Attempt(AttemptFailure::Refused(error)));
+    };
+    let round_trip = stream.lock().round_trip();
+    let handle = Http2Connection {
+        requests: Mutex::new(requests),
+        stream: stream.clone(),
+        streams: AtomicUsize::new(0),
+        max_streams: max_streams.min(STREAMS_PER_WINDOW as usize),
+        round_trip,
+        was_used: AtomicBool::new(false),
+        is_retired: AtomicBool::new(false),
+    };
+    Ok((Arc::new(handle), ConnectionDriver { connection, stream }))
+}
+
+impl ConnectionDriver {
+    /// Runs the connection until it ends. Calls `evict` when it should leave its pool.
+    pub(super) async fn run(self, handle: Weak<Http2Connection>, evict: impl FnOnce()) {
+        let ConnectionDriver { connection, stream } = self;
+        let mut connection = pin!(connection);
+        let has_ended = tokio::select! {
+            _ = &mut connection => true,
+            () = wait_unused(handle) => false,
+        };
+        evict();
+        // The streams of a connection that fails report the error themselves.
+        if !has_ended && connection.await.is_ok() {
+            // Wait for the application's close, so that it sees no reset.
+            let closed = poll_fn(|cx| {
+                let mut stream = stream.lock();
+                while let length @ 1.. =
+                    ready!(Pin::new(&mut **stream).poll_fill_buf(cx)).map_or(0, <[u8]>::len)
+                {
+                    Pin::new(&mut **stream).consume(length);
+                }
+                Poll::Ready(())
+            });
+            let _ = timeout(CHECK_INTERVAL, closed).await;
+        }
+    }
+}
+
+/// Waits until a connection has been idle for the idle timeout, or may take no more streams.
+async fn wait_unused(handle: Weak<Http2Connection>) {
+    let mut idle = Duration::ZERO;
+    while idle < HTTP2_IDLE_TIMEOUT {
+        sleep(CHECK_INTERVAL).await;
+        let Some(handle) = handle.upgrade().filter(|handle| handle.is_reusable()) else { return };
+        let is_used =
+            handle.was_used.swap(false, Ordering::Relaxed) || handle.streams.load(Ordering::Relaxed) > 0;
+        idle = if is_used { Duration::ZERO } else { idle + CHECK_INTERVAL };
+    }
+}
+
+impl Http2Connection {
+    pub(super) fn is_reusable(&self) -> bool {
+        !self.is_retired.load(Ordering::Relaxed) && self.stream.lock().is_reusable()
+    }
+
+    /// Reserves a stream; `None` if the connection is full.
+    pub(super) fn reserve(self: &Arc<Self>, is_reused: bool) -> Option<StreamPermit> {
+        let one_more = |streams| (streams < self.max_streams).then_some(streams + 1);
+        self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+        self.was_used.store(true, Ordering::Relaxed);
+        Some(StreamPermit { connection: Arc::clone(self), is_reused })
+    }
+}
+
+/// Counts one stream of a connection until dropped.
+pub(crate) struct StreamPermit {
+    connection: Arc<Http2Connection>,
+    /// Whether the connection was open before the request arrived.
+    pub(crate) is_reused: bool,
+}
+
+impl StreamPermit {
+    /// Opens the stream.
+    pub(crate) fn send(
+        &self,
+        request: Request<()>,
+        is_end_of_stream: bool,
+    ) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
+        // Use a clone, because a handle refuses a second stream while its last one waits to be opened.
+        let mut requests = self.connection.requests.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        requests.send_request(request, is_end_of_stream)
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.connection.round_trip
+    }
+
+    /// Keeps new streams off the connection.
+    pub(crate) fn retire_connection(&self) {
+        self.connection.is_retired.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        self.connection.streams.fetch_sub(1, Ordering::Relaxed);
+    }
+}

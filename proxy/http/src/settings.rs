@@ -1,0 +1,52 @@
+//! The HTTP/2 settings and limits, towards clients and towards applications.
+
+use crate::codec::MAX_HEAD_BYTES;
+
+/// The most concurrent streams on a client's connection.
+const MAX_CLIENT_STREAMS: u32 = 1024;
+/// The flow-control window of a stream, and so the most data that the proxy buffers for each direction of it.
+const STREAM_WINDOW_SIZE: u32 = 256 * 1024;
+/// How many full stream windows fit into a connection window. A connection to an application carries no more streams, so an
+/// unread stream blocks no other.
+pub(crate) const STREAMS_PER_WINDOW: u32 = 64;
+/// The bytes that a stream may have queued in the HTTP/2 library.
+const MAX_SEND_BUFFER_SIZE: usize = 64 * 1024;
+/// The memory budget for small DATA frames that wait in the HTTP/2 library, about 256 bytes for each. Streams take their
+/// frames after each read from the connection.
+const DATA_FRAME_BUDGET: usize = 16 * 1024 * 1024;
+/// How many reset streams the HTTP/2 library remembers, so that it can ignore their late frames.
+const MAX_RESET_STREAMS: usize = 4096;
+
+/// The settings towards a client. A client that resets more streams than it may open, before the proxy has even seen them,
+/// loses its connection (rapid reset).
+pub(crate) fn server() -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    builder
+        .initial_window_size(STREAM_WINDOW_SIZE)
+        .initial_connection_window_size(STREAMS_PER_WINDOW * STREAM_WINDOW_SIZE)
+        .max_header_list_size(MAX_HEAD_BYTES as u32)
+        .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
+        .data_frame_budget(DATA_FRAME_BUDGET)
+        .max_concurrent_streams(MAX_CLIENT_STREAMS)
+        .max_concurrent_reset_streams(MAX_RESET_STREAMS)
+        .max_pending_accept_reset_streams(MAX_CLIENT_STREAMS as usize)
+        .enable_connect_protocol();
+    builder
+}
+
+/// The settings towards an application. No stream may open before the application's settings have arrived.
+pub(crate) fn client() -> h2::client::Builder {
+    let mut builder = h2::client::Builder::new();
+    builder
+        .initial_window_size(STREAM_WINDOW_SIZE)
+        .initial_connection_window_size(STREAMS_PER_WINDOW * STREAM_WINDOW_SIZE)
+        .max_header_list_size(MAX_HEAD_BYTES as u32)
+        .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
+        .data_frame_budget(DATA_FRAME_BUDGET)
+        .initial_max_send_streams(0)
+        .max_concurrent_reset_streams(MAX_RESET_STREAMS)
+        // Late responses to cancelled requests must not end a connection that other requests share.
+        .max_local_error_reset_streams(None)
+        .enable_push(false);
+    builder
+}

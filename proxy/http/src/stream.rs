@@ -1,0 +1,46 @@
+//! The byte stream to an application, however it is carried.
+
+use crate::error::ProxyError;
+use futures::future::BoxFuture;
+use std::any::Any;
+use std::pin::Pin;
+use std::task::{Context, Waker};
+use std::time::Duration;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWrite, AsyncWriteExt};
+
+/// How long a graceful close waits for the application to close its side.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Opens an upstream connection.
+pub type ConnectFuture = BoxFuture<'static, Result<Box<dyn UpstreamStream>, ProxyError>>;
+
+/// A connection to an application. Dropping it before both directions have ended resets it.
+pub trait UpstreamStream: AsyncBufRead + AsyncWrite + Any + Unpin + Send {
+    /// Whether the application has accepted the connection. Until then, only data that can be sent again is written.
+    fn is_accepted(&self) -> bool;
+
+    /// After an I/O error: the reason, if provably no byte reached an application.
+    fn refusal(&self) -> Option<ProxyError>;
+
+    /// Whether the connection may carry another request.
+    fn is_reusable(&mut self) -> bool;
+
+    /// The round-trip time of the network path.
+    fn round_trip(&self) -> Duration;
+
+    /// Called while received data cannot be passed on, so that the stream can buffer what arrives.
+    fn poll_blocked(&mut self, cx: &mut Context<'_>);
+}
+
+/// Whether an idle connection has received neither data nor its end.
+pub(crate) fn is_quiet(stream: &mut dyn UpstreamStream) -> bool {
+    Pin::new(stream).poll_fill_buf(&mut Context::from_waker(Waker::noop())).is_pending()
+}
+
+/// Closes a connection between two requests, so that the application sees no reset.
+pub(crate) fn close_gracefully(mut stream: Box<dyn UpstreamStream>) {
+    tokio::spawn(tokio::time::timeout(CLOSE_TIMEOUT, async move {
+        stream.shutdown().await?;
+        stream.fill_buf().await.map(drop)
+    }));
+}
