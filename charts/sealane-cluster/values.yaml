@@ -249,11 +249,14 @@ monitoring:
     labels: {grafana_dashboard: "1"}
 
 injection:
-  # -- Whether the agent injects a sidecar into new pods that have the label `sealane.dev/inject: enabled`, or whose namespace
-  # has it
+  # -- Whether the agent injects a sidecar into new pods that have the label `sealane.dev/mesh: sidecar` or `sealane.dev/inject: enabled`,
+  # or whose namespace has it. A first `sealane cluster add` sets this to `true`
   enabled: false
   # -- The webhook's failure policy while no agent responds: `Ignore` starts the pod without a sidecar, `Fail` rejects it
   failurePolicy: Ignore
+  # -- What a meshed pod does with a call to an unknown destination while no agent answers: `forward` sends it unchanged,
+  # `refuse` closes the connection
+  unknownDestinations: forward
   # -- The cluster's Service CIDR ranges; if empty, the agent reads them from the API server
   serviceRanges: []
   resources:

@@ -149,7 +149,7 @@ variable "install_crds" {
 }
 
 variable "sidecars" {
-  description = "Whether pods get a sidecar that ask for one by the label `sealane.dev/inject`."
+  description = "Whether pods with the label `sealane.dev/mesh` or `sealane.dev/inject` get a sidecar."
   type        = bool
   default     = false
 }

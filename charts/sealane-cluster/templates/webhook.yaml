@@ -25,6 +25,9 @@ true
 - --sidecar-requests={{ include "sealane.amounts" .requests }}
 - --sidecar-limits={{ include "sealane.amounts" .limits }}
 {{- end }}
+{{- if eq ($injection.unknownDestinations | default "forward") "refuse" }}
+- --mesh-unknown-destinations=refuse
+{{- end }}
 {{- range $injection.serviceRanges }}
 - --service-range={{ . }}
 {{- end }}
@@ -33,11 +36,21 @@ true
 {{- if include "sealane.injection" . }}
 {{- $labels := include "sealane.labels" (dict "root" . "component" "injection") }}
 {{- /*
+Each label has its own configuration. A rollback deletes a configuration, but a server-side apply cannot remove a single webhook
+whose caBundle the agent owns.
+*/}}
+{{- range $name := tuple "sealane-injection" "sealane-mesh" }}
+{{- $requested := list "{key: sealane.dev/inject, operator: In, values: [enabled]}" "{key: sealane.dev/mesh, operator: DoesNotExist}" }}
+{{- if eq $name "sealane-mesh" }}
+{{- /* Unknown values reach the agent too, which reports them. */}}
+{{- $requested = list "{key: sealane.dev/mesh, operator: Exists}" "{key: sealane.dev/mesh, operator: NotIn, values: [disabled]}" }}
+{{- end }}
+{{- /*
 AKS's admissions enforcer extends namespaceSelector and becomes its field manager. Helm 4 applies server-side, and fails if it
 states another value. The annotation keeps the enforcer away. Where it owns the field already, the live value is rendered.
 */}}
 {{- $enforced := dict }}
-{{- $live := lookup "admissionregistration.k8s.io/v1" "MutatingWebhookConfiguration" "" "sealane-injection" }}
+{{- $live := lookup "admissionregistration.k8s.io/v1" "MutatingWebhookConfiguration" "" $name }}
 {{- range dig "metadata" "managedFields" list $live }}
 {{- if eq .manager "admissionsenforcer" }}
 {{- range $live.webhooks }}
@@ -48,11 +61,11 @@ states another value. The annotation keeps the enforcer away. Where it owns the 
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
-  name: sealane-injection
+  name: {{ $name }}
   labels: {{- $labels | nindent 4 }}
   annotations: {admissions.enforcer/disabled: "true"}
 webhooks:
-  # At most one of these webhooks matches a pod: by the pod's label, else by its namespace's. The agent writes the caBundle.
+  # At most one of all these webhooks matches a pod: by the pod's labels, else by its namespace's. The agent writes the caBundle.
   {{- range $who := tuple "pods" "namespaces" }}
   - name: {{ $who }}.sealane.dev
     admissionReviewVersions: [v1]
@@ -76,15 +89,20 @@ webhooks:
       matchExpressions:
         - {key: kubernetes.io/metadata.name, operator: NotIn, values: {{ list "kube-system" $.Release.Namespace | uniq | toJson }}}
         {{- if eq $who "namespaces" }}
-        - {key: sealane.dev/inject, operator: In, values: [enabled]}
+        {{- range $requested }}
+        - {{ . }}
+        {{- end }}
         {{- end }}
     {{- end }}
     objectSelector:
       matchExpressions:
         {{- if eq $who "namespaces" }}
         - {key: sealane.dev/inject, operator: DoesNotExist}
+        - {key: sealane.dev/mesh, operator: DoesNotExist}
         {{- else }}
-        - {key: sealane.dev/inject, operator: In, values: [enabled]}
+        {{- range $requested }}
+        - {{ . }}
+        {{- end }}
         {{- end }}
     matchConditions:
       # A pod restored from a saved manifest may contain another cluster's sidecar. A manually added sidecar is not changed.
@@ -98,6 +116,7 @@ webhooks:
           && has(object.metadata.annotations) && 'sealane.dev/dry-run' in object.metadata.annotations)
   {{- end }}
 ---
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -131,7 +150,7 @@ rules:
   # Injection: the caBundle with which the API server verifies the agent.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
-    resourceNames: [sealane-injection]
+    resourceNames: [sealane-injection, sealane-mesh]
     verbs: [get, patch]
   # Roots: for sidecars, in their own namespaces. Server-side apply names the object that it creates.
   - apiGroups: [""]
@@ -177,6 +196,41 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   policyName: sealane-injection
+  validationActions: [Deny]
+---
+# Agents treat a pod with the annotation sealane.dev/injected-mesh as meshed. The webhooks see neither all pods nor updates.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: sealane-mesh
+  labels: {{- $labels | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - operations: [CREATE, UPDATE]
+        apiGroups: [""]
+        apiVersions: [v1]
+        resources: [pods]
+  matchConditions:
+    - name: adds-the-annotation
+      expression: >-
+        has(object.metadata.annotations) && 'sealane.dev/injected-mesh' in object.metadata.annotations
+        && (oldObject == null || !has(oldObject.metadata.annotations)
+        || !('sealane.dev/injected-mesh' in oldObject.metadata.annotations))
+  validations:
+    - expression: >-
+        has(object.spec.initContainers)
+        && object.spec.initContainers.exists(c, c.name == 'sealane-proxy' && has(c.args) && '--mesh' in c.args)
+      message: only Sealane's webhook sets the annotation sealane.dev/injected-mesh; use the label sealane.dev/mesh=sidecar
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: sealane-mesh
+  labels: {{- $labels | nindent 4 }}
+spec:
+  policyName: sealane-mesh
   validationActions: [Deny]
 {{- end }}
 {{- end }}

@@ -109,9 +109,12 @@ async fn once(args: &ProxiesArgs, format: OutputFormat) -> Result<()> {
     let pods = cluster.kubectl(&["get", "pods", "--all-namespaces", running, "--output=json"], b"").await?;
     // Parse only the needed fields: a cluster may have very many pods.
     let pods: KubectlPodList = serde_json::from_str(&pods).context("kubectl did not print a list of pods")?;
-    let inject_namespaces = format!("--selector={}=enabled", labels::INJECT_LABEL);
-    let inject_namespaces =
-        cluster.kubectl(&["get", "namespaces", &inject_namespaces, "--output=name"], b"").await?;
+    let (mesh, inject) = (labels::MESH_LABEL, labels::INJECT_LABEL);
+    let mut inject_namespaces = String::new();
+    for selector in [format!("--selector={mesh}=sidecar"), format!("--selector=!{mesh},{inject}=enabled")] {
+        inject_namespaces +=
+            &cluster.kubectl(&["get", "namespaces", &selector, "--output=name"], b"").await?;
+    }
     let inject_namespaces =
         inject_namespaces.lines().filter_map(|name| name.strip_prefix("namespace/")).collect();
     let mut found = ProxyInventory::of(new, &pods.items, &inject_namespaces, &args.kube_context);
@@ -256,9 +259,10 @@ impl ProxyEntry {
 /// Whether a pod requests sidecar injection, but has neither a sidecar nor an annotation that says why. That means that no
 /// agent answered the injection webhook when the pod was created.
 fn lacks_sidecar(pod: &KubectlPodMetadata, inject_namespaces: &BTreeSet<&str>) -> bool {
-    let asks = match pod.labels.get(labels::INJECT_LABEL) {
-        Some(own) => own == "enabled",
-        None => inject_namespaces.contains(pod.namespace.as_str()),
+    let asks = match labels::MeshMode::requested(|name| pod.labels.get(name).map(String::as_str)) {
+        Ok(Some(own)) => own != labels::MeshMode::Disabled,
+        Ok(None) => inject_namespaces.contains(pod.namespace.as_str()),
+        Err(_) => false,
     };
     let is_annotated = [labels::STATUS_ANNOTATION, labels::MIRROR_ANNOTATION]
         .iter()

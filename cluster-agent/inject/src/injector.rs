@@ -7,7 +7,7 @@
 use super::dry_run::{self, DRY_RUN_ANNOTATION, DryRunError, NamespaceState};
 use super::options::InjectOptions;
 use super::plan::{self, AdmissionOutcome, InjectionVerdict, PodReview};
-use super::{SidecarSettings, patch, reinvocation};
+use super::{SidecarSettings, mesh, patch, reinvocation};
 use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
 use sealane_core::name::{NameError, Namespace};
@@ -120,8 +120,12 @@ impl SidecarInjector {
         }
         let (namespace, ranges) = (Namespace::parse(namespace)?, self.ranges.borrow().clone());
         let fingerprint = plan::fingerprint(&self.settings, &namespace, &ranges);
-        if patch::has_sidecar(&pod) && !plan::has_foreign_sidecar(&pod, &fingerprint) {
+        if patch::has_sidecar(&pod)
+            && !plan::has_foreign_sidecar(&pod, &fingerprint)
+            && !self.has_sidecar_of_other_mode(&namespace, &pod)
+        {
             let (changes, warning) = reinvocation::reinvocation_patch(&pod);
+            let changes = [mesh::reconcile_annotation(&pod), changes].concat();
             return Ok(AdmissionOutcome { changes, warning });
         }
         let (policy, settings) = (self.mtls_policy(&namespace, &pod), self.settings.clone());
@@ -207,6 +211,17 @@ impl SidecarInjector {
 
     fn cache(&self) -> MutexGuard<'_, CheckCache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Compares the pod's sidecar with the indexed labels. If these are stale, the sidecar is only injected again, from the
+    /// namespace's current state.
+    fn has_sidecar_of_other_mode(&self, namespace: &Namespace, pod: &Value) -> bool {
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let unlabelled = BTreeMap::new();
+        mesh::has_sidecar_of_other_mode(
+            pod,
+            index.namespaces.get(namespace).map_or(&unlabelled, |part| &part.labels),
+        )
     }
 
     /// The AccessPolicy that refuses or reports plaintext callers of a pod. The index is complete here, because an agent is

@@ -11,6 +11,7 @@
 mod dry_run;
 mod inbound;
 mod injector;
+mod mesh;
 mod namespaces;
 mod options;
 mod patch;

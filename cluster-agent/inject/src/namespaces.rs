@@ -3,7 +3,7 @@
 
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_source::SourceSyncState;
-use sealane_core::labels::INJECT_LABEL;
+use sealane_core::labels::MeshMode;
 use sealane_core::name::Namespace;
 use sealane_runtime::watch_ext;
 use std::collections::BTreeSet;
@@ -45,7 +45,7 @@ fn namespaces_needing_roots(index: &ClusterIndex, own: &Namespace) -> BTreeSet<N
     let enabled = index
         .namespaces
         .iter()
-        .filter(|(_, part)| part.labels.get(INJECT_LABEL).is_some_and(|l| l == "enabled"));
+        .filter(|(_, part)| matches!(part.mesh_mode(), Ok(Some(MeshMode::ImportsOnly | MeshMode::Sidecar))));
     let served = index.pods.iter().filter(|(_, pod)| pod.inbound_port.is_some());
     let all = enabled.map(|(name, _)| name).chain(served.map(|(key, _)| &key.namespace)).chain([own]);
     let is_active = |name: &&Namespace| index.namespaces.get(*name).is_none_or(|part| !part.terminating);
@@ -57,6 +57,7 @@ mod tests {
     use super::*;
     use sealane_agent_model::index::{FieldErrors, INBOUND_PORT, NamespacePart, PodInfo};
     use sealane_agent_source::SourceStatusPublisher;
+    use sealane_core::labels::{INJECT_LABEL, MESH_LABEL};
     use serde_json::json;
 
     #[tokio::test(start_paused = true)]
@@ -77,12 +78,14 @@ mod tests {
     #[test]
     fn namespaces_that_ask_for_sidecars_or_have_some_need_the_roots() {
         let mut index = ClusterIndex::default();
-        for (name, label, deleted) in [
-            ("asks", "enabled", None),
-            ("refuses", "disabled", None),
-            ("ends", "enabled", Some("2026-01-01T00:00:00Z")),
+        for (name, labels, deleted) in [
+            ("asks", json!({INJECT_LABEL: "enabled"}), None),
+            ("meshed", json!({MESH_LABEL: "sidecar"}), None),
+            ("refuses", json!({INJECT_LABEL: "disabled"}), None),
+            ("left", json!({INJECT_LABEL: "enabled", MESH_LABEL: "disabled"}), None),
+            ("ends", json!({INJECT_LABEL: "enabled"}), Some("2026-01-01T00:00:00Z")),
         ] {
-            let object = json!({"metadata": {"name": name, "labels": {INJECT_LABEL: label}, "deletionTimestamp": deleted}});
+            let object = json!({"metadata": {"name": name, "labels": labels, "deletionTimestamp": deleted}});
             let (name, part) = NamespacePart::reduce(serde_json::from_value(object).unwrap()).unwrap();
             index.namespaces.insert(name, part);
         }
@@ -97,7 +100,8 @@ mod tests {
             let (key, pod) = reduced.unwrap().unwrap();
             index.pods.insert(key, pod);
         }
-        let expected = ["asks", "has", "sealane-system"].map(|name| Namespace::parse(name).unwrap());
+        let expected =
+            ["asks", "has", "meshed", "sealane-system"].map(|name| Namespace::parse(name).unwrap());
         let own = Namespace::parse("sealane-system").unwrap();
         assert_eq!(namespaces_needing_roots(&index, &own), BTreeSet::from(expected));
     }

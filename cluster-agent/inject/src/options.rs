@@ -4,7 +4,7 @@ use super::resources::{ResourceAmounts, SidecarResources};
 use super::uid::ProxyUid;
 use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, patch};
 use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS};
-use sealane_core::labels::{INJECT_LABEL, MIRROR_ANNOTATION, PROXY_UID};
+use sealane_core::labels::{MIRROR_ANNOTATION, MeshMode, PROXY_UID, UnknownMeshMode};
 use sealane_core::name::{ServiceAccount, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
@@ -56,6 +56,8 @@ impl Display for ExplicitOutboundPort {
 /// The sidecar options of one pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct InjectOptions {
+    /// Whether all calls go through the sidecar, and not only those to imports.
+    pub(super) meshed: bool,
     pub(super) mode: SidecarCaptureMode,
     pub(super) outbound: Vec<ExplicitOutboundPort>,
     pub(super) excluded_ports: Vec<NonZeroU16>,
@@ -76,12 +78,15 @@ impl InjectOptions {
         namespace: &NamespaceMetadata,
         defaults: &SidecarResources,
     ) -> Result<Option<Self>, String> {
-        let own = pod["metadata"]["labels"][INJECT_LABEL].as_str();
-        let requested = own.or(namespace.labels.get(INJECT_LABEL).map(String::as_str)) == Some("enabled");
         let is_mirror = !pod["metadata"]["annotations"][MIRROR_ANNOTATION].is_null();
-        if !requested || is_mirror || patch::has_sidecar(pod) {
+        if is_mirror || patch::has_sidecar(pod) {
             return Ok(None);
         }
+        let meshed = match requested_mode(pod, &namespace.labels).map_err(|error| error.to_string())? {
+            MeshMode::Disabled => return Ok(None),
+            MeshMode::ImportsOnly => false,
+            MeshMode::Sidecar => true,
+        };
         let annotation = |name: &str| {
             let own = pod["metadata"]["annotations"][name].as_str();
             own.or(namespace.annotations.get(name).map(String::as_str)).unwrap_or_default()
@@ -101,6 +106,7 @@ impl InjectOptions {
         };
         let port = |text: &str| text.parse::<NonZeroU16>().map_err(|_| format!("{text:?} is not a port"));
         Ok(Some(InjectOptions {
+            meshed,
             mode,
             outbound,
             excluded_ports: list(EXCLUDE_PORTS_ANNOTATION, annotation(EXCLUDE_PORTS_ANNOTATION), port)?,
@@ -115,6 +121,18 @@ impl InjectOptions {
             uid: ProxyUid::choose(pod, namespace, annotation(PROXY_UID))?,
         }))
     }
+}
+
+/// The mode that a pod's labels request, or else its namespace's.
+pub(super) fn requested_mode(
+    pod: &Value,
+    namespace_labels: &BTreeMap<String, String>,
+) -> Result<MeshMode, UnknownMeshMode> {
+    if let Some(own) = MeshMode::requested(|name| pod["metadata"]["labels"][name].as_str())? {
+        return Ok(own);
+    }
+    let inherited = MeshMode::requested(|name| namespace_labels.get(name).map(String::as_str))?;
+    Ok(inherited.unwrap_or(MeshMode::Disabled))
 }
 
 /// Rejects pods in which a sidecar cannot work. Their applications would wait forever for the sidecar to start.
@@ -198,6 +216,7 @@ fn outbound(text: &str) -> Result<ExplicitOutboundPort, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::labels::INJECT_LABEL;
     use serde_json::json;
 
     fn namespace_metadata(labels: &[(&str, &str)], annotations: &[(&str, &str)]) -> NamespaceMetadata {
@@ -241,6 +260,7 @@ mod tests {
         };
         assert_eq!(outbound.to_string(), "shop/cart:80=127.0.0.1:18080");
         let expected = InjectOptions {
+            meshed: false,
             mode: SidecarCaptureMode::Explicit,
             outbound: vec![outbound],
             excluded_ports: [5432, 6379].map(|port| NonZeroU16::new(port).unwrap()).to_vec(),

@@ -12,7 +12,7 @@ use super::{
 use sealane_agent_identity::roots_config_map;
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS};
 use sealane_core::labels::{
-    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
+    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECTED_MESH, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::text::one_line;
@@ -28,6 +28,11 @@ const STATE_MOUNT: &str = "/var/lib/sealane";
 /// configuration is written, the volume also holds the previous one.
 const STATE_VOLUME_SIZE_LIMIT: &str = "64Mi";
 
+/// The flag of a meshed pod's sidecar.
+pub(super) const MESH_FLAG: &str = "--mesh";
+/// The value of [`INJECTED_MESH`].
+pub(super) const MESH_SIDECAR: &str = "sidecar";
+
 /// How long the startup probe lets the sidecar wait for its agent before the kubelet restarts it.
 const SIDECAR_STARTUP_TIMEOUT_S: u32 = 600;
 /// The lifetime of the ServiceAccount token. The kubelet renews it in time.
@@ -36,7 +41,8 @@ const TOKEN_TTL_S: u32 = 3600;
 /// Which traffic is redirected to the sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CapturePlan<'a> {
-    /// Redirect outbound traffic for these address ranges to the sidecar, and inbound traffic too if a policy requires it.
+    /// Redirect outbound traffic to the sidecar: all of a meshed pod's, otherwise that for these address ranges. Redirect
+    /// inbound traffic too if a policy requires it.
     Redirect(&'a [Cidr], Option<&'a InboundCapturePlan>),
     /// No traffic is redirected.
     Explicit,
@@ -45,6 +51,12 @@ pub(super) enum CapturePlan<'a> {
 /// Whether the sidecar is already injected into the pod.
 pub(super) fn has_sidecar(pod: &Value) -> bool {
     init_container(pod, PROXY_CONTAINER).is_some()
+}
+
+/// Whether the pod has a sidecar that a webhook injected, and not one that its owner added.
+pub(super) fn has_injected_sidecar(pod: &Value) -> bool {
+    let status = pod["metadata"]["annotations"][STATUS_ANNOTATION].as_str();
+    has_sidecar(pod) && status.is_some_and(|status| status.starts_with("injected"))
 }
 
 /// Finds the pod's init container with this name.
@@ -80,6 +92,9 @@ pub(super) fn inject(
         (INBOUND_CAPTURE, is_inbound.to_string()),
         (STATUS_ANNOTATION, one_line(status)),
     ];
+    if options.meshed {
+        annotations.push((INJECTED_MESH, MESH_SIDECAR.to_owned()));
+    }
     if let (CapturePlan::Redirect(..), Some(uid)) = (capture, options.uid.0) {
         annotations.push((INJECTED_UID, uid.to_string()));
     }
@@ -166,7 +181,11 @@ fn rules(
     args.push(format!("--except-user={}", options.uid.0.unwrap_or(DEFAULT_PROXY_UID)));
     args.push(format!("--test-port={CAPTURE_TEST_PORT}"));
     args.push(format!("--peer-port={SIDECAR_INBOUND_PORT}"));
-    args.extend(ranges.iter().map(|range| format!("--range={range}")));
+    if options.meshed {
+        args.extend(["--all-outbound", "--api-server=$(KUBERNETES_SERVICE_HOST)"].map(str::to_owned));
+    } else {
+        args.extend(ranges.iter().map(|range| format!("--range={range}")));
+    }
     args.extend(options.excluded_ranges.iter().map(|range| format!("--exclude-range={range}")));
     args.extend(options.excluded_ports.iter().map(|port| format!("--exclude-port={port}")));
     args.extend(inbound.into_iter().flat_map(InboundCapturePlan::rules_args));
@@ -195,6 +214,9 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
     args.push(format!("--dir={STATE_MOUNT}/proxy"));
     args.push(format!("--inbound=[::]:{SIDECAR_INBOUND_PORT}"));
     args.push(format!("--admin=[::]:{SIDECAR_ADMIN_PORT}"));
+    if options.meshed {
+        args.push(MESH_FLAG.to_owned());
+    }
     if let CapturePlan::Redirect(_, inbound) = capture {
         args.push(format!("--capture=[::]:{OUTBOUND_CAPTURE_PORT}"));
         // The sidecar tests traffic capture by connecting to the `kubernetes` Service. Every container has that Service's

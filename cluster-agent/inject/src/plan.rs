@@ -8,7 +8,6 @@ use super::uid::ProxyUid;
 use super::{INJECTED_BY, SidecarSettings, sizing, strip};
 use data_encoding::HEXLOWER;
 use sealane_agent_model::index::PolicyKey;
-use sealane_core::labels::STATUS_ANNOTATION;
 use sealane_core::name::Namespace;
 use sealane_core::net::cidr::Cidr;
 use serde_json::{Value, json};
@@ -103,10 +102,7 @@ pub(super) fn fingerprint(settings: &SidecarSettings, namespace: &Namespace, ran
 
 /// Whether the pod has a sidecar that was injected for another cluster, namespace or version.
 pub(super) fn has_foreign_sidecar(pod: &Value, fingerprint: &str) -> bool {
-    let annotations = &pod["metadata"]["annotations"];
-    let is_injected =
-        annotations[STATUS_ANNOTATION].as_str().is_some_and(|status| status.starts_with("injected"));
-    patch::has_sidecar(pod) && is_injected && annotations[INJECTED_BY] != fingerprint
+    patch::has_injected_sidecar(pod) && pod["metadata"]["annotations"][INJECTED_BY] != fingerprint
 }
 
 impl PodReview {

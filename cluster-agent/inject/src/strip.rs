@@ -3,14 +3,18 @@
 
 use super::patch;
 use super::patch::{IDENTITY_VOLUME, STATE_VOLUME};
-use super::{INJECTED_BY, inbound};
+use super::{INJECTED_BY, inbound, mesh};
 use sealane_agent_model::index::{INBOUND_CAPTURE, INBOUND_PORT};
-use sealane_core::labels::{CAPTURE_CONTAINER, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION};
+use sealane_core::labels::{
+    CAPTURE_CONTAINER, INJECTED_MESH, INJECTED_UID, PROXY_CONTAINER, STATUS_ANNOTATION,
+};
 use serde_json::{Value, json};
 
-/// The JSON patch that undoes an injection; empty for a pod without a sidecar.
+/// The JSON patch that undoes an injection. A pod without a sidecar loses only a false claim to be meshed.
 pub(super) fn sidecar(pod: &Value) -> Vec<Value> {
-    let Some(proxy) = patch::init_container(pod, PROXY_CONTAINER) else { return Vec::new() };
+    let Some(proxy) = patch::init_container(pod, PROXY_CONTAINER) else {
+        return mesh::reconcile_annotation(pod);
+    };
     // Restore the original probes before removing the injected containers: the probes' JSON paths contain container indexes.
     let mut changes = inbound::restore_probes(pod, proxy);
     let remove = |path: String| json!({"op": "remove", "path": path});
@@ -23,7 +27,8 @@ pub(super) fn sidecar(pod: &Value) -> Vec<Value> {
         changes.extend(injected.map(|(index, _)| remove(format!("/spec/{list}/{index}"))));
     }
     let annotations =
-        [STATUS_ANNOTATION, INJECTED_BY, INJECTED_UID, INBOUND_PORT, INBOUND_CAPTURE].into_iter();
+        [STATUS_ANNOTATION, INJECTED_BY, INJECTED_MESH, INJECTED_UID, INBOUND_PORT, INBOUND_CAPTURE]
+            .into_iter();
     let present = annotations.filter(|name| pod["metadata"]["annotations"][*name].is_string());
     changes.extend(present.map(|name| remove(patch::annotation_path(name))));
     changes

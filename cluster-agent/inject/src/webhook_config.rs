@@ -2,7 +2,7 @@
 //!
 //! A starting agent is not ready until the API server can verify it, so pods created after the agent is ready get sidecars.
 //!
-//! Invariant: only the leader writes, and only `caBundle` in Sealane's own webhook configuration.
+//! Invariant: only the leader writes, and only `caBundle` in Sealane's own webhook configurations.
 
 use super::dry_run;
 use data_encoding::BASE64;
@@ -20,8 +20,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// The name of the chart's MutatingWebhookConfiguration.
+/// The name of the chart's MutatingWebhookConfiguration for the label `sealane.dev/inject`.
 const WEBHOOK_CONFIGURATION_NAME: &str = "sealane-injection";
+/// The name of the one for the label `sealane.dev/mesh`. An older chart neither creates it nor lets the agent read it.
+const MESH_CONFIGURATION_NAME: &str = "sealane-mesh";
 /// The name of the Service through which the API server reaches the webhook.
 pub(super) const WEBHOOK_SERVICE_NAME: &str = "sealane-webhook";
 
@@ -49,10 +51,8 @@ enum CaBundleError {
     #[error("{}", describe_api_error(.0))]
     Call(kube::Error),
     /// The webhook configuration does not exist.
-    #[error(
-        "there is no MutatingWebhookConfiguration {WEBHOOK_CONFIGURATION_NAME}: the chart creates it with injection.enabled=true"
-    )]
-    MissingConfiguration,
+    #[error("there is no MutatingWebhookConfiguration {0}: the chart creates it with injection.enabled=true")]
+    MissingConfiguration(&'static str),
     /// The `caBundle` is stale, and only the leader may write it.
     #[error("the replica that holds the Lease has not written the certificate yet")]
     NotLeader,
@@ -70,6 +70,7 @@ pub(super) async fn run_ca_bundle_reconciler(
     let started = Instant::now();
     // Delay the first reachability check: the API server needs a moment to use a new `caBundle`.
     let (mut last_problem, mut due) = (None, started + RESYNC_INTERVAL * 2);
+    let mut mesh_problem = None;
     let (mut pause, mut is_leader) = (Duration::ZERO, false);
     loop {
         tokio::select! {
@@ -82,7 +83,7 @@ pub(super) async fn run_ca_bundle_reconciler(
         let is_not_ready = not_ready.borrow().is_some();
         pause = if is_not_ready { NOT_READY_RETRY_INTERVAL } else { RESYNC_INTERVAL };
         let bundle = roots_config_map::text(&roots.borrow_and_update().bundle.roots);
-        let result = write_ca_bundle(&client, &bundle, &leadership, &fails_open).await;
+        let result = write_ca_bundles(&client, &bundle, &leadership, &fails_open, &mut mesh_problem).await;
         if is_not_ready {
             not_ready.send_replace(not_ready_reason(&result, is_leader, started.elapsed()));
         }
@@ -110,28 +111,58 @@ pub(super) async fn run_ca_bundle_reconciler(
 /// configuration, waits at most `CA_BUNDLE_WAIT_TIMEOUT`.
 fn not_ready_reason(result: &Result<(), CaBundleError>, is_leader: bool, waited: Duration) -> Option<String> {
     let error = result.as_ref().err()?;
-    let is_not_ours = !is_leader || matches!(error, CaBundleError::MissingConfiguration);
+    let is_not_ours = !is_leader || matches!(error, CaBundleError::MissingConfiguration(_));
     (!is_not_ours || waited < CA_BUNDLE_WAIT_TIMEOUT).then(|| format!("{CA_BUNDLE_PENDING_MESSAGE}: {error}"))
 }
 
-/// Writes the root certificates into the webhook's `caBundle` if they differ and this replica is the leader.
-async fn write_ca_bundle(
+/// Reconciles both webhook configurations. If the one for the mesh is missing or forbidden, that is no error: it is logged
+/// once, and remembered in `mesh_problem`.
+async fn write_ca_bundles(
     client: &Client,
     bundle: &str,
     leadership: &Leadership,
     fails_open: &watch::Sender<bool>,
+    mesh_problem: &mut Option<String>,
+) -> Result<(), CaBundleError> {
+    let (injection, mesh) = tokio::join!(
+        write_ca_bundle(client, WEBHOOK_CONFIGURATION_NAME, bundle, leadership, Some(fails_open)),
+        write_ca_bundle(client, MESH_CONFIGURATION_NAME, bundle, leadership, None),
+    );
+    injection?;
+    let problem = match mesh {
+        Ok(()) => None,
+        Err(error @ CaBundleError::MissingConfiguration(_)) => Some(error.to_string()),
+        Err(CaBundleError::Call(kube::Error::Api(status))) if status.code == 403 => {
+            Some(status.message.clone())
+        }
+        Err(error) => return Err(error),
+    };
+    if let Some(error) = problem.as_ref().filter(|_| problem != *mesh_problem) {
+        tracing::warn!(%error, "pods with the label sealane.dev/mesh get no sidecar");
+    }
+    *mesh_problem = problem;
+    Ok(())
+}
+
+/// Writes the root certificates into one configuration's `caBundle` if they differ and this replica is the leader.
+async fn write_ca_bundle(
+    client: &Client,
+    name: &'static str,
+    bundle: &str,
+    leadership: &Leadership,
+    fails_open: Option<&watch::Sender<bool>>,
 ) -> Result<(), CaBundleError> {
     let api: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
-    let found = timeout(LEADER_WRITE_TIMEOUT, api.get_opt(WEBHOOK_CONFIGURATION_NAME))
-        .await
-        .map_err(|_| CaBundleError::Timeout)?;
+    let found = timeout(LEADER_WRITE_TIMEOUT, api.get_opt(name)).await.map_err(|_| CaBundleError::Timeout)?;
     let webhooks = found
         .map_err(CaBundleError::Call)?
-        .ok_or(CaBundleError::MissingConfiguration)?
+        .ok_or(CaBundleError::MissingConfiguration(name))?
         .webhooks
         .unwrap_or_default();
-    fails_open
-        .send_replace(webhooks.iter().all(|webhook| webhook.failure_policy.as_deref() == Some("Ignore")));
+    if let Some(fails_open) = fails_open {
+        fails_open
+            .send_replace(webhooks.iter().all(|webhook| webhook.failure_policy.as_deref() == Some("Ignore")));
+    }
     let is_current = |ca_bundle: &Option<k8s_openapi::ByteString>| {
         ca_bundle.as_ref().is_some_and(|b| b.0 == bundle.as_bytes())
     };
@@ -146,13 +177,11 @@ async fn write_ca_bundle(
     let body = json!({
         "apiVersion": "admissionregistration.k8s.io/v1",
         "kind": "MutatingWebhookConfiguration",
-        "metadata": {"name": WEBHOOK_CONFIGURATION_NAME},
+        "metadata": {"name": name},
         "webhooks": entries.collect::<Vec<_>>(),
     });
     let params = PatchParams::apply(MANAGER_NAME).force();
-    let written =
-        timeout(LEADER_WRITE_TIMEOUT, api.patch(WEBHOOK_CONFIGURATION_NAME, &params, &Patch::Apply(&body)))
-            .await;
+    let written = timeout(LEADER_WRITE_TIMEOUT, api.patch(name, &params, &Patch::Apply(&body))).await;
     written.map_err(|_| CaBundleError::Timeout)?.map_err(CaBundleError::Call).map(drop)
 }
 
@@ -267,7 +296,7 @@ mod tests {
             assert_eq!(not_ready_reason(&Ok(()), is_leader, Duration::ZERO), None);
             assert!(
                 not_ready_reason(
-                    &Err(CaBundleError::MissingConfiguration),
+                    &Err(CaBundleError::MissingConfiguration(WEBHOOK_CONFIGURATION_NAME)),
                     is_leader,
                     NOT_READY_RETRY_INTERVAL
                 )
@@ -276,7 +305,7 @@ mod tests {
             );
             assert_eq!(
                 not_ready_reason(
-                    &Err(CaBundleError::MissingConfiguration),
+                    &Err(CaBundleError::MissingConfiguration(WEBHOOK_CONFIGURATION_NAME)),
                     is_leader,
                     CA_BUNDLE_WAIT_TIMEOUT
                 ),

@@ -13,7 +13,7 @@ mod rules;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use nfnetlink::NetlinkAck;
-use rules::{CaptureRules, InboundRules};
+use rules::{AllOutbound, CaptureRules, InboundRules};
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
@@ -43,8 +43,15 @@ pub struct CaptureArgs {
     #[arg(long, value_name = "UID")]
     pub except_user: u32,
     /// Capture connections to this range of addresses. Repeat the option for several ranges.
-    #[arg(long = "range", value_name = "CIDR", required = true)]
+    #[arg(long = "range", value_name = "CIDR", required_unless_present = "all_outbound")]
     pub ranges: Vec<Cidr>,
+    /// Capture connections to all addresses, except link-local addresses and the pod's own.
+    #[arg(long, conflicts_with = "ranges")]
+    pub all_outbound: bool,
+    /// Do not capture connections to the API server at this address. A host name has no effect: the sidecar then forwards
+    /// these connections unchanged.
+    #[arg(long, value_name = "HOST")]
+    pub api_server: Option<String>,
     /// Do not capture connections to this range of addresses. Repeat the option for several ranges.
     #[arg(long = "exclude-range", value_name = "CIDR")]
     pub excluded_ranges: Vec<Cidr>,
@@ -73,15 +80,19 @@ pub struct CaptureArgs {
 /// # Errors
 /// Fails if the kernel rejects the rules.
 pub fn write(args: &CaptureArgs) -> Result<()> {
+    let has_ipv6 = fs::read_to_string(IPV6_ADDRESSES_FILE).is_ok_and(|list| has_ipv6(&list));
+    let api_server = args.api_server.as_deref().and_then(|host| host.parse().ok());
     let inbound = args.inbound_to_port.map(|port| InboundRules {
         port: port.get(),
         excluded_ports: &args.excluded_inbound_ports,
-        has_ipv6: fs::read_to_string(IPV6_ADDRESSES_FILE).is_ok_and(|list| has_ipv6(&list)),
+        has_ipv6,
     });
     let rules = CaptureRules {
         port: args.to_port.get(),
         user: args.except_user,
         ranges: &args.ranges,
+        all_outbound: args.all_outbound.then_some(AllOutbound { has_ipv6 }),
+        api_server,
         excluded_ranges: &args.excluded_ranges,
         excluded_ports: &args.excluded_ports,
         test_port: args.test_port.map(NonZeroU16::get),

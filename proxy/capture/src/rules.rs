@@ -1,8 +1,8 @@
 //! The nftables traffic capture rules (the counterpart of iptables REDIRECT rules), for each address family that has
 //! something to capture.
 //!
-//! - Outbound TCP to the captured ranges is redirected to the sidecar, except the sidecar's own traffic, pod-local traffic
-//!   and exclusions.
+//! - Outbound TCP to the captured ranges, or in a meshed pod to all but link-local addresses, is redirected to the sidecar,
+//!   except the sidecar's own traffic, pod-local traffic and exclusions.
 //! - If enabled, inbound TCP is redirected too, except pod-local traffic and excluded ports.
 //! - While the sidecar restarts, its ports have no listener, and the kernel would refuse connections at once. The first RST
 //!   to a caller is dropped, so that its kernel retransmits the SYN a second later. The second RST is delivered.
@@ -41,6 +41,7 @@ const DATA_REGISTER: u32 = 1;
 const CMP_EQUAL: u32 = 0;
 const CMP_NOT_EQUAL: u32 = 1;
 const META_INPUT_INTERFACE: u32 = 4;
+const META_OUTPUT_INTERFACE: u32 = 5;
 const META_SOCKET_UID: u32 = 10;
 const META_L4_PROTOCOL: u32 = 16;
 const NETWORK_HEADER: u32 = 1;
@@ -68,6 +69,10 @@ pub(super) struct CaptureRules<'a> {
     pub(super) user: u32,
     /// The captured address ranges.
     pub(super) ranges: &'a [Cidr],
+    /// The capture of all addresses, if enabled.
+    pub(super) all_outbound: Option<AllOutbound>,
+    /// The API server's address, which is not captured.
+    pub(super) api_server: Option<IpAddr>,
     /// The address ranges that are not captured.
     pub(super) excluded_ranges: &'a [Cidr],
     /// The ports that are not captured.
@@ -79,6 +84,13 @@ pub(super) struct CaptureRules<'a> {
     pub(super) inbound: Option<InboundRules<'a>>,
     /// The port at which other proxies connect to the sidecar.
     pub(super) peer_port: Option<u16>,
+}
+
+/// The settings for capturing all outbound TCP.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AllOutbound {
+    /// Whether the pod has IPv6. A kernel without it may reject IPv6 rules.
+    pub(super) has_ipv6: bool,
 }
 
 /// The settings for inbound capture.
@@ -119,6 +131,13 @@ impl NftFamily {
         }
     }
 
+    fn link_local(self) -> (IpAddr, u8) {
+        match self {
+            NftFamily::V4 => (Ipv4Addr::new(169, 254, 0, 0).into(), 16),
+            NftFamily::V6 => (Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0).into(), 10),
+        }
+    }
+
     fn loopback(self) -> (IpAddr, u8) {
         match self {
             NftFamily::V4 => (Ipv4Addr::new(127, 0, 0, 0).into(), 8),
@@ -133,6 +152,7 @@ impl CaptureRules<'_> {
         let families = [NftFamily::V4, NftFamily::V6].into_iter();
         let captured = families.filter(|f| {
             self.ranges.iter().any(|range| NftFamily::of(range.network()) == *f)
+                || self.all_outbound.is_some_and(|all| *f == NftFamily::V4 || all.has_ipv6)
                 || self.inbound.is_some_and(|inbound| *f == NftFamily::V4 || inbound.has_ipv6)
         });
         captured.flat_map(|family| self.of(family)).collect()
@@ -198,12 +218,22 @@ impl CaptureRules<'_> {
             let all = ranges.iter().map(|range| (range.network(), range.bits()));
             all.filter(|(network, _)| NftFamily::of(*network) == family).collect()
         };
-        for (network, bits) in [vec![family.loopback()], of_family(self.excluded_ranges)].concat() {
+        let api_server = self.api_server.filter(|address| NftFamily::of(*address) == family);
+        let excluded = std::iter::once(family.loopback())
+            .chain(self.all_outbound.map(|_| family.link_local()))
+            .chain(api_server.map(|address| (address, if address.is_ipv4() { 32 } else { 128 })))
+            .chain(of_family(self.excluded_ranges));
+        for (network, bits) in excluded {
             rules.push([match_range(family, network, bits), vec![decide(VERDICT_RETURN)]].concat());
         }
         rules.extend(self.excluded_ports.iter().map(|port| exclude_port(*port)));
         for (network, bits) in of_family(self.ranges) {
             rules.push([match_range(family, network, bits), redirect(self.port)].concat());
+        }
+        if self.all_outbound.is_some() {
+            // The kernel routes connections to the pod's own addresses through the loopback interface.
+            let is_remote = compare(CMP_NOT_EQUAL, &LOOPBACK_INTERFACE_INDEX.to_ne_bytes());
+            rules.push([vec![meta(META_OUTPUT_INTERFACE), is_remote], redirect(self.port)].concat());
         }
         rules
     }
@@ -377,6 +407,8 @@ mod tests {
             port: 15_001,
             user: 5678,
             ranges,
+            all_outbound: None,
+            api_server: None,
             excluded_ranges,
             excluded_ports,
             test_port: None,
@@ -429,6 +461,15 @@ mod tests {
                 .concat(),
         ];
         assert_eq!(rules(&ranges, &excluded, &ports).outbound(NftFamily::V4), expected);
+    }
+
+    #[test]
+    fn all_outbound_covers_the_families_that_the_pod_has() {
+        let families = |has_ipv6| {
+            let all = CaptureRules { all_outbound: Some(AllOutbound { has_ipv6 }), ..rules(&[], &[], &[]) };
+            all.messages().iter().map(|message| message.family).collect::<BTreeSet<u8>>()
+        };
+        assert_eq!([false, true].map(families), [BTreeSet::from([2]), BTreeSet::from([2, 10])]);
     }
 
     #[test]

@@ -30,6 +30,7 @@ fn unknown_values_are_rejected_by_name() -> Result<()> {
         ("sealane-cluster", "agents.replicas=2", "agents"),
         ("sealane-cluster", "agent.persistence.size=big", "/agent/persistence/size"),
         ("sealane-cluster", "cluster.gatewayAddresses={nowhere}", "/cluster/gatewayAddresses/0"),
+        ("sealane-cluster", "injection.unknownDestinations=drop", "/injection/unknownDestinations"),
         ("sealane-cluster", "join.method=oidc", "/join/method"),
         ("sealane-cluster", "join.method=serviceAccount", "/join/federation"),
         ("sealane-cluster", "join.servers={nowhere}", "/join/servers/0"),

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;
 use futures::poll;
 use sealane_demo::harness::LocalFederation;
+use sealane_demo::harness::LocalLab;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::{RELEASE, objects, render};
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
@@ -77,15 +78,17 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         admission::prepare(&east.plane).await?;
         grant(&east.plane).await?;
         let rendered = objects(&render("sealane-cluster", None, &[RELEASE, "injection.enabled=true"])?)?;
-        let ours: Vec<Value> =
-            rendered.into_iter().filter(|object| object["metadata"]["name"] == "sealane-injection").collect();
-        ensure!(ours.len() == 5, "there are {ours:?}");
+        let is_ours =
+            |object: &Value| admission::CONFIGURATIONS.iter().any(|name| object["metadata"]["name"] == *name);
+        let ours: Vec<Value> = rendered.into_iter().filter(is_ours).collect();
+        ensure!(ours.len() == 8, "there are {ours:?}");
         east.plane.apply(&json!({"apiVersion": "v1", "kind": "List", "items": ours}).to_string()).await?;
         let (kubeconfig, webhook) = (east.plane.kubeconfig_of(AGENT, "")?, lab.socket(5, 1, 7452));
         let args = ["--inject-listen", &webhook.to_string(), "--sidecar-image", "sealane:1"];
         admission::connect(&east.plane, webhook).await?;
         east.start_with("a", Some(&kubeconfig), &args).await?;
         admission::valid_pods_stay_valid(lab, &east.plane).await?;
+        admission::mesh_label_decides_the_sidecar(&east.plane).await?;
 
         until_true("a pod is to have its connections captured", WAIT_TIMEOUT, async || {
             let changes = ask(&east.plane, webhook).await?;
@@ -146,7 +149,16 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
 #[test]
 fn kernel_redirects_outbound_connections_and_waits_for_the_sidecar() {
     beside_others(async || {
-        let commands = ["address add 10.96.0.1 dev lo", "address add fd96::1 dev lo"];
+        let commands = [
+            "address add 10.96.0.1 dev lo",
+            "address add fd96::1 dev lo",
+            "link add pod type veth peer name other",
+            "address add 10.9.0.1/24 dev pod",
+            "address add 169.254.7.1/24 dev pod",
+            "address add fd09::1/64 dev pod nodad",
+            "link set pod up",
+            "link set other up",
+        ];
         namespace::run(
             "kernel_redirects_outbound_connections_and_waits_for_the_sidecar",
             "inject::inside_the_namespace",
@@ -204,8 +216,23 @@ fn inside_the_namespace() {
         let test = TcpSocket::new_v4()?;
         test.bind("0.0.0.0:15003".parse()?)?;
         test.connect("10.96.0.1:81".parse()?).await.context("the sidecar cannot test its capture")?;
-        Ok(())
+        all_outbound_is_captured_except_the_exclusions(lab).await
     });
+}
+
+/// Needs a listener on port 15001. No other host is on the link, so only a captured connection is established.
+async fn all_outbound_is_captured_except_the_exclusions(lab: &LocalLab) -> Result<()> {
+    let capture =
+        ["capture", "--to-port=15001", "--except-user=5678", "--all-outbound", "--api-server=10.9.0.3"];
+    lab.launcher().run(&capture).await?;
+    for address in ["10.9.0.2:80", "[fd09::2]:80"] {
+        TcpStream::connect(address).await.with_context(|| format!("{address} is not captured"))?;
+    }
+    let is_captured = async |address| TcpStream::connect(address).await.is_ok();
+    let excluded =
+        tokio::join!(is_captured("10.9.0.1:80"), is_captured("10.9.0.3:80"), is_captured("169.254.7.2:80"));
+    ensure!(excluded == (false, false, false), "own, API server and link-local address: {excluded:?}");
+    Ok(())
 }
 
 /// Runs the ignored test `called_inside_the_namespace` as root in its own namespaces.

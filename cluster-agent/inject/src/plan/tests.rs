@@ -1,6 +1,8 @@
 use super::*;
 use crate::resources::SidecarResources;
-use sealane_core::labels::{CAPTURE_CONTAINER, PROXY_CONTAINER};
+use sealane_core::labels::{
+    CAPTURE_CONTAINER, INJECTED_MESH, MESH_LABEL, PROXY_CONTAINER, STATUS_ANNOTATION,
+};
 
 pub(crate) fn settings(cluster: &str) -> Arc<SidecarSettings> {
     Arc::new(SidecarSettings {
@@ -142,4 +144,37 @@ fn a_saved_pod_gets_the_same_sidecar_as_a_new_pod_of_the_other_cluster() {
     assert_eq!(patch::apply(&saved, &changes).unwrap(), admitted(&west(pod), &InjectionVerdict::Requested));
     let handwritten = json!({"spec": {"initContainers": [{"name": PROXY_CONTAINER}]}});
     assert!(!has_foreign_sidecar(&handwritten, "1"));
+}
+
+/// Admits a pod whose label `sealane.dev/mesh` has this value. Returns the patched pod and the warning.
+fn admitted_with_label(mut pod: Value, value: &str) -> (Value, Option<String>) {
+    pod["metadata"]["labels"] = json!({MESH_LABEL: value});
+    let review = review(pod.clone()).without_sidecar().unwrap();
+    let outcome = match review.inject_options(&NamespaceState::default()) {
+        Ok(options) => review.outcome(&options, &InjectionVerdict::Requested),
+        Err(outcome) => outcome,
+    };
+    (patch::apply(&pod, &outcome.changes).unwrap(), outcome.warning)
+}
+
+#[test]
+fn meshed_pod_gets_the_flag_the_annotation_and_full_capture() {
+    let (pod, warning) = admitted_with_label(app(json!({"name": "app"})), "sidecar");
+    assert_eq!((&pod["metadata"]["annotations"][INJECTED_MESH], warning), (&json!("sidecar"), None));
+    let args = |name| patch::init_container(&pod, name).unwrap()["args"].as_array().unwrap().clone();
+    assert!(args(PROXY_CONTAINER).contains(&json!("--mesh")));
+    let capture = [json!("--all-outbound"), json!("--api-server=$(KUBERNETES_SERVICE_HOST)")];
+    assert!(args(CAPTURE_CONTAINER).ends_with(&capture), "{pod}");
+    assert_eq!(review(pod).without_sidecar().unwrap().pod["metadata"]["annotations"], json!({"a": "b"}));
+}
+
+#[test]
+fn unknown_mesh_value_is_reported_and_a_claimed_annotation_is_removed() {
+    let mut pod = app(json!({"name": "app"}));
+    pod["metadata"]["annotations"][INJECTED_MESH] = json!("sidecar");
+    let (pod, warning) = admitted_with_label(pod, "on");
+    let reason = "the label sealane.dev/mesh is \"on\"; it must be sidecar or disabled";
+    assert_eq!(warning, Some(format!("the pod gets no sidecar: {reason}")));
+    let annotations = json!({"a": "b", STATUS_ANNOTATION: format!("not injected: {reason}")});
+    assert_eq!((&pod["metadata"]["annotations"], patch::has_sidecar(&pod)), (&annotations, false));
 }

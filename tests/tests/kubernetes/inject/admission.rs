@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 const LABEL: &str = "sealane.dev/inject";
+/// The names of the chart's webhook configurations, and of the objects that belong to them.
+pub(super) const CONFIGURATIONS: [&str; 2] = ["sealane-injection", "sealane-mesh"];
 const STATUS: &str = "sealane.dev/inject-status";
 const QOS: &str = "/status/qosClass";
 const FIRST: &str = "/spec/initContainers/0/name";
@@ -139,10 +141,45 @@ pub(super) async fn connect(plane: &ControlPlane, webhook: SocketAddr) -> Result
     plane.apply(&service.to_string()).await?;
     let port = |at| json!({"op": "replace", "path": format!("/webhooks/{at}/clientConfig/service/port"), "value": webhook.port()});
     let patch = format!("--patch={}", json!([port(0), port(1)]));
+    for name in CONFIGURATIONS {
+        plane.kubectl(&["patch", "mutatingwebhookconfiguration", name, "--type=json", &patch]).await?;
+    }
+    Ok(())
+}
+
+/// Checks the chart's selectors together with the webhook, and the policy that guards the annotation of meshed pods.
+pub(super) async fn mesh_label_decides_the_sidecar(plane: &ControlPlane) -> Result<()> {
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace",
+        "metadata": {"name": "meshed", "labels": {"sealane.dev/mesh": "sidecar"}}});
+    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default", "namespace": "meshed"}});
     plane
-        .kubectl(&["patch", "mutatingwebhookconfiguration/sealane-injection", "--type=json", &patch])
-        .await
-        .map(drop)
+        .apply(&json!({"apiVersion": "v1", "kind": "List", "items": [namespace, account]}).to_string())
+        .await?;
+    let run = ["run", "trial", "--image=trial", "--namespace=meshed", "--dry-run=server", "--output=json"];
+    let unknown = "not injected: the label sealane.dev/mesh is \"on\"; it must be sidecar or disabled";
+    for (labels, expected) in [
+        ("--labels=app=a", json!(["injected", "sidecar"])),
+        ("--labels=sealane.dev/inject=enabled", json!(["injected", null])),
+        ("--labels=sealane.dev/inject=disabled,sealane.dev/mesh=sidecar", json!(["injected", "sidecar"])),
+        ("--labels=sealane.dev/inject=enabled,sealane.dev/mesh=disabled", json!([null, null])),
+        ("--labels=sealane.dev/mesh=on", json!([unknown, null])),
+    ] {
+        until_true(labels, WAIT_TIMEOUT, async || {
+            let pod: Value = serde_json::from_str(&plane.kubectl(&[&run[..], &[labels]].concat()).await?)?;
+            let annotations = &pod["metadata"]["annotations"];
+            let found = json!([annotations[STATUS], annotations["sealane.dev/injected-mesh"]]);
+            ensure!(found == expected, "the annotations are {annotations}");
+            Ok(true)
+        })
+        .await?;
+    }
+    let claim = ["--labels=sealane.dev/mesh=disabled", "--annotations=sealane.dev/injected-mesh=sidecar"];
+    until_true("a pod cannot claim to be meshed", WAIT_TIMEOUT, async || {
+        let result = plane.kubectl(&[&run[..], &claim].concat()).await;
+        Ok(result.is_err_and(|error| format!("{error:#}").contains("only Sealane's webhook sets")))
+    })
+    .await
+    .map(drop)
 }
 
 async fn admit(lab: &LocalLab, plane: &ControlPlane, namespace: &str, pod: &Value) -> Result<Value> {
