@@ -57,7 +57,7 @@ pub async fn run(
     let current_values = step("inspect the cluster", release.values()).await?;
     let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
     platform.ensure_supported(&args.common, current_values.is_some())?;
-    let current_values = current_values.unwrap_or_else(|| json!({}));
+    let current_values = current_values.unwrap_or_else(first_install_values);
     let membership = MembershipState::of(servers, &cluster);
     let membership = step("check whether the cluster is already a member", membership).await?;
     // Run this check outside the `step` helper, which would prefix the error with a misleading installation step name.
@@ -119,6 +119,11 @@ pub async fn run(
         &ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable },
         text,
     )
+}
+
+/// The values that a new release starts from. Values files override them, and an existing release keeps its own.
+fn first_install_values() -> Value {
+    json!({"injection": {"enabled": true}})
 }
 
 /// Waits until the new cluster's gateways are ready, if it has any. Returns the clusters that their probes reach, and the

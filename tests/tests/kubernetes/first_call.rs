@@ -32,6 +32,7 @@ pub(crate) async fn four_commands(environment: &Environment, product: &Product) 
     ensure!(founded["servers"].as_array().is_some_and(|servers| servers.len() == 3), "{founded}");
     let first = user.json(&add("east", &[])).await?;
     ensure!(first["reached"] == json!([]) && first["federation"] == founded["federation"], "{first}");
+    environment.kubectl("east", &["get", "mutatingwebhookconfiguration/sealane-mesh"]).await?;
     let folder = tempfile::tempdir()?;
     let values = preflight_errors_are_reported(&user, folder.path()).await?;
     let balanced = add("west", &["--expose", "load-balancer", "--values", &values]);

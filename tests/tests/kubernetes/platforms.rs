@@ -136,11 +136,8 @@ impl EksCluster {
 
     async fn adds_and_upgrades_the_cluster(&self, lab: &LocalLab) -> Result<()> {
         let federation = LocalFederation::create(lab, &[]).await?;
-        let values = lab.path().join("values.yaml");
-        std::fs::write(&values, "injection: {enabled: true}")?;
-        let (context, values) = (federation.context.display().to_string(), values.display().to_string());
-        let args =
-            ["--context", &context, "cluster", "add", "eks", "--kube-context", "eks", "--values", &values];
+        let context = federation.context.display().to_string();
+        let args = ["--context", &context, "cluster", "add", "eks", "--kube-context", "eks"];
         let add =
             async |log: &str| wait_for_step(&mut self.launcher.start(log, &args)?, "start the agent").await;
         add("add").await?;
