@@ -5,20 +5,23 @@
 #
 # Without one, and with the same digest for the same binary every time:
 #
-#   cargo build --release -p sealane
-#   cargo run --release -p sealane-tests --bin image -- build --binary target/release/sealane --out sealane.oci.tar
+#   cargo build --release -p sealane -p sealane-proxy
+#   cargo run --release -p sealane-tests --bin image -- build --binary target/release/sealane \
+#     --proxy-binary target/release/sealane-proxy --out sealane.oci.tar
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 # What was compiled before is kept between builds, outside the image.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --release --locked -p sealane --bin sealane && cp target/release/sealane /sealane
+    cargo build --release --locked -p sealane -p sealane-proxy --bin sealane --bin sealane-proxy \
+    && cp target/release/sealane target/release/sealane-proxy /
 
 # The C library and what belongs to it, of the same Debian as above; no shell, no package manager. Its user `nonroot` is
 # 65532, which the charts state too.
 FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /sealane /sealane
+# `sealane proxy` executes /sealane-proxy, which needs less memory.
+COPY --from=build /sealane /sealane-proxy /
 USER 65532:65532
 ENTRYPOINT ["/sealane"]
 LABEL org.opencontainers.image.title="sealane" \

@@ -1,5 +1,6 @@
 //! Dispatches the command line to its command, on a suitable runtime.
 
+mod proxy;
 mod remote;
 
 use crate::args::{self, Args, ClusterCommand, Command, FederationArgs, FederationCommand, ServerCommand};
@@ -51,7 +52,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
     match command {
         Command::Federation(args) => federation(args)?,
         Command::Agent(args) => multi_thread_runtime()?.block_on(sealane_agent::run(args))?,
-        Command::Proxy(args) => sealane_proxy::run(*args)?,
+        Command::Proxy(args) => proxy::run(*args)?,
         Command::App(args) => run_single_threaded(echo_app::run(args))?,
         Command::Call(args) => run_single_threaded(echo_app::call::run(args))?,
         Command::Overhear(args) => run_single_threaded(echo_app::sniff::run(args))?,

@@ -30,6 +30,29 @@ fn find() -> Result<PathBuf> {
     Ok(binary)
 }
 
+/// Returns the proxy-only program beside a `sealane` binary, if there is one. For the binary of this build, builds it first if
+/// it is missing or older than its sources.
+///
+/// # Errors
+/// Fails if the build fails.
+pub fn proxy_of(binary: &Path) -> Result<Option<PathBuf>> {
+    let (proxy, profile) = (binary.with_file_name("sealane-proxy"), profile()?);
+    let is_of_this_build = binary == profile.join("sealane") && std::env::var_os("SEALANE_BIN").is_none();
+    if is_of_this_build && !is_up_to_date(&proxy) {
+        build(Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("no workspace")?, &profile)?;
+    }
+    Ok(proxy.exists().then_some(proxy))
+}
+
+/// Whether a program is at least as new as every source in the dep-info file that Cargo writes beside it.
+fn is_up_to_date(program: &Path) -> bool {
+    let modified = |path: &Path| std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    let dep_info = std::fs::read_to_string(program.with_extension("d")).unwrap_or_default();
+    modified(program).zip(dep_info.split_once(": ")).is_some_and(|(built, (_, sources))| {
+        sources.split_whitespace().all(|source| modified(Path::new(source)).is_some_and(|time| time <= built))
+    })
+}
+
 /// Copies a program into this folder without symbols, for an image. Symbols are over half of a test build, and every node
 /// reads, hashes and stores the whole image. Panics still show their location. Returns the original if `strip` is missing.
 #[must_use]
@@ -107,6 +130,7 @@ pub(crate) fn cargo() -> Command {
 fn build(root: &Path, profile: &Path) -> Result<()> {
     let mut command = cargo();
     command.current_dir(root).args(["build", "--locked", "-p", "sealane", "--bin", "sealane"]);
+    command.args(["-p", "sealane-proxy", "--bin", "sealane-proxy"]);
     if profile.file_name().is_some_and(|name| name == "release") {
         command.arg("--release");
     }

@@ -10,8 +10,9 @@ use std::path::PathBuf;
 #[derive(Debug, Parser)]
 #[command(
     name = "image",
-    after_help = "Examples:\n  cargo build --release -p sealane\n  cargo run --release -p sealane-tests --bin image -- \
-                  build --binary target/release/sealane --out sealane.oci.tar\n  ctr -n k8s.io images import \
+    after_help = "Examples:\n  cargo build --release -p sealane -p sealane-proxy\n  cargo run --release -p sealane-tests --bin image -- \
+                  build --binary target/release/sealane --proxy-binary target/release/sealane-proxy \
+                  --out sealane.oci.tar\n  ctr -n k8s.io images import \
                   sealane.oci.tar\n  kind load image-archive sealane.oci.tar --name east\n  skopeo copy \
                   --preserve-digests oci-archive:sealane.oci.tar docker://registry.example.org/sealane:0.1.0"
 )]
@@ -32,6 +33,10 @@ struct Build {
     /// with a static binary for each architecture to get a multi-architecture image.
     #[arg(long = "binary", value_name = "FILE", required = true)]
     binaries: Vec<PathBuf>,
+    /// The `sealane-proxy` binary, which sidecars and gateways then run. Give it once for each --binary, in the same order
+    /// [default: they run `sealane`, which needs more memory].
+    #[arg(long = "proxy-binary", value_name = "FILE")]
+    proxies: Vec<PathBuf>,
     /// The archive to write.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
@@ -44,7 +49,7 @@ struct Build {
 fn main() -> Result<()> {
     let Command::Build(build) = Cli::parse().command;
     let names = if build.tags.is_empty() { vec![product::default_name()] } else { build.tags };
-    let digest = product::write(&build.binaries, &names, &build.out)?;
+    let digest = product::write(&build.binaries, &build.proxies, &names, &build.out)?;
     let mut out = std::io::stdout().lock();
     for name in names {
         writeln!(out, "{name}@{digest}")?;

@@ -86,7 +86,10 @@ impl Product {
         let pack = move || -> Result<NamedTempFile> {
             let file = NamedTempFile::new().context("no temporary file")?;
             let folder = tempfile::tempdir().context("no temporary folder")?;
-            image::image(&binary::stripped(&binary, folder.path()), vec![name])?.write(file.path())?;
+            let proxy_folder = tempfile::tempdir().context("no temporary folder")?;
+            let proxy = binary::proxy_of(&binary)?.map(|proxy| binary::stripped(&proxy, proxy_folder.path()));
+            image::image(&binary::stripped(&binary, folder.path()), proxy.as_deref(), vec![name])?
+                .write(file.path())?;
             Ok(file)
         };
         tokio::task::spawn_blocking(pack).await.context("nobody waited")?

@@ -1,4 +1,4 @@
-//! Sealane's container image: one program, its user, an empty /tmp, and the public CA certificates.
+//! Sealane's container image: `sealane` and `sealane-proxy`, their user, an empty /tmp, and the public CA certificates.
 //!
 //! The image has no shell or package manager. The CA certificates are only for cluster token issuers and backup buckets:
 //! Sealane's components trust only their own roots. A dynamically linked program gets the loader and shared libraries of its
@@ -16,6 +16,9 @@ pub const USER: u32 = 65532;
 /// The standard path of the public CA bundle.
 const CA_BUNDLE_PATH: &str = "etc/ssl/certs/ca-certificates.crt";
 
+/// The path of the proxy-only program, which `sealane proxy` executes.
+const PROXY_PATH: &str = "sealane-proxy";
+
 /// The full image name that a pod's `sealane:VERSION` resolves to.
 #[must_use]
 pub fn name(version: &str) -> String {
@@ -28,11 +31,11 @@ pub fn default_name() -> String {
     name(env!("CARGO_PKG_VERSION"))
 }
 
-/// Builds Sealane's container image from a binary.
+/// Builds Sealane's container image. Without `proxy`, the proxy-only program, sidecars and gateways run in `binary`.
 ///
 /// # Errors
-/// Fails if the binary is not a supported ELF program, or needs a missing library.
-pub fn image(binary: &Path, names: Vec<String>) -> Result<OciImage> {
+/// Fails if a binary is not a supported ELF program or needs a missing library, or if their architectures differ.
+pub fn image(binary: &Path, proxy: Option<&Path>, names: Vec<String>) -> Result<OciImage> {
     let labels = [
         ("org.opencontainers.image.title", "sealane"),
         ("org.opencontainers.image.description", "Joins clusters into a federation"),
@@ -45,15 +48,36 @@ pub fn image(binary: &Path, names: Vec<String>) -> Result<OciImage> {
     // checkout.
     let at = image.layers.len().saturating_sub(1);
     image.layers.insert(at, LayerTree::new().file(CA_BUNDLE_PATH, 0o644, authorities).into());
+    if let Some(proxy) = proxy {
+        ensure!(
+            elf::architecture(proxy)? == elf::architecture(binary)?,
+            "{} and {} are for different architectures",
+            proxy.display(),
+            binary.display()
+        );
+        let libraries = elf::closure(binary)?;
+        ensure!(
+            elf::closure(proxy)?.keys().all(|needed| libraries.contains_key(needed)),
+            "{} needs a library that {} does not: build them together",
+            proxy.display(),
+            binary.display()
+        );
+        image.layers.push(LayerTree::new().copy(PROXY_PATH, 0o755, proxy)?.into());
+    }
     Ok(OciImage { labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(), ..image })
 }
 
-/// Writes one archive with an image per architecture, and returns its digest.
+/// Writes one archive with an image per architecture, and returns its digest. `proxies` is empty, or has the proxy-only
+/// program for each of `binaries`.
 ///
 /// # Errors
 /// Fails like [`image`], if two binaries have the same architecture, or if the archive cannot be written.
-pub fn write(binaries: &[PathBuf], names: &[String], out: &Path) -> Result<String> {
-    let images = binaries.iter().map(|binary| image(binary, names.to_vec())).collect::<Result<Vec<_>>>()?;
+pub fn write(binaries: &[PathBuf], proxies: &[PathBuf], names: &[String], out: &Path) -> Result<String> {
+    ensure!(proxies.is_empty() || proxies.len() == binaries.len(), "give one proxy binary for each binary");
+    let build = |(at, binary): (usize, &PathBuf)| {
+        image(binary, proxies.get(at).map(PathBuf::as_path), names.to_vec())
+    };
+    let images = binaries.iter().enumerate().map(build).collect::<Result<Vec<_>>>()?;
     match images.as_slice() {
         [only] => only.write(out),
         several => write_platforms(several, out),

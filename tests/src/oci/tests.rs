@@ -158,7 +158,7 @@ fn unqualified_image_name_is_rejected() {
 #[test]
 fn program_runs_in_its_image_root_alone() {
     let binary = std::env::current_exe().unwrap();
-    let image = product::image(&binary, vec![product::default_name()]).unwrap();
+    let image = product::image(&binary, Some(&binary), vec![product::default_name()]).unwrap();
     let root = tempfile::tempdir().unwrap();
     for layer in &image.layers {
         let mut tar = Command::new("tar")
@@ -171,6 +171,7 @@ fn program_runs_in_its_image_root_alone() {
         tar.stdin.take().unwrap().write_all(&layer.to_tar().unwrap()).unwrap();
         assert!(tar.wait().unwrap().success());
     }
+    assert!(root.path().join("sealane-proxy").is_file());
     // `unshare -r` lets any user change the root where the kernel allows user namespaces.
     let run = Command::new("unshare")
         .args(["-r", "chroot"])

@@ -184,6 +184,8 @@ impl BenchClusters<'_> {
         // The image contains the stripped binary, so strip the binary under test before comparing it with the one that the
         // gateways run.
         let folder = tempfile::tempdir().context("no temporary folder")?;
+        let proxy = binary::proxy_of(program)?;
+        let program = proxy.as_deref().unwrap_or(program);
         let expected = read(&binary::stripped(program, folder.path()))?;
         for gateway in &gateways {
             let running = PathBuf::from(format!("/proc/{}/exe", gateway.process(CONTAINER)?));
