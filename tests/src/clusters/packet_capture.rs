@@ -1,11 +1,13 @@
-//! Packet capture on the network between the clusters, to check what is readable in plaintext.
+//! Packet capture between the clusters or on a node, to check what is readable in plaintext.
 
 use super::Environment;
 use anyhow::{Context, Result, anyhow};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, eth, recv, socket_with, sockopt};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::collections::BTreeSet;
-use std::os::fd::OwnedFd;
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,32 +31,61 @@ impl Environment {
         texts: &[&str],
         action: impl AsyncFnOnce() -> Result<()>,
     ) -> Result<BTreeSet<String>> {
-        // Create the socket on a separate thread that enters the clusters' network namespace. The socket stays in that
-        // namespace.
-        let socket = std::thread::scope(|scope| scope.spawn(|| self.open_packet_socket()).join());
-        let socket = socket.map_err(|_| anyhow!("it panicked"))??;
-        let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
-        let over = StopOnDrop::default();
-        let stop_flag = Arc::clone(&over.0);
-        let listening = tokio::task::spawn_blocking(move || listen(&socket, &texts, &stop_flag));
-        let done = action().await;
-        drop(over);
-        let found = listening.await.context("nobody listened to the end")??;
-        done.map(|()| found)
+        capture(|| self.enter(), texts, action).await
     }
 
-    /// Opens a packet socket that receives a copy of every frame between the clusters.
-    fn open_packet_socket(&self) -> Result<OwnedFd> {
-        self.enter()?;
-        let made = || {
-            let flags = SocketFlags::CLOEXEC;
-            let socket = socket_with(AddressFamily::PACKET, SocketType::RAW, flags, Some(eth::ALL))?;
-            sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER_BYTES)?;
-            sockopt::set_socket_timeout(&socket, sockopt::Timeout::Recv, Some(STOP_POLL_INTERVAL))?;
-            Ok::<_, Errno>(socket)
+    /// Like [`Environment::capture_plaintext`], but captures on every interface of a cluster's first node. That includes the
+    /// traffic between its pods.
+    ///
+    /// # Errors
+    /// Fails if the capture or the action fails.
+    pub async fn capture_plaintext_on_node(
+        &self,
+        cluster: &str,
+        texts: &[&str],
+        action: impl AsyncFnOnce() -> Result<()>,
+    ) -> Result<BTreeSet<String>> {
+        let init = self.cluster(cluster)?.inits.first().context("the cluster has no node")?;
+        let network =
+            File::open(format!("/proc/{}/ns/net", init.pid)).context("the node's network is gone")?;
+        let enter = || {
+            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))
+                .context("cannot enter the node's network")
         };
-        made().context("can not listen between the clusters")
+        capture(enter, texts, action).await
     }
+}
+
+/// Runs an action while capturing in the network namespace that `enter` moves its thread into.
+async fn capture(
+    enter: impl FnOnce() -> Result<()> + Send,
+    texts: &[&str],
+    action: impl AsyncFnOnce() -> Result<()>,
+) -> Result<BTreeSet<String>> {
+    // Create the socket on a separate thread. The socket stays in that thread's namespace.
+    let socket =
+        std::thread::scope(|scope| scope.spawn(|| enter().and_then(|()| open_packet_socket())).join());
+    let socket = socket.map_err(|_| anyhow!("opening the packet socket panicked"))??;
+    let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
+    let over = StopOnDrop::default();
+    let stop_flag = Arc::clone(&over.0);
+    let listening = tokio::task::spawn_blocking(move || listen(&socket, &texts, &stop_flag));
+    let done = action().await;
+    drop(over);
+    let found = listening.await.context("the packet capture panicked")??;
+    done.map(|()| found)
+}
+
+/// Opens a packet socket that receives a copy of every frame in this thread's network namespace.
+fn open_packet_socket() -> Result<OwnedFd> {
+    let open = || {
+        let socket =
+            socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, Some(eth::ALL))?;
+        sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER_BYTES)?;
+        sockopt::set_socket_timeout(&socket, sockopt::Timeout::Recv, Some(STOP_POLL_INTERVAL))?;
+        Ok::<_, Errno>(socket)
+    };
+    open().context("cannot open a packet socket")
 }
 
 /// Stops the packet capture on drop, however the captured action ends.

@@ -8,6 +8,8 @@
 mod load;
 #[path = "any_pod/maintenance.rs"]
 mod maintenance;
+#[path = "any_pod/mesh.rs"]
+mod mesh;
 #[path = "any_pod/no_proxy.rs"]
 mod no_proxy;
 #[path = "any_pod/overlap.rs"]
@@ -59,6 +61,7 @@ fn any_pod_calls_services_of_another_network() {
                 policies::a_policy_is_tried_and_then_holds(environment).await?;
                 maintenance::pods_start_without_a_sidecar_while_nobody_answers_the_webhook(environment).await
             },
+            mesh::local_calls_are_encrypted_and_authorized(environment, "west"),
             probes::probes_detect_a_dead_application(environment),
             maintenance::rotate_root(environment, "east"),
             maintenance::rotate_root(environment, "west"),
@@ -83,6 +86,18 @@ fn any_pod_calls_services_of_another_network() {
         }
         overlap::one_network_is_refused_before_calls_fail(&CliUser::new(environment, &product), &mut load)
             .await
+    });
+}
+
+#[test]
+#[ignore = "part of the test above; this runs it alone, in one cluster"]
+fn meshed_pods_call_each_other() {
+    in_clusters("meshed_pods_call_each_other", async |env_dir| {
+        let folder = tempfile::tempdir()?;
+        let plans = plan(1, Topology::Flat, &[]).map_err(anyhow::Error::msg)?;
+        let environment = &Environment::up_with(env_dir, &plans, &product(folder.path()).await?).await?;
+        load_application_image(environment).await?;
+        mesh::local_calls_are_encrypted_and_authorized(environment, "east").await
     });
 }
 
