@@ -109,6 +109,7 @@ run dns 'dns plan|dns apply|helm|7451'
 run upgrade
 run sidecars 'get '
 run sidecars
+run mesh
 run networks
 
 # East leaves. Then it joins again as a cluster does that had Submariner.
