@@ -119,7 +119,7 @@ fn inspect(request: &httparse::Request<'_, '_>, bytes: &[u8]) -> Result<RequestH
         is_http10,
         is_head: method == "HEAD",
         is_connect,
-        is_idempotent: matches!(method, "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE"),
+        is_idempotent: matches!(method, "GET" | "HEAD" | "OPTIONS" | "TRACE" | "QUERY" | "PUT" | "DELETE"),
         keep_alive: headers.connection.is_persistent(is_http10),
         expects_continue: headers.expects_continue && !is_http10,
         offers_upgrade: headers.offers_upgrade,
