@@ -7,6 +7,8 @@
 //! commonly accept passes. A response with ambiguous framing is repaired where possible.
 
 mod body;
+#[cfg(any(test, fuzzing))]
+mod check;
 mod head;
 mod request;
 mod response;
@@ -58,3 +60,20 @@ pub enum ParseError {
     #[error("{0}")]
     Invalid(&'static str),
 }
+
+/// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
+#[cfg(fuzzing)]
+pub mod fuzz {
+    /// Parses a sequence of requests, and compares the result with hyper's server.
+    pub fn http1_request(bytes: &[u8]) {
+        super::check::check_requests(bytes);
+    }
+
+    /// Parses and rewrites a response.
+    pub fn http1_response(bytes: &[u8]) {
+        super::check::check_response(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests;

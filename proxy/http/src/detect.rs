@@ -63,3 +63,6 @@ fn detect_request_line(bytes: &[u8]) -> Detection {
 fn split_while(bytes: &[u8], accept: impl Fn(u8) -> bool) -> (&[u8], &[u8]) {
     bytes.split_at(bytes.iter().position(|byte| !accept(*byte)).unwrap_or(bytes.len()))
 }
+
+#[cfg(test)]
+mod tests;

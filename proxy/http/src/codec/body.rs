@@ -101,6 +101,12 @@ impl BodyScanner {
         self.state == State::Done
     }
 
+    /// Whether the next byte is payload, not chunked framing.
+    #[cfg(any(test, fuzzing))]
+    pub(super) fn is_at_payload(&self) -> bool {
+        matches!(self.state, State::Length(_) | State::UntilClose | State::ChunkData(_))
+    }
+
     fn read_line_byte(&mut self, line: Line, byte: u8) -> Result<State, ParseError> {
         self.count_framing_byte(line)?;
         match byte {

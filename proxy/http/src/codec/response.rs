@@ -27,7 +27,7 @@ pub struct ResponseHead {
     pub is_ambiguous: bool,
     /// WWW-Authenticate or Proxy-Authenticate offers NTLM or Negotiate, which authenticate the connection.
     pub pins_connection: bool,
-    repair: FramingRepair,
+    pub(super) repair: FramingRepair,
 }
 
 impl ResponseHead {
