@@ -34,6 +34,7 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -250,6 +251,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let metrics = Arc::new(ProxyMetrics::new());
     let admin_state = Arc::new(admin::ProxyAdminState {
         context: OnceLock::new(),
+        awaits_mesh: AtomicBool::new(false),
         wait_reason: crate::identity::wait_reason::IdentityWaitReason::default(),
         metrics: Arc::clone(&metrics),
         drain: drain.clone(),
@@ -302,6 +304,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     discovery.set_app_ports(InboundCapture::from_listener(args.capture_inbound));
     discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(&context), delegated_certs.clone()));
     discovery.report_drain(context.drain.clone());
+    discovery.set_requires_mesh(args.mesh);
     discovery.restore();
     discovery
         .set_stats_reporter(StatsReporter::new(Arc::clone(&context.connections), context.identity.clone()));
@@ -313,9 +316,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     if args.probe || args.role == Role::Gateway {
         background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
     }
-    // Accept no connection before the first configuration, saved or from the agent, is loaded.
-    let mut changes = context.current.changes();
-    while !context.current.load().configured() && changes.changed().await.is_ok() {}
+    wait_configured(&context.current, args.mesh, &admin_state).await;
     listeners.traffic.open(&mut background, &context, &args, delegated_certs);
     port_listeners::wait_first_bind_attempt(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
@@ -323,6 +324,18 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let _ = admin_state.context.set(context);
     tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
+}
+
+/// Waits for the first configuration, saved or from the agent. The proxy accepts no connection before it.
+async fn wait_configured(config: &SharedConfig, requires_mesh: bool, admin: &admin::ProxyAdminState) {
+    let mut changes = config.changes();
+    while !config.load().configured() && changes.changed().await.is_ok() {}
+    if requires_mesh && config.load().mesh.is_none() {
+        tracing::warn!("{}", admin::AWAITS_MESH);
+        admin.awaits_mesh.store(true, Ordering::Relaxed);
+        while config.load().mesh.is_none() && changes.changed().await.is_ok() {}
+        admin.awaits_mesh.store(false, Ordering::Relaxed);
+    }
 }
 
 fn admin_proxy_header(args: &Args) -> admin::ProxyHeader {
@@ -359,9 +372,10 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
     };
     let pod = args.pod.as_ref();
     let mut hello = sealane_proto::hello::hello(None);
-    if args.role == Role::Gateway {
-        hello.features.push(sealane_proto::hello::FEATURE_GATEWAY_PORTS.to_owned());
-    }
+    hello.features.push(match args.role {
+        Role::Sidecar => sealane_proto::hello::FEATURE_LOCAL_CALLS.to_owned(),
+        Role::Gateway => sealane_proto::hello::FEATURE_GATEWAY_PORTS.to_owned(),
+    });
     hello.features.push(sealane_proto::hello::FEATURE_ACCESS_POLICIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     wire::ProxyHello {

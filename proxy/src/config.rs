@@ -5,4 +5,5 @@ pub(crate) mod builder;
 pub(crate) mod items;
 pub(crate) mod persist;
 pub(crate) mod snapshot;
+pub(crate) mod subscriptions;
 pub(crate) mod workload_index;

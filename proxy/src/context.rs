@@ -45,6 +45,12 @@ impl ProxyContext {
         usize::try_from(self.metrics.active(direction).get()).unwrap_or(0) >= self.max_outbound
     }
 
+    /// Whether one of our own listeners accepts connections to this address of the proxy's pod.
+    pub(crate) fn listens_on(&self, address: SocketAddr) -> bool {
+        let covers = |own: &SocketAddr| own.ip() == address.ip() || own.ip().is_unspecified();
+        self.own_addresses.iter().any(|own| own.port() == address.port() && covers(own))
+    }
+
     /// Whether an address is one of our own listeners.
     pub(crate) fn is_own(&self, address: SocketAddr) -> bool {
         self.own_addresses.iter().any(|own| {

@@ -3,3 +3,4 @@
 pub(crate) mod discovery;
 pub(crate) mod lane_probe;
 pub(crate) mod queries;
+mod subscriptions;

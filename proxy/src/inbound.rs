@@ -36,7 +36,7 @@ use handshake_authz::HandshakeAuthorizer;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::clock;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -109,6 +109,11 @@ pub(crate) async fn accept_hello(
     None
 }
 
+/// The address that the caller dialled; unspecified if the socket has none.
+pub(crate) fn dialled_address(stream: &TcpStream) -> IpAddr {
+    stream.local_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |local| local.ip())
+}
+
 /// Waits until the limiter evicts the connection.
 pub(crate) async fn evicted(context: &ProxyContext, permit: &ConnectionPermit) -> io::Error {
     permit.evicted().await;
@@ -135,17 +140,16 @@ pub(crate) async fn terminate(
         return None;
     }
     let IncomingTls { stream, hello, from } = incoming;
-    let connection = context.connections.begin(TrafficDirection::Inbound, Some(&service.service), from);
-    connection.update(|info| {
-        info.sni.clone_from(&hello.parsed.server_name);
-        info.route = Some(ConnectionPath::Terminated);
-    });
+    let connection = context.connections.begin(TrafficDirection::Inbound, service.service.as_ref(), from);
+    record_target(&connection, service, hello.parsed.server_name.as_deref());
     if let Some(why) = expiry_message(&context.identity.current(), clock::now()) {
         let failure = ConnectFailure::new(CallFailureReason::Certificate, &why);
         connection.fail(ConnectionResult::Failed, why, &[failure]);
         return Some(IncomingTls { stream, hello, from });
     }
-    let dialled = match dial(context, backends, &connection, fallback, Some((&stream, permit))).await {
+    let dialled = match dial_early(context, (service, backends), &connection, fallback, (&stream, permit))
+        .await
+    {
         Ok(dialled) => Some(dialled),
         Err(AppConnectError::AuthRequired) => None,
         Err(AppConnectError::Unreachable(AttemptsFailed { stop: StopReason::Cancelled, why, failures })) => {
@@ -212,6 +216,30 @@ pub(crate) async fn terminate(
     None
 }
 
+/// Records what a terminated connection asked for.
+fn record_target(connection: &ConnectionGuard, service: &InboundConfig, server_name: Option<&str>) {
+    connection.update(|info| {
+        info.sni = server_name.map(str::to_owned);
+        info.route = Some(ConnectionPath::Terminated);
+        info.is_local = service.is_local;
+    });
+}
+
+/// Dials the application before the handshake. A pod's port that no Service leads to is dialled only after it, so that
+/// unauthenticated callers cannot scan the pod's ports.
+async fn dial_early(
+    context: &ProxyContext,
+    (service, backends): (&InboundConfig, &[Arc<Backend>]),
+    connection: &ConnectionGuard,
+    fallback: BackendFallback,
+    caller: (&TcpStream, &ConnectionPermit),
+) -> Result<AppConnection, AppConnectError> {
+    if service.service.is_none() {
+        return Err(AppConnectError::AuthRequired);
+    }
+    dial(context, backends, connection, fallback, Some(caller)).await
+}
+
 /// Records a failed handshake. `refused` is the reason, if access policies denied the caller.
 fn fail_handshake(connection: ConnectionGuard, refused: Option<String>, error: &io::Error) {
     let failure = match &refused {
@@ -231,7 +259,7 @@ fn record_denial(
 ) -> Option<String> {
     let decisions = authorizer.decisions()?;
     let (caller, policies) = (&decisions.caller, decisions.denying_policies()?);
-    let (service, outcome) = (Some(&service.service), AuditOutcome::Refused);
+    let (service, outcome) = (service.service.as_ref(), AuditOutcome::Refused);
     context
         .metrics
         .authz_audit
@@ -257,7 +285,7 @@ async fn dial_allowed_backend(
     };
     let policies = authorizer.audit_violations(&dialled.backend);
     if let Some(decisions) = authorizer.decisions().filter(|_| !policies.is_empty()) {
-        let (service, outcome) = (Some(&service.service), AuditOutcome::Passed);
+        let (service, outcome) = (service.service.as_ref(), AuditOutcome::Passed);
         context
             .metrics
             .authz_audit
@@ -277,7 +305,7 @@ struct AppConnection {
 /// An error connecting to an application.
 #[derive(Debug, thiserror::Error)]
 enum AppConnectError {
-    /// The limit on application connections for unauthenticated callers is reached.
+    /// The application is not dialled for an unauthenticated caller, as when the limit on such connections is reached.
     #[error("the caller must authenticate first")]
     AuthRequired,
     /// No backend's application answers the connect.

@@ -4,6 +4,7 @@ pub(crate) mod byte_count;
 pub(crate) mod dead_peer;
 pub(crate) mod drain;
 pub(crate) mod linger;
+pub(crate) mod plaintext;
 pub(crate) mod poll_on_wake;
 pub(crate) mod recv_lowat;
 pub(crate) mod relay;

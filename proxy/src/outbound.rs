@@ -1,4 +1,4 @@
-//! Outbound connections: look up the import, pick a candidate by load balancing, connect with retries and hedging,
+//! Outbound connections: resolve the destination, pick a candidate by load balancing, connect with retries and hedging,
 //! handshake, relay.
 //!
 //! Nothing is read from the client until the TLS handshake with a peer has finished. TLS 1.3 lets a server refuse after the
@@ -16,15 +16,17 @@
 
 pub(crate) mod capture;
 pub(crate) mod listeners;
+mod lookup;
 mod migration;
 pub(crate) mod test_call;
 mod upstream;
 
-use crate::balance::EjectionState;
 use crate::balance::picker::{CandidateState, PickSeed, pick, stable_hash};
 use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
+use crate::balance::{EjectionState, reprobe};
 use crate::config::app_protocol::AppProtocol;
-use crate::config::snapshot::{DialConfig, ImportPort, UpstreamChoice, UpstreamRoute};
+use crate::config::snapshot::destination::{OutboundDestination, ResolvedDestination};
+use crate::config::snapshot::{DialConfig, MtlsDial, OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
@@ -63,7 +65,7 @@ const SOURCE_REASSIGNED: RevocationReason = RevocationReason {
     reason: CallFailureReason::NotAllowed,
 };
 
-/// The parameters of one connection to an import.
+/// The parameters of one outbound connection.
 #[derive(Debug)]
 pub(crate) struct OutboundCall<'a> {
     /// The upstream candidates to choose from.
@@ -91,10 +93,10 @@ impl OutboundCall<'_> {
         self.delegated.as_ref().map_or(&context.identity, |delegated| &delegated.identity)
     }
 
-    fn tls(&self, dial: &DialConfig) -> Arc<rustls::ClientConfig> {
+    fn tls(&self, mtls: &MtlsDial) -> Arc<rustls::ClientConfig> {
         match &self.delegated {
-            Some(delegated) => tls::client::with_identity(&dial.tls, &delegated.identity),
-            None => Arc::clone(&dial.tls),
+            Some(delegated) => tls::client::with_identity(&mtls.tls, &delegated.identity),
+            None => Arc::clone(&mtls.tls),
         }
     }
 
@@ -116,42 +118,59 @@ impl OutboundCall<'_> {
     }
 }
 
-/// Serves a connection of a local application.
+/// Serves a connection of a local application. For a local destination, the caller holds its subscription meanwhile.
 pub(crate) async fn serve(
     context: Arc<ProxyContext>,
     client: TcpStream,
     from: SocketAddr,
-    import: ImportPort,
+    destination: OutboundDestination,
 ) {
-    if context.is_full(TrafficDirection::Outbound) {
-        context.metrics.rejected("too_many_connections");
-        let why = "this proxy has reached its limit of outbound connections (--max-connections)";
-        let failure = ConnectFailure::new(CallFailureReason::OwnLimit, why);
-        context.connections.failed(TrafficDirection::Outbound, &import.service, failure);
+    let Some((port, affinity_hash, connection)) = admit(&context, from, &destination) else {
         return reset_on_drop(&client);
-    }
-    let snapshot = context.current.load();
-    let outbound = snapshot.outbound.get(&import.service).cloned();
-    drop(snapshot);
-    let connection =
-        context.connections.begin(TrafficDirection::Outbound, outbound.as_ref().map(|o| &o.service), from);
-    let Some(port) = outbound.as_deref().and_then(|o| o.ports.get(&import.port)) else {
-        reset_on_drop(&client);
-        let ImportPort { service, port } = &import;
-        let why = format!("port {port} of {service} is not imported here");
-        // The connection log names the service only if it is imported, so count this failure for the service separately.
-        let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &why);
-        context.connections.failed(TrafficDirection::Outbound, service, failure);
-        return connection.end(ConnectionResult::Refused, why);
     };
     match port.protocol {
         AppProtocol::Opaque => {
-            let has_affinity = outbound.as_deref().is_some_and(|o| o.affinity == SessionAffinity::ClientIp);
-            let affinity_hash = has_affinity.then(|| client_hash(from.ip()));
             let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
             proxy_opaque(&context, client, &call, connection).await;
         }
     }
+}
+
+/// Resolves the destination of a new connection, and records the connection. Returns the port, the client's affinity hash
+/// and the record; `None` if the connection is refused.
+fn admit(
+    context: &ProxyContext,
+    from: SocketAddr,
+    destination: &OutboundDestination,
+) -> Option<(Arc<OutboundPort>, Option<u64>, ConnectionGuard)> {
+    let snapshot = context.current.load();
+    let resolved = snapshot.resolve(destination);
+    let (is_import, service) = match destination {
+        OutboundDestination::Import(import) => (true, Some(&import.service)),
+        _ => (false, resolved.as_ref().and_then(|resolved| resolved.service)),
+    };
+    let count_failure = |reason, why: &str| {
+        if let Some(service) = service {
+            context.connections.failed(TrafficDirection::Outbound, service, ConnectFailure::new(reason, why));
+        }
+    };
+    if context.is_full(TrafficDirection::Outbound) {
+        context.metrics.rejected("too_many_connections");
+        let why = "this proxy has reached its limit of outbound connections (--max-connections)";
+        count_failure(CallFailureReason::OwnLimit, why);
+        return None;
+    }
+    let configured = service.filter(|service| !is_import || snapshot.outbound.contains_key(*service));
+    let connection = context.connections.begin(TrafficDirection::Outbound, configured, from);
+    let Some(ResolvedDestination { port, affinity, .. }) = resolved else {
+        let why =
+            format!("{destination} {}", if is_import { "is not imported here" } else { "has no route" });
+        // The connection log names the service only if it is imported, so count this failure for the service separately.
+        count_failure(CallFailureReason::NoHealthyUpstream, &why);
+        connection.end(ConnectionResult::Refused, why);
+        return None;
+    };
+    Some((port, (affinity == SessionAffinity::ClientIp).then(|| client_hash(from.ip())), connection))
 }
 
 /// The ClientIP affinity hash of a local application: the hash of its pod's address. The loopback address is the same in
@@ -400,6 +419,10 @@ impl<'a> ConnectAttempts<'a> {
         };
         self.connect_time = opened.connect_time;
         record_upstream(connection, choice, self.call.identity(context), &opened.reached);
+        if let UpstreamRoute::ClusterIp(address) = choice.via {
+            let reason = "the agent is unreachable, and no cached endpoint responds";
+            context.metrics.unresolved_calls.record(address, reason, false);
+        }
         if opened.upstream.is_accepted() {
             record_success(choice, connection);
         }
@@ -559,8 +582,11 @@ impl<'a> ConnectAttempts<'a> {
 
     fn dial_failed(&mut self, context: &ProxyContext, attempt: &CandidateAttempt<'a>, error: DialError) {
         let DialCandidate { choice, dial, .. } = attempt.key.0;
-        let hint =
-            if error.is_unrecognized() { " (the service is not, or no longer, exported there)" } else { "" };
+        let hint = match choice.via {
+            _ if !error.is_unrecognized() => "",
+            UpstreamRoute::Pod(_) => " (the sidecar accepts no local calls to this port)",
+            _ => " (the service is not, or no longer, exported there)",
+        };
         let why = format!("{error}{hint}");
         let had_no_time = !attempt.is_slow() && Instant::now() >= self.deadline;
         if !error.is_local_exhaustion() && !had_no_time {
@@ -579,18 +605,34 @@ impl<'a> ConnectAttempts<'a> {
     fn eject(&self, context: &ProxyContext, attempt: &CandidateAttempt<'a>, why: &str) {
         let DialCandidate { choice, dial, .. } = attempt.key.0;
         eject(context, choice, attempt.started_ms, why);
-        if attempt.is_slow() {
+        if !attempt.is_slow() {
+            return;
+        }
+        if let Some(mtls) = &dial.mtls {
             let (address, addresses) = (dial.address.clone(), Arc::clone(&dial.pool.addresses));
-            upstream::dialer(context, self.call, dial).reprobe(
+            upstream::dialer(context, self.call, mtls).reprobe(
                 &choice.health,
                 CALLER_HEDGE_DELAY,
                 address,
                 addresses,
             );
+        } else if let UpstreamRoute::Plaintext(address) | UpstreamRoute::ClusterIp(address) = choice.via {
+            let mark = context.mark;
+            let probe = move || async move { tls::client::connect_to_proxy(address, mark).await.is_ok() };
+            reprobe::spawn(&choice.health, CALLER_HEDGE_DELAY, probe);
         }
     }
 
     fn choose(&mut self) -> Option<DialCandidate<'a>> {
+        // Keep the last attempt for the cluster IP, so that many stale endpoints cannot use up the retry limit.
+        if self.count + 1 == MAX_ATTEMPTS
+            && let Some((index, choice)) = self.call.choices.iter().enumerate().next_back()
+            && let (UpstreamRoute::ClusterIp(_), Ok(dial), false) =
+                (&choice.via, &choice.dial, self.tried[index])
+        {
+            (self.tried[index], self.began) = (true, now_ms());
+            return Some(DialCandidate { index, choice, dial });
+        }
         loop {
             let now = now_ms();
             let states: Vec<CandidateState> = (self.call.choices.iter().zip(&self.tried))
@@ -679,13 +721,15 @@ fn record_upstream(
     reached: &RemotePeer,
 ) {
     connection.update(|info| {
-        info.sni = Some(reached.name.clone());
-        info.local = Some(identity.current().spiffe_id);
+        let is_mtls = choice.dial.as_ref().is_ok_and(|dial| dial.mtls.is_some());
+        info.sni = is_mtls.then(|| reached.name.clone());
+        info.local = is_mtls.then(|| identity.current().spiffe_id);
         info.peer.clone_from(&reached.peer);
         info.cluster = Some(choice.cluster.clone());
         info.upstream = Some(reached.address.to_string());
         info.route = Some(match choice.via {
-            UpstreamRoute::Direct(_) => ConnectionPath::Direct,
+            UpstreamRoute::Direct(_) | UpstreamRoute::Pod(_) => ConnectionPath::Direct,
+            UpstreamRoute::Plaintext(_) | UpstreamRoute::ClusterIp(_) => ConnectionPath::Plaintext,
             UpstreamRoute::Gateway
             | UpstreamRoute::GatewayItself
             | UpstreamRoute::GatewayFor(_)

@@ -5,3 +5,4 @@ pub(crate) mod connection_stats;
 pub(crate) mod connections;
 pub(crate) mod metrics;
 pub(crate) mod session_metrics;
+pub(crate) mod unresolved;

@@ -2,7 +2,8 @@
 //!
 //! `p<port>.<service>.<namespace>.svc.clusterset.local` selects any endpoint of a service at its Service port. A leading
 //! endpoint id selects exactly that endpoint. A leading `s<i>-<n>` selects the endpoint that the gateway assigns to slot i
-//! of n. `probe.<cluster>.sealane.internal` is a cluster's probe endpoint. Parsing is strict and case-insensitive; all other
+//! of n. `probe.<cluster>.sealane.internal` is a cluster's probe endpoint. `p<port>.pod.sealane.internal` selects an
+//! application port of the dialled pod, for a call inside its cluster. Parsing is strict and case-insensitive; all other
 //! forms are refused.
 
 use crate::name::{ClusterName, EndpointId, NameError, Namespace, ServiceKey, ServiceName};
@@ -13,6 +14,8 @@ use std::str::FromStr;
 pub const CLUSTERSET_SUFFIX: &str = ".svc.clusterset.local";
 /// The suffix of a probe's server name.
 pub const PROBE_SUFFIX: &str = ".sealane.internal";
+/// The suffix of the server name of a call inside a cluster.
+pub const POD_SUFFIX: &str = ".pod.sealane.internal";
 
 /// The maximum length of a DNS name, and so of an SNI name.
 const MAX_LENGTH: usize = 253;
@@ -85,6 +88,8 @@ pub enum ServerName {
     Service(SniTarget),
     /// The name requests a cluster's health probe endpoint.
     Probe(ClusterName),
+    /// The name requests this application port of the dialled pod, for a caller in the same cluster. The port is never 0.
+    Pod(u16),
 }
 
 impl fmt::Display for SniTarget {
@@ -104,6 +109,7 @@ impl fmt::Display for ServerName {
         match self {
             ServerName::Service(target) => target.fmt(f),
             ServerName::Probe(cluster) => write!(f, "probe.{cluster}{PROBE_SUFFIX}"),
+            ServerName::Pod(port) => write!(f, "p{port}{POD_SUFFIX}"),
         }
     }
 }
@@ -121,6 +127,7 @@ impl FromStr for SniTarget {
         match ServerName::parse(s)? {
             ServerName::Service(target) => Ok(target),
             ServerName::Probe(_) => Err(refuse(s, "must name a service and not a probe")),
+            ServerName::Pod(_) => Err(refuse(s, "must name a service and not a pod")),
         }
     }
 }
@@ -129,7 +136,7 @@ impl ServerName {
     /// Parses a server name, ignoring case.
     ///
     /// # Errors
-    /// Fails if the name is neither a service name nor a probe name.
+    /// Fails if the name names no service, probe or pod.
     pub fn parse(s: &str) -> Result<Self, NameError> {
         if s.len() > MAX_LENGTH {
             return Err(refuse(s, "must be at most 253 characters"));
@@ -143,10 +150,16 @@ impl ServerName {
                 )
             });
         }
+        if let Some(port) = name.strip_suffix(POD_SUFFIX).and_then(port_label) {
+            return Ok(ServerName::Pod(port));
+        }
         let cluster = name.strip_prefix("probe.").and_then(|rest| rest.strip_suffix(PROBE_SUFFIX));
         match cluster.map(ClusterName::parse) {
             Some(Ok(cluster)) => Ok(ServerName::Probe(cluster)),
-            _ => Err(refuse(s, "must be under svc.clusterset.local or be probe.<cluster>.sealane.internal")),
+            _ => Err(refuse(
+                s,
+                "must be under svc.clusterset.local, or be probe.<cluster>.sealane.internal or p<port>.pod.sealane.internal",
+            )),
         }
     }
 }
@@ -223,6 +236,9 @@ mod tests {
         assert_eq!("S2-10.p443.cart.shop.svc.clusterset.local".parse(), Ok(slot));
         let probe = ServerName::Probe(ClusterName::parse("west").unwrap());
         assert_eq!(ServerName::parse("probe.west.sealane.internal"), Ok(probe));
+        assert_eq!(ServerName::parse("P8080.pod.sealane.internal"), Ok(ServerName::Pod(8080)));
+        let probe = ServerName::Probe(ClusterName::parse("pod").unwrap());
+        assert_eq!(ServerName::parse("probe.pod.sealane.internal"), Ok(probe));
     }
 
     #[test]
@@ -248,6 +264,9 @@ mod tests {
             "probe.sealane.internal",
             "probe.a.b.sealane.internal",
             "west.sealane.internal",
+            "p0.pod.sealane.internal",
+            "p080.pod.sealane.internal",
+            "e-abcdefghij234.p80.pod.sealane.internal",
             &format!("p80.cart.{}.svc.clusterset.local", "a".repeat(300)),
         ] {
             assert!(ServerName::parse(bad).is_err(), "{bad}");
@@ -282,6 +301,7 @@ mod tests {
                 "e-abcdefghij234.p443.cart.shop.svc.clusterset.local",
                 "s2-10.p443.cart.shop.svc.clusterset.local",
                 "probe.west.sealane.internal",
+                "p8080.pod.sealane.internal",
             ]),
             at: prop::sample::Index,
             with in prop_oneof![8 => prop::char::range(' ', '~'), 1 => any::<char>()],

@@ -2,7 +2,7 @@
 //! connection log. Plain HTTP, on loopback by default. No response contains a secret. Remote clients can reach only the
 //! probe and metrics routes.
 
-mod dump;
+pub(crate) mod dump;
 
 use crate::context::ProxyContext;
 use crate::identity::not_ready_reason;
@@ -20,6 +20,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use sealane_core::text::escape_control;
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -33,11 +34,16 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Admin connections are closed at this age. Metrics scrapers reconnect.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(300);
 
+/// Why a proxy with `--mesh` is not ready.
+pub(crate) const AWAITS_MESH: &str = "waiting for the agent's configuration for local calls (--mesh): check the pod's label and the agent's version";
+
 /// State of the admin listener.
 #[derive(Debug)]
 pub(crate) struct ProxyAdminState {
     /// The proxy's context, set once the proxy has an identity and is serving.
     pub(crate) context: OnceLock<Arc<ProxyContext>>,
+    /// Whether the proxy runs with `--mesh`, and waits for a configuration for local calls.
+    pub(crate) awaits_mesh: AtomicBool,
     /// Why `context` is not set yet.
     pub(crate) wait_reason: IdentityWaitReason,
     /// The metrics, available from startup.
@@ -54,6 +60,9 @@ impl ProxyAdminState {
         }
         if self.drain.leaving() {
             return Err("stopping: the proxy accepts connections until the end of --linger".to_owned());
+        }
+        if self.awaits_mesh.load(Ordering::Relaxed) {
+            return Err(AWAITS_MESH.to_owned());
         }
         match self.context.get() {
             None => Err(match self.wait_reason.get() {
@@ -254,6 +263,7 @@ mod tests {
         let wait_reason = IdentityWaitReason::default();
         let state = ProxyAdminState {
             context: OnceLock::new(),
+            awaits_mesh: AtomicBool::new(false),
             wait_reason: wait_reason.clone(),
             metrics,
             drain: Drain::default(),
@@ -281,7 +291,13 @@ mod tests {
     async fn status(proxy_header: ProxyHeader, prefix: &[u8], request: &str) -> Option<u16> {
         let metrics = Arc::new(crate::telemetry::metrics::ProxyMetrics::new());
         let (wait_reason, drain) = (IdentityWaitReason::default(), Drain::default());
-        let state = Arc::new(ProxyAdminState { context: OnceLock::new(), wait_reason, metrics, drain });
+        let state = Arc::new(ProxyAdminState {
+            context: OnceLock::new(),
+            awaits_mesh: AtomicBool::new(false),
+            wait_reason,
+            metrics,
+            drain,
+        });
         let (listener, address) = crate::role::tests::listener().await;
         tokio::spawn(serve(state, listener, proxy_header));
         let mut stream = TcpStream::connect(address).await.unwrap();

@@ -65,15 +65,20 @@ pub struct Args {
     /// /connections and POST /drain.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) admin: SocketAddr,
+    /// This sidecar's pod is meshed: report ready only once the agent has sent the configuration for calls inside the
+    /// cluster.
+    #[arg(long)]
+    pub(crate) mesh: bool,
     /// Listen on the address and ports of every import.
     #[arg(long)]
     pub(crate) listen_imports: bool,
     /// Listen on ADDR, and forward its connections to one port of one import. Repeat the option for several imports.
     #[arg(long, value_name = "NAMESPACE/NAME:PORT=ADDR")]
     pub(crate) outbound: Vec<OutboundListenerArg>,
-    /// Listen on ADDR for connections that a firewall rule redirects to the proxy. Connections that do not go to an import
-    /// pass through unchanged. The rule must exclude the proxy's own connections: by the user that the proxy runs as, or by
-    /// the mark 0x5ea1, which the proxy sets if it has CAP_NET_ADMIN.
+    /// Listen on ADDR for connections that a firewall rule redirects to the proxy. Connections that go neither to an
+    /// import nor, from a meshed pod, to a Service or a meshed pod pass through unchanged. The rule must exclude the proxy's
+    /// own connections: by the user that the proxy runs as, or by the mark 0x5ea1, which the proxy sets if it has
+    /// CAP_NET_ADMIN.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) capture: Option<SocketAddr>,
     /// Connect from PORT to this address of a Service, at startup and then every hour, and report to the agent if the
@@ -197,6 +202,7 @@ impl Args {
         const GATEWAY_ONLY: &str = "load balancers are used in front of gateways, not sidecars";
         let flags = [
             ("--pod", self.pod.is_some(), Role::Gateway, SIDECAR_ONLY),
+            ("--mesh", self.mesh, Role::Gateway, SIDECAR_ONLY),
             ("--outbound", !self.outbound.is_empty(), Role::Gateway, SIDECAR_ONLY),
             ("--listen-imports", self.listen_imports, Role::Gateway, SIDECAR_ONLY),
             ("--capture", self.capture.is_some(), Role::Gateway, SIDECAR_ONLY),

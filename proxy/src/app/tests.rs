@@ -706,3 +706,18 @@ async fn drain_is_reported_before_it_completes() {
     assert_eq!(get(admin, "/livez").await, (200, "ok\n".into()));
     drop(background);
 }
+
+#[tokio::test]
+async fn meshed_proxy_is_not_ready_with_an_agent_that_lacks_local_calls() {
+    let setup = AppFixture::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
+    let (args, admin) = setup.args(&["--mesh"]).await;
+    let checks = async {
+        eventually("the status arrives", || !setup.agent.applied.lock().unwrap().is_empty()).await;
+        assert!(setup.agent.applied.lock().unwrap()[0].1.contains("upgrade the agent"));
+        assert_eq!(get(admin, "/readyz").await, (503, format!("{}\n", admin::AWAITS_MESH)));
+    };
+    tokio::select! {
+        started = serve(args, Drain::default()) => panic!("the proxy did not wait: {started:?}"),
+        () = checks => {}
+    }
+}

@@ -2,16 +2,19 @@
 //! survives the change.
 
 mod gateway_ports;
+mod local;
 
+use super::items::local::{LocalItem, MeshItem};
 use super::items::{ConfigDelta, ConfigItem, ConfigKey, InboundItem, OutboundItem, PeerItem, TargetItem};
 use crate::authz::peer::PeerCluster;
 use crate::authz::policy::MtlsMode;
 use crate::authz::{CallerFilter, PeersByDomain};
 use crate::balance::{EndpointHealth, PreauthLimiter, picker};
 use crate::config::app_protocol;
+use crate::config::snapshot::local::{LocalDestination, MeshConfig};
 use crate::config::snapshot::{
-    Backend, ConfigSnapshot, DialConfig, ENDPOINT_SHARE, InboundConfig, OutboundConfig, OutboundPort,
-    UndialableReason, UpstreamChoice, UpstreamRoute, gateway_identity, share, tls_name,
+    Backend, ConfigSnapshot, DialConfig, ENDPOINT_SHARE, InboundConfig, MtlsDial, OutboundConfig,
+    OutboundPort, UndialableReason, UpstreamChoice, UpstreamRoute, gateway_identity, share, tls_name,
 };
 use crate::session::pool::SessionPool;
 use crate::tls;
@@ -34,7 +37,7 @@ use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT, TlsTermination
 use sealane_trust::bundle::Bundle;
 use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 use tokio_util::sync::CancellationToken;
@@ -44,7 +47,7 @@ const MIN_SWEEP_THRESHOLD: usize = 256;
 
 type HealthKey = (String, ClusterName, ServiceKey, u16);
 type ClientTlsKey = (ClusterName, BTreeSet<SpiffeId>, TlsTerminator);
-type PoolCacheKey = (GatewayAddress, SniTarget, BTreeSet<SpiffeId>, TlsTerminator);
+type PoolCacheKey = (GatewayAddress, ServerName, BTreeSet<SpiffeId>, TlsTerminator);
 
 /// Holds the config items, and builds snapshots from them.
 #[derive(Debug)]
@@ -66,6 +69,12 @@ pub(crate) struct SnapshotBuilder {
     inbound: OrdMap<ServiceKey, Arc<InboundConfig>>,
     peers: OrdMap<ClusterName, Arc<PeerCluster>>,
     by_socket: OrdMap<SocketAddr, ServiceKey>,
+    by_endpoint_address: OrdMap<SocketAddr, BTreeSet<ServiceKey>>,
+    mesh_item: Option<MeshItem>,
+    mesh: Option<Arc<MeshConfig>>,
+    local_items: BTreeMap<IpAddr, LocalItem>,
+    local: OrdMap<IpAddr, Arc<LocalDestination>>,
+    can_look_up: bool,
     domains: Arc<PeersByDomain>,
     probe_tls: Option<Arc<rustls::ServerConfig>>,
     /// The imports that claim each address. An agent assigns an address to one import; on a conflict the first by name wins.
@@ -101,6 +110,12 @@ impl SnapshotBuilder {
             inbound: OrdMap::new(),
             peers: OrdMap::new(),
             by_socket: OrdMap::new(),
+            by_endpoint_address: OrdMap::new(),
+            mesh_item: None,
+            mesh: None,
+            local_items: BTreeMap::new(),
+            local: OrdMap::new(),
+            can_look_up: false,
             domains: Arc::default(),
             probe_tls: None,
             claims: BTreeMap::new(),
@@ -130,6 +145,11 @@ impl SnapshotBuilder {
         self.locality = locality;
     }
 
+    /// Sets whether the proxy is connected to an agent that answers lookups.
+    pub(crate) fn set_can_look_up(&mut self, can_look_up: bool) {
+        self.can_look_up = can_look_up;
+    }
+
     /// Applies a delta atomically, and terminates the connections of removed clusters.
     pub(crate) fn apply(&mut self, change: ConfigDelta) -> ConfigSnapshot {
         (self.version, self.revision) = (change.version, change.revision);
@@ -138,9 +158,20 @@ impl SnapshotBuilder {
         if change.full {
             self.delete_missing(&change, &mut dirty);
         }
-        let refused = change.rejected.into_iter().filter_map(|(key, _)| key);
-        for key in change.deletes.into_iter().chain(refused) {
+        dirty.mesh = self.mesh_item != change.mesh;
+        dirty.all_outbound = self.mesh_item.is_some() != change.mesh.is_some();
+        self.mesh_item = change.mesh;
+        for key in change.deletes {
             self.delete(&key, &mut dirty);
+        }
+        for key in change.rejected.into_iter().filter_map(|(key, _)| key) {
+            match key {
+                // Without an answer, calls to the address would be forwarded in plaintext.
+                ConfigKey::Local(address) => {
+                    self.upsert(ConfigItem::Local(address, LocalItem::Invalid), &mut dirty)
+                }
+                key => self.delete(&key, &mut dirty),
+            }
         }
         for (_, item, _) in change.upserts {
             self.upsert(item, &mut dirty);
@@ -154,8 +185,9 @@ impl SnapshotBuilder {
         let outbound = self.outbound_items.keys().cloned().map(ConfigKey::Outbound);
         let inbound = self.inbound_items.keys().cloned().map(ConfigKey::Inbound);
         let peers = self.peers.keys().cloned().map(ConfigKey::Peer);
+        let local = self.local_items.keys().copied().map(ConfigKey::Local);
         let gone: Vec<ConfigKey> =
-            outbound.chain(inbound).chain(peers).filter(|k| !named.contains(k)).collect();
+            outbound.chain(inbound).chain(peers).chain(local).filter(|k| !named.contains(k)).collect();
         for key in gone {
             self.delete(&key, dirty);
         }
@@ -170,6 +202,10 @@ impl SnapshotBuilder {
             ConfigKey::Inbound(service) => {
                 self.inbound_items.remove(service);
                 self.inbound.remove(service);
+            }
+            ConfigKey::Local(address) => {
+                self.local_items.remove(address);
+                self.local.remove(address);
             }
             ConfigKey::Peer(cluster) => {
                 if let Some(peer) = self.peers.remove(cluster) {
@@ -196,6 +232,12 @@ impl SnapshotBuilder {
                 if self.inbound_items.get(&service) != Some(&item) {
                     self.inbound_items.insert(service.clone(), item);
                     dirty.inbound.insert(service);
+                }
+            }
+            ConfigItem::Local(address, item) => {
+                if self.local_items.get(&address) != Some(&item) {
+                    self.local_items.insert(address, item);
+                    dirty.local.insert(address);
                 }
             }
             ConfigItem::Peer(item) => self.upsert_peer(item, dirty),
@@ -234,11 +276,12 @@ impl SnapshotBuilder {
             let by_domain = self.peers.values().map(|p| (p.trust_domain.clone(), Arc::clone(p)));
             self.domains = Arc::new(by_domain.collect());
         }
-        let outbound: Vec<OutboundItem> = if std::mem::take(&mut self.locality_changed) || dirty.peers {
-            self.outbound_items.values().cloned().collect()
-        } else {
-            dirty.outbound.iter().filter_map(|s| self.outbound_items.get(s)).cloned().collect()
-        };
+        let outbound: Vec<OutboundItem> =
+            if std::mem::take(&mut self.locality_changed) || dirty.peers || dirty.all_outbound {
+                self.outbound_items.values().cloned().collect()
+            } else {
+                dirty.outbound.iter().filter_map(|s| self.outbound_items.get(s)).cloned().collect()
+            };
         for item in outbound {
             let built = Arc::new(self.outbound(&item));
             self.set_outbound(&item.import.service, Some(built));
@@ -251,6 +294,18 @@ impl SnapshotBuilder {
         for item in inbound {
             let built = Arc::new(self.inbound(&item));
             self.inbound.insert(item.service, built);
+        }
+        if dirty.peers || dirty.mesh {
+            self.mesh = self.mesh_item.clone().map(|item| Arc::new(self.mesh_config(&item)));
+        }
+        let local: Vec<(IpAddr, LocalItem)> = if dirty.peers {
+            self.local_items.clone().into_iter().collect()
+        } else {
+            dirty.local.iter().filter_map(|at| Some((*at, self.local_items.get(at)?.clone()))).collect()
+        };
+        for (address, item) in local {
+            let built = Arc::new(self.local_destination(address, &item));
+            self.local.insert(address, built);
         }
         if dirty.peers || self.probe_tls.is_none() {
             let admits = CallerFilter::AnyPeer;
@@ -284,6 +339,7 @@ impl SnapshotBuilder {
             Some(outbound) => self.outbound.insert(service.clone(), outbound),
             None => self.outbound.remove(service),
         };
+        self.index_endpoint_addresses(service, previous.as_deref());
         self.gateway_ports.replace(previous.as_ref().map(|o| &o.gateway_ports), &gateway_ports);
         let previous = previous.map(|o| o.sockets()).unwrap_or_default();
         for socket in previous.symmetric_difference(&sockets) {
@@ -304,7 +360,8 @@ impl SnapshotBuilder {
         }
     }
 
-    fn snapshot(&self) -> ConfigSnapshot {
+    /// The snapshot of the current items.
+    pub(crate) fn snapshot(&self) -> ConfigSnapshot {
         ConfigSnapshot {
             version: self.version,
             revision: self.revision,
@@ -318,6 +375,10 @@ impl SnapshotBuilder {
             probe_tls: self.probe_tls.clone(),
             mtls: self.mtls,
             gateway_drain: self.gateway_drain,
+            mesh: self.mesh.clone(),
+            local: self.local.clone(),
+            by_endpoint_address: self.by_endpoint_address.clone(),
+            can_look_up: self.can_look_up,
         }
     }
 
@@ -331,7 +392,8 @@ impl SnapshotBuilder {
         let admits = CallerFilter::Importers(item.importers.clone());
         let verifier = CallerVerifier::new(Arc::clone(&self.domains), admits);
         InboundConfig {
-            service: item.service.clone(),
+            service: Some(item.service.clone()),
+            is_local: false,
             importers: item.importers.clone(),
             ports,
             tls: tls::server::config_with_policy(&self.identity, verifier.clone(), item.multiplex_mode),
@@ -364,7 +426,7 @@ impl SnapshotBuilder {
     }
 
     fn outbound(&mut self, item: &OutboundItem) -> OutboundConfig {
-        let mut ports = BTreeMap::new();
+        let (mut ports, mut by_endpoint_address) = (BTreeMap::new(), BTreeMap::new());
         for port in item.import.ports.iter().filter(|p| p.protocol == Protocol::Tcp) {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
@@ -379,15 +441,17 @@ impl SnapshotBuilder {
             }
             choices.sort_by_key(|c: &Arc<UpstreamChoice>| (c.priority, c.tier));
             let endpoints = self.endpoints(item, port, &choices);
+            self.add_endpoint_addresses((item, port), &choices, &mut by_endpoint_address);
             ports.insert(
                 port.port,
-                OutboundPort { protocol: app_protocol::declared(port), choices, endpoints },
+                Arc::new(OutboundPort { protocol: app_protocol::declared(port), choices, endpoints }),
             );
         }
         OutboundConfig {
             service: item.import.service.clone(),
             addresses: item.addresses.clone(),
             ports,
+            by_endpoint_address,
             affinity: item.import.session_affinity,
             gateway_ports: item.gateway_ports.clone(),
         }
@@ -580,7 +644,7 @@ impl SnapshotBuilder {
         };
         let selector =
             via.endpoint().cloned().map_or(sni::EndpointSelector::Any, sni::EndpointSelector::Endpoint);
-        let target = SniTarget { selector, port, service: service.clone() };
+        let target = ServerName::Service(SniTarget { selector, port, service: service.clone() });
         // Several gateways can reach one endpoint. Leave the gateway out of the hash, so that affinity holds through any of
         // them.
         let affinity_key =
@@ -595,7 +659,7 @@ impl SnapshotBuilder {
         &mut self,
         cluster: &ClusterName,
         address: GatewayAddress,
-        target: SniTarget,
+        target: ServerName,
         identities: BTreeSet<SpiffeId>,
         via: &UpstreamRoute,
     ) -> Result<DialConfig, UndialableReason> {
@@ -606,8 +670,7 @@ impl SnapshotBuilder {
         if accepted.is_empty() {
             return Err(UndialableReason::NoIdentity);
         }
-        let server_name =
-            tls_name(&ServerName::Service(target.clone())).ok_or(UndialableReason::NameTooLong)?;
+        let server_name = tls_name(&target).ok_or(UndialableReason::NameTooLong)?;
         let cluster_removed = peer.removed.clone();
         let terminator = match via {
             UpstreamRoute::Gateway | UpstreamRoute::GatewayTo(_)
@@ -619,7 +682,10 @@ impl SnapshotBuilder {
             UpstreamRoute::Gateway
             | UpstreamRoute::GatewayTo(_)
             | UpstreamRoute::GatewayFor(_)
-            | UpstreamRoute::Direct(_) => TlsTerminator::Any,
+            | UpstreamRoute::Direct(_)
+            | UpstreamRoute::Pod(_)
+            | UpstreamRoute::Plaintext(_)
+            | UpstreamRoute::ClusterIp(_) => TlsTerminator::Any,
         };
         let made = |accepted| tls::client::config(&self.identity, bundle, accepted, terminator);
         let key = (cluster.clone(), accepted.clone(), terminator);
@@ -627,7 +693,8 @@ impl SnapshotBuilder {
         let tls = existing.unwrap_or_else(|| made(accepted.clone()));
         self.client_tls.insert(key, Arc::downgrade(&tls));
         let pool = self.pool((address.clone(), target.clone(), accepted.clone(), terminator), &tls);
-        Ok(DialConfig { address, target, server_name, accepted, tls, cluster_removed, pool })
+        let mtls = Some(MtlsDial { target, server_name, accepted, tls });
+        Ok(DialConfig { address, mtls, cluster_removed, pool })
     }
 
     /// The session pool for this key and TLS configuration.
@@ -658,6 +725,9 @@ impl SnapshotBuilder {
 struct DirtySet {
     outbound: BTreeSet<ServiceKey>,
     inbound: BTreeSet<ServiceKey>,
+    local: BTreeSet<IpAddr>,
+    all_outbound: bool,
+    mesh: bool,
     peers: bool,
 }
 

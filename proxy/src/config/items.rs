@@ -1,9 +1,12 @@
 //! Parses the agent's config items. An item is parsed whole, or rejected with the name of the invalid field.
 
+pub(crate) mod local;
+
 use crate::authz::policy::{AccessPolicy, AccessRule, MtlsMode, PolicyMode};
 use crate::config::snapshot::GatewayPortTarget;
 use crate::config::workload_index::{OriginsUpdate, SourceWorkload};
 use crate::tls::server::MultiplexMode;
+use local::{LocalItem, MeshItem};
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::service::TrafficPolicy;
 use sealane_core::model::trust_bundle::Bundle;
@@ -26,6 +29,8 @@ pub(crate) enum ConfigKey {
     Inbound(ServiceKey),
     /// A peer cluster.
     Peer(ClusterName),
+    /// A subscribed address of the proxy's own cluster.
+    Local(IpAddr),
 }
 
 /// A config item.
@@ -37,6 +42,8 @@ pub(crate) enum ConfigItem {
     Inbound(InboundItem),
     /// A peer cluster.
     Peer(PeerItem),
+    /// A subscribed address of the proxy's own cluster.
+    Local(IpAddr, LocalItem),
 }
 
 /// The configuration of an imported service.
@@ -114,6 +121,8 @@ pub(crate) struct ConfigDelta {
     pub(crate) mtls: MtlsMode,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
     pub(crate) gateway_drain: Option<u32>,
+    /// The configuration for local calls, while the proxy's pod is meshed.
+    pub(crate) mesh: Option<MeshItem>,
     /// New and changed items, with their original messages.
     pub(crate) upserts: Vec<(ConfigKey, ConfigItem, wire::ProxyItem)>,
     /// The keys of the config items that this delta deletes.
@@ -137,6 +146,7 @@ impl ConfigDelta {
             origins: delta.origins.map(origins),
             mtls: MtlsMode::from_wire(delta.mtls),
             gateway_drain: delta.gateway_drain_s,
+            mesh: delta.mesh.map(local::mesh),
             ..ConfigDelta::default()
         };
         for (at, message) in delta.upserts.into_iter().enumerate() {
@@ -182,6 +192,14 @@ impl RejectedItems {
     }
 }
 
+/// The address of an item that is a local destination.
+pub(crate) fn local_address(message: &wire::ProxyItem) -> Option<IpAddr> {
+    match item_key(message)? {
+        ConfigKey::Local(address) => Some(address),
+        ConfigKey::Outbound(_) | ConfigKey::Inbound(_) | ConfigKey::Peer(_) => None,
+    }
+}
+
 /// Extracts the key of an item that may be invalid, so that the item's previous version can be deleted.
 fn item_key(message: &wire::ProxyItem) -> Option<ConfigKey> {
     use wire::proxy_item::Kind;
@@ -192,7 +210,7 @@ fn item_key(message: &wire::ProxyItem) -> Option<ConfigKey> {
         Kind::Outbound(o) => service(&o.import.as_ref()?.service).map(ConfigKey::Outbound),
         Kind::Inbound(i) => service(&i.service).map(ConfigKey::Inbound),
         Kind::Peer(p) => ClusterName::parse(&p.name).ok().map(ConfigKey::Peer),
-        Kind::Local(_) => None,
+        Kind::Local(l) => local::address(&l.address, "address").ok().map(ConfigKey::Local),
     }
 }
 
@@ -202,9 +220,8 @@ fn key(message: wire::ProxyItemKey) -> Result<ConfigKey, InvalidMessage> {
         Some(Kind::Outbound(service)) => Ok(ConfigKey::Outbound(field::inner(service, "outbound")?)),
         Some(Kind::Inbound(service)) => Ok(ConfigKey::Inbound(field::inner(service, "inbound")?)),
         Some(Kind::Peer(name)) => Ok(ConfigKey::Peer(field::name(&name, "peer")?)),
-        Some(Kind::Local(_)) | None => {
-            Err(InvalidMessage::new("kind", "is missing, or comes from a newer version"))
-        }
+        Some(Kind::Local(address)) => Ok(ConfigKey::Local(local::address(&address, "local")?)),
+        None => Err(InvalidMessage::new("kind", "is missing, or comes from a newer version")),
     }
 }
 
@@ -214,9 +231,11 @@ fn item(message: wire::ProxyItem) -> Result<(ConfigKey, ConfigItem), InvalidMess
         Some(Kind::Outbound(o)) => outbound(o).map_err(|e| e.within("outbound")),
         Some(Kind::Inbound(i)) => inbound(i).map_err(|e| e.within("inbound")),
         Some(Kind::Peer(p)) => peer(p).map_err(|e| e.within("peer")),
-        Some(Kind::Local(_)) | None => {
-            Err(InvalidMessage::new("kind", "is missing, or comes from a newer version"))
+        Some(Kind::Local(l)) => {
+            let (address, item) = local::destination(l).map_err(|e| e.within("local"))?;
+            Ok((ConfigKey::Local(address), ConfigItem::Local(address, item)))
         }
+        None => Err(InvalidMessage::new("kind", "is missing, or comes from a newer version")),
     }
 }
 

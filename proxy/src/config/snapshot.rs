@@ -3,20 +3,25 @@
 //!
 //! Expensive values (TLS configurations, names) are built once per change, not per connection.
 
+pub(crate) mod destination;
+pub(crate) mod local;
+
 use crate::authz::peer::PeerCluster;
 use crate::authz::policy::{AccessPolicy, MtlsMode};
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::AppProtocol;
+use crate::config::subscriptions::Subscriptions;
 use crate::config::workload_index::OriginTable;
 use crate::session::pool::SessionPool;
 use crate::tls::server::{CallerVerifier, MultiplexMode};
 use arc_swap::ArcSwap;
 use imbl::OrdMap;
+use local::{LocalDestination, MeshConfig};
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
-use sealane_core::net::sni::{ServerName, SniTarget};
+use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -54,6 +59,14 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) mtls: MtlsMode,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
     pub(crate) gateway_drain: Option<u32>,
+    /// The configuration for local calls, while the proxy's pod is meshed.
+    pub(crate) mesh: Option<Arc<MeshConfig>>,
+    /// The agent's answers for the subscribed addresses of the proxy's own cluster.
+    pub(crate) local: OrdMap<IpAddr, Arc<LocalDestination>>,
+    /// The imports that have an endpoint at each application address. Empty unless the pod is meshed.
+    pub(crate) by_endpoint_address: OrdMap<SocketAddr, BTreeSet<ServiceKey>>,
+    /// Whether the proxy is connected to an agent that answers lookups.
+    pub(crate) can_look_up: bool,
 }
 
 /// The target of a gateway port, on which a gateway listens for pods without a proxy.
@@ -75,14 +88,16 @@ pub(crate) struct OutboundConfig {
     /// The import's virtual IP addresses.
     pub(crate) addresses: Vec<IpAddr>,
     /// The import's Service ports.
-    pub(crate) ports: BTreeMap<u16, OutboundPort>,
+    pub(crate) ports: BTreeMap<u16, Arc<OutboundPort>>,
+    /// In a meshed pod: a port for each endpoint in another cluster that is dialled directly, by its application's address.
+    pub(crate) by_endpoint_address: BTreeMap<SocketAddr, Arc<OutboundPort>>,
     /// The session affinity.
     pub(crate) affinity: SessionAffinity,
     /// The import's gateway ports, by listen port.
     pub(crate) gateway_ports: BTreeMap<u16, Arc<GatewayPortTarget>>,
 }
 
-/// A port of an import.
+/// A port of an import, a local Service or a pod.
 #[derive(Debug)]
 pub(crate) struct OutboundPort {
     /// The application protocol.
@@ -93,7 +108,14 @@ pub(crate) struct OutboundPort {
     pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>>,
 }
 
-/// One possible upstream for connections to an import.
+impl OutboundPort {
+    /// Creates a port without gateway ports for single endpoints.
+    pub(crate) fn new(protocol: AppProtocol, choices: Vec<Arc<UpstreamChoice>>) -> Arc<Self> {
+        Arc::new(OutboundPort { protocol, choices, endpoints: BTreeMap::new() })
+    }
+}
+
+/// One possible upstream for connections to an [`OutboundPort`].
 #[derive(Debug)]
 pub(crate) struct UpstreamChoice {
     /// The cluster that the candidate belongs to.
@@ -129,6 +151,12 @@ pub(crate) enum UpstreamRoute {
     GatewayFor(EndpointId),
     /// A gateway of the upstream's cluster, which forwards only to this endpoint.
     GatewayTo(EndpointId),
+    /// The sidecar of a meshed pod in the proxy's own cluster, which forwards to the application at this address.
+    Pod(SocketAddr),
+    /// An application in the proxy's own cluster, without TLS.
+    Plaintext(SocketAddr),
+    /// The cluster IP of a local Service, without TLS. It is the last resort while the agent is unreachable.
+    ClusterIp(SocketAddr),
 }
 
 /// The settings for dialling an upstream.
@@ -136,8 +164,19 @@ pub(crate) enum UpstreamRoute {
 pub(crate) struct DialConfig {
     /// The address to dial.
     pub(crate) address: GatewayAddress,
+    /// The TLS settings; `None` for a plaintext upstream.
+    pub(crate) mtls: Option<MtlsDial>,
+    /// Cancelled when the upstream's cluster is removed from the configuration.
+    pub(crate) cluster_removed: CancellationToken,
+    /// The session pool of this upstream.
+    pub(crate) pool: Arc<SessionPool>,
+}
+
+/// The TLS settings for dialling another proxy.
+#[derive(Debug, Clone)]
+pub(crate) struct MtlsDial {
     /// The target to name in the SNI.
-    pub(crate) target: SniTarget,
+    pub(crate) target: ServerName,
     /// The SNI target as a rustls server name.
     pub(crate) server_name: rustls::pki_types::ServerName<'static>,
     /// The SPIFFE IDs that the upstream may present as its server identity.
@@ -145,10 +184,6 @@ pub(crate) struct DialConfig {
     /// The TLS client configuration. It accepts only the identities in `accepted`, verified against the upstream cluster's
     /// roots.
     pub(crate) tls: Arc<rustls::ClientConfig>,
-    /// Cancelled when the upstream's cluster is removed from the configuration.
-    pub(crate) cluster_removed: CancellationToken,
-    /// The session pool of this upstream.
-    pub(crate) pool: Arc<SessionPool>,
 }
 
 /// Why a candidate cannot be dialled.
@@ -171,11 +206,13 @@ pub(crate) enum UndialableReason {
     NameTooLong,
 }
 
-/// A service for which we accept connections.
+/// An exported service, or a port of a meshed pod, for which we accept connections.
 #[derive(Debug)]
 pub(crate) struct InboundConfig {
-    /// The exported service.
-    pub(crate) service: ServiceKey,
+    /// The service; `None` for a pod's port that no Service leads to.
+    pub(crate) service: Option<ServiceKey>,
+    /// Whether this is a port of a meshed pod, which serves local calls without an export.
+    pub(crate) is_local: bool,
     /// The clusters whose workloads may call the service.
     pub(crate) importers: BTreeSet<ClusterName>,
     /// The backends of each Service port.
@@ -253,16 +290,23 @@ impl UpstreamRoute {
             UpstreamRoute::GatewayItself => "gateway-itself",
             UpstreamRoute::GatewayFor(_) => "gateway-for-endpoint",
             UpstreamRoute::GatewayTo(_) => "gateway-to-endpoint",
+            UpstreamRoute::Pod(_) => "pod",
+            UpstreamRoute::Plaintext(_) => "plaintext",
+            UpstreamRoute::ClusterIp(_) => "cluster-ip",
         }
     }
 
-    /// The endpoint, if the route is to a specific one.
+    /// The endpoint, if the route is to a specific endpoint of an import.
     pub(crate) fn endpoint(&self) -> Option<&EndpointId> {
         match self {
             UpstreamRoute::Direct(endpoint)
             | UpstreamRoute::GatewayFor(endpoint)
             | UpstreamRoute::GatewayTo(endpoint) => Some(endpoint),
-            UpstreamRoute::Gateway | UpstreamRoute::GatewayItself => None,
+            UpstreamRoute::Gateway
+            | UpstreamRoute::GatewayItself
+            | UpstreamRoute::Pod(_)
+            | UpstreamRoute::Plaintext(_)
+            | UpstreamRoute::ClusterIp(_) => None,
         }
     }
 }
@@ -275,6 +319,9 @@ impl fmt::Display for UpstreamRoute {
             UpstreamRoute::GatewayItself => f.write_str("gateway itself"),
             UpstreamRoute::GatewayFor(endpoint) => write!(f, "gateway for {endpoint}"),
             UpstreamRoute::GatewayTo(endpoint) => write!(f, "gateway to {endpoint}"),
+            UpstreamRoute::Pod(address) => write!(f, "pod {address}"),
+            UpstreamRoute::Plaintext(address) => write!(f, "plaintext {address}"),
+            UpstreamRoute::ClusterIp(address) => write!(f, "cluster IP {address}"),
         }
     }
 }
@@ -316,6 +363,8 @@ pub(crate) struct SharedConfig {
     version: watch::Sender<u64>,
     /// The mapping of source addresses to workloads. It is separate because it changes with every pod.
     pub(crate) origins: OriginTable,
+    /// The local addresses that the proxy is subscribed to.
+    pub(crate) subscriptions: Arc<Subscriptions>,
     /// Whether the gateway ports (the listeners for pods without a proxy) are bound, and why not.
     pub(crate) gateway_port_status: watch::Sender<GatewayPortStatus>,
 }
@@ -327,6 +376,7 @@ impl SharedConfig {
             snapshot: ArcSwap::from_pointee(ConfigSnapshot::default()),
             version: watch::Sender::new(0),
             origins: OriginTable::default(),
+            subscriptions: Arc::default(),
             gateway_port_status: watch::Sender::new(GatewayPortStatus::default()),
         })
     }

@@ -2,7 +2,7 @@
 //! applied versions and probe results.
 //!
 //! A lost stream is reopened after a backoff with full jitter, and the last configuration stays in use. An agent outage
-//! affects only the mapping of source addresses to workloads.
+//! affects only the mapping of source addresses to workloads, and lookups of local addresses.
 
 use crate::config::builder::SnapshotBuilder;
 use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems};
@@ -10,6 +10,7 @@ use crate::config::persist::ConfigStore;
 use crate::config::snapshot::SharedConfig;
 use crate::control::lane_probe::ProbeRound;
 use crate::control::queries::ProxyQueryHandler;
+use crate::control::subscriptions;
 use crate::inbound::capture::InboundCapture;
 use crate::io::drain::Drain;
 use crate::telemetry::connection_stats::StatsReporter;
@@ -25,13 +26,15 @@ use sealane_proto::convert::{Wire, field};
 use sealane_proto::hello;
 use sealane_runtime::backoff::{Backoff, Jitter};
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
+use tonic::Streaming;
 use tonic::transport::Channel;
 
 /// Capacity of the request queue. A healthy agent reads requests at once.
@@ -39,6 +42,8 @@ const REQUEST_QUEUE_LEN: usize = 64;
 /// Capacity of the separate queue for query responses. It keeps a long log tail from filling the request queue, which would
 /// look like a stuck agent.
 const ANSWER_QUEUE_LEN: usize = 2;
+/// Capacity of the separate queue for subscription changes, which a scan of many addresses can fill.
+const SUBSCRIPTION_QUEUE_LEN: usize = 2;
 const INITIAL_RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(5);
 /// A stream that lasted this long resets the reconnect backoff.
@@ -53,6 +58,10 @@ const STATS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The size limit of a delta. It must fit a full delta with many imports.
 const MAX_MESSAGE_SIZE: usize = 64 * 1024 * 1024;
+
+/// The error of a proxy with `--mesh` whose agent lacks the feature `local-calls`.
+const AGENT_TOO_OLD: &str =
+    "this pod is meshed, but the agent does not support local calls: upgrade the agent";
 
 /// The reason why the config stream ended.
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +96,12 @@ pub(crate) struct DiscoveryClient {
     stats_reporter: Option<StatsReporter>,
     items: BTreeMap<ConfigKey, wire::ProxyItem>,
     rejected: RejectedItems,
+    /// The `MeshConfig` of the last delta, as it is saved.
+    mesh: Option<wire::MeshConfig>,
+    /// Why `mesh` is invalid; empty if it is valid.
+    mesh_error: String,
+    /// Whether the proxy runs with `--mesh`.
+    requires_mesh: bool,
     welcome: wire::ProxyWelcome,
     applied: (u64, Revision),
     unsaved_since: Option<Instant>,
@@ -117,6 +132,9 @@ impl DiscoveryClient {
             stats_reporter: None,
             items: BTreeMap::new(),
             rejected: RejectedItems::default(),
+            mesh: None,
+            mesh_error: String::new(),
+            requires_mesh: false,
             welcome: wire::ProxyWelcome::default(),
             applied: (0, Revision::default()),
             unsaved_since: None,
@@ -142,6 +160,11 @@ impl DiscoveryClient {
         self.app_ports = app_ports;
     }
 
+    /// Sets whether an agent without support for local calls is reported as an error.
+    pub(crate) fn set_requires_mesh(&mut self, requires_mesh: bool) {
+        self.requires_mesh = requires_mesh;
+    }
+
     /// Enables reports of connection stats, if the agent supports them.
     pub(crate) fn set_stats_reporter(&mut self, stats_reporter: StatsReporter) {
         self.stats_reporter = Some(stats_reporter);
@@ -155,6 +178,9 @@ impl DiscoveryClient {
     /// Applies the saved configuration, if there is one.
     pub(crate) fn restore(&mut self) {
         let Some((welcome, delta)) = self.store.as_ref().and_then(ConfigStore::load) else { return };
+        for address in delta.upserts.iter().filter_map(crate::config::items::local_address) {
+            self.current.subscriptions.acquire(address);
+        }
         match self.welcome(welcome).and_then(|()| self.apply(delta)) {
             Ok(_) => {
                 tracing::info!(version = self.applied.0, revision = %self.applied.1, "using the saved configuration")
@@ -172,6 +198,10 @@ impl DiscoveryClient {
             let began = Instant::now();
             let Err(error) = self.stream(&mut probes).await;
             self.current.origins.agent_disconnected();
+            self.builder.set_can_look_up(false);
+            if self.current.load().can_look_up {
+                self.current.store(self.builder.snapshot());
+            }
             self.metrics.agent_connected.set(0);
             if began.elapsed() > BACKOFF_RESET_AGE {
                 backoff.reset();
@@ -183,16 +213,15 @@ impl DiscoveryClient {
         }
     }
 
-    async fn stream(
+    /// Opens a config stream, and waits for the agent's `Welcome` message.
+    async fn open(
         &mut self,
-        probes: &mut mpsc::Receiver<ProbeRound>,
-    ) -> Result<std::convert::Infallible, ConfigStreamError> {
-        let (requests, outgoing) = mpsc::channel(REQUEST_QUEUE_LEN);
-        send(&requests, Request::Hello(self.hello.clone()))?;
-        let (outgoing_message, answers) = mpsc::channel(ANSWER_QUEUE_LEN);
-        let answers = ReceiverStream::new(answers)
-            .map(|answer| wire::ProxyRequest { kind: Some(Request::Answer(answer)) });
-        let outgoing = ReceiverStream::new(outgoing).merge(answers);
+        requests: impl Stream<Item = wire::ProxyRequest> + Send + 'static,
+    ) -> Result<Streaming<wire::ProxyReply>, ConfigStreamError> {
+        let subscribed = self.current.subscriptions.begin_stream();
+        let local_subscriptions = subscribed.into_iter().map(field::address_bytes).collect();
+        let hello = Request::Hello(wire::ProxyHello { local_subscriptions, ..self.hello.clone() });
+        let outgoing = tokio_stream::once(wire::ProxyRequest { kind: Some(hello) }).chain(requests);
         let mut client = ConfigClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE);
         let mut replies = client.watch(outgoing).await?.into_inner();
         match replies.message().await?.and_then(|r| r.kind) {
@@ -200,8 +229,37 @@ impl DiscoveryClient {
             _ => return Err(ConfigStreamError::NoWelcome),
         }
         tracing::info!(cluster = self.welcome.cluster, "config stream from the agent established");
+        if self.is_agent_too_old() {
+            tracing::error!("{AGENT_TOO_OLD}");
+        }
+        self.builder.set_can_look_up(self.agent_has(hello::FEATURE_LOCAL_CALLS));
         self.metrics.agent_connected.set(1);
         self.welcomed.cancel();
+        Ok(replies)
+    }
+
+    fn agent_has(&self, feature: &str) -> bool {
+        self.welcome.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, feature))
+    }
+
+    fn is_agent_too_old(&self) -> bool {
+        self.requires_mesh && !self.agent_has(hello::FEATURE_LOCAL_CALLS)
+    }
+
+    async fn stream(
+        &mut self,
+        probes: &mut mpsc::Receiver<ProbeRound>,
+    ) -> Result<std::convert::Infallible, ConfigStreamError> {
+        let (requests, outgoing) = mpsc::channel(REQUEST_QUEUE_LEN);
+        let (outgoing_message, answers) = mpsc::channel(ANSWER_QUEUE_LEN);
+        let answers = ReceiverStream::new(answers)
+            .map(|answer| wire::ProxyRequest { kind: Some(Request::Answer(answer)) });
+        let (subscription_queue, changes) = mpsc::channel(SUBSCRIPTION_QUEUE_LEN);
+        let outgoing = ReceiverStream::new(outgoing).merge(answers).merge(ReceiverStream::new(changes));
+        let mut replies = self.open(outgoing).await?;
+        let subscribed = Arc::clone(&self.current.subscriptions);
+        let mut subscribing = pin!(subscriptions::send_changes(&subscribed, subscription_queue));
+        let answers_lookups = self.agent_has(hello::FEATURE_LOCAL_CALLS);
         // Drop stale probe results. Each address is probed again within a second.
         while probes.try_recv().is_ok() {}
         let mut report = ReportThrottle { applied: None, error: String::new(), next: Instant::now() };
@@ -212,11 +270,7 @@ impl DiscoveryClient {
         // Send the agent no status report before the first config delta: the agent could not match it to a config version.
         let mut has_delta = false;
         let mut drain_reported = false;
-        let accepts_stats = self
-            .welcome
-            .hello
-            .as_ref()
-            .is_some_and(|theirs| hello::has_feature(theirs, hello::FEATURE_SUMMARIES));
+        let accepts_stats = self.agent_has(hello::FEATURE_SUMMARIES);
         if let Some(stats_reporter) = &mut self.stats_reporter {
             stats_reporter.reset();
         }
@@ -256,6 +310,7 @@ impl DiscoveryClient {
                         send(&requests, Request::Experience(outgoing_message.to_wire()))?;
                     }
                 }
+                () = &mut subscribing, if has_delta && answers_lookups => return Err(ConfigStreamError::Ended),
                 Some(results) = probes.recv() => {
                     send(&requests, Request::Probes(wire::ProbeReport { results }))?;
                 }
@@ -275,12 +330,15 @@ impl DiscoveryClient {
     }
 
     fn apply(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
+        let mesh = delta.mesh.clone();
         let mut change = ConfigDelta::parse(delta)?;
         // Reject a full configuration with an older revision: the agent may have restarted from older data on disk while the
         // federation servers are unreachable.
         if change.full && change.revision < self.applied.1 {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
+        subscriptions::record_answers(&self.current.subscriptions, &mut change);
+        self.update_mesh(mesh, &change);
         self.rejected.update(&change);
         if !change.rejected.is_empty() {
             let error = self.rejected.error();
@@ -306,7 +364,13 @@ impl DiscoveryClient {
     /// Builds the status report for the agent: the applied config version, errors and denied calls.
     fn report(&self) -> wire::ProxyApplied {
         let (version, revision) = self.applied;
-        let errors = [self.rejected.error(), self.current.gateway_port_status.borrow().error.clone()];
+        let too_old = if self.is_agent_too_old() { AGENT_TOO_OLD } else { "" };
+        let errors = [
+            self.rejected.error(),
+            self.mesh_error.clone(),
+            too_old.to_owned(),
+            self.current.gateway_port_status.borrow().error.clone(),
+        ];
         let error = errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
         wire::ProxyApplied {
             revision: Some(revision.to_wire()),
@@ -316,6 +380,19 @@ impl DiscoveryClient {
             judged: self.metrics.authz_audit.report(),
             bypass: self.metrics.capture_test.bypass().to_owned(),
             draining: self.drain.leaving(),
+        }
+    }
+
+    fn update_mesh(&mut self, mesh: Option<wire::MeshConfig>, change: &ConfigDelta) {
+        if self.mesh == mesh {
+            return;
+        }
+        self.mesh = mesh;
+        self.unsaved_since.get_or_insert_with(Instant::now);
+        let error = change.mesh.as_ref().and_then(|mesh| mesh.error.as_ref());
+        self.mesh_error = error.map(ToString::to_string).unwrap_or_default();
+        if let Some(error) = error {
+            tracing::error!(%error, "refusing inbound local calls, because the mesh configuration is invalid");
         }
     }
 
@@ -347,7 +424,7 @@ impl DiscoveryClient {
             (current.mtls.wire_value(), current.gateway_drain)
         };
         let full = crate::config::persist::full(self.applied.0, self.applied.1, &self.items);
-        let delta = wire::ProxyDelta { mtls, gateway_drain_s, ..full };
+        let delta = wire::ProxyDelta { mtls, gateway_drain_s, mesh: self.mesh.clone(), ..full };
         let welcome = self.welcome.clone();
         if tokio::task::spawn_blocking(move || store.save(&welcome, &delta)).await.is_err() {
             tracing::error!("the thread that saves the configuration failed");

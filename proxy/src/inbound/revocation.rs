@@ -7,10 +7,10 @@
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::imports;
 use crate::authz::peer::PeerCluster;
-use crate::authz::policy::{AccessDecision, CallerIdentity, MtlsMode, evaluate};
+use crate::authz::policy::{AccessDecision, AccessPolicy, CallerIdentity, MtlsMode, evaluate};
 use crate::config::snapshot::{Backend, ConfigSnapshot};
 use crate::context::ProxyContext;
-use crate::telemetry::connections::{EXPORT_REVOKED, OpenConnection, POLICY_REVOKED};
+use crate::telemetry::connections::{EXPORT_REVOKED, MESH_REVOKED, OpenConnection, POLICY_REVOKED};
 use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
@@ -31,19 +31,23 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
     let mut ticks = interval((grace / 20).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut changes = context.current.changes();
-    let mut last_checked = (OrdMap::new(), MtlsMode::default());
+    let mut last_checked = (OrdMap::new(), MtlsMode::default(), Vec::new());
     loop {
         let is_change = tokio::select! {
             _ = ticks.tick() => false,
             Ok(()) = changes.changed() => true,
         };
         let snapshot = context.current.load();
-        // Skip config changes that leave the inbound services and the mTLS mode as they are. Most changes affect only
-        // imports, and revoke no connection.
-        if is_change && snapshot.inbound.ptr_eq(&last_checked.0) && snapshot.mtls == last_checked.1 {
+        // Skip config changes that leave the inbound services, the mTLS mode and the pod's policies as they are. Most
+        // changes affect only imports, and revoke no connection.
+        if is_change
+            && snapshot.inbound.ptr_eq(&last_checked.0)
+            && snapshot.mtls == last_checked.1
+            && pod_policies(&snapshot) == last_checked.2
+        {
             continue;
         }
-        last_checked = (snapshot.inbound.clone(), snapshot.mtls);
+        last_checked = (snapshot.inbound.clone(), snapshot.mtls, pod_policies(&snapshot).to_vec());
         revoke_denied(&context, &snapshot);
         if is_change {
             continue;
@@ -52,15 +56,20 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
         let expired =
             revoked.expired(&open, |connection| is_authorized(&snapshot, connection), grace, Instant::now());
         for connection in expired {
-            connection.revoked.revoke(EXPORT_REVOKED);
+            connection.revoked.revoke(if connection.is_local { MESH_REVOKED } else { EXPORT_REVOKED });
         }
     }
+}
+
+/// The policies for local calls.
+fn pod_policies(snapshot: &ConfigSnapshot) -> &[Arc<AccessPolicy>] {
+    snapshot.mesh.as_ref().map_or(&[], |mesh| &mesh.access)
 }
 
 /// Terminates the connections that access policies deny.
 fn revoke_denied(context: &ProxyContext, snapshot: &ConfigSnapshot) {
     let guarded = backends_with_policies(snapshot);
-    if guarded.is_empty() && snapshot.mtls != MtlsMode::Strict {
+    if guarded.is_empty() && pod_policies(snapshot).is_empty() && snapshot.mtls != MtlsMode::Strict {
         return;
     }
     for connection in context.connections.open() {
@@ -93,9 +102,11 @@ fn denying_policies(
     if connection.direction == TrafficDirection::Plain {
         return (snapshot.mtls == MtlsMode::Strict).then(Vec::new);
     }
-    let (backend, id) = (guarded.get(&connection.application?)?, connection.peer.as_ref()?);
+    let (application, id) = (connection.application?, connection.peer.as_ref()?);
+    let policies =
+        if connection.is_local { pod_policies(snapshot) } else { &guarded.get(&application)?.access };
     let caller = CallerIdentity::new(id, &cluster_of(snapshot, id)?.name);
-    match evaluate(&backend.access, &caller, backend.app_port) {
+    match evaluate(policies, &caller, application.port()) {
         AccessDecision::Denied(policies) => Some(policies),
         AccessDecision::Allowed | AccessDecision::Audited(_) => None,
     }
@@ -107,6 +118,9 @@ fn cluster_of<'a>(snapshot: &'a ConfigSnapshot, id: &SpiffeId) -> Option<&'a Arc
 
 /// Whether the service and the caller's cluster would still authorize this connection.
 fn is_authorized(snapshot: &ConfigSnapshot, connection: &OpenConnection) -> bool {
+    if connection.is_local {
+        return snapshot.mesh.as_ref().is_some_and(|mesh| !mesh.addresses.is_empty());
+    }
     let Some(service) = &connection.service else { return true };
     let inbound = snapshot.inbound.get(service);
     match connection.direction {
@@ -167,7 +181,16 @@ mod tests {
     fn open(number: u64, direction: TrafficDirection, peer: Option<SpiffeId>) -> OpenConnection {
         let from = (LOCALHOST, 1).into();
         let revoked = Arc::default();
-        OpenConnection { number, direction, from, service: Some(service()), peer, application: None, revoked }
+        OpenConnection {
+            number,
+            direction,
+            from,
+            service: Some(service()),
+            peer,
+            application: None,
+            is_local: false,
+            revoked,
+        }
     }
 
     #[tokio::test]

@@ -4,13 +4,14 @@ use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::tls::client_hello::TlsAlert;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
 use sealane_core::net::sni::{EndpointSelector, EndpointSlot, ServerName, SniTarget};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The target of a server name.
 #[derive(Debug)]
 pub(crate) enum InboundRoute {
-    /// An exported service, its ready backends, and the slot in the SNI, if any: a number that a gateway maps to one
-    /// endpoint.
+    /// An exported service or a port of the meshed pod, its ready backends, and the slot in the SNI, if any: a number that a
+    /// gateway maps to one endpoint.
     Service(Arc<InboundConfig>, Vec<Arc<Backend>>, Option<EndpointSlot>),
     /// This cluster's probe endpoint.
     Probe,
@@ -43,6 +44,12 @@ pub(crate) enum RouteError {
     /// The probe is for another cluster, or this proxy is not a gateway.
     #[error("only the gateway of {0} answers its probes")]
     NotOurProbe(ClusterName),
+    /// The name is that of a local call, and this proxy is a gateway or its pod is not meshed.
+    #[error("only the sidecar of a meshed pod accepts local calls")]
+    NotMeshed,
+    /// A local call names one of the proxy's own ports.
+    #[error("port {0} belongs to the proxy")]
+    ProxyPort(u16),
 }
 
 impl RouteError {
@@ -76,7 +83,7 @@ pub(crate) enum ProbeHandling {
     Refused,
 }
 
-/// Finds the backends for a server name.
+/// Finds the backends for a server name. It refuses local calls.
 ///
 /// # Errors
 /// Fails if the name has no route.
@@ -85,7 +92,34 @@ pub(crate) fn route(
     name: Option<&str>,
     probes: ProbeHandling,
 ) -> Result<InboundRoute, RouteError> {
-    match ServerName::parse(name.ok_or(RouteError::NoName)?)? {
+    route_name(snapshot, ServerName::parse(name.ok_or(RouteError::NoName)?)?, probes)
+}
+
+/// Finds the backends for a server name in a sidecar, which also accepts local calls. `local` is the dialled address.
+///
+/// # Errors
+/// Fails if the name has no route.
+pub(crate) fn route_in_sidecar(
+    snapshot: &ConfigSnapshot,
+    name: Option<&str>,
+    local: IpAddr,
+) -> Result<InboundRoute, RouteError> {
+    match (ServerName::parse(name.ok_or(RouteError::NoName)?)?, &snapshot.mesh) {
+        (ServerName::Pod(port), Some(mesh)) => {
+            let (inbound, backend) = mesh.backend(local, port).ok_or(RouteError::NotMeshed)?;
+            Ok(InboundRoute::Service(inbound, vec![backend], None))
+        }
+        (name, _) => route_name(snapshot, name, ProbeHandling::Refused),
+    }
+}
+
+fn route_name(
+    snapshot: &ConfigSnapshot,
+    name: ServerName,
+    probes: ProbeHandling,
+) -> Result<InboundRoute, RouteError> {
+    match name {
+        ServerName::Pod(_) => Err(RouteError::NotMeshed),
         ServerName::Probe(cluster)
             if probes == ProbeHandling::Answered && snapshot.cluster.as_ref() == Some(&cluster) =>
         {
@@ -151,8 +185,15 @@ mod tests {
         let multiplex_mode = tls::server::MultiplexMode::Sessions;
         let tls = tls::server::config_with_policy(&identity, verifier.clone(), multiplex_mode);
         let importers = BTreeSet::new();
-        let inbound =
-            InboundConfig { service: service.clone(), importers, ports, verifier, tls, multiplex_mode };
+        let inbound = InboundConfig {
+            service: Some(service.clone()),
+            is_local: false,
+            importers,
+            ports,
+            verifier,
+            tls,
+            multiplex_mode,
+        };
         ConfigSnapshot {
             cluster: Some(ClusterName::parse("us").unwrap()),
             inbound: imbl::OrdMap::from_iter([(service, Arc::new(inbound))]),

@@ -5,13 +5,15 @@
 //! disabled sessions; the caller then reconnects. New streams are also refused under memory pressure, when applications
 //! leave much data unread.
 
-use super::{AppConnectError, AppConnection, dial, dial_allowed_backend, record_denial};
+use super::{
+    AppConnectError, AppConnection, dial, dial_allowed_backend, dialled_address, record_denial, record_target,
+};
 use crate::authz::peer::PeerCluster;
 use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
 use crate::inbound::connect_retry::BackendFallback;
 use crate::inbound::handshake_authz::HandshakeAuthorizer;
-use crate::inbound::route::{InboundRoute, ProbeHandling, RouteError, route};
+use crate::inbound::route::{InboundRoute, RouteError, route_in_sidecar};
 use crate::io::poll_on_wake::poll_on_wake;
 use crate::io::tcp_stream::ServerStream;
 use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
@@ -27,7 +29,7 @@ use crate::session::tunnel::Tunnel;
 use crate::session::{self, MAX_SESSION_AGE, TUNNEL_PROTOCOL, max_age};
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
-use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
+use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls;
 use crate::tls::server::MultiplexMode;
@@ -41,7 +43,7 @@ use sealane_runtime::monotonic_clock::now_ms;
 use sealane_trust::clock;
 use sealane_trust::svid::Svid;
 use std::future::poll_fn;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
@@ -70,6 +72,8 @@ struct SessionOrigin {
     name: Option<String>,
     /// The source address.
     from: SocketAddr,
+    /// The address that the caller dialled.
+    local: IpAddr,
     /// The caller's verified certificate.
     caller: Svid,
     /// The caller's cluster at the time of the handshake.
@@ -108,7 +112,8 @@ pub(super) async fn serve(
         return first.unused(ConnectionResult::Failed, "the caller's certificate cannot be read");
     };
     let is_proxied = first.dialled.backend.inbound_port.is_some();
-    let opened = SessionOrigin { name, from, caller, peer, is_proxied };
+    let local = dialled_address(stream.get_ref().0.socket());
+    let opened = SessionOrigin { name, from, local, caller, peer, is_proxied };
     let session = Arc::new(InboundSession::new(opened));
     let transport =
         SessionTransport::new(stream, FrameScanner::for_client_bytes(), Arc::clone(&session.transport_state));
@@ -260,7 +265,7 @@ impl InboundSession {
         snapshot: &ConfigSnapshot,
     ) -> Result<(Arc<InboundConfig>, Vec<Arc<Backend>>), StreamRejection> {
         let (service, mut backends) =
-            match route(snapshot, self.origin.name.as_deref(), ProbeHandling::Refused) {
+            match route_in_sidecar(snapshot, self.origin.name.as_deref(), self.origin.local) {
                 Ok(InboundRoute::Service(service, backends, _)) => (service, backends),
                 Err(RouteError::NoneReady(..)) => {
                     return Err(StreamRejection::Refused(StreamRefusal::Application));
@@ -282,10 +287,10 @@ impl InboundSession {
 
     fn record(&self, context: &ProxyContext, service: &InboundConfig) -> ConnectionGuard {
         let SessionOrigin { name, from, caller, peer, .. } = &self.origin;
-        let connection = context.connections.begin(TrafficDirection::Inbound, Some(&service.service), *from);
+        let connection =
+            context.connections.begin(TrafficDirection::Inbound, service.service.as_ref(), *from);
+        record_target(&connection, service, name.as_deref());
         connection.update(|info| {
-            info.sni.clone_from(name);
-            info.route = Some(ConnectionPath::Terminated);
             info.local = Some(context.identity.current().spiffe_id);
             info.peer = Some(caller.spiffe_id.clone());
             info.cluster = Some(peer.name.clone());
@@ -313,9 +318,9 @@ impl InboundSession {
     ) -> Result<AppConnection, StreamDialError> {
         let caller = &self.origin.caller.spiffe_id;
         if !service.verifier.admits(caller) {
+            let target = service.service.as_ref().map_or_else(|| "this pod".to_owned(), ToString::to_string);
             return Err(StreamDialError::Denied(format!(
-                "{caller} is no longer authorized to call {}",
-                service.service
+                "{caller} is no longer authorized to call {target}"
             )));
         }
         let dialled = match HandshakeAuthorizer::new(service, backends) {
@@ -564,6 +569,7 @@ mod tests {
         let opened = SessionOrigin {
             name: None,
             from: (LOCALHOST, 1).into(),
+            local: LOCALHOST,
             caller,
             peer: peer(&chain).unwrap(),
             is_proxied: false,

@@ -6,10 +6,14 @@
 //! connection made directly to the listener has no other destination and is refused.
 
 use crate::config::snapshot::ImportPort;
+use crate::config::snapshot::destination::OutboundDestination;
+use crate::config::snapshot::local::LocalDestination;
+use crate::config::subscriptions::SubscriptionGuard;
 use crate::context::ProxyContext;
 use crate::listen::original_dst::{forward_plain, original_dst};
 use crate::listen::{accept, accept_if_local};
 use crate::outbound;
+use crate::outbound::lookup::{LookupError, look_up};
 use crate::telemetry::metrics::TrafficDirection;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +36,8 @@ pub(crate) async fn serve(context: Arc<ProxyContext>, listener: TcpListener) {
         {
             return;
         }
-        context.drain.serve(handle_captured(Arc::clone(&context), stream, from));
+        let original = original_dst(&stream);
+        context.drain.serve(handle_captured(Arc::clone(&context), stream, from, original));
     })
     .await;
 }
@@ -40,34 +45,90 @@ pub(crate) async fn serve(context: Arc<ProxyContext>, listener: TcpListener) {
 /// The destination of a captured connection.
 #[derive(Debug, PartialEq, Eq)]
 enum CaptureTarget {
-    Import(ImportPort),
+    Outbound(OutboundDestination),
+    /// An address that may be a Service or a pod of this cluster.
+    Lookup(SocketAddr),
     Passthrough(SocketAddr),
     /// The connection was made to one of the proxy's own listeners.
     OwnListener,
+    /// The lookup failed, and the configuration refuses unknown destinations.
+    Unresolved,
 }
 
-async fn handle_captured(context: Arc<ProxyContext>, stream: TcpStream, from: SocketAddr) {
-    match capture_target(&context, original_dst(&stream)) {
-        CaptureTarget::Import(import) => outbound::serve(context, stream, from, import).await,
-        CaptureTarget::Passthrough(to) => passthrough(context, stream, from, to).await,
-        CaptureTarget::OwnListener => {
-            context.metrics.rejected("made_to_the_capture_listener");
-            crate::io::linger::reset_on_drop(&stream);
+/// Serves a captured connection whose original destination is `original`.
+pub(crate) async fn handle_captured(
+    context: Arc<ProxyContext>,
+    stream: TcpStream,
+    from: SocketAddr,
+    original: Option<SocketAddr>,
+) {
+    let (target, _subscription) = match capture_target(&context, original) {
+        // Box the future, so that an open connection does not keep the memory for its lookup.
+        CaptureTarget::Lookup(to) => Box::pin(local_target(&context, to)).await,
+        target => (target, None),
+    };
+    let reason = match target {
+        CaptureTarget::Outbound(destination) => {
+            return outbound::serve(context, stream, from, destination).await;
         }
-    }
+        CaptureTarget::Passthrough(to) => return passthrough(context, stream, from, to).await,
+        CaptureTarget::OwnListener => "made_to_the_capture_listener",
+        CaptureTarget::Lookup(_) | CaptureTarget::Unresolved => "unresolved_destination",
+    };
+    context.metrics.rejected(reason);
+    crate::io::linger::reset_on_drop(&stream);
 }
 
 fn capture_target(context: &ProxyContext, original: Option<SocketAddr>) -> CaptureTarget {
     let Some(to) = original.filter(|to| !context.is_own(*to)) else { return CaptureTarget::OwnListener };
-    match context.current.load().import_at(to) {
-        Some(import) => {
-            CaptureTarget::Import(ImportPort { service: import.service.clone(), port: to.port() })
-        }
-        None => CaptureTarget::Passthrough(to),
+    let snapshot = context.current.load();
+    if let Some(import) = snapshot.import_at(to) {
+        let import = ImportPort { service: import.service.clone(), port: to.port() };
+        return CaptureTarget::Outbound(OutboundDestination::Import(import));
+    }
+    // A call to the pod's own address does not leave the pod.
+    let Some(mesh) = snapshot.mesh.as_ref().filter(|mesh| !mesh.addresses.contains(&to.ip())) else {
+        return CaptureTarget::Passthrough(to);
+    };
+    if snapshot.by_endpoint_address.contains_key(&to) {
+        CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to))
+    } else if mesh.needs_lookup(to.ip()) {
+        CaptureTarget::Lookup(to)
+    } else {
+        CaptureTarget::Passthrough(to)
     }
 }
 
-/// Forwards a connection that is not to an import, unchanged.
+/// Looks up a local address. The guard keeps a Service or a meshed pod subscribed while the connection is open.
+async fn local_target(context: &ProxyContext, to: SocketAddr) -> (CaptureTarget, Option<SubscriptionGuard>) {
+    let answer = look_up(&context.current, to.ip()).await;
+    let snapshot = context.current.load();
+    let destination = OutboundDestination::Local(to);
+    let is_routed = match snapshot.local.get(&to.ip()).map(Arc::as_ref) {
+        // An invalid answer has no route, so the call is refused.
+        Some(LocalDestination::Invalid) => true,
+        Some(_) => snapshot.resolve(&destination).is_some(),
+        None => {
+            let is_refused = snapshot.mesh.as_ref().is_some_and(|mesh| mesh.refuse_unknown);
+            context.metrics.unresolved_calls.record(
+                to,
+                answer.err().unwrap_or(LookupError::NoAgent),
+                is_refused,
+            );
+            return (
+                if is_refused { CaptureTarget::Unresolved } else { CaptureTarget::Passthrough(to) },
+                None,
+            );
+        }
+    };
+    if is_routed {
+        (CaptureTarget::Outbound(destination), answer.ok())
+    } else {
+        (CaptureTarget::Passthrough(to), None)
+    }
+}
+
+/// Forwards a connection unchanged.
 async fn passthrough(context: Arc<ProxyContext>, stream: TcpStream, from: SocketAddr, to: SocketAddr) {
     if context.is_full(TrafficDirection::Passthrough) {
         context.metrics.rejected("too_many_connections");

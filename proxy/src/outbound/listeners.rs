@@ -1,6 +1,7 @@
 //! Listeners for imports: those named on the command line, and one at each import's own address and port.
 
 use crate::config::snapshot::ImportPort;
+use crate::config::snapshot::destination::OutboundDestination;
 use crate::context::ProxyContext;
 use crate::listen::{accept, accept_if_local};
 use crate::outbound;
@@ -24,7 +25,8 @@ pub(crate) async fn serve(context: Arc<ProxyContext>, listener: TcpListener, imp
         if !accept_if_local(&context, &stream, from) {
             return;
         }
-        let connection = outbound::serve(Arc::clone(&context), stream, from, import.clone());
+        let destination = OutboundDestination::Import(import.clone());
+        let connection = outbound::serve(Arc::clone(&context), stream, from, destination);
         context.drain.serve(connection);
     })
     .await;

@@ -70,15 +70,21 @@ async fn connect_to_stream_owner(
     ticket: &MigrationTicket,
     reached: &RemotePeer,
 ) -> io::Result<ClientStream> {
-    let target =
-        SniTarget { selector: EndpointSelector::Endpoint(ticket.endpoint.clone()), ..dial.target.clone() };
-    let name = tls_name(&ServerName::Service(target));
+    let mtls = dial.mtls.as_ref().ok_or_else(|| io::Error::other("a plaintext upstream has no session"))?;
+    let name = match &mtls.target {
+        ServerName::Service(target) => {
+            let selector = EndpointSelector::Endpoint(ticket.endpoint.clone());
+            tls_name(&ServerName::Service(SniTarget { selector, ..target.clone() }))
+        }
+        // The dialled address already selects the pod.
+        ServerName::Pod(_) | ServerName::Probe(_) => Some(mtls.server_name.clone()),
+    };
     let name =
         name.ok_or_else(|| io::Error::other("the endpoint's name is too long for a TLS server name"))?;
     // Dial the session's IP address, so that the same gateway is used even if its DNS name has several.
     let address =
         GatewayAddress { host: GatewayHost::Ip(reached.address.ip()), port: reached.address.port() };
-    let tls = client::for_migration(&call.tls(dial));
+    let tls = client::for_migration(&call.tls(mtls));
     let on_kubernetes = context.current.load().on_kubernetes;
     let dialled = client::dial(&address, &name, &tls, context.mark, on_kubernetes).await;
     let (mut stream, ..) = dialled.map_err(io::Error::other)?;

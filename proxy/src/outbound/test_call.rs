@@ -155,7 +155,7 @@ fn resolve_import(
     };
     let outbound = snapshot.outbound.get(service).ok_or_else(absent)?;
     let ports = || outbound.ports.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let (port, import_port): (u16, &OutboundPort) = match (port, outbound.ports.len()) {
+    let (port, import_port): (u16, &Arc<OutboundPort>) = match (port, outbound.ports.len()) {
         (Some(port), _) => {
             let import_port = outbound.ports.get(port);
             (
@@ -308,7 +308,8 @@ fn record_failed_step(trace: &mut TestCallTrace, first: &FailedAttempt<'_>, reas
             match alert_of(source) {
                 // The remote proxy was reached, and its TLS alert says why it cannot forward the call to the application.
                 Some(AlertDescription::InternalError | AlertDescription::UnrecognisedName) => {
-                    ("application", format!("{} in {}", dial.target, choice.cluster))
+                    let target = dial.mtls.as_ref().map(|mtls| mtls.target.to_string()).unwrap_or_default();
+                    ("application", format!("{target} in {}", choice.cluster))
                 }
                 _ => ("encryption", address.to_string()),
             }

@@ -1,12 +1,15 @@
-//! Gets the upstream for one connection: a stream of a pooled session, or a dedicated connection.
+//! Gets the upstream for one connection: a stream of a pooled session, a dedicated connection, or a plaintext connection.
 //!
 //! Every TLS handshake offers both modes, and the called proxy chooses. Through a gateway with several endpoints, a session
 //! is shared only if the gateway supports slots: numbers in the SNI that map to different endpoints. Otherwise all of a
 //! caller's connections would go to one endpoint.
 
 use super::OutboundCall;
-use crate::config::snapshot::{DialConfig, ENDPOINT_SHARE, UpstreamChoice, UpstreamRoute, tls_name};
+use crate::config::snapshot::{
+    DialConfig, ENDPOINT_SHARE, MtlsDial, UpstreamChoice, UpstreamRoute, tls_name,
+};
 use crate::context::ProxyContext;
+use crate::io::plaintext::PlaintextStream;
 use crate::io::tcp_stream::{ClientStream, PeerStream};
 use crate::session::flow_control::WindowSizer;
 use crate::session::memory_budget::BufferAccount;
@@ -18,10 +21,12 @@ use crate::telemetry::metrics::TrafficDirection;
 use crate::timeouts::{ADDRESS_HEDGE_DELAY, HANDSHAKE_TIMEOUT};
 use crate::tls::client::{self, DialError, Dialer};
 use crate::tls::server::MultiplexMode;
+use sealane_core::model::endpoint::GatewayHost;
 use sealane_core::net::sni::{EndpointSelector, EndpointSlot, ServerName, SniTarget};
 use sealane_runtime::egress::DnsCache;
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -29,14 +34,16 @@ use std::task::{Context as Task, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot::Receiver;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
-/// The upstream connection to another proxy: a session stream or a dedicated connection.
+/// The upstream connection: to another proxy, or to a local application without one.
 pub(super) enum Upstream {
     /// A dedicated TLS connection.
     Dedicated(Box<ClientStream>),
     /// A stream of a session. It may later migrate to a dedicated connection.
     Multiplexed(Box<MigratableStream<ClientStream>>),
+    /// A connection without TLS to an endpoint that is not meshed.
+    Plaintext(Box<PlaintextStream>),
 }
 
 /// An open upstream, and the peer that it reached.
@@ -100,6 +107,9 @@ enum SessionSharing {
 
 impl SessionSharing {
     fn of(choice: &UpstreamChoice, dial: &DialConfig, all: &[Arc<UpstreamChoice>]) -> Self {
+        if dial.mtls.is_none() {
+            return SessionSharing::Never;
+        }
         if choice.via != UpstreamRoute::Gateway {
             // Any stream may use any pooled session: either the route leads to one fixed endpoint, or the gateway terminates
             // the session and picks an endpoint for each stream.
@@ -118,7 +128,7 @@ impl SessionSharing {
     }
 
     fn rules(self, choice: &UpstreamChoice, dial: &DialConfig) -> PoolRules {
-        let max_age = if matches!(choice.via, UpstreamRoute::Direct(_)) {
+        let max_age = if matches!(choice.via, UpstreamRoute::Direct(_) | UpstreamRoute::Pod(_)) {
             MAX_SESSION_AGE
         } else {
             dial.pool.max_age.get()
@@ -176,10 +186,10 @@ pub(super) async fn prepare(
 }
 
 /// The settings for dialling a candidate with the plain SNI, without a slot number that selects an endpoint.
-pub(super) fn dialer(context: &ProxyContext, call: &OutboundCall<'_>, dial: &DialConfig) -> Dialer {
+pub(super) fn dialer(context: &ProxyContext, call: &OutboundCall<'_>, mtls: &MtlsDial) -> Dialer {
     Dialer {
-        name: dial.server_name.clone(),
-        tls: call.tls(dial),
+        name: mtls.server_name.clone(),
+        tls: call.tls(mtls),
         mark: context.mark,
         on_kubernetes: context.current.load().on_kubernetes,
         dns: DnsCache::system(),
@@ -212,10 +222,11 @@ pub(super) async fn connect(
     plan: ConnectPlan,
     deadline: tokio::time::Instant,
 ) -> Result<OpenedUpstream, DialError> {
+    let Some(mtls) = &dial.mtls else { return connect_plaintext(context, dial, deadline).await };
     let ConnectPlan { sharing, pool_key, opening, lease } = plan;
     let slot = lease.as_ref().map(|lease| lease.slot);
     let began = Instant::now();
-    let reaching = dial_with_slot(context, call, dial, slot, deadline);
+    let reaching = dial_with_slot(context, call, (dial, mtls), slot, deadline);
     let (stream, reached, connect_time) = avoid_slot_while_slow(lease.as_ref(), reaching).await?;
     let multiplex_mode =
         if client::is_session(&stream) { MultiplexMode::Sessions } else { MultiplexMode::Dedicated };
@@ -258,6 +269,28 @@ pub(super) async fn connect(
     })
 }
 
+/// Connects to an application without TLS.
+async fn connect_plaintext(
+    context: &ProxyContext,
+    dial: &DialConfig,
+    deadline: tokio::time::Instant,
+) -> Result<OpenedUpstream, DialError> {
+    let GatewayHost::Ip(ip) = dial.address.host else {
+        let source = io::Error::other("a plaintext upstream needs an IP address");
+        return Err(DialError::Resolve { address: dial.address.to_string(), source });
+    };
+    let (address, began) = (SocketAddr::new(ip, dial.address.port), Instant::now());
+    let connected = timeout_at(deadline, client::connect(address, context.mark)).await;
+    let stream = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let stream = stream.map_err(|source| DialError::Connect { address, source })?;
+    Ok(OpenedUpstream {
+        upstream: Upstream::Plaintext(Box::new(PlaintextStream::new(stream))),
+        reached: RemotePeer { address, name: String::new(), slot: None, peer: None },
+        connect_time: began.elapsed(),
+        lease: None,
+    })
+}
+
 /// Waits for a handshake. If it is slow, marks its gateway slot (the number in the SNI that selects an endpoint) as avoided,
 /// so that a hedged attempt picks another slot.
 async fn avoid_slot_while_slow<T>(
@@ -281,17 +314,18 @@ async fn avoid_slot_while_slow<T>(
 async fn dial_with_slot(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
-    dial: &DialConfig,
+    (dial, mtls): (&DialConfig, &MtlsDial),
     slot: Option<EndpointSlot>,
     deadline: tokio::time::Instant,
 ) -> Result<(ClientStream, RemotePeer, Duration), DialError> {
-    let mut dialer = dialer(context, call, dial);
+    let mut dialer = dialer(context, call, mtls);
     // Do not offer a multiplexed session in ALPN if it could not be pooled: an unpooled session uses much more memory than a
     // dedicated connection.
     if context.memory_budget.under_outbound_pressure() || !dial.pool.has_room(&call.pool_key(context)) {
         dialer.tls = client::without_sessions(&dialer.tls);
     }
-    if let Some((slot, target)) = slot.map(|slot| (slot, slot_target(&dial.target, slot)))
+    if let (Some(slot), ServerName::Service(target)) = (slot, &mtls.target)
+        && let target = slot_target(target, slot)
         && let Some(name) = tls_name(&ServerName::Service(target.clone()))
     {
         let by_slot = Dialer { name, ..dialer.clone() };
@@ -308,7 +342,7 @@ async fn dial_with_slot(
     }
     let dialled = dialer.dial(&dial.address, &dial.pool.addresses, deadline).await;
     let (stream, address, connected) = dialled?;
-    let (name, peer) = (dial.target.to_string(), client::peer(&stream));
+    let (name, peer) = (mtls.target.to_string(), client::peer(&stream));
     Ok((stream, RemotePeer { address, name, slot: None, peer }, connected))
 }
 
@@ -325,7 +359,7 @@ impl Upstream {
         match self {
             // A dedicated connection is already accepted: the peer finishes the TLS handshake only after its application has
             // accepted.
-            Upstream::Dedicated(_) => Ok(()),
+            Upstream::Dedicated(_) | Upstream::Plaintext(_) => Ok(()),
             Upstream::Multiplexed(tunnel) => poll_fn(|cx| tunnel.poll_accepted(cx)).await,
         }
     }
@@ -337,7 +371,7 @@ impl Upstream {
         context: &ProxyContext,
     ) -> Option<Receiver<Box<MigrationRequest<ClientStream>>>> {
         match self {
-            Upstream::Dedicated(_) => None,
+            Upstream::Dedicated(_) | Upstream::Plaintext(_) => None,
             Upstream::Multiplexed(stream) => {
                 Some(stream.enable_migration(context.metrics.sessions.stream(TrafficDirection::Outbound)))
             }
@@ -349,6 +383,7 @@ impl PeerStream for Upstream {
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         match self {
             Upstream::Dedicated(stream) => stream.descriptor(),
+            Upstream::Plaintext(stream) => stream.descriptor(),
             Upstream::Multiplexed(tunnel) => tunnel.descriptor(),
         }
     }
@@ -356,6 +391,7 @@ impl PeerStream for Upstream {
     fn is_accepted(&self) -> bool {
         match self {
             Upstream::Dedicated(stream) => stream.is_accepted(),
+            Upstream::Plaintext(stream) => stream.is_accepted(),
             Upstream::Multiplexed(tunnel) => tunnel.is_accepted(),
         }
     }
@@ -363,6 +399,7 @@ impl PeerStream for Upstream {
     fn allows_early_data(&self) -> bool {
         match self {
             Upstream::Dedicated(stream) => stream.allows_early_data(),
+            Upstream::Plaintext(stream) => stream.allows_early_data(),
             Upstream::Multiplexed(tunnel) => tunnel.allows_early_data(),
         }
     }
@@ -370,6 +407,7 @@ impl PeerStream for Upstream {
     fn poll_idle(&mut self, is_blocked: bool, cx: &mut Task<'_>) -> Poll<io::Error> {
         match self {
             Upstream::Dedicated(stream) => stream.poll_idle(is_blocked, cx),
+            Upstream::Plaintext(stream) => stream.poll_idle(is_blocked, cx),
             Upstream::Multiplexed(tunnel) => tunnel.poll_idle(is_blocked, cx),
         }
     }
@@ -377,6 +415,7 @@ impl PeerStream for Upstream {
     fn poll_sent(&mut self, cx: &mut Task<'_>) -> Poll<()> {
         match self {
             Upstream::Dedicated(stream) => stream.poll_sent(cx),
+            Upstream::Plaintext(stream) => stream.poll_sent(cx),
             Upstream::Multiplexed(tunnel) => tunnel.poll_sent(cx),
         }
     }
@@ -384,6 +423,7 @@ impl PeerStream for Upstream {
     fn ping(&mut self) -> bool {
         match self {
             Upstream::Dedicated(stream) => stream.ping(),
+            Upstream::Plaintext(stream) => stream.ping(),
             Upstream::Multiplexed(tunnel) => tunnel.ping(),
         }
     }
@@ -391,6 +431,7 @@ impl PeerStream for Upstream {
     fn abort(&mut self) {
         match self {
             Upstream::Dedicated(stream) => stream.abort(),
+            Upstream::Plaintext(stream) => stream.abort(),
             Upstream::Multiplexed(tunnel) => tunnel.abort(),
         }
     }
@@ -400,6 +441,7 @@ impl AsyncRead for Upstream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Task<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_read(cx, into),
+            Upstream::Plaintext(stream) => Pin::new(stream).poll_read(cx, into),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_read(cx, into),
         }
     }
@@ -409,6 +451,7 @@ impl AsyncBufRead for Upstream {
     fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Task<'_>) -> Poll<io::Result<&[u8]>> {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_fill_buf(cx),
+            Upstream::Plaintext(stream) => Pin::new(stream).poll_fill_buf(cx),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_fill_buf(cx),
         }
     }
@@ -416,6 +459,7 @@ impl AsyncBufRead for Upstream {
     fn consume(self: Pin<&mut Self>, n: usize) {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).consume(n),
+            Upstream::Plaintext(stream) => Pin::new(stream).consume(n),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).consume(n),
         }
     }
@@ -425,6 +469,7 @@ impl AsyncWrite for Upstream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Task<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Upstream::Plaintext(stream) => Pin::new(stream).poll_write(cx, bytes),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_write(cx, bytes),
         }
     }
@@ -432,6 +477,7 @@ impl AsyncWrite for Upstream {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Task<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_flush(cx),
+            Upstream::Plaintext(stream) => Pin::new(stream).poll_flush(cx),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_flush(cx),
         }
     }
@@ -439,6 +485,7 @@ impl AsyncWrite for Upstream {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Task<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Upstream::Dedicated(stream) => Pin::new(stream).poll_shutdown(cx),
+            Upstream::Plaintext(stream) => Pin::new(stream).poll_shutdown(cx),
             Upstream::Multiplexed(tunnel) => Pin::new(tunnel).poll_shutdown(cx),
         }
     }

@@ -126,7 +126,7 @@ async fn route_to_backend(
         unproxied.clear();
         if proxied.is_empty() {
             let IncomingTls { stream, hello, from } = incoming;
-            let route_error = RouteError::NoProxy(service.service.clone());
+            let route_error = service.service.clone().map_or(RouteError::NotMeshed, RouteError::NoProxy);
             return reject_unroutable(context, TrafficDirection::Gateway, stream, hello, from, &route_error)
                 .await;
         }
@@ -200,7 +200,7 @@ async fn splice_to_sidecar(
     fallback: BackendFallback,
 ) -> Option<IncomingTls> {
     let IncomingTls { stream, hello, from } = incoming;
-    let connection = context.connections.begin(TrafficDirection::Gateway, Some(&service.service), from);
+    let connection = context.connections.begin(TrafficDirection::Gateway, service.service.as_ref(), from);
     connection.update(|info| {
         info.sni.clone_from(&hello.parsed.server_name);
         info.route = Some(ConnectionPath::Spliced);

@@ -1,9 +1,9 @@
-//! The sidecar role: outbound connections to imports, and inbound connections from importers.
+//! The sidecar role: inbound connections from importers, and local calls from the pod's own cluster.
 
 use crate::context::ProxyContext;
 use crate::inbound;
 use crate::inbound::connect_retry::BackendFallback;
-use crate::inbound::route::{InboundRoute, ProbeHandling, route};
+use crate::inbound::route::{InboundRoute, RouteError, route_in_sidecar};
 use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
 use crate::telemetry::connection_stats::ConnectFailure;
@@ -36,9 +36,7 @@ pub(crate) async fn handle_connection(
     let Some((permit, stream, hello)) = inbound::accept_hello(&context, &limiter, stream, from).await else {
         return;
     };
-    let snapshot = context.current.load();
-    let name = hello.parsed.server_name.as_deref();
-    match route(&snapshot, name, ProbeHandling::Refused) {
+    match route(&context, &stream, hello.parsed.server_name.as_deref()) {
         Ok(InboundRoute::Service(service, backends, _)) => {
             let incoming = inbound::IncomingTls { stream, hello, from };
             // Box the future, so that a connection that sends nothing does not need its memory.
@@ -62,6 +60,18 @@ pub(crate) async fn handle_connection(
     }
 }
 
+/// Routes a connection. A local call never reaches one of the proxy's own listeners.
+fn route(context: &ProxyContext, stream: &TcpStream, name: Option<&str>) -> Result<InboundRoute, RouteError> {
+    let route = route_in_sidecar(&context.current.load(), name, inbound::dialled_address(stream))?;
+    if let InboundRoute::Service(inbound, backends, _) = &route
+        && inbound.is_local
+        && let Some(backend) = backends.iter().find(|backend| context.listens_on(backend.application()))
+    {
+        return Err(RouteError::ProxyPort(backend.app_port));
+    }
+    Ok(route)
+}
+
 /// Records a connection whose SNI has no route, and sends the peer an alert.
 pub(crate) async fn reject_unroutable(
     context: &ProxyContext,
@@ -69,7 +79,7 @@ pub(crate) async fn reject_unroutable(
     stream: TcpStream,
     hello: ReceivedHello,
     from: SocketAddr,
-    route_error: &crate::inbound::route::RouteError,
+    route_error: &RouteError,
 ) {
     let connection = context.connections.begin(direction, route_error.service(), from);
     connection.update(|info| info.sni.clone_from(&hello.parsed.server_name));

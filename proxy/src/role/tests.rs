@@ -3,11 +3,13 @@
 
 use super::*;
 use crate::config::builder::SnapshotBuilder;
+use crate::config::items::local::MeshItem;
 use crate::config::items::{
     ConfigDelta, ConfigItem, ConfigKey, InboundItem, OutboundItem, PeerItem, TargetItem,
 };
 use crate::config::snapshot::ImportPort;
 use crate::config::snapshot::SharedConfig;
+use crate::config::snapshot::destination::OutboundDestination;
 use crate::context::ProxyContext;
 use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
@@ -41,6 +43,7 @@ mod chain;
 mod connection_stats;
 mod failover;
 mod gateway_ports;
+mod local_calls;
 mod refusals;
 mod sessions;
 
@@ -134,6 +137,7 @@ pub(crate) struct TestProxy {
     pub(crate) context: Arc<ProxyContext>,
     builder: SnapshotBuilder,
     version: u64,
+    mesh: Option<MeshItem>,
 }
 
 impl TestProxy {
@@ -145,7 +149,18 @@ impl TestProxy {
         let context = with_identity(identity.clone(), own, Drain::default());
         let mut builder = SnapshotBuilder::new(identity);
         builder.set_cluster(name(cluster.name));
-        TestProxy { context, builder, version: 0 }
+        TestProxy { context, builder, version: 0, mesh: None }
+    }
+
+    /// Makes this proxy's pod meshed, at the address 127.0.0.1 and without lookup ranges.
+    pub(crate) fn enable_mesh(&mut self) {
+        self.set_mesh(Some(MeshItem { addresses: vec![LOCALHOST], ..MeshItem::default() }));
+    }
+
+    /// Sets the mesh configuration, which later changes keep.
+    pub(crate) fn set_mesh(&mut self, mesh: Option<MeshItem>) {
+        self.mesh = mesh;
+        self.apply(Vec::new());
     }
 
     /// Adds items to this proxy's configuration.
@@ -159,12 +174,14 @@ impl TestProxy {
             ConfigItem::Outbound(o) => ConfigKey::Outbound(o.import.service.clone()),
             ConfigItem::Inbound(i) => ConfigKey::Inbound(i.service.clone()),
             ConfigItem::Peer(p) => ConfigKey::Peer(p.name.clone()),
+            ConfigItem::Local(address, _) => ConfigKey::Local(*address),
         };
         let change = ConfigDelta {
             version: self.version,
             revision: Revision { generation: 1, index: self.version },
             upserts: items.into_iter().map(|item| (key(&item), item, Default::default())).collect(),
             deletes,
+            mesh: self.mesh.clone(),
             ..ConfigDelta::default()
         };
         self.context.current.store(self.builder.apply(change));
@@ -174,7 +191,13 @@ impl TestProxy {
     pub(crate) fn set_gateway_drain(&mut self, gateway_drain: Option<u32>) {
         self.version += 1;
         let revision = Revision { generation: 1, index: self.version };
-        let change = ConfigDelta { version: self.version, revision, gateway_drain, ..ConfigDelta::default() };
+        let change = ConfigDelta {
+            version: self.version,
+            revision,
+            gateway_drain,
+            mesh: self.mesh.clone(),
+            ..ConfigDelta::default()
+        };
         self.context.current.store(self.builder.apply(change));
     }
 

@@ -51,6 +51,10 @@ impl RevocationReason {
 pub(crate) const EXPORT_REVOKED: RevocationReason =
     RevocationReason::not_allowed("the service is no longer exported to the caller's cluster");
 
+/// The pod that accepted a local call is no longer meshed.
+pub(crate) const MESH_REVOKED: RevocationReason =
+    RevocationReason::not_allowed("the pod no longer accepts local calls");
+
 /// Access policies no longer allow the caller.
 pub(crate) const POLICY_REVOKED: RevocationReason =
     RevocationReason::not_allowed("the pod's access policies no longer allow the caller");
@@ -98,6 +102,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) upstream: Option<String>,
     /// The local application that the connection reached.
     pub(crate) application: Option<SocketAddr>,
+    /// Whether this is an inbound local call, which needs no export.
+    pub(crate) is_local: bool,
     /// How the connection ended, why, and when; `None` while it is open.
     pub(crate) end: Option<(ConnectionResult, String, Millis)>,
 }
@@ -176,6 +182,8 @@ pub(crate) struct OpenConnection {
     pub(crate) peer: Option<SpiffeId>,
     /// The local application, once connected.
     pub(crate) application: Option<SocketAddr>,
+    /// Whether this is an inbound local call, which needs no export.
+    pub(crate) is_local: bool,
     /// The signal that terminates the connection.
     pub(crate) revoked: Arc<RevocationSignal>,
 }
@@ -255,6 +263,7 @@ impl ConnectionLog {
                 service: info.service.clone(),
                 peer: info.peer.clone(),
                 application: info.application,
+                is_local: info.is_local,
                 revoked: Arc::clone(&entry.revoked),
             }
         };

@@ -3,6 +3,7 @@
 use crate::authz::audit::AuthzAudit;
 use crate::telemetry::capture_check::CaptureTest;
 use crate::telemetry::session_metrics::SessionMetrics;
+use crate::telemetry::unresolved::UnresolvedCalls;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -17,13 +18,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The direction of a connection, relative to this proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum TrafficDirection {
-    /// A local application calls an imported service.
+    /// A local application calls an import, or a local Service or pod.
     Outbound,
     /// A peer calls a local application.
     Inbound,
     /// This proxy, as a gateway, forwards a peer's connection without decrypting it.
     Gateway,
-    /// A captured outbound connection whose destination is not an imported service.
+    /// A captured outbound connection that is forwarded unchanged.
     Passthrough,
     /// A plaintext caller reaches a local application.
     Plain,
@@ -50,6 +51,8 @@ impl TrafficDirection {
 pub(crate) enum ConnectionPath {
     /// The connection goes directly to the endpoint.
     Direct,
+    /// The connection goes without TLS to a local endpoint that has no sidecar for it.
+    Plaintext,
     /// The connection goes through a gateway.
     Gateway,
     /// The connection is spliced to an endpoint's inbound proxy.
@@ -76,6 +79,7 @@ impl ConnectionPath {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             ConnectionPath::Direct => "direct",
+            ConnectionPath::Plaintext => "plaintext",
             ConnectionPath::Gateway => "gateway",
             ConnectionPath::Spliced => "spliced",
             ConnectionPath::Terminated => "terminated",
@@ -172,6 +176,8 @@ pub(crate) struct ProxyMetrics {
     pub(crate) agent_connected: Gauge,
     /// The calls that violate access policies.
     pub(crate) authz_audit: AuthzAudit,
+    /// The calls whose destination could not be looked up.
+    pub(crate) unresolved_calls: UnresolvedCalls,
     /// Whether the pod's connections are captured.
     pub(crate) capture_test: CaptureTest,
     /// Sessions with other proxies, and their streams.
@@ -196,6 +202,7 @@ impl ProxyMetrics {
             certificate_expired: Gauge::default(),
             agent_connected: Gauge::default(),
             authz_audit: AuthzAudit::default(),
+            unresolved_calls: UnresolvedCalls::default(),
             capture_test: CaptureTest::default(),
             sessions: SessionMetrics::default(),
             services: Arc::default(),
@@ -245,6 +252,8 @@ impl ProxyMetrics {
             "1 while the config stream from the agent is connected",
             metrics.agent_connected.clone(),
         );
+        let help = "Calls of a meshed pod whose destination could not be looked up";
+        registry.register("unresolved_calls", help, metrics.unresolved_calls.total.clone());
         metrics.sessions.register(registry);
         let refused = metrics.authz_audit.refused.clone();
         registry.register("policy_refused", "Calls denied or terminated by an access policy", refused);

@@ -2,13 +2,17 @@
 
 use crate::authz::peer::PeerCluster;
 use crate::balance::EjectionState;
-use crate::config::snapshot::{Backend, GatewayPortTarget, InboundConfig, OutboundConfig, UpstreamChoice};
+use crate::config::snapshot::local::{LocalDestination, MeshConfig};
+use crate::config::snapshot::{
+    Backend, GatewayPortTarget, InboundConfig, OutboundConfig, OutboundPort, UpstreamChoice,
+};
 use crate::context::ProxyContext;
 use crate::session::pool;
 use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::model::service::{FailoverPriority, Tier};
 use sealane_runtime::monotonic_clock::now_ms;
 use serde::Serialize;
+use std::net::IpAddr;
 
 /// The body of `/config`.
 #[derive(Debug, Serialize)]
@@ -22,6 +26,10 @@ pub(crate) struct ConfigDump {
     outbound: Vec<OutboundDump>,
     inbound: Vec<InboundDump>,
     peers: Vec<PeerDump>,
+    /// The configuration for local calls, while the pod is meshed.
+    mesh: Option<MeshDump>,
+    /// The cached Services and pods of the proxy's own cluster.
+    local: Vec<LocalDump>,
     /// The gateway ports for pods without a proxy.
     doors: Vec<GatewayPortDump>,
     sessions: SessionsDump,
@@ -55,6 +63,25 @@ struct IdentityDump {
 struct OutboundDump {
     service: String,
     addresses: Vec<String>,
+    ports: Vec<OutboundPortDump>,
+}
+
+#[derive(Debug, Serialize)]
+struct MeshDump {
+    addresses: Vec<String>,
+    policies: Vec<String>,
+    /// `None` if every address needs a lookup.
+    lookup_ranges: Option<Vec<String>>,
+    refuse_unknown: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct LocalDump {
+    address: String,
+    /// `service`, `pod`, `unmeshed` or `invalid`.
+    kind: &'static str,
+    /// The Service or the pod, as `namespace/name`.
+    name: Option<String>,
     ports: Vec<OutboundPortDump>,
 }
 
@@ -151,6 +178,8 @@ impl ConfigDump {
             outbound: snapshot.outbound.values().map(|o| outbound(o)).collect(),
             inbound: snapshot.inbound.values().map(|i| inbound(i)).collect(),
             peers: snapshot.peers.values().map(|p| peer(p)).collect(),
+            mesh: snapshot.mesh.as_deref().map(mesh),
+            local: snapshot.local.iter().map(|(address, l)| local(*address, l)).collect(),
             doors: snapshot.gateway_ports.iter().map(|(listen, d)| gateway_port(*listen, d)).collect(),
             sessions: sessions(context),
             pipes_in_use: context.pipes.in_use(),
@@ -172,19 +201,44 @@ fn outbound(outbound: &OutboundConfig) -> OutboundDump {
     OutboundDump {
         service: outbound.service.to_string(),
         addresses: outbound.addresses.iter().map(ToString::to_string).collect(),
-        ports: ports
-            .map(|(number, port)| OutboundPortDump {
-                port: *number,
-                candidates: port.choices.iter().map(|c| candidate(c)).collect(),
-            })
-            .collect(),
+        ports: ports.map(|(number, port)| outbound_port(*number, port)).collect(),
     }
+}
+
+fn outbound_port(number: u16, port: &OutboundPort) -> OutboundPortDump {
+    OutboundPortDump { port: number, candidates: port.choices.iter().map(|c| candidate(c)).collect() }
+}
+
+fn mesh(mesh: &MeshConfig) -> MeshDump {
+    MeshDump {
+        addresses: mesh.addresses.iter().map(ToString::to_string).collect(),
+        policies: mesh.access.iter().map(|policy| policy.name.clone()).collect(),
+        lookup_ranges: mesh.lookup_ranges.as_ref().map(|all| all.iter().map(ToString::to_string).collect()),
+        refuse_unknown: mesh.refuse_unknown,
+    }
+}
+
+fn local(address: IpAddr, destination: &LocalDestination) -> LocalDump {
+    let (kind, name, ports) = match destination {
+        LocalDestination::Service(local) => {
+            let ports = local.ports.iter().map(|(number, port)| outbound_port(*number, port));
+            ("service", Some(local.service.to_string()), ports.collect())
+        }
+        LocalDestination::Pod(pod) => {
+            let ports = pod.ports.iter().map(|(number, (_, port))| outbound_port(*number, port));
+            ("pod", Some(pod.name.clone()), ports.collect())
+        }
+        LocalDestination::Unmeshed => ("unmeshed", None, Vec::new()),
+        LocalDestination::Invalid => ("invalid", None, Vec::new()),
+    };
+    LocalDump { address: address.to_string(), kind, name, ports }
 }
 
 fn candidate(choice: &UpstreamChoice) -> CandidateDump {
     let now = now_ms();
     let (failures, ejected_for_ms) = choice.health.stats(now);
     let dial = choice.dial.as_ref();
+    let mtls = dial.ok().and_then(|dial| dial.mtls.as_ref());
     CandidateDump {
         cluster: choice.cluster.to_string(),
         tier: match choice.tier {
@@ -197,8 +251,8 @@ fn candidate(choice: &UpstreamChoice) -> CandidateDump {
         path: choice.via.kind(),
         endpoint: choice.via.endpoint().map(ToString::to_string),
         address: dial.map(|d| d.address.to_string()).ok(),
-        sni: dial.map(|d| d.target.to_string()).ok(),
-        identities: dial.map(|d| d.accepted.iter().map(ToString::to_string).collect()).unwrap_or_default(),
+        sni: mtls.map(|m| m.target.to_string()),
+        identities: mtls.map(|m| m.accepted.iter().map(ToString::to_string).collect()).unwrap_or_default(),
         state: state(choice.health.state(now)),
         failures,
         ejected_for_ms,
@@ -227,7 +281,7 @@ fn gateway_port(listen: u16, target: &GatewayPortTarget) -> GatewayPortDump {
 fn inbound(inbound: &InboundConfig) -> InboundDump {
     let ports = inbound.ports.iter();
     InboundDump {
-        service: inbound.service.to_string(),
+        service: inbound.service.as_ref().map(ToString::to_string).unwrap_or_default(),
         importers: inbound.importers.iter().map(ToString::to_string).collect(),
         ports: ports
             .map(|(port, backends)| InboundPortDump {

@@ -300,7 +300,8 @@ fn gateway_identity_is_accepted_only_for_its_terminated_share() {
         let import = (ConfigKey::Outbound(item.import.service.clone()), ConfigItem::Outbound(item));
         let snapshot = builder().apply(change(true, peers.chain([import]).collect(), vec![]));
         let choices = &snapshot.outbound[&crate::role::tests::service()].ports[&80].choices;
-        let accepted = |choice: &UpstreamChoice| choice.dial.as_ref().unwrap().accepted.len();
+        let accepted =
+            |choice: &UpstreamChoice| choice.dial.as_ref().unwrap().mtls.as_ref().unwrap().accepted.len();
         choices.iter().map(|c| (c.via.kind(), c.share, accepted(c))).collect::<Vec<_>>()
     };
     // The argument is the number of endpoints whose TLS ends at their own proxy and at the gateway. `None` means that the

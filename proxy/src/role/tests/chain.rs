@@ -475,7 +475,7 @@ async fn idle_connection_is_small() {
     let stream = TcpStream::connect(address).await.unwrap();
     let (other, from) = listener.accept().await.unwrap();
     let context = Arc::clone(&chain.client.context);
-    let import = ImportPort { service: service(), port: 80 };
+    let import = OutboundDestination::Import(ImportPort { service: service(), port: 80 });
     let outbound = crate::outbound::serve(Arc::clone(&context), stream, from, import);
     let inbound =
         sidecar::handle_connection(context, ConnectionLimiter::new(ListenerLimits::default()), other, from);

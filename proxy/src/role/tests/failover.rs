@@ -253,7 +253,8 @@ impl NamedGateway {
         })));
         let import = chain.client.context.current.load().outbound[&service()].clone();
         let dial = import.ports[&80].choices[0].dial.as_ref().unwrap();
-        let (name, tls) = (dial.server_name.clone(), Arc::clone(&dial.tls));
+        let mtls = dial.mtls.as_ref().unwrap();
+        let (name, tls) = (mtls.server_name.clone(), Arc::clone(&mtls.tls));
         NamedGateway {
             dialer: Dialer { name, tls, mark: None, on_kubernetes: false, dns },
             address: GatewayAddress { host: GatewayHost::Dns("gateway.test".parse().unwrap()), port },

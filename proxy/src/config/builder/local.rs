@@ -1,0 +1,246 @@
+//! Builds the configuration of a meshed pod: its own ports, local Services and pods, and the pod addresses of imports.
+
+use super::{OutboundItem, SnapshotBuilder, TargetItem};
+use crate::authz::CallerFilter;
+use crate::balance::picker;
+use crate::config::app_protocol;
+use crate::config::items::local::{LocalItem, LocalPodItem, LocalServiceItem, MeshItem, MeshedPeer};
+use crate::config::snapshot::local::{LocalDestination, LocalPod, LocalService, MeshConfig, pod_endpoint_id};
+use crate::config::snapshot::{
+    DialConfig, ENDPOINT_SHARE, InboundConfig, OutboundConfig, OutboundPort, UndialableReason,
+    UpstreamChoice, UpstreamRoute,
+};
+use crate::tls;
+use crate::tls::server::{CallerVerifier, MultiplexMode};
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::model::service::{FailoverPriority, Port, Tier};
+use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
+use sealane_core::net::sni::ServerName;
+use sealane_core::view::CandidateRoute;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use tokio_util::sync::CancellationToken;
+
+/// The Service port that a local upstream choice belongs to.
+#[derive(Clone, Copy)]
+struct ServicePort<'a> {
+    cluster: &'a ClusterName,
+    service: &'a ServiceKey,
+    port: u16,
+}
+
+impl SnapshotBuilder {
+    /// Builds the inbound configuration for local calls, which admits only the proxy's own cluster.
+    pub(super) fn mesh_config(&mut self, item: &MeshItem) -> MeshConfig {
+        let cluster = self.cluster.clone();
+        let importers: BTreeSet<ClusterName> = cluster.iter().cloned().collect();
+        let admits = CallerFilter::Importers(importers.clone());
+        let verifier = CallerVerifier::new(Arc::clone(&self.domains), admits);
+        let multiplex_mode = MultiplexMode::Sessions;
+        let tls = tls::server::config_with_policy(&self.identity, verifier.clone(), multiplex_mode);
+        let inbound = |service, ports| {
+            let (importers, verifier, tls) = (importers.clone(), Arc::clone(&verifier), Arc::clone(&tls));
+            Arc::new(InboundConfig {
+                service,
+                is_local: true,
+                importers,
+                ports,
+                verifier,
+                tls,
+                multiplex_mode,
+            })
+        };
+        let mut ports = BTreeMap::new();
+        for (&app_port, service) in &item.ports {
+            let backend = |&address| {
+                let (endpoint, access) = (pod_endpoint_id()?, item.access.clone());
+                let target =
+                    TargetItem { endpoint, address, app_port, inbound_port: None, ready: true, access };
+                Some(self.backend(cluster.as_ref(), service, app_port, &target))
+            };
+            let backends = item.addresses.iter().filter_map(backend).collect();
+            ports.insert(app_port, inbound(Some(service.clone()), BTreeMap::from([(app_port, backends)])));
+        }
+        MeshConfig {
+            addresses: item.addresses.clone(),
+            access: item.access.clone(),
+            lookup_ranges: item.error.is_none().then(|| item.lookup_ranges.clone()),
+            refuse_unknown: item.refuse_unknown,
+            ports,
+            unlisted: inbound(None, BTreeMap::new()),
+        }
+    }
+
+    /// Builds the outbound configuration of a local address.
+    pub(super) fn local_destination(&mut self, address: IpAddr, item: &LocalItem) -> LocalDestination {
+        let Some(cluster) = self.cluster.clone() else { return LocalDestination::Invalid };
+        match item {
+            LocalItem::Service(item) => {
+                LocalDestination::Service(self.local_service(&cluster, address, item))
+            }
+            LocalItem::Pod(item) => LocalDestination::Pod(Box::new(self.local_pod(cluster, address, item))),
+            LocalItem::Unmeshed => LocalDestination::Unmeshed,
+            LocalItem::Invalid => LocalDestination::Invalid,
+        }
+    }
+
+    fn local_service(
+        &mut self,
+        cluster: &ClusterName,
+        address: IpAddr,
+        item: &LocalServiceItem,
+    ) -> LocalService {
+        let endpoints = || item.ports.iter().flat_map(|(_, endpoints)| endpoints);
+        let was_meshed = matches!(self.local.get(&address).map(Arc::as_ref),
+            Some(LocalDestination::Service(previous)) if previous.is_meshed && previous.service == item.service);
+        let is_meshed = endpoints().any(|endpoint| endpoint.meshed.is_some())
+            || was_meshed && endpoints().next().is_none();
+        let (mut ports, mut ports_without_agent) = (BTreeMap::new(), BTreeMap::new());
+        for (port, endpoints) in &item.ports {
+            let of = ServicePort { cluster, service: &item.service, port: port.port };
+            let mut choices = Vec::new();
+            for endpoint in endpoints {
+                let priority =
+                    if endpoint.fallback { FailoverPriority::Next } else { FailoverPriority::First };
+                choices.push(self.endpoint_choice(
+                    of,
+                    priority,
+                    endpoint.application,
+                    endpoint.meshed.as_ref(),
+                ));
+            }
+            choices.sort_by_key(|choice| choice.priority);
+            let protocol = app_protocol::declared(port);
+            if !is_meshed {
+                let cluster_ip = SocketAddr::new(address, port.port);
+                let (via, dial) = (UpstreamRoute::ClusterIp(cluster_ip), Ok(plaintext_dial(cluster_ip)));
+                let last = self.local_choice(of, FailoverPriority::Last, (via, dial), 0);
+                let choices = choices.iter().cloned().chain([last]).collect();
+                ports_without_agent.insert(port.port, OutboundPort::new(protocol, choices));
+            }
+            ports.insert(port.port, OutboundPort::new(protocol, choices));
+        }
+        let (service, affinity) = (item.service.clone(), item.affinity);
+        LocalService { service, ports, ports_without_agent, affinity, is_meshed }
+    }
+
+    fn local_pod(&mut self, cluster: ClusterName, address: IpAddr, item: &LocalPodItem) -> LocalPod {
+        let meshed = &item.meshed;
+        let mut ports = BTreeMap::new();
+        for (port, service) in item.ports.iter().filter(|(port, _)| meshed.serves(port.port)) {
+            let of = ServicePort { cluster: &cluster, service, port: port.port };
+            let application = SocketAddr::new(address, port.port);
+            let choice = self.endpoint_choice(of, FailoverPriority::First, application, Some(meshed));
+            let outbound = OutboundPort::new(app_protocol::declared(port), vec![choice]);
+            ports.insert(port.port, (service.clone(), outbound));
+        }
+        LocalPod {
+            name: item.name.clone(),
+            ports,
+            direct_ports: meshed.direct_ports.iter().copied().chain([meshed.inbound_port]).collect(),
+            sidecar: self.sidecar_dial(&cluster, SocketAddr::new(address, meshed.inbound_port), meshed),
+            unlisted: Mutex::default(),
+            cluster,
+        }
+    }
+
+    /// Builds the choice for one endpoint: mTLS if its sidecar serves the port, and plaintext otherwise.
+    fn endpoint_choice(
+        &mut self,
+        of: ServicePort<'_>,
+        priority: FailoverPriority,
+        application: SocketAddr,
+        meshed: Option<&MeshedPeer>,
+    ) -> Arc<UpstreamChoice> {
+        let route = match meshed.filter(|meshed| meshed.serves(application.port())) {
+            Some(meshed) => {
+                (UpstreamRoute::Pod(application), self.sidecar_dial(of.cluster, application, meshed))
+            }
+            None => (UpstreamRoute::Plaintext(application), Ok(plaintext_dial(application))),
+        };
+        // Hash only the pod's address, so that a client reaches the same pod at every port of the Service.
+        let affinity_hash = picker::stable_hash(application.ip().to_string().as_bytes());
+        self.local_choice(of, priority, route, affinity_hash)
+    }
+
+    fn local_choice(
+        &mut self,
+        of: ServicePort<'_>,
+        priority: FailoverPriority,
+        (via, dial): (UpstreamRoute, Result<DialConfig, UndialableReason>),
+        affinity_hash: u64,
+    ) -> Arc<UpstreamChoice> {
+        let health = self.health(via.to_string(), of.cluster, of.service, of.port);
+        let (cluster, tier, share) = (of.cluster.clone(), Tier::Local, ENDPOINT_SHARE);
+        Arc::new(UpstreamChoice { cluster, tier, priority, share, via, dial, health, affinity_hash })
+    }
+
+    fn sidecar_dial(
+        &mut self,
+        cluster: &ClusterName,
+        application: SocketAddr,
+        meshed: &MeshedPeer,
+    ) -> Result<DialConfig, UndialableReason> {
+        let address = GatewayAddress { host: GatewayHost::Ip(application.ip()), port: meshed.inbound_port };
+        let (target, identities) = (ServerName::Pod(application.port()), [meshed.spiffe_id.clone()].into());
+        self.dial(cluster, address, target, identities, &UpstreamRoute::Pod(application))
+    }
+
+    /// Adds a port for each endpoint in another cluster that this proxy dials directly, keyed by the application's address.
+    pub(super) fn add_endpoint_addresses(
+        &self,
+        (item, port): (&OutboundItem, &Port),
+        choices: &[Arc<UpstreamChoice>],
+        into: &mut BTreeMap<SocketAddr, Arc<OutboundPort>>,
+    ) {
+        if self.mesh_item.is_none() {
+            return;
+        }
+        let mut direct: BTreeMap<(&ClusterName, &EndpointId), &Arc<UpstreamChoice>> = BTreeMap::new();
+        for choice in choices.iter().filter(|choice| self.cluster.as_ref() != Some(&choice.cluster)) {
+            if let UpstreamRoute::Direct(id) = &choice.via {
+                direct.insert((&choice.cluster, id), choice);
+            }
+        }
+        for candidate in &item.import.candidates {
+            if let CandidateRoute::Direct { id, address, ports, .. } = &candidate.path
+                && let Some(app_port) = ports.get(&port.name)
+                && let Some(choice) = direct.get(&(&candidate.cluster, id))
+            {
+                let outbound = || OutboundPort::new(app_protocol::declared(port), vec![Arc::clone(choice)]);
+                into.entry(SocketAddr::new(*address, *app_port)).or_insert_with(outbound);
+            }
+        }
+    }
+
+    /// Updates the index of endpoint addresses after an import has changed.
+    pub(super) fn index_endpoint_addresses(
+        &mut self,
+        service: &ServiceKey,
+        previous: Option<&OutboundConfig>,
+    ) {
+        for address in previous.iter().flat_map(|previous| previous.by_endpoint_address.keys()) {
+            let is_unclaimed = self.by_endpoint_address.get_mut(address).is_some_and(|services| {
+                services.remove(service);
+                services.is_empty()
+            });
+            if is_unclaimed {
+                self.by_endpoint_address.remove(address);
+            }
+        }
+        for address in self.outbound.get(service).iter().flat_map(|import| import.by_endpoint_address.keys())
+        {
+            self.by_endpoint_address.entry(*address).or_default().insert(service.clone());
+        }
+    }
+}
+
+fn plaintext_dial(to: SocketAddr) -> DialConfig {
+    DialConfig {
+        address: GatewayAddress { host: GatewayHost::Ip(to.ip()), port: to.port() },
+        mtls: None,
+        cluster_removed: CancellationToken::new(),
+        pool: Arc::default(),
+    }
+}

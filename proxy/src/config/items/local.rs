@@ -1,0 +1,193 @@
+//! Parses the config items for calls inside the proxy's own cluster.
+
+use super::policy;
+use crate::authz::policy::AccessPolicy;
+use sealane_core::identity::SpiffeId;
+use sealane_core::model::service::{Port, Protocol, SessionAffinity};
+use sealane_core::name::ServiceKey;
+use sealane_core::net::cidr::Cidr;
+use sealane_proto::InvalidMessage;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::convert::field;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+/// The configuration of a meshed pod.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct MeshItem {
+    /// The pod's addresses. Local calls are forwarded only to them.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The access policies that select the pod.
+    pub(crate) access: Vec<Arc<AccessPolicy>>,
+    /// The Service that leads to each application port.
+    pub(crate) ports: BTreeMap<u16, ServiceKey>,
+    /// The ranges of the cluster's Service and pod addresses.
+    pub(crate) lookup_ranges: Vec<Cidr>,
+    /// Whether a call whose destination cannot be looked up is refused.
+    pub(crate) refuse_unknown: bool,
+    /// Why the agent's message is invalid. The proxy then refuses all inbound local calls, and looks up every address.
+    pub(crate) error: Option<InvalidMessage>,
+}
+
+/// What an address of the proxy's own cluster belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum LocalItem {
+    /// The address is a cluster IP.
+    Service(LocalServiceItem),
+    /// The address belongs to a meshed pod.
+    Pod(LocalPodItem),
+    /// A negative answer: the address is neither a cluster IP nor a meshed pod.
+    Unmeshed,
+    /// The agent's answer is invalid, so calls to the address are refused.
+    Invalid,
+}
+
+/// A Service with a cluster IP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LocalServiceItem {
+    /// The Service's namespace and name.
+    pub(crate) service: ServiceKey,
+    /// The TCP ports, with their endpoints.
+    pub(crate) ports: Vec<(Port, Vec<LocalEndpointItem>)>,
+    /// The session affinity.
+    pub(crate) affinity: SessionAffinity,
+}
+
+/// An endpoint of a local Service port.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LocalEndpointItem {
+    /// The application's address.
+    pub(crate) application: SocketAddr,
+    /// The pod's sidecar, if the pod is meshed.
+    pub(crate) meshed: Option<MeshedPeer>,
+    /// Whether `trafficDistribution` prefers the other endpoints.
+    pub(crate) fallback: bool,
+}
+
+/// The sidecar of a meshed pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MeshedPeer {
+    /// The port of the sidecar's mTLS listener.
+    pub(crate) inbound_port: u16,
+    /// The identity that the sidecar must present.
+    pub(crate) spiffe_id: SpiffeId,
+    /// The ports that are dialled directly.
+    pub(crate) direct_ports: BTreeSet<u16>,
+}
+
+impl MeshedPeer {
+    /// Whether calls to this port of the pod go through the sidecar.
+    pub(crate) fn serves(&self, port: u16) -> bool {
+        port != self.inbound_port && !self.direct_ports.contains(&port)
+    }
+}
+
+/// A meshed pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LocalPodItem {
+    /// The pod, as `namespace/name`.
+    pub(crate) name: String,
+    /// The pod's sidecar.
+    pub(crate) meshed: MeshedPeer,
+    /// The application ports that a Service leads to.
+    pub(crate) ports: Vec<(Port, ServiceKey)>,
+}
+
+/// Parses a `MeshConfig`. An invalid one fails closed: dropping it would turn mTLS off for outbound calls.
+pub(super) fn mesh(message: wire::MeshConfig) -> MeshItem {
+    let refuse_unknown = message.refuse_unknown;
+    valid_mesh(message).unwrap_or_else(|error| MeshItem {
+        refuse_unknown,
+        error: Some(error.within("mesh")),
+        ..MeshItem::default()
+    })
+}
+
+fn valid_mesh(message: wire::MeshConfig) -> Result<MeshItem, InvalidMessage> {
+    let port = |port: wire::PodPort| {
+        Ok((field::port(port.app_port, "ports.app_port")?, field::required(port.service, "ports.service")?))
+    };
+    let range = |text: &String| {
+        text.parse().map_err(|_| InvalidMessage::new("lookup_ranges", "must contain only CIDRs"))
+    };
+    Ok(MeshItem {
+        addresses: message.addresses.iter().map(|a| pod_address(a, "addresses")).collect::<Result<_, _>>()?,
+        access: message.access.into_iter().map(policy).collect::<Result<_, _>>()?,
+        ports: message.ports.into_iter().map(port).collect::<Result<_, InvalidMessage>>()?,
+        lookup_ranges: message.lookup_ranges.iter().map(range).collect::<Result<_, _>>()?,
+        refuse_unknown: message.refuse_unknown,
+        error: None,
+    })
+}
+
+/// Parses the address of a local destination.
+pub(super) fn address(bytes: &[u8], name: &str) -> Result<IpAddr, InvalidMessage> {
+    field::address(bytes, name).map(|address| address.to_canonical())
+}
+
+/// Parses an address that the proxy dials. A connect to the unspecified address would reach loopback.
+fn pod_address(bytes: &[u8], name: &str) -> Result<IpAddr, InvalidMessage> {
+    let address = address(bytes, name)?;
+    if address.is_unspecified() {
+        Err(InvalidMessage::new(name, "must not be unspecified"))
+    } else {
+        Ok(address)
+    }
+}
+
+/// Parses a `LocalDestination`.
+pub(super) fn destination(message: wire::LocalDestination) -> Result<(IpAddr, LocalItem), InvalidMessage> {
+    use wire::local_destination::Kind;
+    let item = match message.kind {
+        Some(Kind::Service(s)) => LocalItem::Service(service(s).map_err(|e| e.within("service"))?),
+        Some(Kind::Pod(p)) => LocalItem::Pod(pod(p).map_err(|e| e.within("pod"))?),
+        None => LocalItem::Unmeshed,
+    };
+    Ok((address(&message.address, "address")?, item))
+}
+
+fn service(message: wire::LocalService) -> Result<LocalServiceItem, InvalidMessage> {
+    let mut ports = Vec::new();
+    for wire::LocalServicePort { port, name, app_protocol, endpoints } in message.ports {
+        let endpoints = endpoints.into_iter().map(endpoint).collect::<Result<_, _>>();
+        let endpoints = endpoints.map_err(|e| e.within("ports.endpoints"))?;
+        ports.push((tcp_port(port, &name, app_protocol)?, endpoints));
+    }
+    let affinity = if message.client_ip_affinity { SessionAffinity::ClientIp } else { SessionAffinity::None };
+    Ok(LocalServiceItem { service: field::required(message.service, "service")?, ports, affinity })
+}
+
+fn tcp_port(port: u32, name: &str, app_protocol: Option<String>) -> Result<Port, InvalidMessage> {
+    let (port, name) = (field::port(port, "ports.port")?, field::name(name, "ports.name")?);
+    Ok(Port { name, protocol: Protocol::Tcp, port, app_protocol })
+}
+
+fn endpoint(message: wire::LocalEndpoint) -> Result<LocalEndpointItem, InvalidMessage> {
+    let address = pod_address(&message.address, "address")?;
+    Ok(LocalEndpointItem {
+        application: SocketAddr::new(address, field::port(message.app_port, "app_port")?),
+        meshed: message.meshed.as_ref().map(meshed_peer).transpose()?,
+        fallback: message.fallback,
+    })
+}
+
+fn meshed_peer(message: &wire::MeshedPeer) -> Result<MeshedPeer, InvalidMessage> {
+    let direct_ports = message.direct_ports.iter().map(|port| field::port(*port, "meshed.direct_ports"));
+    Ok(MeshedPeer {
+        inbound_port: field::port(message.inbound_port, "meshed.inbound_port")?,
+        spiffe_id: SpiffeId::parse(&message.spiffe_id)
+            .map_err(|_| InvalidMessage::new("meshed.spiffe_id", "must be a SPIFFE ID"))?,
+        direct_ports: direct_ports.collect::<Result<_, _>>()?,
+    })
+}
+
+fn pod(message: wire::LocalPod) -> Result<LocalPodItem, InvalidMessage> {
+    let meshed = message.meshed.ok_or_else(|| InvalidMessage::new("meshed", "is missing"))?;
+    let mut ports = Vec::new();
+    for wire::LocalPodPort { app_port, service, name, app_protocol } in message.ports {
+        ports.push((tcp_port(app_port, &name, app_protocol)?, field::required(service, "ports.service")?));
+    }
+    let name = format!("{}/{}", message.namespace, message.name);
+    Ok(LocalPodItem { name, meshed: meshed_peer(&meshed)?, ports })
+}

@@ -1,0 +1,82 @@
+//! The destination of an outbound connection, and its resolution to upstream candidates.
+
+use super::local::LocalDestination;
+use super::{ConfigSnapshot, ImportPort, OutboundPort};
+use sealane_core::model::service::SessionAffinity;
+use sealane_core::name::ServiceKey;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// What an application dialled. It stays valid across config changes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OutboundDestination {
+    /// A port of an import.
+    Import(ImportPort),
+    /// The address and application port of an import's endpoint in another cluster of a flat network.
+    ImportEndpoint(SocketAddr),
+    /// A port of a cluster IP, or of a meshed pod, in the proxy's own cluster.
+    Local(SocketAddr),
+}
+
+/// The current configuration of an [`OutboundDestination`].
+#[derive(Debug, Clone)]
+pub(crate) struct ResolvedDestination<'a> {
+    /// The service; `None` for a pod's port that no Service leads to.
+    pub(crate) service: Option<&'a ServiceKey>,
+    /// The protocol and the candidates. The pointer changes when the port's configuration is rebuilt.
+    pub(crate) port: Arc<OutboundPort>,
+    /// The session affinity.
+    pub(crate) affinity: SessionAffinity,
+}
+
+impl ConfigSnapshot {
+    /// Resolves a destination; `None` if the configuration has no route for it. It is cheap enough for every request.
+    pub(crate) fn resolve(&self, destination: &OutboundDestination) -> Option<ResolvedDestination<'_>> {
+        let (service, port, affinity) = match destination {
+            OutboundDestination::Import(ImportPort { service, port }) => {
+                let import = self.outbound.get(service)?;
+                (&import.service, import.ports.get(port)?, import.affinity)
+            }
+            OutboundDestination::ImportEndpoint(address) => {
+                let import = self.outbound.get(self.by_endpoint_address.get(address)?.first()?)?;
+                (&import.service, import.by_endpoint_address.get(address)?, SessionAffinity::None)
+            }
+            OutboundDestination::Local(address) => return self.resolve_local(*address),
+        };
+        Some(ResolvedDestination { service: Some(service), port: Arc::clone(port), affinity })
+    }
+
+    fn resolve_local(&self, address: SocketAddr) -> Option<ResolvedDestination<'_>> {
+        let mesh = self.mesh.as_ref()?;
+        match &**self.local.get(&address.ip())? {
+            LocalDestination::Service(local) => {
+                let may_be_stale = !self.can_look_up && !mesh.refuse_unknown;
+                let without_agent = local.ports_without_agent.get(&address.port()).filter(|_| may_be_stale);
+                let port = Arc::clone(without_agent.or_else(|| local.ports.get(&address.port()))?);
+                Some(ResolvedDestination { service: Some(&local.service), port, affinity: local.affinity })
+            }
+            LocalDestination::Pod(pod) if !pod.direct_ports.contains(&address.port()) => {
+                let (service, port) = match pod.ports.get(&address.port()) {
+                    Some((service, port)) => (Some(service), Arc::clone(port)),
+                    None => (None, pod.unlisted_port(address)),
+                };
+                Some(ResolvedDestination { service, port, affinity: SessionAffinity::None })
+            }
+            LocalDestination::Pod(_) | LocalDestination::Unmeshed | LocalDestination::Invalid => None,
+        }
+    }
+}
+
+impl fmt::Display for OutboundDestination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            OutboundDestination::Import(ImportPort { service, port }) => {
+                write!(f, "port {port} of {service}")
+            }
+            OutboundDestination::ImportEndpoint(address) | OutboundDestination::Local(address) => {
+                address.fmt(f)
+            }
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! The local addresses that a meshed sidecar is subscribed to. They bound its memory, however large the cluster is.
+//!
+//! An address is subscribed at its first call, and unsubscribed after an idle timeout or by LRU eviction. An address with an
+//! open connection stays subscribed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// The most subscriptions of one proxy. The agent has the same limit.
+pub(crate) const MAX_SUBSCRIPTIONS: usize = 4096;
+/// How long an address without connections stays subscribed.
+pub(crate) const SUBSCRIPTION_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The subscribed addresses, and the changes that the agent does not know yet.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions {
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    entries: BTreeMap<IpAddr, Entry>,
+    unsent: SubscriptionChanges,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// The number of open connections and running lookups.
+    users: usize,
+    /// Whether the address is a Service or a meshed pod. Others are evicted first, so that a scan evicts only its own.
+    is_positive: bool,
+    last_used: Instant,
+}
+
+/// The addresses to subscribe to, and to unsubscribe from. No address is in both sets.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SubscriptionChanges {
+    /// The addresses to subscribe to.
+    pub(crate) add: BTreeSet<IpAddr>,
+    /// The addresses to unsubscribe from.
+    pub(crate) remove: BTreeSet<IpAddr>,
+}
+
+/// Keeps an address subscribed.
+#[derive(Debug)]
+pub(crate) struct SubscriptionGuard {
+    subscriptions: Arc<Subscriptions>,
+    address: IpAddr,
+}
+
+impl State {
+    fn remove(&mut self, address: IpAddr) {
+        self.entries.remove(&address);
+        if !self.unsent.add.remove(&address) {
+            self.unsent.remove.insert(address);
+        }
+    }
+}
+
+impl Subscriptions {
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Ignore poisoning: no update under this lock can be left half done.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Subscribes to an address if needed, and keeps it subscribed. `None` if all subscriptions are in use.
+    pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<SubscriptionGuard> {
+        let mut state = self.state();
+        if let Some(entry) = state.entries.get_mut(&address) {
+            entry.users += 1;
+        } else {
+            if state.entries.len() >= MAX_SUBSCRIPTIONS {
+                let idle = state.entries.iter().filter(|(_, entry)| entry.users == 0);
+                let (&evicted, _) = idle.min_by_key(|(_, entry)| (entry.is_positive, entry.last_used))?;
+                state.remove(evicted);
+            }
+            state.entries.insert(address, Entry { users: 1, is_positive: false, last_used: Instant::now() });
+            if !state.unsent.remove.remove(&address) {
+                state.unsent.add.insert(address);
+            }
+            self.changed.notify_one();
+        }
+        Some(SubscriptionGuard { subscriptions: Arc::clone(self), address })
+    }
+
+    /// Records whether the agent's answer for a subscribed address is positive.
+    pub(crate) fn record_answer(&self, address: IpAddr, is_positive: bool) {
+        if let Some(entry) = self.state().entries.get_mut(&address) {
+            entry.is_positive = is_positive;
+        }
+    }
+
+    /// Whether an address is subscribed.
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        self.state().entries.contains_key(&address)
+    }
+
+    /// Unsubscribes from the addresses that have been idle for [`SUBSCRIPTION_IDLE_TIMEOUT`].
+    pub(crate) fn expire(&self, now: Instant) {
+        let mut state = self.state();
+        let is_idle = |entry: &Entry| entry.users == 0 && now >= entry.last_used + SUBSCRIPTION_IDLE_TIMEOUT;
+        let idle = state.entries.iter().filter(|(_, entry)| is_idle(entry));
+        for address in idle.map(|(address, _)| *address).collect::<Vec<_>>() {
+            state.remove(address);
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns all subscribed addresses for a new config stream, and discards the unsent changes.
+    pub(crate) fn begin_stream(&self) -> Vec<IpAddr> {
+        let mut state = self.state();
+        state.unsent = SubscriptionChanges::default();
+        state.entries.keys().copied().collect()
+    }
+
+    /// Waits for unsent changes, and takes them. It is cancel-safe.
+    pub(crate) async fn next_changes(&self) -> SubscriptionChanges {
+        loop {
+            let changes = std::mem::take(&mut self.state().unsent);
+            if changes != SubscriptionChanges::default() {
+                return changes;
+            }
+            self.changed.notified().await;
+        }
+    }
+}
+
+impl Drop for SubscriptionGuard {
+    fn drop(&mut self) {
+        if let Some(entry) = self.subscriptions.state().entries.get_mut(&self.address) {
+            entry.users -= 1;
+            entry.last_used = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(number: usize) -> IpAddr {
+        IpAddr::from((0x0a00_0000 + u32::try_from(number).unwrap()).to_be_bytes())
+    }
+
+    #[tokio::test]
+    async fn only_idle_subscriptions_expire() {
+        let subscriptions = Arc::new(Subscriptions::default());
+        let _open = subscriptions.acquire(address(1)).unwrap();
+        subscriptions.acquire(address(2)).unwrap();
+        assert_eq!(subscriptions.next_changes().await.add, [address(1), address(2)].into());
+        subscriptions.expire(Instant::now());
+        assert!(subscriptions.contains(address(2)));
+        subscriptions.expire(Instant::now() + SUBSCRIPTION_IDLE_TIMEOUT);
+        assert_eq!(subscriptions.next_changes().await.remove, [address(2)].into());
+        assert_eq!(subscriptions.begin_stream(), [address(1)]);
+    }
+
+    #[tokio::test]
+    async fn scan_evicts_neither_positive_answers_nor_open_connections() {
+        let subscriptions = Arc::new(Subscriptions::default());
+        let _open = subscriptions.acquire(address(0)).unwrap();
+        subscriptions.acquire(address(1)).unwrap();
+        subscriptions.record_answer(address(1), true);
+        for number in 2..MAX_SUBSCRIPTIONS + 100 {
+            subscriptions.acquire(address(number)).unwrap();
+        }
+        assert!(subscriptions.contains(address(0)) && subscriptions.contains(address(1)));
+        assert!(!subscriptions.contains(address(2)), "the least recently used negative answer");
+        let changes = subscriptions.next_changes().await;
+        assert_eq!((changes.add.len(), changes.remove.len()), (MAX_SUBSCRIPTIONS, 0));
+    }
+
+    #[test]
+    fn subscription_fails_while_all_are_in_use() {
+        let subscriptions = Arc::new(Subscriptions::default());
+        let mut open: Vec<_> = (0..MAX_SUBSCRIPTIONS).map(|n| subscriptions.acquire(address(n))).collect();
+        assert!(subscriptions.acquire(address(MAX_SUBSCRIPTIONS)).is_none());
+        open.pop();
+        assert!(subscriptions.acquire(address(MAX_SUBSCRIPTIONS)).is_some());
+    }
+}

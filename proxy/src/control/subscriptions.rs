@@ -1,0 +1,55 @@
+//! Sends a meshed sidecar's subscriptions to the agent, and applies the agent's answers to them.
+
+use crate::config::items::local::LocalItem;
+use crate::config::items::{ConfigDelta, ConfigItem, ConfigKey};
+use crate::config::subscriptions::{SubscriptionChanges, Subscriptions};
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::convert::field;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+/// The interval between checks for idle subscriptions.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Sends subscription changes and expires idle subscriptions, until the config stream closes. Changes are batched while the
+/// queue is full.
+pub(super) async fn send_changes(subscriptions: &Subscriptions, requests: mpsc::Sender<wire::ProxyRequest>) {
+    let mut expiry = interval(EXPIRY_INTERVAL);
+    expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let encode = |addresses: BTreeSet<IpAddr>| addresses.into_iter().map(field::address_bytes).collect();
+    loop {
+        let SubscriptionChanges { add, remove } = tokio::select! {
+            changes = subscriptions.next_changes() => changes,
+            _ = expiry.tick() => {
+                subscriptions.expire(Instant::now());
+                continue;
+            }
+        };
+        // Send the removals first, so that the agent's limit is never exceeded.
+        let messages = [
+            wire::LocalSubscriptions { add: Vec::new(), remove: encode(remove) },
+            wire::LocalSubscriptions { add: encode(add), remove: Vec::new() },
+        ];
+        for message in messages.into_iter().filter(|m| !m.add.is_empty() || !m.remove.is_empty()) {
+            let kind = Some(wire::proxy_request::Kind::Subscriptions(message));
+            if requests.send(wire::ProxyRequest { kind }).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Records a delta's answers. Drops the delete of an address that was subscribed again, because its new answer follows.
+pub(super) fn record_answers(subscriptions: &Subscriptions, change: &mut ConfigDelta) {
+    change
+        .deletes
+        .retain(|key| !matches!(key, ConfigKey::Local(address) if subscriptions.contains(*address)));
+    for (_, item, _) in &change.upserts {
+        if let ConfigItem::Local(address, item) = item {
+            subscriptions.record_answer(*address, *item != LocalItem::Unmeshed);
+        }
+    }
+}
