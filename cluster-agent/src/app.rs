@@ -1,5 +1,6 @@
 //! Wires the agent's components together, and defines their startup order and shutdown.
 
+mod announced_pods;
 mod bootstrap;
 mod channels;
 mod dns_server;
@@ -15,7 +16,7 @@ mod shutdown;
 mod source;
 mod tasks;
 
-use crate::args::{Args, Command, RotateRootArgs, RunArgs, WorkloadTokenArgs};
+use crate::args::{Args, Command, RotateRootArgs, RunArgs, UnknownDestinations, WorkloadTokenArgs};
 use crate::connection_stats::SummarySources;
 use crate::dns;
 use crate::health::gateways::{self, ExternalAddressChannels, GatewayPortProber, PodInfoPublisher};
@@ -548,10 +549,17 @@ impl Agent {
         stop: &CancellationToken,
         platform: &AgentPlatform,
     ) -> Result<Arc<RwLock<ClusterIndex>>, StateError> {
-        let index = platform
+        let mut index = platform
             .pod()
             .map_or_else(ClusterIndex::default, |agent| ClusterIndex::with_system_namespace(agent.namespace));
+        if !self.own.on_kubernetes {
+            announced_pods::restore(&mut index, &self.state.announced_pods());
+        }
         let index = Arc::new(RwLock::new(index));
+        if !self.own.on_kubernetes {
+            let (path, changes) = (self.state.announced_pods(), self.channels.subscriptions.announcements());
+            tasks.spawn(announced_pods::persist(index.clone(), path, changes, stop.clone()));
+        }
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         platform.spawn_source(tasks, &self.state, sender)?;
         tasks.spawn(source::run_catalog_builder(
@@ -565,6 +573,7 @@ impl Agent {
                     system_workloads: platform.system_workloads(),
                     ..self.channels.cluster_watches.clone()
                 },
+                self.channels.subscriptions.clone(),
             ),
             stop.clone(),
         ));
@@ -673,6 +682,8 @@ impl Agent {
             index,
             probes,
             proxies: c.proxies.clone(),
+            subscriptions: c.subscriptions.clone(),
+            refuse_unknown: self.args.mesh_unknown_destinations == UnknownDestinations::Refuse,
             connection_stats: c.connection_stats.clone(),
             stop: stop.clone(),
             connections: Arc::new(AtomicU64::new(1)),

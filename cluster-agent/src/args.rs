@@ -175,6 +175,10 @@ pub struct RunArgs {
     /// this cluster; `spread` balances evenly over all clusters; `zone` prefers the caller's zone.
     #[arg(long, default_value_t, value_parser = parse_traffic)]
     pub traffic: TrafficPolicy,
+    /// What the sidecar of a meshed pod does with a call to an address of this cluster that it cannot look up, because no
+    /// agent is reachable.
+    #[arg(long, value_enum, default_value_t = UnknownDestinations::Forward)]
+    pub mesh_unknown_destinations: UnknownDestinations,
     /// A label (KEY=VALUE) for every Service that the agent creates for an import, such as one that a cluster policy
     /// requires. Repeat the option for several labels. Only for --source kubernetes.
     #[arg(long = "service-label", value_name = "KEY=VALUE", value_parser = parse_label)]
@@ -421,6 +425,15 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
         return Err("must be from 2s to 24h".to_owned());
     }
     Ok(duration)
+}
+
+/// What a meshed sidecar does with a call that it cannot look up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum UnknownDestinations {
+    /// Forward the call unchanged, without mTLS.
+    Forward,
+    /// Refuse the call.
+    Refuse,
 }
 
 fn parse_traffic(text: &str) -> Result<TrafficPolicy, String> {

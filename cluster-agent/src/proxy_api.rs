@@ -4,4 +4,5 @@
 pub mod config_service;
 mod diagnostics;
 pub(crate) mod listener;
+pub mod local_calls;
 pub mod registry;

@@ -252,6 +252,12 @@ impl StateDir {
         self.0.join("manifests")
     }
 
+    /// The path of the list of pods whose sidecars support local calls. Only manifest clusters have it.
+    #[must_use]
+    pub fn announced_pods(&self) -> PathBuf {
+        self.0.join("local-calls.json")
+    }
+
     /// The path of the agent's cached view: the imports and peer clusters last received from the servers.
     #[must_use]
     pub fn view(&self) -> PathBuf {

@@ -225,7 +225,7 @@ fn build_shard(
     );
     annotations
         .extend(export.traffic.map(|traffic| (TRAFFIC_POLICY_ANNOTATION.to_owned(), traffic.to_string())));
-    let mut spec = export_of(index.services.get(key), labels, annotations);
+    let mut spec = export_of(index.services.get(key).map(|service| &service.facts), labels, annotations);
     let mut backends = BTreeMap::new();
     if let Ok(spec) = &mut spec {
         if spec.ip_families.is_empty() {

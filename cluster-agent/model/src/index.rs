@@ -10,12 +10,16 @@ mod injection;
 mod ip_owners;
 pub mod last_applied;
 mod lenient;
+mod lookup_ranges;
+mod membership;
+mod mesh_changes;
 mod namespace;
 mod node;
 mod node_outage;
 mod parse_error;
 mod pod;
 mod pod_cidrs;
+mod pod_mesh;
 pub mod policy;
 mod raw;
 mod reverse_index;
@@ -29,13 +33,18 @@ pub use export::{
 pub use injection::PodInjectionState;
 pub use ip_owners::{WorkloadIdentity, WorkloadsByAddress};
 pub use lenient::LenientDeserialize;
+pub use lookup_ranges::MAX_LOOKUP_RANGES;
+pub use membership::AnnouncedPods;
+pub use mesh_changes::MeshChanges;
 pub use namespace::{NamespacePart, NamespaceSelector};
 pub use node::NodeInfo;
 pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PodInfo, SidecarBypass};
+pub use pod_mesh::PodMeshSettings;
 pub use policy::{IndexedPolicy, PolicyKey};
 pub use raw::{
     ContainerStatus, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus,
 };
+pub use service::ServiceInfo;
 
 pub use lenient::invalid_field_path;
 pub use parse_error::{describe_expected, describe_parse_error, type_mismatch};
@@ -44,7 +53,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use node_outage::OutageSnapshot;
 use policy::SystemNamespace;
 use reverse_index::ServiceReverseIndex;
-use sealane_core::model::service::ServiceFacts;
 use sealane_core::name::{Namespace, PodKey, PodUid, ServiceKey};
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,7 +105,7 @@ pub(crate) fn collect_valid<T, R>(
 #[derive(Debug, Clone, PartialEq)]
 pub enum IndexedObject {
     /// An indexed Service with its key.
-    Service(ServiceKey, ServiceFacts),
+    Service(ServiceKey, ServiceInfo),
     /// An indexed EndpointSlice with its key.
     Slice(SliceKey, SliceInfo),
     /// An Endpoints object, for sources where no API server mirrors it to EndpointSlices.
@@ -195,6 +203,7 @@ impl IndexedObject {
 
 /// One change to the cluster index.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "most changes are `Put`, so a box would only add allocations")]
 pub enum IndexChange {
     /// The object was created or updated.
     Put(IndexedObject),
@@ -235,7 +244,7 @@ impl AffectedKeys {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ClusterIndex {
     /// The cluster's Services, by key.
-    pub services: BTreeMap<ServiceKey, ServiceFacts>,
+    pub services: BTreeMap<ServiceKey, ServiceInfo>,
     /// The cluster's ServiceExports, by key.
     pub exports: BTreeMap<ServiceKey, ServiceExport>,
     /// The cluster's EndpointSlices, by key.
@@ -252,6 +261,9 @@ pub struct ClusterIndex {
     slices_of: BTreeMap<ServiceKey, BTreeSet<SliceKey>>,
     /// Pods by IP. An address has several pods only until the agent learns that the old ones ended.
     pods_at: BTreeMap<IpAddr, BTreeSet<PodKey>>,
+    /// Services by cluster IP, sorted. An address has several only in faulty manifests, or until the agent learns of a deletion.
+    services_at: BTreeMap<IpAddr, Vec<ServiceKey>>,
+    announced: AnnouncedPods,
     /// The workload of each pod address.
     pub owners: WorkloadsByAddress,
     /// Error messages about each service's objects, for its owner.
@@ -285,9 +297,7 @@ impl ClusterIndex {
 
     fn put(&mut self, part: IndexedObject) -> AffectedKeys {
         match part {
-            IndexedObject::Service(key, value) => {
-                affected_service(put(&mut self.services, key.clone(), value), key)
-            }
+            IndexedObject::Service(key, value) => self.put_service(key, value),
             IndexedObject::Export(key, value) => {
                 affected_service(put(&mut self.exports, key.clone(), value), key)
             }
@@ -310,9 +320,7 @@ impl ClusterIndex {
 
     fn remove(&mut self, key: &IndexedObjectKey) -> AffectedKeys {
         match key {
-            IndexedObjectKey::Service(key) => {
-                affected_service(self.services.remove(key).is_some(), key.clone())
-            }
+            IndexedObjectKey::Service(key) => affected_service(self.remove_service(key), key.clone()),
             IndexedObjectKey::Export(key) => {
                 affected_service(self.exports.remove(key).is_some(), key.clone())
             }
@@ -332,9 +340,37 @@ impl ClusterIndex {
             IndexedObjectKey::Pod(key) => {
                 let mut touched = self.affected_by_pod(key);
                 touched.merge(self.forget_pod(key));
+                self.announced.remove(key);
                 touched
             }
         }
+    }
+
+    fn put_service(&mut self, key: ServiceKey, service: ServiceInfo) -> AffectedKeys {
+        if self.services.get(&key) == Some(&service) {
+            return AffectedKeys::default();
+        }
+        self.remove_service(&key);
+        for ip in &service.cluster_ips {
+            let keys = self.services_at.entry(*ip).or_insert_with(|| Vec::with_capacity(1));
+            keys.insert(keys.partition_point(|other| *other < key), key.clone());
+        }
+        self.services.insert(key.clone(), service);
+        affected_service(true, key)
+    }
+
+    /// Removes a Service. Returns whether it existed.
+    fn remove_service(&mut self, key: &ServiceKey) -> bool {
+        let Some(old) = self.services.remove(key) else { return false };
+        for ip in &old.cluster_ips {
+            if let Some(keys) = self.services_at.get_mut(ip) {
+                keys.retain(|other| other != key);
+                if keys.is_empty() {
+                    self.services_at.remove(ip);
+                }
+            }
+        }
+        true
     }
 
     fn put_slice(&mut self, key: SliceKey, slice: SliceInfo) -> AffectedKeys {
@@ -436,6 +472,25 @@ impl ClusterIndex {
         let only_endpoints = keys.is_some_and(|keys| keys.iter().all(SliceKey::is_mirrored));
         let keys = keys.into_iter().flatten().filter(move |key| only_endpoints || !key.is_mirrored());
         keys.filter_map(|key| self.slices.get_key_value(key))
+    }
+
+    /// The Service with this cluster IP.
+    #[must_use]
+    pub fn service_at(&self, address: IpAddr) -> Option<(&ServiceKey, &ServiceInfo)> {
+        self.services.get_key_value(self.services_at.get(&address)?.first()?)
+    }
+
+    /// The services whose EndpointSlices refer to a pod or to one of its addresses.
+    #[must_use]
+    pub fn services_of(&self, pod: &PodKey) -> BTreeSet<ServiceKey> {
+        self.affected_by_pod(pod).services
+    }
+
+    /// The pod that runs at an address. A reused address belongs to the newest pod. Host-network pods do not count.
+    #[must_use]
+    pub fn newest_pod_at(&self, address: IpAddr) -> Option<(&PodKey, &PodInfo)> {
+        let pods = self.pods_at.get(&address)?.iter().filter_map(|key| self.pods.get_key_value(key));
+        pods.max_by_key(|(_, pod)| (pod.started, pod.ready))
     }
 
     /// Finds a pod by namespace and UID.

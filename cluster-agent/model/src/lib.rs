@@ -1,7 +1,7 @@
 //! The agent's data model: the index of the cluster's objects, the catalog of its exported services, the view (imports and
 //! peers) received from the servers, and the proxy configuration and desired objects derived from them.
 //!
-//! It has no async code and no network I/O. Only `view` and `ip_allocator` use files.
+//! It has no async code and no network I/O. Only `view`, `ip_allocator` and `mesh::announced` use files.
 
 pub mod catalog;
 pub mod desired;
@@ -10,6 +10,7 @@ pub mod gateway_state;
 pub mod index;
 pub mod ip_allocator;
 pub mod lanes;
+pub mod mesh;
 pub mod proxy_config;
 pub mod shared_map;
 pub mod timestamp;

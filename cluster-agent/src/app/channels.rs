@@ -3,6 +3,7 @@
 use crate::connection_stats::ProxyStatsCollector;
 use crate::dns::DnsReport;
 use crate::health::gateways::{ExternalGatewayAddresses, PodInfoPublisher};
+use crate::proxy_api::local_calls::SubscriptionRegistry;
 use crate::proxy_api::registry::ProxyRegistry;
 use crate::status::StatusReceivers;
 use crate::uplink::{
@@ -42,6 +43,8 @@ pub(super) struct AgentChannels {
     pub(super) source_status: SourceStatusPublisher,
     pub(super) lease: watch::Sender<Option<LeaseStatus>>,
     pub(super) proxies: ProxyRegistry,
+    /// The addresses that meshed sidecars subscribe to.
+    pub(super) subscriptions: SubscriptionRegistry,
     /// The proxies' connection stats.
     pub(super) connection_stats: ProxyStatsCollector,
     /// The denied-caller reports of proxies that are connected to other agent replicas.
@@ -94,6 +97,7 @@ impl AgentChannels {
             source_status: SourceStatusPublisher::default(),
             lease: watch::Sender::default(),
             proxies: ProxyRegistry::default(),
+            subscriptions: SubscriptionRegistry::default(),
             connection_stats: ProxyStatsCollector::default(),
             other_replica_proxies: watch::Sender::default(),
             gateways: watch::Sender::default(),

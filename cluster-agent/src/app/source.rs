@@ -2,8 +2,9 @@
 
 use super::node_outage::OutageDetector;
 use crate::health::gateways::PodInfoPublisher;
+use crate::proxy_api::local_calls::SubscriptionRegistry;
 use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
-use sealane_agent_model::index::{AffectedKeys, ClusterIndex};
+use sealane_agent_model::index::{AffectedKeys, ClusterIndex, MeshChanges};
 use sealane_agent_source::kubernetes::PODS_RESOURCE;
 use sealane_agent_source::{SourceEvent, SourceStatusPublisher};
 use sealane_core::name::PodKey;
@@ -18,7 +19,11 @@ pub(super) async fn run_catalog_builder(
     (index, pod): (Arc<RwLock<ClusterIndex>>, Option<PodKey>),
     own: Arc<LocalCluster>,
     published: watch::Sender<Option<Arc<LocalCatalog>>>,
-    (findings, cluster_watches): (SourceStatusPublisher, PodInfoPublisher),
+    (findings, cluster_watches, subscriptions): (
+        SourceStatusPublisher,
+        PodInfoPublisher,
+        SubscriptionRegistry,
+    ),
     stop: CancellationToken,
 ) {
     let (mut catalog, mut sees_pods) = (LocalCatalog::default(), true);
@@ -33,12 +38,22 @@ pub(super) async fn run_catalog_builder(
             () = outage.expired() => None,
         };
         let (mut touched, mut first) = (AffectedKeys::default(), false);
+        let mut mesh_changes = MeshChanges::default();
         let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
         match event {
+            Some(SourceEvent::Changed(changes)) if ready => {
+                changes
+                    .into_iter()
+                    .for_each(|change| touched.merge(index.apply_tracked(change, &mut mesh_changes)));
+            }
+            // No sidecar gets a configuration before the initial sync, so there is nothing to invalidate.
             Some(SourceEvent::Changed(changes)) => {
                 changes.into_iter().for_each(|change| touched.merge(index.apply(change)));
             }
-            Some(SourceEvent::Ready) => (ready, first) = (true, true),
+            Some(SourceEvent::Ready) => {
+                (ready, first) = (true, true);
+                index.prune_announced_pods(&mut mesh_changes);
+            }
             Some(SourceEvent::Problems(problems)) => {
                 findings.problems(problems);
                 touched.merge(index.set_service_errors(findings.errors().borrow().services.clone()));
@@ -52,11 +67,18 @@ pub(super) async fn run_catalog_builder(
         }
         if ready {
             let silent = pod.as_ref().and_then(|pod| index.unreachable_since(pod));
-            match outage.observe(api_unreachable, silent.is_some(), tokio::time::Instant::now()) {
-                Some(true) => touched.merge(index.begin_outage(silent.unwrap_or_else(clock::now))),
-                Some(false) => touched.merge(log_outage_end(index.end_outage())),
-                None => {}
+            let affected =
+                match outage.observe(api_unreachable, silent.is_some(), tokio::time::Instant::now()) {
+                    Some(true) => index.begin_outage(silent.unwrap_or_else(clock::now)),
+                    Some(false) => log_outage_end(index.end_outage()),
+                    None => AffectedKeys::default(),
+                };
+            index.mark_cluster_ips(&affected.services, &mut mesh_changes);
+            touched.merge(affected);
+            if !own.on_kubernetes {
+                subscriptions.announce_created_pods(&mut index, &mut mesh_changes);
             }
+            subscriptions.publish(&index, mesh_changes);
         }
         let changed = catalog.update(&index, &own, &touched);
         findings.exports(&catalog.errors);
@@ -109,7 +131,11 @@ mod tests {
             let IndexedObject::Pod(agent, _) = pod(None) else { unreachable!() };
             let at = (Arc::default(), Some(agent));
             let stop = CancellationToken::new();
-            let publishers = (SourceStatusPublisher::default(), PodInfoPublisher::default());
+            let publishers = (
+                SourceStatusPublisher::default(),
+                PodInfoPublisher::default(),
+                SubscriptionRegistry::default(),
+            );
             tokio::spawn(run_catalog_builder(events, at, Arc::new(own()), published, publishers, stop));
             let parts = [facts(ServiceKind::ClusterIp), export(), pod(None), served(true)];
             let this = CatalogFixture { source, catalog };

@@ -5,8 +5,8 @@
 use crate::connection_stats::ProxyStatsCollector;
 use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState};
 use sealane_agent_model::proxy_config::ProxyStatus;
-use sealane_core::diagnostics::summary::{SidecarFault, SidecarFaultKind, truncate_text};
-use sealane_core::labels::INJECT_LABEL;
+use sealane_core::diagnostics::summary::{ALL_PODS_SUFFIX, SidecarFault, SidecarFaultKind, truncate_text};
+use sealane_core::labels::{MESH_LABEL, MeshMode};
 use sealane_core::name::{Namespace, PodKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -20,6 +20,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The maximum number of sidecar faults kept per kind. A summary has room for fewer.
 const MAX_FAULTS: usize = 200;
+const INJECTION_OFF: &str = "injection is off: install the chart with injection.enabled=true";
 
 /// The state of the audit that finds missing, bypassed and disconnected sidecars.
 #[derive(Debug)]
@@ -67,9 +68,10 @@ impl SidecarAudit {
         };
         let pods = index.pods.iter();
         let found = pods.filter_map(|(key, pod)| {
-            self.injection_fault(index, key, pod).map(|(kind, reason)| fault(key, kind, reason))
+            self.injection_fault(index, key, pod).map(|(kind, reason)| fault(key, kind, &reason))
         });
-        let mut faults: Vec<SidecarFault> = found.take(MAX_FAULTS).collect();
+        let mut faults: Vec<SidecarFault> =
+            self.namespace_faults(index).chain(found).take(MAX_FAULTS).collect();
 
         let previous = std::mem::take(&mut self.disconnected);
         let mut overdue = Vec::new();
@@ -90,26 +92,63 @@ impl SidecarAudit {
         faults
     }
 
-    fn injection_fault<'a>(
+    /// One fault for each namespace that has the mesh label while injection is off, also if it has no pods yet.
+    fn namespace_faults(&self, index: &ClusterIndex) -> impl Iterator<Item = SidecarFault> {
+        index.namespaces.keys().filter(|name| self.is_reported_as_namespace(index, name)).map(|name| {
+            SidecarFault {
+                pod: format!("{name}{ALL_PODS_SUFFIX}"),
+                kind: SidecarFaultKind::Missing,
+                reason: INJECTION_OFF.to_owned(),
+            }
+        })
+    }
+
+    fn is_reported_as_namespace(&self, index: &ClusterIndex, name: &Namespace) -> bool {
+        !self.injects
+            && !self.is_excluded(name)
+            && index.namespaces.get(name).is_some_and(|part| part.mesh_mode() == Ok(Some(MeshMode::Sidecar)))
+    }
+
+    /// Whether the webhook never injects into a namespace.
+    fn is_excluded(&self, namespace: &Namespace) -> bool {
+        *namespace == self.namespace || namespace.as_str() == "kube-system"
+    }
+
+    fn injection_fault(
         &self,
         index: &ClusterIndex,
         key: &PodKey,
-        pod: &'a PodInfo,
-    ) -> Option<(SidecarFaultKind, &'a str)> {
+        pod: &PodInfo,
+    ) -> Option<(SidecarFaultKind, String)> {
         match &pod.injection {
             PodInjectionState::Exempt => None,
-            PodInjectionState::Injected { bypass } => Some((SidecarFaultKind::Bypassed, bypass.as_deref()?)),
-            PodInjectionState::Absent { requested, reason } => {
-                let label =
-                    || Some(index.namespaces.get(&key.namespace)?.labels.get(INJECT_LABEL)? == "enabled");
-                let is_requested = requested.or_else(label)?;
-                let is_excluded = key.namespace == self.namespace || key.namespace.as_str() == "kube-system";
+            PodInjectionState::Injected { bypass } => {
+                let is_unmeshed =
+                    !pod.mesh.injected && index.mesh_mode(key, pod) == Ok(Some(MeshMode::Sidecar));
+                let unmeshed = || {
+                    format!(
+                        "the sidecar was not injected for {MESH_LABEL}=sidecar, so calls inside the cluster are plaintext"
+                    )
+                };
+                Some((SidecarFaultKind::Bypassed, bypass.clone().or_else(|| is_unmeshed.then(unmeshed))?))
+            }
+            PodInjectionState::Absent { .. }
+                if self.is_excluded(&key.namespace)
+                    || self.is_reported_as_namespace(index, &key.namespace) =>
+            {
+                None
+            }
+            PodInjectionState::Absent { reason } => {
                 let unseen = match self.injects {
                     true => "it was created before the label was set, or while no agent was responding",
-                    false => "injection is off: install the chart with injection.enabled=true",
+                    false => INJECTION_OFF,
                 };
-                (is_requested && !is_excluded)
-                    .then(|| (SidecarFaultKind::Missing, reason.as_deref().unwrap_or(unseen)))
+                let reason = match index.mesh_mode(key, pod) {
+                    Ok(None | Some(MeshMode::Disabled)) => return None,
+                    Ok(Some(_)) => reason.as_deref().unwrap_or(unseen).to_owned(),
+                    Err(unknown) => unknown.to_string(),
+                };
+                Some((SidecarFaultKind::Missing, reason))
             }
         }
     }
@@ -130,7 +169,8 @@ mod tests {
     use SidecarFaultKind::{Bypassed, Disconnected, Missing};
     use sealane_agent_model::index::{FieldErrors, INBOUND_PORT, NamespacePart};
     use sealane_core::labels::{
-        CAPTURE_CONTAINER, INJECTED_UID, MIRROR_ANNOTATION, PROXY_CONTAINER, STATUS_ANNOTATION,
+        CAPTURE_CONTAINER, INJECT_LABEL, INJECTED_MESH, INJECTED_UID, MIRROR_ANNOTATION, PROXY_CONTAINER,
+        STATUS_ANNOTATION,
     };
     use serde_json::{Value, json};
 
@@ -206,6 +246,40 @@ mod tests {
             reason: reason.to_owned(),
         });
         assert_eq!(audit().faults(&index, &BTreeSet::new(), Instant::now()), expected);
+    }
+
+    #[test]
+    fn mesh_label_requests_a_sidecar() {
+        let labelled = |value: &str| json!({"metadata": {"labels": {MESH_LABEL: value}}});
+        let mut meshed = injected("injected", Value::Null);
+        meshed["metadata"]["annotations"][INJECTED_MESH] = json!("sidecar");
+        let mut index = index(vec![
+            ("mesh/imports-only", injected("injected", Value::Null)),
+            ("mesh/meshed", meshed),
+            ("mesh/plain", json!({})),
+            ("other/labelled", labelled("sidecar")),
+            ("other/typo", labelled("on")),
+            ("shop/disabled", labelled("disabled")),
+        ]);
+        for name in ["empty", "mesh"] {
+            let labels = [(MESH_LABEL.to_owned(), "sidecar".to_owned())].into();
+            index.namespaces.insert(name.parse().unwrap(), NamespacePart { labels, terminating: false });
+        }
+        let faults = |injects| {
+            let faults = SidecarAudit { injects, ..audit() }.faults(&index, &BTreeSet::new(), Instant::now());
+            assert!(faults.last().unwrap().reason.contains("must be sidecar or disabled"));
+            faults
+                .iter()
+                .map(|fault| format!("{} {:?}", fault.pod, fault.kind))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let others = "other/labelled Missing, other/typo Missing";
+        assert_eq!(faults(true), format!("mesh/imports-only Bypassed, mesh/plain Missing, {others}"));
+        assert_eq!(
+            faults(false),
+            format!("empty/* Missing, mesh/* Missing, mesh/imports-only Bypassed, {others}")
+        );
     }
 
     #[test]

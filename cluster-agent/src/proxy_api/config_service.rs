@@ -3,12 +3,14 @@
 //! Invariant: a proxy receives only what its certificate authorizes. A change that does not affect it sends nothing. A slow
 //! proxy gets the latest values when it is ready, so it costs one buffered delta.
 
+use super::local_calls::{Subscriber, SubscriptionRegistry};
 use super::registry::ProxyRegistry;
 use crate::connection_stats::ProxyStatsCollector;
 use sealane_agent_model::catalog::{LocalCluster, locality_of};
 use sealane_agent_model::index::policy::PodMtlsMode;
-use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, PolicyKey};
+use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, MeshChanges, PolicyKey};
 use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeReporterId};
+use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::proxy_config::{
     OriginsSyncState, ProxyConfigRole, ProxyStatus, SentProxyConfig, SharedProxyConfig, WorkloadOrigins,
     authz, wire as convert,
@@ -69,6 +71,10 @@ pub struct ConfigService {
     pub probes: mpsc::Sender<LaneEvent>,
     /// The connected proxies, for `/status`.
     pub proxies: ProxyRegistry,
+    /// The addresses that meshed sidecars subscribe to.
+    pub subscriptions: SubscriptionRegistry,
+    /// Whether meshed sidecars refuse calls that they cannot look up.
+    pub refuse_unknown: bool,
     /// The proxies' connection stats.
     pub connection_stats: ProxyStatsCollector,
     /// Ends all configuration streams when cancelled.
@@ -92,6 +98,20 @@ struct ConnectedProxy {
     supports_policies: bool,
     /// Whether the proxy supports diagnostic queries.
     supports_queries: bool,
+    /// The proxy's subscriptions, if it is a pod's sidecar that supports local calls.
+    subscriber: Option<Subscriber>,
+}
+
+impl ConnectedProxy {
+    /// Removes from a delta what the proxy does not support.
+    fn downgrade(&self, delta: &mut wire::ProxyDelta) {
+        if !self.supports_policies {
+            authz::without_policies(delta);
+        }
+        if !self.supports_long_names {
+            compat::downgrade_proxy_config(delta);
+        }
+    }
 }
 
 type ProxyReplyStream = Pin<Box<dyn Stream<Item = Result<wire::ProxyReply, Refusal>> + Send>>;
@@ -183,6 +203,17 @@ impl ConfigService {
             && hello::has_feature(&proxy_hello, hello::FEATURE_GATEWAY_PORTS);
         let id = self.connections.fetch_add(1, Ordering::Relaxed);
         let spiffe_id = svid.spiffe_id.clone();
+        // A proxy that cannot enforce policies must not accept local calls.
+        let supports_local_calls =
+            supports_policies && hello::has_feature(&proxy_hello, hello::FEATURE_LOCAL_CALLS);
+        let mut subscriber = None;
+        if let ProxyConfigRole::Sidecar(Some(pod)) = &role {
+            if supports_local_calls {
+                let registered = self.subscriptions.register(id, pod.clone(), self.refuse_unknown);
+                subscriber.insert(registered).update(&hello.local_subscriptions, &[])?;
+            }
+            self.announce_sidecar(pod, supports_local_calls);
+        }
         Ok(ConnectedProxy {
             id,
             role,
@@ -192,7 +223,25 @@ impl ConfigService {
             supports_gateway_ports,
             supports_policies,
             supports_queries,
+            subscriber,
         })
+    }
+
+    /// Records whether a pod's sidecar supports local calls. On Kubernetes the pod's annotation says so instead.
+    fn announce_sidecar(&self, pod: &PodKey, supports_local_calls: bool) {
+        if self.own.on_kubernetes {
+            return;
+        }
+        let mut changes = MeshChanges::default();
+        let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
+        index.announce_sidecar(pod, supports_local_calls, &mut changes);
+        self.subscriptions.publish(&index, changes);
+    }
+
+    /// The changes for local calls that a proxy has not received yet.
+    fn local_calls_delta(&self, proxy: &ConnectedProxy) -> LocalCallsDelta {
+        let Some(subscriber) = &proxy.subscriber else { return LocalCallsDelta::default() };
+        subscriber.next_delta(&self.index.read().unwrap_or_else(PoisonError::into_inner), &self.own)
     }
 
     /// The pod of a gateway, found by the pod UID in its certificate. Gateways do not report their pod.
@@ -325,7 +374,9 @@ impl ConfigService {
             };
             let (mtls, gateway_drain_s) = (self.mtls_mode(&proxy.role, stated.0), *drain.borrow_and_update());
             let before = std::mem::replace(&mut stated, (mtls, gateway_drain_s));
-            let settings_changed = before != stated || callers.is_some();
+            // `common` is set only after the initial sync, so no lookup is answered from an incomplete index.
+            let local = self.local_calls_delta(proxy);
+            let settings_changed = before != stated || callers.is_some() || !local.is_empty();
             // Send a new revision even if the configuration is unchanged, so that the proxy reports an accurate revision.
             // These deltas are rate limited.
             let has_changes =
@@ -344,12 +395,10 @@ impl ConfigService {
                     gateway_drain_s,
                     mesh: None,
                 };
-                if !proxy.supports_policies {
-                    authz::without_policies(&mut delta);
+                if let Some(subscriber) = &proxy.subscriber {
+                    subscriber.extend(&mut delta, local);
                 }
-                if !proxy.supports_long_names {
-                    compat::downgrade_proxy_config(&mut delta);
-                }
+                proxy.downgrade(&mut delta);
                 permit.send(Ok(reply(Reply::Delta(delta))));
                 sent = Some(now.revision);
             } else {
@@ -363,6 +412,7 @@ impl ConfigService {
                 changed = origins.changed(), if proxy.supports_gateway_ports => if changed.is_err() { return Ok(()) },
                 changed = drain.changed() => if changed.is_err() { return Ok(()) },
                 () = tokio::time::sleep_until(last + REVISION_UPDATE_INTERVAL), if sent != Some(now.revision) => {}
+                () = Subscriber::changed(proxy.subscriber.as_ref()) => {}
                 () = sender.closed() => return Ok(()),
             }
         }
@@ -430,7 +480,8 @@ impl ConfigService {
 
     fn welcome(&self, locality: &Locality) -> wire::ProxyWelcome {
         let mut hello = hello::hello(None);
-        hello.features.extend([hello::FEATURE_GATEWAY_PORTS, hello::FEATURE_SUMMARIES].map(str::to_owned));
+        let features = [hello::FEATURE_GATEWAY_PORTS, hello::FEATURE_SUMMARIES, hello::FEATURE_LOCAL_CALLS];
+        hello.features.extend(features.map(str::to_owned));
         wire::ProxyWelcome {
             hello: Some(hello),
             cluster: self.own.cluster.to_string(),
@@ -455,7 +506,12 @@ impl ConfigService {
                 Some(Request::Probes(report)) => self.on_probes(proxy, report).await?,
                 Some(Request::Answer(answer)) => self.proxies.on_answer(proxy.id, answer),
                 Some(Request::Hello(_)) => return Err(Refusal::invalid_argument("duplicate hello")),
-                Some(Request::Subscriptions(_)) | None => {
+                Some(Request::Subscriptions(change)) => {
+                    if let Some(subscriber) = &proxy.subscriber {
+                        subscriber.update(&change.add, &change.remove)?;
+                    }
+                }
+                None => {
                     tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy")
                 }
             }

@@ -67,6 +67,9 @@ pub struct ClusterHealthSummary {
     pub sidecar_faults: Vec<SidecarFault>,
 }
 
+/// The end of [`SidecarFault::pod`] for a fault of a whole namespace, as in `shop/*`.
+pub const ALL_PODS_SUFFIX: &str = "/*";
+
 /// A pod that requests a sidecar but is not protected by one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SidecarFault {

@@ -297,6 +297,7 @@ mod tests {
             inbound_port: None,
             bypass: Default::default(),
             injection: Default::default(),
+            mesh: Default::default(),
             network: None,
             labels: Default::default(),
             started: sealane_core::time::Millis(0),

@@ -49,7 +49,7 @@ pub fn facts(kind: ServiceKind) -> IndexedObject {
         traffic_distribution: None,
         ip_families: vec![],
     };
-    IndexedObject::Service(key(), facts)
+    IndexedObject::Service(key(), crate::index::ServiceInfo { facts, cluster_ips: Box::default() })
 }
 
 pub fn slice(endpoints: Vec<SliceEndpoint>) -> IndexedObject {
@@ -88,6 +88,7 @@ pub fn pod(uid: Option<&str>) -> IndexedObject {
         inbound_port: Some(15008),
         bypass: Default::default(),
         injection: Default::default(),
+        mesh: Default::default(),
         network: None,
         labels: Default::default(),
         started: Millis(0),

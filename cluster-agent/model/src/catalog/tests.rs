@@ -75,7 +75,7 @@ fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
 #[test]
 fn invalid_app_protocol_is_dropped_and_reported() {
     let IndexedObject::Service(key, mut web) = facts(ServiceKind::ClusterIp) else { unreachable!() };
-    for (port, protocol) in web.ports.iter_mut().zip(["kubernetes.io/h2c", "my protocol"]) {
+    for (port, protocol) in web.facts.ports.iter_mut().zip(["kubernetes.io/h2c", "my protocol"]) {
         port.app_protocol = Some(protocol.to_owned());
     }
     let mut cluster = CatalogTestCluster::new();
@@ -329,9 +329,12 @@ fn port_name_mismatch_reports_both_names() {
 fn export_is_truncated_to_server_limits() {
     let mut cluster = CatalogTestCluster::new();
     let IndexedObject::Service(_, mut many) = facts(ServiceKind::ClusterIp) else { unreachable!() };
-    let port =
-        |number| Port { name: format!("p{number}").parse().unwrap(), port: number, ..many.ports[0].clone() };
-    many.ports = (1..=102).map(port).collect();
+    let port = |number| Port {
+        name: format!("p{number}").parse().unwrap(),
+        port: number,
+        ..many.facts.ports[0].clone()
+    };
+    many.facts.ports = (1..=102).map(port).collect();
     let address = |n: u32| std::net::Ipv4Addr::from_bits((10 << 24) + n).to_string();
     let unready = |n| SliceEndpoint { ready: n > 5, ..endpoint(&address(n), None) };
     for part in [IndexedObject::Service(key(), many), export(), slice((1..=1003).map(unready).collect())] {

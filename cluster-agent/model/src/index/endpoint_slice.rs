@@ -3,7 +3,7 @@
 use super::{FieldError, FieldErrors, collect_valid, name_of, namespace_of, port_number, protocol};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
-use sealane_core::model::service::{IpFamily, Protocol};
+use sealane_core::model::service::{IpFamily, Port, Protocol};
 use sealane_core::name::{
     Hostname, NameError, Namespace, PodKey, PortName, ServiceKey, ServiceName, TopologyName,
 };
@@ -86,6 +86,12 @@ pub struct PodRef {
 }
 
 impl SliceInfo {
+    /// The port on the endpoints that a Service port leads to. Ports match by name and protocol.
+    #[must_use]
+    pub fn target_port(&self, port: &Port) -> Option<u16> {
+        self.ports.iter().find(|p| p.name == port.name && p.protocol == port.protocol).map(|p| p.port)
+    }
+
     /// Reduces an EndpointSlice to the fields that the agent uses, and drops invalid endpoints and ports. `None` for a slice
     /// without a Service, or one that an agent wrote.
     ///

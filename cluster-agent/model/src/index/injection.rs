@@ -5,8 +5,8 @@ use super::{INBOUND_PORT, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::labels::{
-    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECT_LABEL, INJECTED_UID, MIRROR_ANNOTATION, PROXY_CONTAINER,
-    PROXY_UID, STATUS_ANNOTATION,
+    CAPTURE_CONTAINER, DEFAULT_PROXY_UID, INJECTED_UID, MIRROR_ANNOTATION, PROXY_CONTAINER, PROXY_UID,
+    STATUS_ANNOTATION,
 };
 
 /// Whether a pod has an injected sidecar.
@@ -14,8 +14,6 @@ use sealane_core::labels::{
 pub enum PodInjectionState {
     /// The pod has no sidecar.
     Absent {
-        /// Whether the pod's own label requests a sidecar; `None` defers to its namespace.
-        requested: Option<bool>,
         /// The reason why the webhook did not inject a sidecar; `None` if the webhook did not see the pod.
         reason: Option<String>,
     },
@@ -30,7 +28,7 @@ pub enum PodInjectionState {
 
 impl Default for PodInjectionState {
     fn default() -> Self {
-        PodInjectionState::Absent { requested: None, reason: None }
+        PodInjectionState::Absent { reason: None }
     }
 }
 
@@ -52,13 +50,9 @@ impl PodInjectionState {
                 PodInjectionState::Injected { bypass }
             }
             (Some(_), None) => PodInjectionState::Exempt,
-            (None, _) => PodInjectionState::Absent {
-                requested: metadata
-                    .labels
-                    .as_ref()
-                    .and_then(|labels| Some(labels.get(INJECT_LABEL)? == "enabled")),
-                reason: result.strip_prefix("not injected: ").map(truncate_text),
-            },
+            (None, _) => {
+                PodInjectionState::Absent { reason: result.strip_prefix("not injected: ").map(truncate_text) }
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The indexed form of Namespaces. A cluster imports services only into namespaces that exist in it.
 
+use super::pod_mesh::mesh_label_error;
 use super::{FieldError, NamespaceObject, name_of};
 use sealane_core::labels::{MeshMode, UnknownMeshMode};
 use sealane_core::name::Namespace;
@@ -36,6 +37,12 @@ impl NamespacePart {
     /// Fails if the mesh label has an unknown value.
     pub fn mesh_mode(&self) -> Result<Option<MeshMode>, UnknownMeshMode> {
         MeshMode::requested(|name| self.labels.get(name).map(String::as_str))
+    }
+
+    /// The error to report for an unknown value of the mesh label.
+    #[must_use]
+    pub fn mesh_label_error(&self) -> Option<FieldError> {
+        self.mesh_mode().as_ref().err().map(mesh_label_error)
     }
 
     /// Whether the namespace accepts imports: it is not terminating and has not opted out.

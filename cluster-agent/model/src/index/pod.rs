@@ -2,8 +2,8 @@
 
 use super::policy::PodLabels;
 use super::{
-    FieldError, FieldErrors, PodInjectionState, PodObject, PodStatus, collect_valid, millis, name_of,
-    namespace_of,
+    FieldError, FieldErrors, PodInjectionState, PodMeshSettings, PodObject, PodStatus, collect_valid, millis,
+    name_of, namespace_of,
 };
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -72,6 +72,8 @@ pub struct PodInfo {
     pub bypass: SidecarBypass,
     /// Whether the pod has an injected sidecar.
     pub injection: PodInjectionState,
+    /// The pod's mesh label and annotations.
+    pub mesh: PodMeshSettings,
     /// The pod's network, if the pod is annotated with one.
     pub network: Option<NetworkName>,
     /// The pod's labels, which policy selectors match.
@@ -125,6 +127,7 @@ impl PodInfo {
         let network = network(&object.metadata, &mut found);
         let notes = found.iter().map(ToString::to_string).collect();
         field_errors.append(&mut found);
+        let mesh = PodMeshSettings::of(&object.metadata, inbound_port.is_some(), field_errors);
         let ready = object.metadata.deletion_timestamp.is_none()
             && is_ready(status.conditions.as_deref().unwrap_or_default());
         let started = millis(status.start_time.clone().or(object.metadata.creation_timestamp));
@@ -144,6 +147,7 @@ impl PodInfo {
                 inbound_port,
                 bypass,
                 injection,
+                mesh,
                 network,
                 labels,
                 started,

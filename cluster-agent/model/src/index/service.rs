@@ -4,10 +4,12 @@ use super::{
     FieldError, FieldErrors, collect_valid, name_of, namespace_of, non_empty, port_number, protocol,
 };
 use k8s_openapi::api::core::v1 as core_v1;
+use sealane_core::labels::OPAQUE_PORTS;
 use sealane_core::model::service::{
-    InternalTrafficPolicy, IpFamily, Port, ServiceFacts, ServiceKind, SessionAffinity,
+    InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceFacts, ServiceKind, SessionAffinity,
 };
 use sealane_core::name::{PortName, ServiceKey, ServiceName};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 /// The maximum length of an `appProtocol` or `trafficDistribution` value.
@@ -16,14 +18,23 @@ const MAX_TEXT_BYTES: usize = 253;
 /// The session affinity timeouts, in seconds, that an API server accepts.
 pub const AFFINITY_TIMEOUT_RANGE_S: RangeInclusive<u32> = 1..=86_400;
 
-/// Reduces a Service to the fields that an export carries, and drops invalid ports and IP families.
+/// The fields of a Service that the agent uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceInfo {
+    /// What an export carries. Opaque ports have the `appProtocol` `tcp`.
+    pub facts: ServiceFacts,
+    /// The cluster IPs; empty for a headless Service.
+    pub cluster_ips: Box<[IpAddr]>,
+}
+
+/// Reduces a Service to the fields that the agent uses, and drops invalid ports, IP families and cluster IPs.
 ///
 /// # Errors
 /// Fails if a field violates the API's rules or the federation's naming rules.
 pub fn reduce(
     object: core_v1::Service,
     field_errors: &mut FieldErrors,
-) -> Result<(ServiceKey, ServiceFacts), FieldError> {
+) -> Result<(ServiceKey, ServiceInfo), FieldError> {
     let name =
         ServiceName::parse(name_of(&object.metadata)?).map_err(|e| FieldError::new("metadata.name", e))?;
     let key = ServiceKey { namespace: namespace_of(&object.metadata)?, name };
@@ -48,12 +59,16 @@ pub fn reduce(
         good
     });
     let kind = ServiceKind::of(non_empty(spec.type_.as_deref()), spec.cluster_ip.as_deref());
-    let ports = ports(spec.ports.unwrap_or_default(), field_errors)?;
+    let cluster_ips = cluster_ips(&spec, field_errors);
+    let mut ports = ports(spec.ports.unwrap_or_default(), field_errors)?;
+    if let Some(list) = object.metadata.annotations.as_ref().and_then(|all| all.get(OPAQUE_PORTS)) {
+        mark_opaque_ports(list, &mut ports, field_errors);
+    }
     // Reject a ClusterIP Service without ports, as an API server does.
     if kind == ServiceKind::ClusterIp && ports.is_empty() {
         return Err(FieldError::new("spec.ports", "is missing"));
     }
-    let service = ServiceFacts {
+    let facts = ServiceFacts {
         kind,
         ports,
         session_affinity: affinity,
@@ -66,7 +81,37 @@ pub fn reduce(
         ),
         ip_families: families(&spec.ip_families.unwrap_or_default(), field_errors)?,
     };
-    Ok((key, service))
+    Ok((key, ServiceInfo { facts, cluster_ips }))
+}
+
+fn cluster_ips(spec: &core_v1::ServiceSpec, field_errors: &mut FieldErrors) -> Box<[IpAddr]> {
+    let first = spec.cluster_ip.iter().map(|text| ("spec.clusterIP", text));
+    let all = spec.cluster_ips.iter().flatten().map(|text| ("spec.clusterIPs", text));
+    let mut ips = Vec::new();
+    for (field, text) in first.chain(all).filter(|(_, text)| !matches!(text.as_str(), "" | "None")) {
+        match text.parse() {
+            Ok(ip) if ips.contains(&ip) => {}
+            Ok(ip) => ips.push(ip),
+            Err(_) => field_errors.push(unknown(field, text, "an IP address or None")),
+        }
+    }
+    ips.into()
+}
+
+/// Sets the `appProtocol` of each TCP port in `list` to `tcp`. Reports the first entry that names no port.
+fn mark_opaque_ports(list: &str, ports: &mut [Port], field_errors: &mut FieldErrors) {
+    let mut invalid = None;
+    for entry in list.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+        let is_named = |port: &Port| port.name.as_str() == entry || entry.parse() == Ok(port.port);
+        match ports.iter_mut().find(|port| port.protocol == Protocol::Tcp && is_named(port)) {
+            Some(port) => port.app_protocol = Some("tcp".to_owned()),
+            None => invalid = invalid.or(Some(entry)),
+        }
+    }
+    field_errors.extend(invalid.map(|entry| {
+        let field = format!("metadata.annotations[{OPAQUE_PORTS}]");
+        unknown(&field, entry, "the number or name of a TCP port of this Service")
+    }));
 }
 
 fn ports(raw: Vec<core_v1::ServicePort>, field_errors: &mut FieldErrors) -> Result<Vec<Port>, FieldError> {
@@ -143,7 +188,8 @@ mod tests {
             let spec = json!({ "ports": [{ "port": 80 }], "sessionAffinity": "ClientIP", "sessionAffinityConfig": affinity });
             let service = json!({ "metadata": { "name": "web" }, "spec": spec });
             let mut field_errors = FieldErrors::new();
-            let (_, facts) = reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
+            let (_, ServiceInfo { facts, .. }) =
+                reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
             (facts.session_affinity_timeout_s, field_errors.len())
         };
         assert_eq!([1, 86_400].map(timeout), [(Some(1), 0), (Some(86_400), 0)]);
@@ -162,9 +208,9 @@ mod tests {
             assert_eq!(field_errors, []);
             read
         };
-        let (key, facts) = read(json!(""));
-        assert_eq!((key.namespace.as_str(), facts.kind), ("default", ServiceKind::ClusterIp));
-        assert_eq!((key, facts), read(json!(null)));
+        let (key, service) = read(json!(""));
+        assert_eq!((key.namespace.as_str(), service.facts.kind), ("default", ServiceKind::ClusterIp));
+        assert_eq!((key, service), read(json!(null)));
     }
 
     #[test]
@@ -174,7 +220,8 @@ mod tests {
         let service =
             json!({ "metadata": { "name": "web" }, "spec": { "trafficDistribution": long, "ports": ports } });
         let mut field_errors = FieldErrors::new();
-        let (_, facts) = reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
+        let (_, ServiceInfo { facts, .. }) =
+            reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
         let protocols: Vec<_> = facts.ports.iter().map(|port| port.app_protocol.as_deref()).collect();
         assert_eq!((protocols, facts.traffic_distribution), (vec![None, Some("h2c")], None));
         let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();

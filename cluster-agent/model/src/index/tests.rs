@@ -39,6 +39,7 @@ pub(super) fn pod(name: &str, ip: &str, node: &str) -> IndexedObject {
         inbound_port: None,
         bypass: Default::default(),
         injection: Default::default(),
+        mesh: Default::default(),
         network: None,
         labels: Default::default(),
         started: Millis(0),

@@ -41,7 +41,7 @@ impl<'a> ServicePolicyTable<'a> {
     }
 }
 
-fn policy(access: &PolicyRules) -> wire::AccessPolicy {
+pub(crate) fn policy(access: &PolicyRules) -> wire::AccessPolicy {
     let mode = match access.mode {
         AccessPolicyMode::Enforce => wire::AccessMode::Enforce,
         AccessPolicyMode::Audit => wire::AccessMode::Audit,

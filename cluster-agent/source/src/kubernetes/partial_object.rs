@@ -153,9 +153,11 @@ impl SlimObject for SlimNamespace {
         &self.metadata
     }
 
-    fn into_indexed(self, _: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
+    fn into_indexed(self, field_errors: &mut FieldErrors) -> Result<Option<IndexedObject>, FieldError> {
         let object = NamespaceObject { metadata: self.metadata.into_object_meta() };
-        index::NamespacePart::reduce(object).map(|(key, part)| Some(IndexedObject::Namespace(key, part)))
+        let (key, part) = index::NamespacePart::reduce(object)?;
+        field_errors.extend(part.mesh_label_error());
+        Ok(Some(IndexedObject::Namespace(key, part)))
     }
 }
 
@@ -311,6 +313,7 @@ mod tests {
             inbound_port: None,
             bypass: Default::default(),
             injection: Default::default(),
+            mesh: Default::default(),
             network: None,
             labels: Default::default(),
             started: Millis(1_000),

@@ -334,7 +334,7 @@ fn parse_object(
     let Some(kind) = header.kind()? else { return Ok(None) };
     Ok(match kind {
         ManifestKind::Service => Some(reduce_lenient(text, field_errors, service::reduce)?)
-            .map(|(key, facts)| IndexedObject::Service(key, facts)),
+            .map(|(key, service)| IndexedObject::Service(key, service)),
         ManifestKind::Pod => reduce_lenient(text, field_errors, PodInfo::reduce)?
             .map(|(key, pod)| IndexedObject::Pod(key, pod)),
         ManifestKind::Node => Some(reduce_lenient(text, field_errors, NodeInfo::reduce)?)
@@ -342,6 +342,7 @@ fn parse_object(
         ManifestKind::Namespace => {
             let (name, namespace) =
                 reduce_lenient(text, field_errors, |object, _| NamespacePart::reduce(object))?;
+            field_errors.extend(namespace.mesh_label_error());
             Some(IndexedObject::Namespace(name, namespace))
         }
         ManifestKind::Slice => reduce_lenient(text, field_errors, SliceInfo::reduce)?

@@ -198,7 +198,7 @@ fn first_file_wins_for_duplicate_object() {
     let port = |events: &[SourceEvent]| {
         events.iter().find_map(|e| match e {
             SourceEvent::Changed(changes) => changes.iter().find_map(|c| match c {
-                IndexChange::Put(IndexedObject::Service(_, facts)) => Some(facts.ports[0].port),
+                IndexChange::Put(IndexedObject::Service(_, service)) => Some(service.facts.ports[0].port),
                 _ => None,
             }),
             _ => None,

@@ -1,5 +1,7 @@
 //! Tests a proxy's full path over real TLS: token, certificate, configuration stream.
 
+mod local_calls;
+
 use super::*;
 use crate::connection_stats::SummarySources;
 use sealane_agent_identity::ca::{ClusterCa, ProxyAuthenticator};
@@ -40,6 +42,9 @@ struct ConfigServiceFixture {
     origins: watch::Sender<WorkloadOrigins>,
     drain: watch::Sender<Option<u32>>,
     index: Arc<RwLock<ClusterIndex>>,
+    subscriptions: SubscriptionRegistry,
+    /// The addresses that the next proxy lists in its hello.
+    cached_addresses: Vec<Vec<u8>>,
     world: ConfigTestState,
     probes: mpsc::Receiver<LaneEvent>,
     summaries: SummarySources,
@@ -63,6 +68,7 @@ fn cart_pod() -> PodInfo {
         inbound_port: None,
         bypass: Default::default(),
         injection: Default::default(),
+        mesh: Default::default(),
         network: None,
         labels: Default::default(),
         started: sealane_core::time::Millis(0),
@@ -70,8 +76,18 @@ fn cart_pod() -> PodInfo {
     }
 }
 
+fn index_with_cart_pod() -> Arc<RwLock<ClusterIndex>> {
+    let mut index = ClusterIndex::default();
+    index.apply(IndexChange::Put(IndexedObject::Pod(pod("cart-0"), cart_pod())));
+    Arc::new(RwLock::new(index))
+}
+
 impl ConfigServiceFixture {
     async fn start() -> Self {
+        Self::start_with(LocalCluster { on_kubernetes: true, ..own() }).await
+    }
+
+    async fn start_with(own: LocalCluster) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let state = StateDir::create(directory.path()).unwrap();
         let ca = Arc::new(ClusterCa::open(&state, &name("east.fed"), None).unwrap());
@@ -80,8 +96,6 @@ impl ConfigServiceFixture {
         let (trust_domain, root) = ("east.fed".to_owned(), ca.root_pem());
         let agent = vec![address.clone()];
         state.set_serving(&ServingInfo { agent, trust_domain, root, api_server: None }).unwrap();
-        let mut index = ClusterIndex::default();
-        index.apply(IndexChange::Put(IndexedObject::Pod(pod("cart-0"), cart_pod())));
         let mut world = ConfigTestState::new(
             held(1, vec![exported("shop/cart", &["west"])]),
             catalog(&[("shop/cart", shard(&["cart-0"]))]),
@@ -90,7 +104,7 @@ impl ConfigServiceFixture {
         let (probes_to, probes) = mpsc::channel(PROBE_QUEUE_CAPACITY);
         let stop = CancellationToken::new();
         let (origins, drain) = (watch::Sender::default(), watch::Sender::default());
-        let index = Arc::new(RwLock::new(index));
+        let index = index_with_cart_pod();
         let (findings, proxies) = (SourceStatusPublisher::default(), ProxyRegistry::default());
         findings.ready();
         let summaries = SummarySources {
@@ -101,14 +115,17 @@ impl ConfigServiceFixture {
             index: index.clone(),
             network: name("east"),
         };
+        let subscriptions = SubscriptionRegistry::default();
         let config = ConfigService {
-            own: Arc::new(LocalCluster { on_kubernetes: true, ..own() }),
+            own: Arc::new(own),
             common: common.subscribe(),
             origins: origins.subscribe(),
             drain: drain.subscribe(),
             index: index.clone(),
             probes: probes_to,
             proxies,
+            subscriptions: subscriptions.clone(),
+            refuse_unknown: false,
             connection_stats: summaries.connection_stats.clone(),
             stop: stop.clone(),
             connections: Arc::default(),
@@ -139,6 +156,8 @@ impl ConfigServiceFixture {
             origins,
             drain,
             index,
+            subscriptions,
+            cached_addresses: Vec::new(),
             world,
             probes,
             summaries,
@@ -197,7 +216,7 @@ impl ConfigServiceFixture {
             pod_namespace: "shop".to_owned(),
             pod_name: pod.to_owned(),
             inbound_address: "127.0.0.1:15008".to_owned(),
-            local_subscriptions: Vec::new(),
+            local_subscriptions: self.cached_addresses.clone(),
         };
         let (sender, requests) = mpsc::channel(8);
         sender.send(wire::ProxyRequest { kind: Some(Request::Hello(hello)) }).await.unwrap();

@@ -7,7 +7,7 @@ use super::calls::{FailureIndex, MIN_BROKEN_CALLS, ReportedFailure};
 use super::context::DiagnosisContext;
 use super::formatting::{list, quote_untrusted};
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
-use crate::diagnostics::summary::{CallFailureReason, SidecarFault, SidecarFaultKind};
+use crate::diagnostics::summary::{ALL_PODS_SUFFIX, CallFailureReason, SidecarFault, SidecarFaultKind};
 use crate::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,11 +82,20 @@ pub(super) fn find_faults(context: &DiagnosisContext<'_>, unreachable: &PodSet<'
 fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
     let pod = quote_untrusted(&fault.pod);
     let (code, what, affects, next_step) = match fault.kind {
+        SidecarFaultKind::Missing if pod.ends_with(ALL_PODS_SUFFIX) => (
+            Code::SidecarMissing,
+            format!(
+                "namespace {} in {cluster} requests sidecars but gets none",
+                pod.trim_end_matches(ALL_PODS_SUFFIX)
+            ),
+            "the pods of this namespace that have no sidecar: nothing encrypts their connections or authorizes their callers",
+            "turn injection on, then replace the pods. If they need no sidecars, remove the label sealane.dev/mesh",
+        ),
         SidecarFaultKind::Missing => (
             Code::SidecarMissing,
             format!("pod {pod} in {cluster} requests a sidecar but has none"),
             "this pod: no sidecar encrypts its connections or authorizes its callers",
-            "fix the cause, then replace the pod. If it needs no sidecar, label it sealane.dev/inject=disabled",
+            "fix the cause, then replace the pod. If it needs no sidecar, label it sealane.dev/mesh=disabled",
         ),
         SidecarFaultKind::Bypassed => (
             Code::SidecarBypassed,

@@ -189,7 +189,7 @@ pub(super) fn refused(callers: &DeniedCallers) -> ConditionDraft {
         parts.push("to let a SPIFFE ID call, name it in spec.rules".to_owned());
     }
     if !all().all(is_known) {
-        parts.push("an address means a plaintext caller: give its pod a sidecar".to_owned());
+        parts.push("an address means a plaintext caller: give its pod a sidecar with the label sealane.dev/mesh=sidecar".to_owned());
     }
     ConditionDraft::new(CALLERS_REFUSED_CONDITION, "True", &reasons.join(","), shorten(parts.join("; ")))
 }

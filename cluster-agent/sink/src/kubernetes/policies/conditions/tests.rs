@@ -15,6 +15,7 @@ pub(crate) fn pod(name: &str, inbound_port: Option<u16>) -> IndexChange {
         inbound_port,
         bypass: Default::default(),
         injection: Default::default(),
+        mesh: Default::default(),
         network: None,
         labels: Default::default(),
         started: Millis(0),
@@ -138,7 +139,7 @@ fn policy_lists_some_denied_callers_with_advice() {
     let message = format!(
         "refused: {named} and 2 more; allowed, because the policy is in audit mode: 10.0.0.9; to let a \
          SPIFFE ID call, name it in spec.rules; an address means a plaintext caller: give its pod a \
-         sidecar"
+         sidecar with the label sealane.dev/mesh=sidecar"
     );
     assert_eq!(draft, ConditionDraft::new(CALLERS_REFUSED_CONDITION, "True", "Refused,WouldRefuse", message));
 }

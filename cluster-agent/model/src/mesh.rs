@@ -1,0 +1,16 @@
+//! The configuration for calls inside the cluster: each meshed pod's `MeshConfig`, and the `LocalDestination` of each address
+//! that its sidecar subscribes to.
+//!
+//! Everything is computed from the index on demand. Only sidecars receive it, so gateways never learn of unexported Services.
+
+pub mod announced;
+mod destination;
+mod pod_config;
+mod subscriptions;
+
+pub use destination::{Caller, local_destination};
+pub use pod_config::mesh_config;
+pub use subscriptions::{LocalCallsDelta, LocalCallsState, MAX_SUBSCRIPTIONS};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,175 @@
+//! Computes what an address of the cluster is for one calling pod. Pure.
+
+use super::pod_config::{meshed_peer, service_ports};
+use crate::catalog::LocalCluster;
+use crate::index::{ClusterIndex, ServiceInfo, SliceEndpoint};
+use sealane_core::model::service::{InternalTrafficPolicy, Port, Protocol, SessionAffinity};
+use sealane_core::name::{PodKey, ServiceKey, TopologyName};
+use sealane_proto::Wire;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::agent::v1::local_destination::Kind;
+use sealane_proto::convert::field;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
+
+/// The maximum number of endpoints in one destination, over all its ports. Each caller of a larger Service gets its own
+/// subset, so that the destination fits into one message.
+const MAX_ENDPOINTS: usize = 8_192;
+
+/// The calling pod, as far as the choice of endpoints depends on it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Caller {
+    pod: PodKey,
+    node: Option<String>,
+    zone: Option<TopologyName>,
+}
+
+impl Caller {
+    /// The caller for a pod; `None` unless the pod is meshed.
+    #[must_use]
+    pub fn of(index: &ClusterIndex, own: &LocalCluster, key: &PodKey) -> Option<Self> {
+        let pod = index.pods.get(key).filter(|pod| index.is_meshed(key, pod, own.on_kubernetes))?;
+        let zone = node_zone(index, pod.node.as_deref()).or(own.locality.zone.as_ref()).cloned();
+        Some(Caller { pod: key.clone(), node: pod.node.clone(), zone })
+    }
+}
+
+fn node_zone<'a>(index: &'a ClusterIndex, node: Option<&str>) -> Option<&'a TopologyName> {
+    index.nodes.get(node?)?.zone.as_ref()
+}
+
+/// What `address` is for a caller: a Service's cluster IP, a meshed pod, or neither.
+#[must_use]
+pub fn local_destination(
+    index: &ClusterIndex,
+    own: &LocalCluster,
+    caller: &Caller,
+    address: IpAddr,
+) -> wire::LocalDestination {
+    let kind = match index.service_at(address) {
+        Some((key, _)) if key.namespace.as_str() == "default" && key.name.as_str() == "kubernetes" => None,
+        Some((key, service)) => {
+            Some(Kind::Service(ServiceLookup { index, own, caller, key, service, address }.to_wire()))
+        }
+        None => local_pod(index, own, address).map(Kind::Pod),
+    };
+    wire::LocalDestination { address: field::address_bytes(address), kind }
+}
+
+fn local_pod(index: &ClusterIndex, own: &LocalCluster, address: IpAddr) -> Option<wire::LocalPod> {
+    let (key, pod) = index.newest_pod_at(address)?;
+    let meshed = Some(meshed_peer(index, own, key, pod)?);
+    let ports =
+        service_ports(index, key, pod).into_iter().map(|(app_port, (service, port))| wire::LocalPodPort {
+            app_port: app_port.into(),
+            service: Some(service.to_wire()),
+            name: port.name.to_string(),
+            app_protocol: port.app_protocol.clone(),
+        });
+    Some(wire::LocalPod {
+        namespace: key.namespace.to_string(),
+        name: key.name.clone(),
+        meshed,
+        ports: ports.collect(),
+    })
+}
+
+/// One caller's lookup of one cluster IP.
+struct ServiceLookup<'a> {
+    index: &'a ClusterIndex,
+    own: &'a LocalCluster,
+    caller: &'a Caller,
+    key: &'a ServiceKey,
+    service: &'a ServiceInfo,
+    address: IpAddr,
+}
+
+/// An endpoint that is ready, or terminating and still serving.
+struct Candidate {
+    endpoint: wire::LocalEndpoint,
+    ready: bool,
+    /// The rank under `trafficDistribution`. The lowest rank that has endpoints is preferred.
+    rank: u8,
+}
+
+impl ServiceLookup<'_> {
+    fn to_wire(&self) -> wire::LocalService {
+        let facts = &self.service.facts;
+        let tcp_ports = || facts.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+        let limit = (MAX_ENDPOINTS / tcp_ports().count().max(1)).max(1);
+        let ports = tcp_ports().map(|port| wire::LocalServicePort {
+            port: port.port.into(),
+            name: port.name.to_string(),
+            app_protocol: port.app_protocol.clone(),
+            endpoints: self.endpoints(port, limit),
+        });
+        wire::LocalService {
+            service: Some(self.key.to_wire()),
+            ports: ports.collect(),
+            client_ip_affinity: facts.session_affinity == SessionAffinity::ClientIp,
+        }
+    }
+
+    fn endpoints(&self, port: &Port, limit: usize) -> Vec<wire::LocalEndpoint> {
+        // An endpoint may be in two slices while the controller moves it.
+        let mut candidates: BTreeMap<(IpAddr, u16), Candidate> = BTreeMap::new();
+        for (_, slice) in self.index.slices_of(self.key) {
+            let Some(app_port) = slice.target_port(port) else { continue };
+            for endpoint in slice.endpoints.iter().filter(|e| e.address.is_ipv4() == self.address.is_ipv4()) {
+                let key = (endpoint.address, app_port);
+                if candidates.get(&key).is_none_or(|other| !other.ready) {
+                    candidates.extend(self.candidate(endpoint, app_port).map(|candidate| (key, candidate)));
+                }
+            }
+        }
+        let any_ready = candidates.values().any(|candidate| candidate.ready);
+        candidates.retain(|_, candidate| candidate.ready == any_ready);
+        let best_rank = candidates.values().map(|candidate| candidate.rank).min();
+        let finish = |c: Candidate| wire::LocalEndpoint { fallback: Some(c.rank) != best_rank, ..c.endpoint };
+        let mut endpoints: Vec<_> = candidates.into_values().map(finish).collect();
+        if endpoints.len() > limit {
+            endpoints.sort_by_cached_key(|endpoint| (endpoint.fallback, self.subset_hash(endpoint)));
+            endpoints.truncate(limit);
+        }
+        endpoints
+    }
+
+    fn subset_hash(&self, endpoint: &wire::LocalEndpoint) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (&self.caller.pod.name, &endpoint.address).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    fn candidate(&self, endpoint: &SliceEndpoint, app_port: u16) -> Option<Candidate> {
+        let ServiceLookup { index, own, caller, .. } = *self;
+        let pod = index.pod_of(&self.key.namespace, endpoint);
+        // Pod and EndpointSlice events arrive in any order. The missing pod may be meshed, so plaintext is not safe.
+        if own.on_kubernetes && endpoint.pod.is_some() && pod.is_none() {
+            return None;
+        }
+        let ready = index.is_ready(endpoint, pod);
+        let node = endpoint.node.as_deref().or_else(|| pod?.1.node.as_deref());
+        let same_node = node == caller.node.as_deref();
+        let is_node_local = self.service.facts.internal_traffic_policy == InternalTrafficPolicy::Local;
+        if !(ready || endpoint.draining) || (is_node_local && !same_node) {
+            return None;
+        }
+        let zone = node_zone(index, node).or(endpoint.zone.as_ref()).or(own.locality.zone.as_ref());
+        let same_zone = zone.is_some() && zone == caller.zone.as_ref();
+        let rank = match self.service.facts.traffic_distribution.as_deref() {
+            Some("PreferSameNode") if same_node && node.is_some() => 0,
+            Some("PreferSameNode" | "PreferSameZone" | "PreferClose") if same_zone => 1,
+            _ => 2,
+        };
+        // A sidecar serves only the addresses in its pod's status. A new pod's status may not list them yet.
+        let meshed = pod
+            .filter(|(_, pod)| pod.ips.is_empty() || pod.ips.contains(&endpoint.address))
+            .and_then(|(key, pod)| meshed_peer(index, own, key, pod))
+            .filter(|peer| !peer.direct_ports.contains(&app_port.into()))
+            .map(|peer| wire::MeshedPeer { direct_ports: Vec::new(), ..peer });
+        let address = field::address_bytes(endpoint.address);
+        let endpoint = wire::LocalEndpoint { address, app_port: app_port.into(), meshed, fallback: false };
+        Some(Candidate { endpoint, ready, rank })
+    }
+}

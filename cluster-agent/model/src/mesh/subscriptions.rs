@@ -1,0 +1,165 @@
+//! One sidecar's subscriptions, and the deltas that keep it up to date. Pure.
+
+use super::{Caller, local_destination, mesh_config};
+use crate::catalog::LocalCluster;
+use crate::index::ClusterIndex;
+use prost::Message;
+use sealane_core::name::PodKey;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::convert::field;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// The maximum number of addresses that one sidecar subscribes to.
+pub const MAX_SUBSCRIPTIONS: usize = 4_096;
+/// A delta takes no more destinations after this many bytes. A proxy accepts messages up to 4 MiB.
+const MAX_DELTA_BYTES: usize = 1 << 20;
+
+/// What one sidecar has subscribed to and received.
+#[derive(Debug)]
+pub struct LocalCallsState {
+    pod: PodKey,
+    refuse_unknown: bool,
+    caller: Option<Caller>,
+    config: Option<wire::MeshConfig>,
+    is_config_stale: bool,
+    subscriptions: BTreeMap<IpAddr, Subscription>,
+    /// The subscribed addresses to recompute.
+    stale: BTreeSet<IpAddr>,
+    /// The answered addresses that are no longer subscribed.
+    removed: BTreeSet<IpAddr>,
+}
+
+#[derive(Debug, Default)]
+struct Subscription {
+    answered: bool,
+    /// The SHA-256 of the last answer; `None` if the sidecar waits for an answer.
+    digest: Option<[u8; 32]>,
+}
+
+/// The part of a `ProxyDelta` that concerns local calls.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct LocalCallsDelta {
+    /// Whether [`LocalCallsState::config`] changed.
+    pub config_changed: bool,
+    /// The new and changed destinations.
+    pub upserts: Vec<wire::LocalDestination>,
+    /// The addresses that are no longer subscribed.
+    pub deletes: Vec<IpAddr>,
+}
+
+impl LocalCallsDelta {
+    /// Whether the sidecar is up to date without this delta.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.config_changed && self.upserts.is_empty() && self.deletes.is_empty()
+    }
+}
+
+impl LocalCallsState {
+    /// The state of a sidecar that has received nothing.
+    #[must_use]
+    pub fn new(pod: PodKey, refuse_unknown: bool) -> Self {
+        LocalCallsState {
+            pod,
+            refuse_unknown,
+            caller: None,
+            config: None,
+            is_config_stale: true,
+            subscriptions: BTreeMap::new(),
+            stale: BTreeSet::new(),
+            removed: BTreeSet::new(),
+        }
+    }
+
+    /// Subscribes to an address. The next delta answers it, also if it was subscribed already. Returns `false` at the limit.
+    pub fn subscribe(&mut self, address: IpAddr) -> bool {
+        if self.subscriptions.len() >= MAX_SUBSCRIPTIONS && !self.subscriptions.contains_key(&address) {
+            return false;
+        }
+        let subscription = self.subscriptions.entry(address).or_default();
+        subscription.answered |= self.removed.remove(&address);
+        subscription.digest = None;
+        self.stale.insert(address);
+        true
+    }
+
+    /// Ends a subscription.
+    pub fn unsubscribe(&mut self, address: IpAddr) {
+        self.stale.remove(&address);
+        if self.subscriptions.remove(&address).is_some_and(|subscription| subscription.answered) {
+            self.removed.insert(address);
+        }
+    }
+
+    /// The subscribed addresses.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.subscriptions.keys().copied()
+    }
+
+    /// Notes that the destination of an address may have changed.
+    pub fn invalidate(&mut self, address: IpAddr) {
+        if self.subscriptions.contains_key(&address) {
+            self.stale.insert(address);
+        }
+    }
+
+    /// Notes that the pod or its configuration may have changed.
+    pub fn invalidate_config(&mut self) {
+        self.is_config_stale = true;
+    }
+
+    /// The pod's configuration as of the last delta; `None` while the pod is not meshed.
+    #[must_use]
+    pub fn config(&self) -> Option<&wire::MeshConfig> {
+        self.config.as_ref()
+    }
+
+    /// Whether destinations remain that did not fit into the last delta.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        !self.stale.is_empty()
+    }
+
+    /// Recomputes what was invalidated, and returns what differs. `index` must have finished its initial sync. A pod that is
+    /// not meshed gets negative answers.
+    pub fn next_delta(&mut self, index: &ClusterIndex, own: &LocalCluster) -> LocalCallsDelta {
+        let config_changed = std::mem::take(&mut self.is_config_stale) && self.refresh_config(index, own);
+        let deletes = std::mem::take(&mut self.removed).into_iter().collect();
+        let (mut upserts, mut bytes) = (Vec::new(), 0);
+        while bytes < MAX_DELTA_BYTES
+            && let Some(address) = self.stale.pop_first()
+        {
+            let Some(subscription) = self.subscriptions.get_mut(&address) else { continue };
+            let destination = match &self.caller {
+                Some(caller) => local_destination(index, own, caller, address),
+                None => wire::LocalDestination { address: field::address_bytes(address), kind: None },
+            };
+            let encoded = destination.encode_to_vec();
+            let digest = Some(sealane_trust::sha256(&encoded));
+            if subscription.digest != digest {
+                *subscription = Subscription { answered: true, digest };
+                bytes += encoded.len();
+                upserts.push(destination);
+            }
+        }
+        LocalCallsDelta { config_changed, upserts, deletes }
+    }
+
+    /// Recomputes the pod's configuration. Returns whether it changed.
+    fn refresh_config(&mut self, index: &ClusterIndex, own: &LocalCluster) -> bool {
+        let config = if index.pods.contains_key(&self.pod) {
+            let caller = Caller::of(index, own, &self.pod);
+            if caller != self.caller {
+                self.caller = caller;
+                self.stale = self.addresses().collect();
+            }
+            mesh_config(index, own, &self.pod, self.refuse_unknown)
+        } else {
+            // The application of a deleted pod may still run. Its calls stay encrypted. It accepts no local calls, because its
+            // policies are no longer known.
+            self.config.clone().map(|config| wire::MeshConfig { addresses: Vec::new(), ..config })
+        };
+        std::mem::replace(&mut self.config, config) != self.config
+    }
+}
