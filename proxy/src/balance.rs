@@ -2,6 +2,7 @@
 
 pub(crate) mod address_health;
 mod outlier;
+pub(crate) mod peak_ewma;
 pub(crate) mod picker;
 mod preauth_limit;
 pub(crate) mod reprobe;

@@ -15,6 +15,8 @@
 //! A gateway forwards the connections of pods without a proxy as a sidecar does, but with delegated certificates.
 
 pub(crate) mod capture;
+mod failure;
+mod http;
 pub(crate) mod listeners;
 mod lookup;
 mod migration;
@@ -22,29 +24,29 @@ pub(crate) mod test_call;
 mod upstream;
 
 use crate::balance::picker::{CandidateState, PickSeed, pick, stable_hash};
-use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
+use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::balance::{EjectionState, reprobe};
-use crate::config::app_protocol::AppProtocol;
 use crate::config::snapshot::destination::{OutboundDestination, ResolvedDestination};
 use crate::config::snapshot::{DialConfig, MtlsDial, OutboundPort, UpstreamChoice, UpstreamRoute};
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
 use crate::io::relay::{RelaySide, ReplayBuffer, relay, wait_client_reset};
-use crate::io::tcp_stream::PeerStream;
+use crate::io::tcp_stream::{ClientStream, PeerStream};
+use crate::session::migration::MigrationRequest;
 use crate::session::pool::{PoolKey, RemotePeer};
-use crate::session::proxy_status::UnacceptedStream;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::timeouts::{CALL_TIMEOUT, CALLER_HEDGE_DELAY, CANDIDATE_TIMEOUT, SILENT_CANDIDATE_TIMEOUT};
 use crate::tls;
 use crate::tls::client::DialError;
+use failure::RelayFailure;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::model::service::SessionAffinity;
+use sealane_core::name::ServiceKey;
 use sealane_runtime::hedge::{HedgeEvent, HedgedAttempt, HedgedAttempts};
 use sealane_runtime::monotonic_clock::now_ms;
-use sealane_trust::clock;
 use sealane_trust::tls::TlsIdentity;
 use std::fmt::Write as _;
 use std::io;
@@ -52,6 +54,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::oneshot::Receiver;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use upstream::{OpenedUpstream, PoolPolicy, PreparedAttempt, Upstream};
@@ -106,6 +109,20 @@ impl OutboundCall<'_> {
         PoolKey { origin, certificate: self.identity(context).certified() }
     }
 
+    /// Migrates a bulk transfer out of its session on request, until the connection is revoked. Returns the reason.
+    async fn supervise(
+        &self,
+        context: &ProxyContext,
+        dial: &DialConfig,
+        connection: &ConnectionGuard,
+        migration: Option<Receiver<Box<MigrationRequest<ClientStream>>>>,
+    ) -> RevocationReason {
+        tokio::select! {
+            why = self.wait_revoked(dial, connection) => why,
+            why = migration::migrate_on_request(context, self, dial, migration) => why,
+        }
+    }
+
     /// Waits until the connection is revoked, and returns the reason.
     async fn wait_revoked(&self, dial: &DialConfig, connection: &ConnectionGuard) -> RevocationReason {
         let Some(delegated) = &self.delegated else {
@@ -121,19 +138,27 @@ impl OutboundCall<'_> {
 /// Serves a connection of a local application. For a local destination, the caller holds its subscription meanwhile.
 pub(crate) async fn serve(
     context: Arc<ProxyContext>,
-    client: TcpStream,
+    mut client: TcpStream,
     from: SocketAddr,
     destination: OutboundDestination,
 ) {
+    let first_bytes = match http_service(&context, &destination) {
+        // Box the future, so that an opaque connection does not need its memory.
+        Some(service) => Box::pin(http::serve(&context, &mut client, from, (&destination, service))).await,
+        None => Some(Vec::new()),
+    };
+    let Some(first_bytes) = first_bytes else { return };
     let Some((port, affinity_hash, connection)) = admit(&context, from, &destination) else {
         return reset_on_drop(&client);
     };
-    match port.protocol {
-        AppProtocol::Opaque => {
-            let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
-            proxy_opaque(&context, client, &call, connection).await;
-        }
-    }
+    let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
+    proxy_opaque(&context, (client, ReplayBuffer::with_first_bytes(first_bytes)), &call, connection).await;
+}
+
+/// The destination's service, if connections to it are handled as HTTP.
+fn http_service(context: &ProxyContext, destination: &OutboundDestination) -> Option<ServiceKey> {
+    let snapshot = context.current.load();
+    snapshot.resolve(destination).filter(|resolved| snapshot.handles_http(&resolved.port))?.service.cloned()
 }
 
 /// Resolves the destination of a new connection, and records the connection. Returns the port, the client's affinity hash
@@ -184,12 +209,11 @@ fn client_hash(application: IpAddr) -> u64 {
 /// Proxies opaque TCP: one upstream connection or stream for each client connection.
 pub(crate) async fn proxy_opaque(
     context: &ProxyContext,
-    mut client: TcpStream,
+    (mut client, mut opening): (TcpStream, ReplayBuffer),
     call: &OutboundCall<'_>,
     connection: ConnectionGuard,
 ) {
     let mut attempts = ConnectAttempts::new(call);
-    let mut opening = ReplayBuffer::default();
     loop {
         let next = match until(attempts.next(context, &connection), wait_client_reset(&client)).await {
             Ok(next) => next,
@@ -226,15 +250,6 @@ pub(crate) async fn proxy_opaque(
     }
 }
 
-/// How a connection to a peer ended early.
-struct RelayFailure {
-    decision: RetryDecision,
-    verdict: ConnectionResult,
-    why: String,
-    /// `None` if the client itself disconnected, which is not a failure.
-    reason: Option<CallFailureReason>,
-}
-
 async fn relay_upstream(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
@@ -247,72 +262,25 @@ async fn relay_upstream(
     let migration = upstream.migration_requests(context);
     let on_accepted = || record_success(choice, connection);
     let relaying = relay(client, &mut upstream, traffic, opening, on_accepted);
-    let over = async {
-        tokio::select! {
-            why = call.wait_revoked(dial, connection) => why,
-            why = migration::migrate_on_request(context, call, dial, migration) => why,
-        }
-    };
-    let result = match until(relaying, over).await {
-        Ok(result) => result,
-        Err(over) => {
-            upstream.abort();
-            // Only the called proxy reports authorization failures, so record a revoked authorization as a broken connection
-            // here.
-            let reason = if over.reason == CallFailureReason::NotAllowed {
-                CallFailureReason::Broken
-            } else {
-                over.reason
+    let failure = match until(relaying, call.supervise(context, dial, connection, migration)).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(broken)) => {
+            let replay = match broken.has_read_data {
+                false => ReplayState::NothingRead,
+                true if opening.can_replay(traffic) => ReplayState::Buffered,
+                true => ReplayState::Unreplayable,
             };
-            let (decision, verdict) = (RetryDecision::Fail, ConnectionResult::Failed);
-            return Err(RelayFailure { decision, verdict, why: over.why.into(), reason: Some(reason) });
+            let failure = RelayFailure::of(&broken, replay, call.identity(context));
+            if broken.side == RelaySide::Tls {
+                return Err(failure);
+            }
+            failure
         }
+        Err(revoked) => RelayFailure::revoked(revoked),
     };
-    let Err(broken) = result else { return Ok(()) };
-    let ours = call.identity(context).current();
-    let replay = match broken.has_read_data {
-        false => ReplayState::NothingRead,
-        true if opening.can_replay(traffic) => ReplayState::Buffered,
-        true => ReplayState::Unreplayable,
-    };
-    let cause = match (broken.side, UnacceptedStream::of(&broken.source)) {
-        (RelaySide::Plain, _) => FailureCause::Application,
-        (RelaySide::Tls, Some(ending)) => ending.failure_cause(replay),
-        (RelaySide::Tls, None) if !tls::is_cert_rejection(&broken.source) => FailureCause::Peer,
-        (RelaySide::Tls, None) if ours.is_expired(clock::now()) => FailureCause::CertExpired,
-        (RelaySide::Tls, None) => FailureCause::CertRejected,
-    };
-    let decision = decide_retry(cause, replay);
-    let reason = match cause {
-        FailureCause::Application => None,
-        FailureCause::CertExpired => Some(CallFailureReason::Certificate),
-        FailureCause::CertRejected => Some(CallFailureReason::PeerRefused),
-        // A TLS alert here means that the peer is still in its handshake, and refuses for a reason other than our
-        // certificate.
-        FailureCause::Peer if tls::alert_of(&broken.source).is_some() => Some(CallFailureReason::PeerRefused),
-        FailureCause::SessionClosed | FailureCause::Peer => Some(CallFailureReason::Broken),
-    };
-    let why = tls::error_text(&broken.source);
-    let (verdict, why) = match cause {
-        FailureCause::Application => {
-            // Reset, so that the peer does not mistake a truncated stream for a complete one.
-            upstream.abort();
-            (ConnectionResult::Failed, broken.to_string())
-        }
-        FailureCause::CertExpired => {
-            let ended = clock::rfc3339(ours.not_after);
-            (
-                ConnectionResult::Refused,
-                format!("this proxy's own certificate expired at {ended}, so no peer accepts it"),
-            )
-        }
-        FailureCause::CertRejected => (ConnectionResult::Refused, why),
-        FailureCause::Peer if decision == RetryDecision::EjectAndRetry => {
-            (ConnectionResult::Failed, format!("the connection ended after the handshake: {why}"))
-        }
-        FailureCause::SessionClosed | FailureCause::Peer => (ConnectionResult::Failed, broken.to_string()),
-    };
-    Err(RelayFailure { decision, verdict, why, reason })
+    // Reset, so that the peer does not mistake a truncated stream for a complete one.
+    upstream.abort();
+    Err(failure)
 }
 
 /// The connect attempts of one connection: retries, hedging and their results.
@@ -334,6 +302,8 @@ struct ConnectAttempts<'a> {
     /// Whether a pooled session refused the stream. Other pooled sessions may be just as stale, so the next attempt opens a
     /// new session.
     needs_new_session: bool,
+    /// The candidate and the gateway slot to try first, as picked by the request load balancer.
+    preferred: Option<(usize, u16)>,
 }
 
 /// A failed attempt to reach a candidate.
@@ -402,6 +372,7 @@ impl<'a> ConnectAttempts<'a> {
             first_failure: None,
             connect_time: Duration::ZERO,
             needs_new_session: false,
+            preferred: None,
         }
     }
 
@@ -411,7 +382,8 @@ impl<'a> ConnectAttempts<'a> {
         context: &ProxyContext,
         connection: &ConnectionGuard,
     ) -> Option<(OpenedUpstream, &'a UpstreamChoice, &'a DialConfig)> {
-        let (candidate, prepared) = self.prepare(context, connection, None).await?;
+        let preferred = self.take_preferred();
+        let (candidate, prepared) = self.prepare(context, connection, preferred).await?;
         let (opened, DialCandidate { choice, dial, .. }) = match prepared {
             PreparedAttempt::Ready(opened) => (opened, candidate),
             // Box the future, so that an open connection does not keep the memory for its connect attempts.
@@ -621,6 +593,15 @@ impl<'a> ConnectAttempts<'a> {
             let probe = move || async move { tls::client::connect_to_proxy(address, mark).await.is_ok() };
             reprobe::spawn(&choice.health, CALLER_HEDGE_DELAY, probe);
         }
+    }
+
+    fn take_preferred(&mut self) -> Option<(DialCandidate<'a>, PoolPolicy)> {
+        let (index, slot) = self.preferred.take()?;
+        let choice = self.call.choices.get(index)?;
+        (self.tried[index], self.began) = (true, now_ms());
+        // If the candidate is half-open, this attempt is its trial.
+        choice.health.claim_trial(self.began);
+        Some((DialCandidate { index, choice, dial: choice.dial.as_ref().ok()? }, PoolPolicy::ReuseSlot(slot)))
     }
 
     fn choose(&mut self) -> Option<DialCandidate<'a>> {

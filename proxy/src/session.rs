@@ -17,6 +17,7 @@ pub(crate) mod pool;
 pub(crate) mod proxy_status;
 pub(crate) mod rapid_reset;
 pub(crate) mod recv_buffer;
+pub(crate) mod request_endpoint;
 mod selection;
 pub(crate) mod slots;
 pub(crate) mod transport;

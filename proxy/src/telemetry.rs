@@ -4,5 +4,6 @@ pub(crate) mod capture_check;
 pub(crate) mod connection_stats;
 pub(crate) mod connections;
 pub(crate) mod metrics;
+pub(crate) mod requests;
 pub(crate) mod session_metrics;
 pub(crate) mod unresolved;

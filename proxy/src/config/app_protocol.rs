@@ -1,8 +1,6 @@
-//! The application protocol of a port: the extension point for HTTP. All ports are opaque today, whatever their Service
-//! declares.
+//! The application protocol of a port, as its own Service declares it.
 //!
-//! There is no protocol detection: the protocol comes from the Service's declaration, once per config change. Connections
-//! are never sniffed, because a server-first protocol would wait forever.
+//! An undeclared port is opaque at once, without protocol detection, because a server-first protocol would wait forever.
 
 use sealane_core::model::service::Port;
 
@@ -11,9 +9,40 @@ use sealane_core::model::service::Port;
 pub(crate) enum AppProtocol {
     /// Opaque TCP: bytes are relayed without inspection.
     Opaque,
+    /// HTTP/1 or HTTP/2, as the client's first bytes show. A meshed pod balances each request.
+    Http,
 }
 
-/// The declared protocol of an import's port.
-pub(crate) fn declared(_port: &Port) -> AppProtocol {
-    AppProtocol::Opaque
+/// The declared protocol of a port: by its `appProtocol`, or else by its name.
+pub(crate) fn declared(port: &Port) -> AppProtocol {
+    const HTTP: [&str; 5] = ["http", "http2", "grpc", "kubernetes.io/h2c", "kubernetes.io/ws"];
+    let prefix = || port.name.as_str().split('-').next().unwrap_or_default();
+    let protocol = port.app_protocol.as_deref().unwrap_or_else(prefix);
+    if HTTP.iter().any(|http| http.eq_ignore_ascii_case(protocol)) {
+        AppProtocol::Http
+    } else {
+        AppProtocol::Opaque
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_core::model::service::Protocol;
+    use sealane_core::name::PortName;
+
+    #[test]
+    fn app_protocol_decides_before_the_port_name() {
+        let is_http = |name: &str, app_protocol: Option<&str>| {
+            let (name, app_protocol) = (PortName::parse(name).unwrap(), app_protocol.map(str::to_owned));
+            declared(&Port { name, protocol: Protocol::Tcp, port: 80, app_protocol }) == AppProtocol::Http
+        };
+        for name in ["http", "http-metrics", "http2", "grpc", "grpc-web"] {
+            assert!(is_http(name, None) && !is_http(name, Some("tcp")), "{name}");
+        }
+        for name in ["", "https", "httpd", "web", "tcp-http"] {
+            assert!(!is_http(name, None) && is_http(name, Some("kubernetes.io/h2c")), "{name}");
+        }
+        assert!(is_http("", Some("HTTP")) && !is_http("http", Some("kubernetes.io/wss")));
+    }
 }

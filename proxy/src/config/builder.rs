@@ -39,7 +39,7 @@ use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio_util::sync::CancellationToken;
 
 /// The cache size below which unused entries are not swept.
@@ -444,7 +444,12 @@ impl SnapshotBuilder {
             self.add_endpoint_addresses((item, port), &choices, &mut by_endpoint_address);
             ports.insert(
                 port.port,
-                Arc::new(OutboundPort { protocol: app_protocol::declared(port), choices, endpoints }),
+                Arc::new(OutboundPort {
+                    protocol: app_protocol::declared(port),
+                    choices,
+                    endpoints,
+                    balancer: OnceLock::new(),
+                }),
             );
         }
         OutboundConfig {

@@ -5,6 +5,7 @@
 
 pub(crate) mod destination;
 pub(crate) mod local;
+pub(crate) mod request_balancer;
 
 use crate::authz::peer::PeerCluster;
 use crate::authz::policy::{AccessPolicy, MtlsMode};
@@ -17,6 +18,7 @@ use crate::tls::server::{CallerVerifier, MultiplexMode};
 use arc_swap::ArcSwap;
 use imbl::OrdMap;
 use local::{LocalDestination, MeshConfig};
+use request_balancer::RequestBalancer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
@@ -26,8 +28,8 @@ use sealane_core::time::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -106,12 +108,19 @@ pub(crate) struct OutboundPort {
     pub(crate) choices: Vec<Arc<UpstreamChoice>>,
     /// For each endpoint with its own gateway port, the upstream choices that reach only that endpoint.
     pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>>,
+    /// The request load balancer, which is built at the first HTTP request.
+    pub(crate) balancer: OnceLock<Box<RequestBalancer>>,
 }
 
 impl OutboundPort {
     /// Creates a port without gateway ports for single endpoints.
     pub(crate) fn new(protocol: AppProtocol, choices: Vec<Arc<UpstreamChoice>>) -> Arc<Self> {
-        Arc::new(OutboundPort { protocol, choices, endpoints: BTreeMap::new() })
+        Arc::new(OutboundPort { protocol, choices, endpoints: BTreeMap::new(), balancer: OnceLock::new() })
+    }
+
+    /// The request load balancer over the candidates.
+    pub(crate) fn balancer(&self) -> &RequestBalancer {
+        self.balancer.get_or_init(|| Box::new(RequestBalancer::new(&self.choices)))
     }
 }
 
@@ -335,6 +344,11 @@ impl OutboundConfig {
 }
 
 impl ConfigSnapshot {
+    /// Whether connections to a port are handled as HTTP. Only a meshed pod does that.
+    pub(crate) fn handles_http(&self, port: &OutboundPort) -> bool {
+        self.mesh.is_some() && port.protocol == AppProtocol::Http
+    }
+
     /// Whether a configuration has been received.
     pub(crate) fn configured(&self) -> bool {
         self.cluster.is_some()

@@ -55,6 +55,12 @@ impl ReplayBuffer {
         ReplayBuffer { bytes: Vec::new(), disabled: true }
     }
 
+    /// Creates a replay buffer with the bytes that protocol detection has read, which are sent first.
+    pub(crate) fn with_first_bytes(bytes: Vec<u8>) -> Self {
+        const { assert!(sealane_http::detect::MAX_DETECT_BYTES <= MAX_REPLAY_BYTES) };
+        ReplayBuffer { bytes, disabled: false }
+    }
+
     /// Whether all data sent so far is buffered, and no response has arrived.
     pub(crate) fn can_replay(&self, traffic: &ByteCounters) -> bool {
         !self.disabled && traffic.totals().1 == 0

@@ -5,9 +5,8 @@
 //! caller's connections would go to one endpoint.
 
 use super::OutboundCall;
-use crate::config::snapshot::{
-    DialConfig, ENDPOINT_SHARE, MtlsDial, UpstreamChoice, UpstreamRoute, tls_name,
-};
+use crate::config::snapshot::request_balancer::endpoint_count;
+use crate::config::snapshot::{DialConfig, MtlsDial, UpstreamChoice, UpstreamRoute, tls_name};
 use crate::context::ProxyContext;
 use crate::io::plaintext::PlaintextStream;
 use crate::io::tcp_stream::{ClientStream, PeerStream};
@@ -62,6 +61,8 @@ pub(super) struct OpenedUpstream {
 pub(super) enum PoolPolicy {
     /// Use a pooled session if there is one.
     Reuse,
+    /// Like `Reuse`, but through a gateway use only this slot.
+    ReuseSlot(u16),
     /// Open a new connection. If a gateway slot (a number that selects an endpoint) is given, put it in the SNI.
     Bypass(Option<EndpointSlot>),
 }
@@ -115,29 +116,27 @@ impl SessionSharing {
             // the session and picks an endpoint for each stream.
             return SessionSharing::AllStreams;
         }
-        // Count the cluster's endpoints by summing the weights of its gateways: they share the weight of the endpoints, and
-        // each gateway reaches all of them.
-        let gateways =
-            all.iter().filter(|other| other.via == UpstreamRoute::Gateway && other.cluster == choice.cluster);
-        let shares = gateways.fold(0, |sum: u32, gateway| sum.saturating_add(gateway.share));
-        match shares.saturating_add(ENDPOINT_SHARE / 2) / ENDPOINT_SHARE {
-            0 | 1 => SessionSharing::AllStreams,
+        match endpoint_count(choice, all) {
+            1 => SessionSharing::AllStreams,
             _ if dial.pool.uses_plain_sni() => SessionSharing::Never,
             endpoints => SessionSharing::Slots(endpoints),
         }
     }
 
     fn rules(self, choice: &UpstreamChoice, dial: &DialConfig) -> PoolRules {
-        let max_age = if matches!(choice.via, UpstreamRoute::Direct(_) | UpstreamRoute::Pod(_)) {
-            MAX_SESSION_AGE
-        } else {
-            dial.pool.max_age.get()
-        };
         let endpoints = match self {
             SessionSharing::Slots(endpoints) => Some(endpoints),
             SessionSharing::AllStreams | SessionSharing::Never => None,
         };
-        PoolRules { max_age, endpoints }
+        PoolRules { max_age: max_session_age(choice, dial), endpoints, slot: None }
+    }
+}
+
+/// How long a session with this candidate accepts new streams.
+pub(super) fn max_session_age(choice: &UpstreamChoice, dial: &DialConfig) -> Duration {
+    match choice.via {
+        UpstreamRoute::Direct(_) | UpstreamRoute::Pod(_) => MAX_SESSION_AGE,
+        _ => dial.pool.max_age.get(),
     }
 }
 
@@ -152,16 +151,17 @@ pub(super) async fn prepare(
 ) -> PreparedAttempt {
     let pool_key = call.pool_key(context);
     let sharing = SessionSharing::of(choice, dial, call.choices);
-    let rules = sharing.rules(choice, dial);
+    let slot = if let PoolPolicy::ReuseSlot(slot) = policy { Some(slot) } else { None };
+    let rules = PoolRules { slot, ..sharing.rules(choice, dial) };
     loop {
         let PoolCheckout { permit: stream_permit, lease } = match policy {
             PoolPolicy::Bypass(slot) => dial.pool.checkout_new(&pool_key, rules, slot),
-            PoolPolicy::Reuse
+            PoolPolicy::Reuse | PoolPolicy::ReuseSlot(_)
                 if sharing == SessionSharing::Never || context.memory_budget.under_outbound_pressure() =>
             {
                 dial.pool.checkout_new(&pool_key, rules, None)
             }
-            PoolPolicy::Reuse => dial.pool.checkout(&pool_key, rules).await,
+            PoolPolicy::Reuse | PoolPolicy::ReuseSlot(_) => dial.pool.checkout(&pool_key, rules).await,
         };
         let stream_permit = match stream_permit {
             Ok(stream_permit) => stream_permit,
@@ -361,6 +361,14 @@ impl Upstream {
             // accepted.
             Upstream::Dedicated(_) | Upstream::Plaintext(_) => Ok(()),
             Upstream::Multiplexed(tunnel) => poll_fn(|cx| tunnel.poll_accepted(cx)).await,
+        }
+    }
+
+    /// The session that carries the connection, if any.
+    pub(super) fn session(&self) -> Option<&ClientSession> {
+        match self {
+            Upstream::Dedicated(_) | Upstream::Plaintext(_) => None,
+            Upstream::Multiplexed(stream) => stream.session(),
         }
     }
 

@@ -45,6 +45,7 @@ mod failover;
 mod gateway_ports;
 mod local_calls;
 mod refusals;
+mod requests;
 mod sessions;
 
 pub(crate) const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

@@ -11,7 +11,7 @@ pub(crate) mod pending;
 mod state;
 pub(crate) mod ticket;
 
-use super::pool::RemotePeer;
+use super::pool::{ClientSession, RemotePeer};
 use super::tunnel::Tunnel;
 use crate::io::tcp_stream::{PeerStream, ServerStream, poll_read_filled};
 use crate::telemetry::session_metrics::GaugeGuard;
@@ -139,6 +139,11 @@ impl<S: PeerStream> MigratableStream<S> {
         let (sender, receiver) = oneshot::channel();
         (self.gauge, self.migration) = (Some(open), MigrationState::MayRequest(sender));
         receiver
+    }
+
+    /// The session of an outbound stream that has not migrated.
+    pub(crate) fn session(&self) -> Option<&ClientSession> {
+        self.stream.as_ref()?.session()
     }
 
     /// Waits until the peer has accepted the stream.

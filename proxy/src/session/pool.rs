@@ -7,6 +7,7 @@ use super::flow_control::WindowSizer;
 use super::frames::FrameScanner;
 use super::max_age::GatewaySessionAge;
 use super::memory_budget::BufferAccount;
+use super::request_endpoint::RequestEndpoint;
 use super::selection::{PoolRules, SessionChoice, SessionLoad, choose, is_expired, update_latency};
 use super::slots::{self, SlotDecision, SlotSession, SlotState};
 use super::transport::{SessionTransport, TransportState};
@@ -36,6 +37,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -194,7 +196,20 @@ impl ClientSession {
         StreamPermit { session: Arc::clone(self), opening, is_bulk: false, is_answered: false }
     }
 
-    fn answer_time(&self) -> Duration {
+    /// Whether the session's streams may carry further HTTP requests. They may not once the session is too old, or the peer
+    /// has sent GOAWAY: a proxy on the path may then stop at any time.
+    pub(crate) fn takes_requests(&self, max_age: Duration) -> bool {
+        !is_expired(self.began.elapsed(), max_age)
+            && clock::now() <= self.peer_cert_expiry
+            && !self.is_retired.load(Ordering::Relaxed)
+            && !matches!(
+                self.requests.clone().poll_ready(&mut Context::from_waker(Waker::noop())),
+                Poll::Ready(Err(_))
+            )
+    }
+
+    /// How long the peer takes to accept a stream: about one round trip.
+    pub(crate) fn answer_time(&self) -> Duration {
         Duration::from_micros(self.latency_us.load(Ordering::Relaxed).into())
     }
 
@@ -368,6 +383,8 @@ pub(crate) struct SessionPool {
     slots: Mutex<SlotTable>,
     /// The health of the addresses, if the candidate is a DNS name.
     pub(crate) addresses: Arc<AddressHealth>,
+    /// The state for HTTP requests of each endpoint that the candidate reaches.
+    request_endpoints: Mutex<Vec<Arc<RequestEndpoint>>>,
 }
 
 type SlotTable = BTreeMap<(Option<IpAddr>, u16), Arc<SlotUsage>>;
@@ -535,15 +552,32 @@ impl SessionPool {
         let of = u16::try_from(endpoints).unwrap_or(EndpointSlot::MAX_SLOTS).min(EndpointSlot::MAX_SLOTS);
         let mut table = self.slot_table();
         let states = slot_states(&table, pool_key, of, &own, rules.max_age);
-        let mut lease =
-            |at: usize| Some(lease(&mut table, pool_key, EndpointSlot::new(u16::try_from(at).ok()?, of)?));
-        match slots::choose(&states, usize::from(rand::random::<u16>()))? {
+        let eligible = rules.slot.filter(|slot| *slot < of).map_or(0..of, |slot| slot..slot + 1);
+        let mut lease = |at: usize| {
+            Some(lease(
+                &mut table,
+                pool_key,
+                EndpointSlot::new(eligible.start + u16::try_from(at).ok()?, of)?,
+            ))
+        };
+        match slots::choose(
+            &states[eligible.start.into()..eligible.end.into()],
+            usize::from(rand::random::<u16>()),
+        )? {
             SlotDecision::Reuse(at, session) => {
                 Some(PoolCheckout { permit: Ok(own[session.index].reserve_stream(None)), lease: lease(at) })
             }
             SlotDecision::Wait(_) if may_wait => None,
             SlotDecision::Open(at) | SlotDecision::Wait(at) => Some(self.open(lease(at))),
         }
+    }
+
+    /// The state for HTTP requests of the candidate's first `count` endpoints. That of any others is dropped.
+    pub(crate) fn request_endpoints(&self, count: u16) -> Vec<Arc<RequestEndpoint>> {
+        // Ignore poisoning: no update under this lock can be left half done.
+        let mut endpoints = self.request_endpoints.lock().unwrap_or_else(PoisonError::into_inner);
+        endpoints.resize_with(count.into(), RequestEndpoint::new);
+        endpoints.clone()
     }
 
     /// Records whether the last TLS handshake negotiated a multiplexed session or a dedicated connection.
@@ -701,7 +735,7 @@ mod tests {
         let certificate = ProxyChain::to(closed_address().await).await.client.context.identity.certified();
         let (pool_key, rules) = (
             PoolKey { origin: None, certificate },
-            PoolRules { max_age: crate::session::MAX_SESSION_AGE, endpoints: None },
+            PoolRules { max_age: crate::session::MAX_SESSION_AGE, endpoints: None, slot: None },
         );
         let pool = Arc::<SessionPool>::default();
         tokio::time::pause();

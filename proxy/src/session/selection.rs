@@ -51,6 +51,8 @@ pub(crate) struct PoolRules {
     /// The number of endpoints behind the gateway, which callers select by slot numbers in the SNI; `None` if sessions use
     /// no slots.
     pub(crate) endpoints: Option<u32>,
+    /// The slot that the request load balancer has picked. Otherwise the pool picks the least loaded one.
+    pub(crate) slot: Option<u16>,
 }
 
 /// The session for a new stream.

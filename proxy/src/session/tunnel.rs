@@ -7,7 +7,7 @@ use super::memory_budget::{BufferAccount, TrackedStreamGuard};
 use super::migration::CONTINUED_TRAILER;
 use super::migration::ticket::MigrationTicket;
 use super::pacing::StreamPacing;
-use super::pool::{RemotePeer, StreamPermit};
+use super::pool::{ClientSession, RemotePeer, StreamPermit};
 use super::proxy_status::{StreamRefusal, UnacceptedStream};
 use super::recv_buffer::{self, RecvBuffer};
 use super::selection::is_bulk;
@@ -141,6 +141,11 @@ impl Tunnel {
     /// Whether the stream has become a bulk transfer.
     pub(super) fn is_bulk(&self) -> bool {
         is_bulk(self.transferred.0, self.transferred.1)
+    }
+
+    /// The session of an outbound stream.
+    pub(super) fn session(&self) -> Option<&ClientSession> {
+        self.permit.as_ref().map(|permit| &**permit.session())
     }
 
     /// Takes the migration ticket, and the peer to present it to.

@@ -77,7 +77,8 @@ impl RevocationSignal {
         is_first
     }
 
-    async fn token(&self) -> RevocationReason {
+    /// Waits for the revocation, and returns its reason.
+    pub(crate) async fn wait(&self) -> RevocationReason {
         self.token.cancelled().await;
         self.why.get().copied().unwrap_or(EXPORT_REVOKED)
     }
@@ -358,7 +359,7 @@ impl ConnectionGuard {
     pub(crate) async fn wait_revoked(&self, gone: &CancellationToken) -> RevocationReason {
         tokio::select! {
             () = gone.cancelled() => CLUSTER_REMOVED,
-            why = self.entry.revoked.token() => why,
+            why = self.entry.revoked.wait() => why,
         }
     }
 
@@ -366,7 +367,7 @@ impl ConnectionGuard {
     pub(crate) async fn or_revoked(&self, other: impl Future<Output = io::Error>) -> io::Error {
         tokio::select! {
             error = other => error,
-            over = self.entry.revoked.token() => io::Error::other(over.why),
+            over = self.entry.revoked.wait() => io::Error::other(over.why),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::authz::audit::AuthzAudit;
 use crate::telemetry::capture_check::CaptureTest;
+use crate::telemetry::requests::RequestMetrics;
 use crate::telemetry::session_metrics::SessionMetrics;
 use crate::telemetry::unresolved::UnresolvedCalls;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -182,6 +183,8 @@ pub(crate) struct ProxyMetrics {
     pub(crate) capture_test: CaptureTest,
     /// Sessions with other proxies, and their streams.
     pub(crate) sessions: SessionMetrics,
+    /// HTTP requests.
+    pub(crate) requests: RequestMetrics,
     /// Connections by service, and by the cluster at the other end.
     pub(crate) services: Arc<Mutex<ConnectionMetrics>>,
 }
@@ -205,6 +208,7 @@ impl ProxyMetrics {
             unresolved_calls: UnresolvedCalls::default(),
             capture_test: CaptureTest::default(),
             sessions: SessionMetrics::default(),
+            requests: RequestMetrics::default(),
             services: Arc::default(),
         };
         let registry = &mut metrics.registry;
@@ -255,6 +259,7 @@ impl ProxyMetrics {
         let help = "Calls of a meshed pod whose destination could not be looked up";
         registry.register("unresolved_calls", help, metrics.unresolved_calls.total.clone());
         metrics.sessions.register(registry);
+        metrics.requests.register(registry);
         let refused = metrics.authz_audit.refused.clone();
         registry.register("policy_refused", "Calls denied or terminated by an access policy", refused);
         registry.register(

@@ -26,10 +26,14 @@ pub(crate) struct SessionMetrics {
 pub(crate) struct GaugeGuard(Gauge);
 
 impl GaugeGuard {
-    fn new(family: &Family<SessionLabels, Gauge>, direction: TrafficDirection) -> Self {
-        let gauge = family.get_or_create(&SessionLabels { direction }).clone();
+    /// Increments the gauge.
+    pub(crate) fn new(gauge: Gauge) -> Self {
         gauge.inc();
         GaugeGuard(gauge)
+    }
+
+    fn of(family: &Family<SessionLabels, Gauge>, direction: TrafficDirection) -> Self {
+        GaugeGuard::new(family.get_or_create(&SessionLabels { direction }).clone())
     }
 }
 
@@ -59,12 +63,12 @@ impl SessionMetrics {
     /// Counts a new session.
     pub(crate) fn session(&self, direction: TrafficDirection) -> GaugeGuard {
         self.opened.get_or_create(&SessionLabels { direction }).inc();
-        GaugeGuard::new(&self.sessions, direction)
+        GaugeGuard::of(&self.sessions, direction)
     }
 
     /// Counts a new stream.
     pub(crate) fn stream(&self, direction: TrafficDirection) -> GaugeGuard {
-        GaugeGuard::new(&self.streams, direction)
+        GaugeGuard::of(&self.streams, direction)
     }
 
     /// Counts a stream that migrated to a dedicated connection.

@@ -62,14 +62,15 @@ impl IdleState {
 }
 
 /// The keepalive of one connection.
-pub(super) struct Keepalive {
+pub(crate) struct Keepalive {
     state: IdleState,
     timer: Pin<Box<PollOnWake<Sleep>>>,
     is_stopped: bool,
 }
 
 impl Keepalive {
-    pub(super) fn new() -> Self {
+    /// Starts the timer of the first check.
+    pub(crate) fn new() -> Self {
         let timer = Box::pin(poll_on_wake(sleep(PING_INTERVAL / 2)));
         Keepalive { state: IdleState::default(), timer, is_stopped: false }
     }
@@ -78,7 +79,7 @@ impl Keepalive {
     ///
     /// # Errors
     /// Fails if the peer has stopped acknowledging.
-    pub(super) fn poll_ping(
+    pub(crate) fn poll_ping(
         &mut self,
         tls: &mut impl PeerStream,
         moved: (u64, u64),

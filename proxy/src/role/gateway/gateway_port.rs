@@ -9,6 +9,7 @@ use crate::config::workload_index::{AddressOwner, UnknownSource};
 use crate::context::ProxyContext;
 use crate::identity::DelegatedCertCache;
 use crate::io::linger::reset_on_drop;
+use crate::io::relay::ReplayBuffer;
 use crate::listen::conn_limit::ConnectionLimiter;
 use crate::outbound::{self, DelegatedCaller, OutboundCall};
 use crate::telemetry::connection_stats::ConnectFailure;
@@ -206,7 +207,7 @@ async fn forward(
         client: has_affinity.then(|| picker::stable_hash(source.to_string().as_bytes())),
         delegated: Some(DelegatedCaller { identity, source: Some(source), revoked: origin.revoked.clone() }),
     };
-    outbound::proxy_opaque(context, client, &call, connection).await;
+    outbound::proxy_opaque(context, (client, ReplayBuffer::default()), &call, connection).await;
 }
 
 /// The upstream choices for a gateway port. A port for a single endpoint never fails over to another endpoint.

@@ -1,0 +1,77 @@
+//! Classifies why an upstream connection ended early, for the retry decision and the connection log.
+
+use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
+use crate::io::relay::{RelayError, RelaySide};
+use crate::session::proxy_status::UnacceptedStream;
+use crate::telemetry::connections::RevocationReason;
+use crate::telemetry::metrics::ConnectionResult;
+use crate::tls;
+use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_trust::clock;
+use sealane_trust::tls::TlsIdentity;
+
+/// How a connection to a peer ended early.
+pub(super) struct RelayFailure {
+    pub(super) decision: RetryDecision,
+    pub(super) verdict: ConnectionResult,
+    pub(super) why: String,
+    /// `None` if the client itself disconnected, which is not a failure.
+    pub(super) reason: Option<CallFailureReason>,
+}
+
+impl RelayFailure {
+    /// The failure of a connection that this proxy terminated.
+    pub(super) fn revoked(RevocationReason { why, reason }: RevocationReason) -> Self {
+        // Only the called proxy reports authorization failures, so record a revoked authorization as a broken connection.
+        let reason = if reason == CallFailureReason::NotAllowed { CallFailureReason::Broken } else { reason };
+        RelayFailure {
+            decision: RetryDecision::Fail,
+            verdict: ConnectionResult::Failed,
+            why: why.into(),
+            reason: Some(reason),
+        }
+    }
+
+    /// The failure of a connection that broke. `identity` is the one that this proxy presented.
+    pub(super) fn of(broken: &RelayError, replay: ReplayState, identity: &TlsIdentity) -> Self {
+        let ours = identity.current();
+        let cause = match (broken.side, UnacceptedStream::of(&broken.source)) {
+            (RelaySide::Plain, _) => FailureCause::Application,
+            (RelaySide::Tls, Some(ending)) => ending.failure_cause(replay),
+            (RelaySide::Tls, None) if !tls::is_cert_rejection(&broken.source) => FailureCause::Peer,
+            (RelaySide::Tls, None) if ours.is_expired(clock::now()) => FailureCause::CertExpired,
+            (RelaySide::Tls, None) => FailureCause::CertRejected,
+        };
+        let decision = decide_retry(cause, replay);
+        let reason = match cause {
+            FailureCause::Application => None,
+            FailureCause::CertExpired => Some(CallFailureReason::Certificate),
+            FailureCause::CertRejected => Some(CallFailureReason::PeerRefused),
+            // A TLS alert here means that the peer is still in its handshake, and refuses for a reason other than our
+            // certificate.
+            FailureCause::Peer if tls::alert_of(&broken.source).is_some() => {
+                Some(CallFailureReason::PeerRefused)
+            }
+            FailureCause::SessionClosed | FailureCause::Peer => Some(CallFailureReason::Broken),
+        };
+        let why = tls::error_text(&broken.source);
+        let (verdict, why) = match cause {
+            FailureCause::Application => (ConnectionResult::Failed, broken.to_string()),
+            FailureCause::CertExpired => {
+                let ended = clock::rfc3339(ours.not_after);
+                (
+                    ConnectionResult::Refused,
+                    format!("this proxy's own certificate expired at {ended}, so no peer accepts it"),
+                )
+            }
+            FailureCause::CertRejected => (ConnectionResult::Refused, why),
+            FailureCause::Peer if decision == RetryDecision::EjectAndRetry => {
+                (ConnectionResult::Failed, format!("the connection ended after the handshake: {why}"))
+            }
+            FailureCause::SessionClosed | FailureCause::Peer => {
+                (ConnectionResult::Failed, broken.to_string())
+            }
+        };
+        RelayFailure { decision, verdict, why, reason }
+    }
+}

@@ -1,0 +1,238 @@
+//! One HTTP request's endpoint selection, retry limit, outlier detection and metrics.
+//!
+//! A cancelled request and the proxy's own limits never count as failures of an endpoint.
+
+use super::HttpClient;
+use super::upstream::{self, ConnectRequest};
+use crate::config::snapshot::OutboundPort;
+use crate::outbound::{MAX_ATTEMPTS, OutboundCall, client_hash};
+use crate::session::memory_budget::BufferAccount;
+use crate::telemetry::connections::RevocationSignal;
+use crate::telemetry::requests::RequestStatus;
+use futures::future::BoxFuture;
+use sealane_core::model::service::SessionAffinity;
+use sealane_http::{AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, ProxyError, ProxyErrorKind};
+use sealane_runtime::monotonic_clock::now_ms;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// An endpoint is ejected after this many consecutive failed requests.
+const MAX_CONSECUTIVE_FAILURES: u32 = 5;
+
+/// The state of one request.
+pub(super) struct RequestDispatch<'a> {
+    client: &'a HttpClient<'a>,
+    /// The destination's configuration when the request began; `None` if the destination is gone.
+    port: Option<Arc<OutboundPort>>,
+    is_http: bool,
+    /// The client's hash, with ClientIP affinity.
+    affinity_hash: Option<u64>,
+    began: Instant,
+    attempt: Option<RequestAttempt>,
+    attempts: usize,
+    /// The targets that refused the request, and the last reason.
+    refused_by: Vec<usize>,
+    refusal: Option<ProxyError>,
+    status: RequestStatus,
+}
+
+/// Counts a request against its endpoint until dropped.
+struct RequestAttempt {
+    port: Arc<OutboundPort>,
+    target: usize,
+    began_ms: u64,
+    /// The time from which the application's latency counts, until the response's head arrives.
+    latency_start: Option<Instant>,
+}
+
+impl RequestAttempt {
+    fn new(port: &Arc<OutboundPort>, target: usize, now: u64) -> Self {
+        port.balancer().in_flight.fetch_add(1, Ordering::Relaxed);
+        port.balancer().targets[target].endpoint.load().in_flight += 1;
+        RequestAttempt { port: Arc::clone(port), target, began_ms: now, latency_start: None }
+    }
+
+    /// Records the time since the request was sent. For a cancelled request that is a lower bound, which still reveals an
+    /// endpoint that never answers.
+    fn record_latency(&mut self) {
+        if let Some(start) = self.latency_start.take() {
+            let latency_ms = start.elapsed().as_secs_f64() * 1000.0;
+            self.port.balancer().targets[self.target].endpoint.load().record_latency(latency_ms, now_ms());
+        }
+    }
+
+    fn record_success(self) {
+        let endpoint = &self.port.balancer().targets[self.target].endpoint;
+        let mut load = endpoint.load();
+        if std::mem::take(&mut load.failures) >= MAX_CONSECUTIVE_FAILURES {
+            load.restart(now_ms());
+            endpoint.health.record_success();
+        }
+    }
+
+    fn record_failure(self, client: &HttpClient<'_>) {
+        let (balancer, now) = (self.port.balancer(), now_ms());
+        let target = &balancer.targets[self.target];
+        let failures = {
+            let mut load = target.endpoint.load();
+            load.record_failure(now);
+            load.failures
+        };
+        if failures >= MAX_CONSECUTIVE_FAILURES
+            && balancer.may_eject(now)
+            && target.endpoint.health.record_failure(self.began_ms, now)
+        {
+            client.context.metrics.ejections.inc();
+            let (choice, service) = (&self.port.choices[target.choice], &client.service);
+            tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, slot = target.slot, "ejected an endpoint after failed requests");
+        }
+    }
+}
+
+impl Drop for RequestAttempt {
+    fn drop(&mut self) {
+        self.record_latency();
+        self.port.balancer().in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.port.balancer().targets[self.target].endpoint.load().in_flight -= 1;
+    }
+}
+
+impl<'a> RequestDispatch<'a> {
+    /// Begins a request under the current configuration.
+    pub(super) fn new(client: &'a HttpClient<'a>) -> Self {
+        let snapshot = client.context.current.load();
+        let resolved = snapshot.resolve(client.destination);
+        let has_affinity =
+            resolved.as_ref().is_some_and(|resolved| resolved.affinity == SessionAffinity::ClientIp);
+        RequestDispatch {
+            client,
+            is_http: resolved.as_ref().is_some_and(|resolved| snapshot.handles_http(&resolved.port)),
+            port: resolved.map(|resolved| resolved.port),
+            affinity_hash: has_affinity.then(|| client_hash(client.from.ip())),
+            began: Instant::now(),
+            attempt: None,
+            attempts: 0,
+            refused_by: Vec::new(),
+            refusal: None,
+            status: RequestStatus::default(),
+        }
+    }
+
+    fn choose(&self, port: &OutboundPort, now: u64) -> Option<usize> {
+        let among = |tried: &[usize]| match self.affinity_hash {
+            Some(client) => port.balancer().pick_for_client(&port.choices, tried, now, client),
+            None => port.balancer().pick(&port.choices, tried, now, &mut rand::rng()),
+        };
+        // A refusal may only mean that a pooled session was closing. So the first target to refuse gets a second attempt if
+        // no other is left.
+        among(&self.refused_by).or_else(|| among(self.refused_by.get(1..)?))
+    }
+
+    /// The error for a request that no endpoint is left for.
+    fn unavailable(&mut self, port: &OutboundPort) -> ProxyError {
+        self.refusal.take().unwrap_or_else(|| {
+            let why = match port.choices.iter().find_map(|choice| choice.dial.as_ref().err()) {
+                _ if self.attempts > 0 => "its endpoints refused every attempt".to_owned(),
+                Some(undialable) => undialable.to_string(),
+                None => "it has no ready endpoint".to_owned(),
+            };
+            upstream::unavailable(self.client.context, &self.client.service, &why)
+        })
+    }
+}
+
+impl Dispatch for RequestDispatch<'_> {
+    fn pick(&mut self) -> Result<Arc<ConnectionPool>, ProxyError> {
+        self.attempt = None;
+        let Some(port) = self.port.clone() else {
+            let details = format!("{} no longer exists", self.client.destination);
+            return Err(ProxyError::new(ProxyErrorKind::NotFound, &details));
+        };
+        let now = now_ms();
+        let Some(at) = self.choose(&port, now).filter(|_| self.attempts < MAX_ATTEMPTS) else {
+            return Err(self.unavailable(&port));
+        };
+        self.attempts += 1;
+        self.attempt = Some(RequestAttempt::new(&port, at, now));
+        let call = OutboundCall { choices: &port.choices, client: self.affinity_hash, delegated: None };
+        let target = &port.balancer().targets[at];
+        Ok(target.endpoint.pool(call.pool_key(self.client.context), target.slots))
+    }
+
+    fn connect(&self) -> ConnectFuture {
+        let request = self.attempt.as_ref().map(|attempt| ConnectRequest {
+            context: Arc::clone(self.client.context),
+            service: self.client.service.clone(),
+            from: self.client.from,
+            port: Arc::clone(&attempt.port),
+            target: attempt.target,
+            affinity_hash: self.affinity_hash,
+        });
+        Box::pin(async move {
+            let unpicked = || ProxyError::new(ProxyErrorKind::Unavailable, "no endpoint was picked");
+            upstream::connect(request.ok_or_else(unpicked)?).await
+        })
+    }
+
+    fn closes_connection(&self) -> bool {
+        !self.is_http
+    }
+
+    fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {
+        let revocation = Arc::<RevocationSignal>::default();
+        let account = BufferAccount {
+            budget: Arc::clone(&self.client.context.memory_budget),
+            peer: self.client.service.to_string().into(),
+            is_outbound: true,
+            revocation: Arc::clone(&revocation),
+        };
+        let tracked = account.track(flow);
+        Box::pin(async move {
+            revocation.wait().await;
+            drop(tracked);
+        })
+    }
+
+    fn on_sent(&mut self, round_trip: Duration) {
+        // Leave the network's delay out, with a margin for its jitter. The traffic policy decides how much traffic a distant
+        // cluster gets.
+        if let Some(attempt) = &mut self.attempt {
+            attempt.latency_start = Some(Instant::now() + round_trip + round_trip / 2);
+        }
+    }
+
+    fn on_failure(&mut self, failure: AttemptFailure) {
+        let attempt = self.attempt.take();
+        if let AttemptFailure::Refused(error) = failure {
+            self.refused_by.extend(attempt.as_ref().map(|attempt| attempt.target));
+            self.refusal = Some(error);
+        }
+        attempt.into_iter().for_each(|attempt| attempt.record_failure(self.client));
+    }
+
+    fn on_response(&mut self, status: u16) {
+        self.status.http = status;
+        self.attempt.iter_mut().for_each(RequestAttempt::record_latency);
+    }
+
+    fn on_grpc_status(&mut self, status: u8) {
+        self.status.grpc = Some(status);
+    }
+
+    fn on_proxy_error(&mut self, status: u16, grpc_status: Option<u8>) {
+        self.attempt = None;
+        self.status = RequestStatus { http: status, grpc: grpc_status };
+    }
+}
+
+impl Drop for RequestDispatch<'_> {
+    fn drop(&mut self) {
+        match self.attempt.take() {
+            Some(attempt) if self.status.is_failure() => attempt.record_failure(self.client),
+            Some(attempt) if self.status.http != 0 => attempt.record_success(),
+            _ => {}
+        }
+        self.client.metrics.record(self.status, self.began.elapsed());
+    }
+}

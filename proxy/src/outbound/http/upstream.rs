@@ -1,0 +1,351 @@
+//! An upstream connection that carries HTTP requests. It outlives the client that opened it, so it keeps its own record in
+//! the connection log, and watches for revocation, migration and a dead peer itself.
+
+use crate::balance::retry::{ReplayState, RetryDecision};
+use crate::config::snapshot::{OutboundPort, UpstreamChoice};
+use crate::context::ProxyContext;
+use crate::io::dead_peer::DeadPeerDetector;
+use crate::io::poll_on_wake::{PollOnWake, poll_on_wake, until};
+use crate::io::relay::keepalive::Keepalive;
+use crate::io::relay::{RelayError, RelaySide, ReplayBuffer, relay};
+use crate::io::tcp_stream::{PeerStream, poll_read_filled};
+use crate::outbound::failure::RelayFailure;
+use crate::outbound::upstream::{Upstream, max_session_age};
+use crate::outbound::{ConnectAttempts, OutboundCall, eject, record_success};
+use crate::session::MAX_SESSION_AGE;
+use crate::session::pool::SlotLease;
+use crate::session::proxy_status::{StreamRefusal, UnacceptedStream};
+use crate::telemetry::connection_stats::ConnectFailure;
+use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
+use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::tls;
+use futures::future::BoxFuture;
+use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_core::name::ServiceKey;
+use sealane_http::{ProxyError, ProxyErrorKind, UpstreamStream};
+use std::any::Any;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// How long a dedicated TLS connection takes new requests. Unlike a session, it cannot announce that a proxy on its path is
+/// draining, so it must end within the shortest drain time.
+const MAX_DEDICATED_AGE: Duration = Duration::from_secs(10);
+
+/// The parameters of a new connection.
+pub(super) struct ConnectRequest {
+    pub(super) context: Arc<ProxyContext>,
+    pub(super) service: ServiceKey,
+    /// The client whose request needs the connection.
+    pub(super) from: SocketAddr,
+    pub(super) port: Arc<OutboundPort>,
+    /// The index of the picked target in the port's balancer.
+    pub(super) target: usize,
+    pub(super) affinity_hash: Option<u64>,
+}
+
+struct HttpUpstream {
+    /// Migrates the stream on request, and completes when the connection is revoked. `None` after that.
+    supervisor: Option<Pin<Box<PollOnWake<BoxFuture<'static, RevocationReason>>>>>,
+    upstream: Upstream,
+    record: UpstreamRecord,
+    /// The time until which a connection outside a session takes new requests.
+    reuse_deadline: Option<Instant>,
+    /// Whether the connection reached the picked endpoint. One that failed over to another is not pooled.
+    is_picked: bool,
+    connect_time: Duration,
+    /// The dead peer detection and keepalive of a connection outside a session.
+    liveness: Option<(Pin<Box<DeadPeerDetector>>, Keepalive)>,
+    is_established: bool,
+    has_sent_eof: bool,
+    has_received_eof: bool,
+    _lease: Option<SlotLease>,
+}
+
+/// The connection's entry in the connection log, which ends on drop.
+struct UpstreamRecord {
+    context: Arc<ProxyContext>,
+    connection: Option<Arc<ConnectionGuard>>,
+    choice: Arc<UpstreamChoice>,
+    address: SocketAddr,
+    began_ms: u64,
+    failure: Option<RelayFailure>,
+    refusal: Option<ProxyError>,
+}
+
+/// Counts a request that no endpoint can be tried for, and returns its error.
+pub(super) fn unavailable(context: &ProxyContext, service: &ServiceKey, why: &str) -> ProxyError {
+    let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, why);
+    context.connections.failed(TrafficDirection::Outbound, service, failure);
+    ProxyError::new(ProxyErrorKind::Unavailable, &format!("{service}: {why}"))
+}
+
+/// Connects to the picked endpoint. If it is dead or slow, tries the other candidates as for any connection.
+pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamStream>, ProxyError> {
+    let ConnectRequest { context, service, from, port, target, affinity_hash } = request;
+    if context.is_full(TrafficDirection::Outbound) {
+        let why = "this proxy has reached its limit of outbound connections (--max-connections)";
+        let failure = ConnectFailure::new(CallFailureReason::OwnLimit, why);
+        context.connections.failed(TrafficDirection::Outbound, &service, failure);
+        return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, why));
+    }
+    let connection = context.connections.begin(TrafficDirection::Outbound, Some(&service), from);
+    let target = &port.balancer().targets[target];
+    let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
+    let mut attempts = ConnectAttempts::new(&call);
+    attempts.preferred = Some((target.choice, target.slot));
+    let connected = attempts.next(&context, &connection).await.and_then(|(opened, choice, _)| {
+        Some((opened, port.choices.iter().position(|other| std::ptr::eq(&**other, choice))?))
+    });
+    let Some((mut opened, index)) = connected else {
+        let error = ProxyError::new(ProxyErrorKind::Unavailable, &format!("{service}: {}", attempts.reasons));
+        connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
+        return Err(error);
+    };
+    let (connection, choice) = (Arc::new(connection), Arc::clone(&port.choices[index]));
+    let migration = opened.upstream.migration_requests(&context);
+    let shared = (Arc::clone(&context), Arc::clone(&choice), Arc::clone(&connection));
+    let supervisor: BoxFuture<'static, _> = Box::pin(async move {
+        let (context, choice, connection) = shared;
+        let Ok(dial) = &choice.dial else { return std::future::pending().await };
+        let call = OutboundCall { choices: &[], client: None, delegated: None };
+        call.supervise(&context, dial, &connection, migration).await
+    });
+    Ok(Box::new(HttpUpstream {
+        supervisor: Some(Box::pin(poll_on_wake(supervisor))),
+        is_picked: index == target.choice
+            && opened.reached.slot.is_none_or(|slot| slot.number() == target.slot),
+        is_established: opened.upstream.is_accepted(),
+        upstream: opened.upstream,
+        record: UpstreamRecord {
+            context: Arc::clone(&context),
+            connection: Some(connection),
+            choice,
+            address: opened.reached.address,
+            began_ms: attempts.began,
+            failure: None,
+            refusal: None,
+        },
+        reuse_deadline: None,
+        connect_time: opened.connect_time,
+        liveness: None,
+        has_sent_eof: false,
+        has_received_eof: false,
+        _lease: opened.lease,
+    }))
+}
+
+/// Relays a connection as opaque TCP after an upgrade.
+pub(super) async fn relay_upgraded(client: &mut TcpStream, upstream: Box<dyn UpstreamStream>) {
+    let Ok(mut this) = (upstream as Box<dyn Any + Send>).downcast::<HttpUpstream>() else { return };
+    let (Some(connection), Some(supervisor)) = (this.record.connection.clone(), this.supervisor.take())
+    else {
+        return;
+    };
+    let mut replay = ReplayBuffer::none();
+    match until(relay(client, &mut this.upstream, connection.traffic(), &mut replay, || ()), supervisor).await
+    {
+        Ok(Ok(())) => (this.has_sent_eof, this.has_received_eof) = (true, true),
+        Ok(Err(broken)) => drop(this.record.record_error(broken.side, broken.source)),
+        Err(revoked) => this.record.failure = Some(RelayFailure::revoked(revoked)),
+    }
+}
+
+impl UpstreamRecord {
+    fn totals(&self) -> (u64, u64) {
+        self.connection.as_ref().map_or((0, 0), |connection| connection.traffic().totals())
+    }
+
+    /// Classifies the connection's first error, and ejects its candidate as for any connection. Returns the error.
+    fn record_error(&mut self, side: RelaySide, source: io::Error) -> io::Error {
+        if self.failure.is_some() {
+            return source;
+        }
+        let replay = match self.totals() {
+            (0, 0) => ReplayState::NothingRead,
+            (_, 0) => ReplayState::Buffered,
+            _ => ReplayState::Unreplayable,
+        };
+        let broken = RelayError { side, source, has_read_data: replay != ReplayState::NothingRead };
+        let failure = RelayFailure::of(&broken, replay, &self.context.identity);
+        if matches!(failure.decision, RetryDecision::EjectAndRetry | RetryDecision::EjectAndFail) {
+            eject(&self.context, &self.choice, self.began_ms, &failure.why);
+        }
+        let is_expired = failure.reason == Some(CallFailureReason::Certificate);
+        let is_denied = tls::is_cert_rejection(&broken.source)
+            || matches!(
+                UnacceptedStream::of(&broken.source),
+                Some(UnacceptedStream::Refused { why: StreamRefusal::Denied, .. })
+            );
+        if is_expired
+            || matches!(failure.decision, RetryDecision::EjectAndRetry | RetryDecision::RetrySameEndpoint)
+        {
+            let kind =
+                if is_denied && !is_expired { ProxyErrorKind::Denied } else { ProxyErrorKind::Unavailable };
+            self.refusal = Some(ProxyError::new(kind, &failure.why));
+        }
+        self.failure = Some(failure);
+        broken.source
+    }
+}
+
+impl Drop for UpstreamRecord {
+    fn drop(&mut self) {
+        let Some(connection) = self.connection.take().and_then(Arc::into_inner) else { return };
+        match self.failure.take() {
+            // A pooled session that was closing is no failure: the request was retried.
+            Some(failure) if failure.decision == RetryDecision::RetrySameEndpoint => {
+                connection.end(ConnectionResult::Closed, failure.why);
+            }
+            Some(RelayFailure { verdict, why, reason, .. }) => {
+                let failure = reason.map(|reason| ConnectFailure::new(reason, &why).at(self.address));
+                connection.fail(
+                    verdict,
+                    why,
+                    failure.map(|failure| failure.in_cluster(&self.choice.cluster)).as_slice(),
+                );
+            }
+            None => connection.end(ConnectionResult::Closed, ""),
+        }
+    }
+}
+
+impl Drop for HttpUpstream {
+    fn drop(&mut self) {
+        if !(self.has_sent_eof && self.has_received_eof) {
+            self.upstream.abort();
+        }
+    }
+}
+
+impl HttpUpstream {
+    /// Fails once the connection is revoked.
+    fn poll_supervisor(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if let Some(supervisor) = &mut self.supervisor {
+            let Poll::Ready(revoked) = supervisor.as_mut().poll(cx) else { return Ok(()) };
+            (self.supervisor, self.record.failure) = (None, Some(RelayFailure::revoked(revoked)));
+            self.upstream.abort();
+        }
+        Err(io::ErrorKind::ConnectionAborted.into())
+    }
+
+    /// While a connection outside a session waits for data: pings it, and is ready if its peer is dead.
+    fn poll_liveness(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        if self.upstream.descriptor().is_none() {
+            return Poll::Pending;
+        }
+        let moved = self.record.totals();
+        let (dead_peer, keepalive) =
+            self.liveness.get_or_insert_with(|| (Box::pin(DeadPeerDetector::new()), Keepalive::new()));
+        while let Poll::Ready(pinged) = keepalive.poll_ping(&mut self.upstream, moved, cx) {
+            if let Err(error) = pinged {
+                return Poll::Ready(error);
+            }
+            // The next read or write reports a failure.
+            let _ = Pin::new(&mut self.upstream).poll_flush(cx);
+        }
+        dead_peer
+            .as_mut()
+            .poll_fault(moved, [self.upstream.descriptor(), None], cx)
+            .map(|(_, fault)| fault.into())
+    }
+
+    fn check<T>(&mut self, result: io::Result<T>) -> io::Result<T> {
+        result.map_err(|error| self.record.record_error(RelaySide::Tls, error))
+    }
+}
+
+impl UpstreamStream for HttpUpstream {
+    fn is_accepted(&self) -> bool {
+        self.upstream.is_accepted()
+    }
+
+    fn refusal(&self) -> Option<ProxyError> {
+        self.record.refusal.clone()
+    }
+
+    fn is_reusable(&mut self) -> bool {
+        let (Ok(dial), true) = (&self.record.choice.dial, self.is_picked) else { return false };
+        if self.record.failure.is_some() || self.record.context.drain.draining() {
+            return false;
+        }
+        let max_age = max_session_age(&self.record.choice, dial);
+        if let Some(session) = self.upstream.session() {
+            return session.takes_requests(max_age);
+        }
+        let max_age = if dial.mtls.is_some() { max_age.min(MAX_DEDICATED_AGE) } else { MAX_SESSION_AGE };
+        let now = Instant::now();
+        now < *self.reuse_deadline.get_or_insert(now + max_age)
+    }
+
+    fn round_trip(&self) -> Duration {
+        self.upstream.session().map_or(self.connect_time, |session| session.answer_time())
+    }
+
+    fn poll_blocked(&mut self, cx: &mut Context<'_>) {
+        // The next read reports an error, after the data that came before it.
+        let _ = (self.poll_supervisor(cx), self.upstream.poll_idle(true, cx));
+    }
+}
+
+impl AsyncBufRead for HttpUpstream {
+    fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
+        let this = self.get_mut();
+        this.poll_supervisor(cx)?;
+        let filled = Pin::new(&mut this.upstream).poll_fill_buf(cx).map_ok(<[u8]>::len);
+        if let Some(connection) = this.record.connection.as_ref().filter(|_| !this.is_established)
+            && this.upstream.is_accepted()
+        {
+            this.is_established = true;
+            record_success(&this.record.choice, connection);
+        }
+        let filled = match filled {
+            Poll::Ready(filled) => filled,
+            Poll::Pending => Err(ready!(this.poll_liveness(cx))),
+        };
+        if this.check(filled)? == 0 {
+            this.has_received_eof = true;
+            return Poll::Ready(Ok(&[]));
+        }
+        Pin::new(&mut this.upstream).poll_fill_buf(cx)
+    }
+
+    fn consume(mut self: Pin<&mut Self>, length: usize) {
+        self.record.connection.iter().for_each(|connection| connection.traffic().received(length));
+        Pin::new(&mut self.upstream).consume(length);
+    }
+}
+
+impl AsyncRead for HttpUpstream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        poll_read_filled(self, cx, into)
+    }
+}
+
+impl AsyncWrite for HttpUpstream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.upstream).poll_write(cx, bytes));
+        let written = self.check(written)?;
+        self.record.connection.iter().for_each(|connection| connection.traffic().sent(written));
+        // Start the dead peer detection for these bytes.
+        if let Poll::Ready(error) = self.poll_liveness(cx) {
+            return Poll::Ready(self.check(Err(error)));
+        }
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.upstream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.upstream).poll_shutdown(cx))?;
+        self.has_sent_eof = true;
+        Poll::Ready(Ok(()))
+    }
+}
