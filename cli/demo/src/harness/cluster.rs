@@ -47,6 +47,8 @@ pub struct LabClusterSpec {
     pub agent: Vec<String>,
     /// Options of `sealane proxy` for the cluster's gateway and sidecars.
     pub proxies: Vec<String>,
+    /// The `sealane-proxy` binary that the gateway and the sidecars run, in place of `sealane proxy`.
+    pub proxy_binary: Option<PathBuf>,
     /// Environment variables for all of the cluster's processes.
     pub environment: Vec<(String, String)>,
 }
@@ -65,6 +67,7 @@ impl LabClusterSpec {
             grants: Vec::new(),
             agent: Vec::new(),
             proxies: Vec::new(),
+            proxy_binary: None,
             environment: Vec::new(),
         }
     }
@@ -299,7 +302,7 @@ impl LabCluster {
 
     async fn run_gateway(&mut self, token: &[OsString]) -> Result<()> {
         let state = self.root.join("gateway");
-        let mut arguments = os_args(&["proxy", "--role", "gateway", "--dir"]);
+        let mut arguments = os_args(&["--role", "gateway", "--dir"]);
         arguments.push(state.into());
         arguments.extend_from_slice(token);
         let (inbound, admin) = (self.gateway_listen().to_string(), self.gateway_admin().to_string());
@@ -307,7 +310,27 @@ impl LabCluster {
         arguments.extend(os_args(&["--inbound", &inbound, "--advertise", &advertise, "--admin", &admin]));
         arguments.extend(self.spec.proxies.iter().map(OsString::from));
         let name = format!("{}-gateway", self.spec.name);
-        self.gateway.insert(self.launcher().start(&name, &arguments)?).ready().await
+        let gateway = self.start_proxy(&name, None, &arguments)?;
+        self.gateway.insert(gateway).ready().await
+    }
+
+    /// Starts a proxy with these options. `sealane` overrides the cluster's binary, for example with a released version.
+    pub(crate) fn start_proxy(
+        &self,
+        name: &str,
+        sealane: Option<&Path>,
+        options: &[OsString],
+    ) -> Result<ChildProcess> {
+        let (launcher, command) = match (sealane, &self.spec.proxy_binary) {
+            (Some(sealane), _) => (self.launcher().of(sealane), os_args(&["proxy"])),
+            (None, None) => (self.launcher(), os_args(&["proxy"])),
+            // Use `setpriv`, because `sealane-proxy` does not exit when its parent dies.
+            (None, Some(proxy)) => (
+                self.launcher().of(Path::new("setpriv")),
+                vec!["--pdeathsig".into(), "KILL".into(), proxy.into()],
+            ),
+        };
+        launcher.start(name, &[&command[..], options].concat())
     }
 
     /// Creates a workload token, and returns its file.
@@ -355,6 +378,16 @@ impl LabCluster {
     /// Fails on a write error.
     pub fn serve(&self, namespace: &str, service: &str, port: u16) -> Result<()> {
         self.apply(&format!("{namespace}.{service}.service"), &manifests::service(namespace, service, port))
+    }
+
+    /// Makes a port of a running pod an endpoint of a service in the pod's namespace.
+    ///
+    /// # Errors
+    /// Fails if there is no such pod, or on a write error.
+    pub fn add_endpoint(&self, service: &str, pod: &str, port: u16) -> Result<()> {
+        let LocalPodSpec { namespace, address, .. } = &self.pod(pod)?.spec;
+        let slice = manifests::slice(self.name(), namespace, service, pod, *address, port);
+        self.apply(&format!("{namespace}.{service}.{pod}.slice"), &slice)
     }
 
     /// Exports a service.

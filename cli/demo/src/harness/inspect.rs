@@ -149,6 +149,14 @@ fn sum(text: &str, name: &str, labels: &[(&str, &str)]) -> u64 {
     samples.sum()
 }
 
+/// The number of HTTP requests that a sidecar has counted.
+///
+/// # Errors
+/// Fails if the request to the sidecar's admin listener fails.
+pub async fn requests_total(admin: SocketAddr) -> Result<u64> {
+    metric(admin, "sealane_proxy_requests_total", &[]).await
+}
+
 /// The number of closed connections to a service that passed through a gateway.
 ///
 /// # Errors

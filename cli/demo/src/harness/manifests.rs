@@ -1,5 +1,6 @@
 //! YAML manifests of Kubernetes objects, for clusters whose agent reads a manifest directory.
 
+use sealane_core::labels::MESH_LABEL;
 use std::net::Ipv4Addr;
 
 /// The manifest of a Namespace.
@@ -27,6 +28,12 @@ pub fn pod(
          spec:\n  serviceAccountName: {account}\n  containers:\n  - name: app\n\
          status:\n  phase: Running\n  podIP: {ip}\n  podIPs:\n  - ip: {ip}\n"
     )
+}
+
+/// Adds the label `sealane.dev/mesh: sidecar` to the manifest of a Pod or a Namespace.
+#[must_use]
+pub fn with_mesh_label(manifest: &str) -> String {
+    manifest.replacen("metadata:\n", &format!("metadata:\n  labels:\n    {MESH_LABEL}: sidecar\n"), 1)
 }
 
 /// The manifest of a Service with one port, `http`.

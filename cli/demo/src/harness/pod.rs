@@ -2,10 +2,12 @@
 
 use super::cluster::LabCluster;
 use super::federation::os_args;
+use super::http;
 use super::lab::LocalLab;
 use super::manifests;
-use super::process::ChildProcess;
+use super::process::{ChildProcess, READY_TIMEOUT};
 use super::relay::RecordingRelay;
+use super::wait;
 use anyhow::{Context, Result};
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -36,6 +38,8 @@ pub struct LocalPodSpec {
     pub options: Vec<String>,
     /// The binary of the pod's sidecar, if it differs from the one that all other processes run.
     pub binary: Option<PathBuf>,
+    /// Whether the pod has the label `sealane.dev/mesh: sidecar`, so that its sidecar handles HTTP.
+    pub meshed: bool,
 }
 
 impl LocalPodSpec {
@@ -60,7 +64,15 @@ impl LocalPodSpec {
             calls: Vec::new(),
             options: Vec::new(),
             binary: None,
+            meshed: false,
         }
+    }
+
+    /// Labels the pod with `sealane.dev/mesh: sidecar`, and runs its sidecar with `--mesh`.
+    #[must_use]
+    pub fn meshed(mut self) -> Self {
+        self.meshed = true;
+        self
     }
 
     /// Makes the pod an endpoint of a service.
@@ -162,7 +174,7 @@ impl LocalPod {
 
     async fn run_sidecar(&mut self, site: &LabCluster, token: &[OsString]) -> Result<()> {
         let spec = &self.spec;
-        let mut arguments = os_args(&["proxy", "--role", "sidecar", "--dir"]);
+        let mut arguments = os_args(&["--role", "sidecar", "--dir"]);
         arguments.push(self.state.clone().into());
         arguments.extend_from_slice(token);
         let (inbound, admin) = (spec.socket(spec.inbound).to_string(), self.admin.to_string());
@@ -175,9 +187,14 @@ impl LocalPod {
         }
         arguments.extend(site.spec().proxies.iter().chain(&spec.options).map(OsString::from));
         let name = format!("{}-{}-sidecar", self.cluster, spec.name);
-        let launcher =
-            spec.binary.as_ref().map_or_else(|| site.launcher(), |other| site.launcher().of(other));
-        self.sidecar.insert(launcher.start(&name, &arguments)?).ready().await
+        arguments.extend(spec.meshed.then(|| OsString::from("--mesh")));
+        self.sidecar.insert(site.start_proxy(&name, spec.binary.as_deref(), &arguments)?).ready().await?;
+        if spec.meshed {
+            let admin = self.admin;
+            let is_ready = async || Ok(http::get(admin, "/readyz").await?.status == 200);
+            wait::until_true(&format!("{name} is meshed"), READY_TIMEOUT, is_ready).await?;
+        }
+        Ok(())
     }
 
     /// Starts the recording relay in front of the pod's sidecar, if the pod has one.
@@ -236,6 +253,7 @@ fn write_manifests(site: &LabCluster, spec: &LocalPodSpec) -> Result<()> {
     let (namespace, name, cluster) = (&spec.namespace, &spec.name, site.name());
     let inbound = spec.tap.unwrap_or(spec.inbound);
     let text = manifests::pod(cluster, namespace, name, &spec.account, spec.address, Some(inbound));
+    let text = if spec.meshed { manifests::with_mesh_label(&text) } else { text };
     site.apply(&format!("{namespace}.{name}.pod"), &text)?;
     for service in &spec.serves {
         let port = spec.app.context("a pod that serves a service needs an application")?;
