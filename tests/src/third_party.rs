@@ -1,9 +1,10 @@
-//! Programs that others wrote, and that tests download or start: databases, a browser, shells, HAProxy and Prometheus.
+//! Programs that others wrote, and that tests download or start: databases, a browser, shells, HAProxy, nginx, tonic and Prometheus.
 
 pub mod applications;
 pub mod browser;
 pub mod buckets;
 pub mod debian;
+pub mod grpc;
 pub mod haproxy;
 pub mod nslookup;
 pub mod prometheus;
