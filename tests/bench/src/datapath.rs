@@ -9,6 +9,7 @@ mod backend;
 mod clusters;
 mod envoy;
 mod figure;
+mod grpc;
 mod haproxy;
 mod hop;
 mod identities;
@@ -18,6 +19,7 @@ mod namespace;
 mod peer;
 mod results;
 mod sealane;
+mod slow_pod;
 
 use crate::report::BenchReport;
 use anyhow::{Context, Result, ensure};
@@ -27,6 +29,8 @@ use envoy::config::EnvoyProtocol;
 use haproxy::HaproxyProduct;
 use hop::HopProcesses;
 use load::{LoadResult, LoadTarget};
+use peer::PeerChain;
+use sealane::{ChainOptions, SealaneChain};
 use sealane_demo::harness::LocalLab;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -59,6 +63,9 @@ pub(crate) struct DatapathArgs {
     /// Compare Sealane only with these products; all of them by default.
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with = "clusters")]
     beside: Vec<Contender>,
+    /// The `sealane-proxy` binary under test [default: the one beside `sealane`].
+    #[arg(long, value_name = "FILE", conflicts_with = "clusters")]
+    proxy: Option<PathBuf>,
     /// Measure between pods of the two Kubernetes clusters that `clusters up 2 --networks` started, instead of on loopback
     /// addresses. DIR is the directory where `clusters` keeps its files, usually /var/lib/sealane-clusters. This needs root.
     #[arg(long, value_name = "DIR")]
@@ -69,6 +76,14 @@ impl DatapathArgs {
     /// Whether the run creates pods in clusters, which it must remove when interrupted.
     pub(crate) fn needs_clusters(&self) -> bool {
         self.clusters.is_some()
+    }
+
+    fn includes_load(&self, load: LoadKind) -> bool {
+        self.only.is_empty() || self.only.contains(&load)
+    }
+
+    fn includes_peer(&self, peer: Contender) -> bool {
+        self.beside.is_empty() || self.beside.contains(&peer)
     }
 }
 
@@ -87,9 +102,12 @@ pub(crate) enum Contender {
     EnvoyHttp2,
     /// HAProxy as an HTTP/1.1 proxy.
     Haproxy,
-    /// Sealane's proxies.
+    /// Sealane's proxies, forwarding opaque TCP.
     #[value(skip)]
     Sealane,
+    /// Sealane's proxies in meshed pods, handling HTTP.
+    #[value(skip)]
+    SealaneHttp,
 }
 
 /// The products that Sealane is compared with.
@@ -113,6 +131,7 @@ impl Contender {
             Contender::EnvoyHttp2 => "Envoy HTTP/2",
             Contender::Haproxy => "HAProxy",
             Contender::Sealane => "Sealane",
+            Contender::SealaneHttp => "Sealane HTTP",
         }
     }
 }
@@ -120,6 +139,7 @@ impl Contender {
 /// The binaries under test.
 struct ProxyPrograms {
     sealane: PathBuf,
+    proxy: PathBuf,
     envoy: PathBuf,
     haproxy: HaproxyProduct,
 }
@@ -137,8 +157,13 @@ pub(crate) enum LoadKind {
     Download,
     /// A load that opens new connections.
     Connects,
+    /// Closed loop of unary gRPC calls.
+    Grpc,
+    /// Open loop over ten pods behind a gateway, of which one is slow.
+    SlowPod,
 }
 
+/// The loads that run on the HTTP/1.1 backend of every target.
 const LOADS: [LoadKind; 5] =
     [LoadKind::Requests, LoadKind::Paced, LoadKind::Upload, LoadKind::Download, LoadKind::Connects];
 
@@ -167,20 +192,37 @@ pub(crate) struct HopMemory {
 pub(crate) struct Repetition {
     loads: BTreeMap<(LoadKind, Contender), LoadResult>,
     memory: BTreeMap<Contender, HopMemory>,
-    /// The memory of a sidecar from the proxy-only binary after its first request, in bytes.
-    proxy_only_memory: Option<u64>,
+    slow_pod: Option<slow_pod::SlowPodResult>,
+}
+
+impl Repetition {
+    /// The number of measured requests through [`Contender::SealaneHttp`].
+    fn http_requests(&self) -> u64 {
+        let loads = self.loads.iter().filter(|((_, contender), _)| *contender == Contender::SealaneHttp);
+        loads.map(|(_, result)| result.count).sum()
+    }
 }
 
 pub(crate) async fn run(args: DatapathArgs) -> Result<BenchReport> {
     match args.clusters.clone() {
-        Some(folder) => clusters::run(DatapathArgs { idle: 0, ..args }, &folder).await,
+        Some(folder) => {
+            ensure!(
+                args.only.iter().all(|load| LOADS.contains(load)),
+                "grpc and slow-pod do not run with --clusters"
+            );
+            clusters::run(DatapathArgs { idle: 0, ..args }, &folder).await
+        }
         None => on_loopback(args).await,
     }
 }
 
 async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
+    let sealane = binary()?;
+    let proxy = args.proxy.clone().unwrap_or_else(|| sealane.with_file_name("sealane-proxy"));
+    ensure!(proxy.exists(), "there is no {}: build it, or set --proxy", proxy.display());
     let programs = ProxyPrograms {
-        sealane: binary()?,
+        sealane,
+        proxy: std::path::absolute(proxy)?,
         envoy: envoy::binary::fetch().await?,
         haproxy: HaproxyProduct::fetch()?,
     };
@@ -194,7 +236,11 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
     let mut repetitions = Vec::new();
     for number in 0..args.repetitions {
         eprintln!("repetition {} of {}", number + 1, args.repetitions);
-        repetitions.push(repeat(&args, &programs, number.into()).await?);
+        let mut repetition = repeat(&args, &programs, number.into()).await?;
+        if args.includes_load(LoadKind::SlowPod) {
+            repetition.slow_pod = Some(slow_pod::measure(&args, &programs).await?);
+        }
+        repetitions.push(repetition);
     }
     Ok(results::report(&args, &repetitions, &programs.haproxy.name, outside))
 }
@@ -212,42 +258,90 @@ fn binary() -> Result<PathBuf> {
     Ok(binary)
 }
 
+impl ProxyPrograms {
+    fn new_lab(&self) -> Result<LocalLab> {
+        LocalLab::new(self.sealane.clone(), &std::env::temp_dir(), "info")
+    }
+
+    fn envoy(&self, protocol: EnvoyProtocol) -> EnvoyProduct<'_> {
+        EnvoyProduct { binary: &self.envoy, protocol }
+    }
+}
+
 async fn repeat(args: &DatapathArgs, programs: &ProxyPrograms, number: usize) -> Result<Repetition> {
-    let lab = LocalLab::new(programs.sealane.clone(), &std::env::temp_dir(), "info")?;
-    let ours =
-        sealane::SealaneChain::start(&lab, sealane::ChainTopology::Gateway, sealane::SessionMode::Kept)
-            .await?;
+    // Give each of Sealane's chains its own lab, so that they share no process.
+    let (lab, http_lab) = (programs.new_lab()?, programs.new_lab()?);
+    let opaque = SealaneChain::start(&lab, &ChainOptions::through_gateway(&programs.proxy, false)).await?;
+    let http = SealaneChain::start(&http_lab, &ChainOptions::through_gateway(&programs.proxy, true)).await?;
     let at = sealane::backend(&lab);
     let backend = Arc::new(BenchBackend::start(at)?);
+    let http_backend = Arc::new(BenchBackend::start(sealane::backend(&http_lab))?);
     let target = |entry, hops| LoadTarget { entry, hops, backend: Arc::clone(&backend), client: None };
+    let http_target =
+        LoadTarget { backend: http_backend, ..target(http.wait_until_reachable().await?, http.hops()?) };
     let mut targets = BTreeMap::from([
         (Contender::Direct, target(at, HopProcesses::default())),
-        (Contender::Sealane, target(ours.wait_until_reachable().await?, ours.hops()?)),
+        (Contender::Sealane, target(opaque.wait_until_reachable().await?, opaque.hops()?)),
+        (Contender::SealaneHttp, http_target),
     ]);
     let mut peers = Vec::new();
-    for contender in
-        PEERS.into_iter().filter(|contender| args.beside.is_empty() || args.beside.contains(contender))
-    {
-        let envoy = |protocol| EnvoyProduct { binary: &programs.envoy, protocol };
+    for contender in PEERS.into_iter().filter(|peer| args.includes_peer(*peer)) {
         let chain = match contender {
-            Contender::Haproxy => peer::PeerChain::start(&lab, &programs.haproxy, at).await?,
-            Contender::EnvoyHttp1 => peer::PeerChain::start(&lab, &envoy(EnvoyProtocol::Http1), at).await?,
-            Contender::EnvoyHttp2 => peer::PeerChain::start(&lab, &envoy(EnvoyProtocol::Http2), at).await?,
-            _ => peer::PeerChain::start(&lab, &envoy(EnvoyProtocol::Tcp), at).await?,
+            Contender::Haproxy => PeerChain::start(&lab, &programs.haproxy, at).await?,
+            Contender::EnvoyHttp1 => {
+                PeerChain::start(&lab, &programs.envoy(EnvoyProtocol::Http1), at).await?
+            }
+            Contender::EnvoyHttp2 => {
+                PeerChain::start(&lab, &programs.envoy(EnvoyProtocol::Http2), at).await?
+            }
+            _ => PeerChain::start(&lab, &programs.envoy(EnvoyProtocol::Tcp), at).await?,
         };
         targets.insert(contender, target(chain.entry, chain.hops.clone()));
         peers.push(chain);
     }
-    let args = args.clone();
-    let proxy_only_memory = ours.proxy_only_memory(&lab, &programs.sealane).await?;
-    // The load generators block while their own threads run, so keep them off the async runtime.
-    let measured = tokio::task::spawn_blocking(move || measure(&args, &targets, number)).await?;
-    drop((ours, peers));
-    Ok(Repetition { proxy_only_memory, ..measured? })
+    let mut found = measure_blocking(args.clone(), &LOADS, targets, number).await?;
+    drop(peers);
+    http.check_requests_counted(found.http_requests()).await?;
+    if args.includes_load(LoadKind::Grpc) {
+        let at = sealane::grpc_backend(&lab);
+        let _backends =
+            (grpc::GrpcBackend::start(at)?, grpc::GrpcBackend::start(sealane::grpc_backend(&http_lab))?);
+        let mut targets = BTreeMap::from([
+            (Contender::Direct, target(at, HopProcesses::default())),
+            (Contender::Sealane, target(opaque.export_grpc(&lab).await?, opaque.hops()?)),
+            (Contender::SealaneHttp, target(http.export_grpc(&http_lab).await?, http.hops()?)),
+        ]);
+        let envoy = if args.includes_peer(Contender::EnvoyHttp2) {
+            Some(PeerChain::start(&lab, &programs.envoy(EnvoyProtocol::Grpc), at).await?)
+        } else {
+            None
+        };
+        targets.extend(
+            envoy.iter().map(|chain| (Contender::EnvoyHttp2, target(chain.entry, chain.hops.clone()))),
+        );
+        let before = http.requests_total().await?;
+        let calls =
+            measure_blocking(DatapathArgs { idle: 0, ..args.clone() }, &[LoadKind::Grpc], targets, number)
+                .await?;
+        http.check_requests_counted(before + calls.http_requests()).await?;
+        found.loads.extend(calls.loads);
+    }
+    Ok(found)
+}
+
+/// Runs [`measure`] off the async runtime, because the load generators block while their own threads run.
+async fn measure_blocking(
+    args: DatapathArgs,
+    loads: &'static [LoadKind],
+    targets: BTreeMap<Contender, LoadTarget>,
+    number: usize,
+) -> Result<Repetition> {
+    tokio::task::spawn_blocking(move || measure(&args, loads, &targets, number)).await?
 }
 
 fn measure(
     args: &DatapathArgs,
+    loads: &[LoadKind],
     targets: &BTreeMap<Contender, LoadTarget>,
     number: usize,
 ) -> Result<Repetition> {
@@ -260,8 +354,8 @@ fn measure(
             found.memory.insert(contender, HopMemory { fresh, own, idle });
         }
     }
-    let wanted = |load: &LoadKind| args.only.is_empty() || args.only.contains(load);
-    let turns = LOADS.into_iter().filter(wanted).flat_map(|load| std::iter::repeat_n(load, load.turns()));
+    let wanted = loads.iter().copied().filter(|load| args.includes_load(*load));
+    let turns = wanted.flat_map(|load| std::iter::repeat_n(load, load.turns()));
     for (index, load) in turns.enumerate() {
         let mut order: Vec<_> = targets.iter().filter(|(contender, _)| contender.supports(load)).collect();
         // Rotate the order of the targets, because the first one may be slowed by work left over from the previous load.
@@ -284,10 +378,11 @@ fn apply(load: LoadKind, args: &DatapathArgs, target: &LoadTarget) -> Result<Loa
     let span = Duration::from_secs(args.seconds);
     target.in_client_network(|| match load {
         LoadKind::Requests => target.requests(args.clients, span),
-        LoadKind::Paced => target.paced(args.rate, span),
+        LoadKind::Paced | LoadKind::SlowPod => target.paced(args.rate, span),
         LoadKind::Upload => target.upload(span),
         LoadKind::Download => target.download(span),
         LoadKind::Connects => target.connects(span),
+        LoadKind::Grpc => grpc::unary_calls(target, args.clients, span),
     })
 }
 

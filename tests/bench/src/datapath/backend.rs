@@ -5,6 +5,7 @@ use anyhow::{Context, Result, ensure};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -50,11 +51,22 @@ fn response() -> Vec<u8> {
     response
 }
 
+/// The delay and the count of a backend's HTTP responses.
+#[derive(Debug, Default)]
+pub(crate) struct ResponseState {
+    /// The delay before each response, in milliseconds.
+    pub(crate) delay_ms: AtomicU64,
+    /// The number of responses so far.
+    pub(crate) count: AtomicU64,
+}
+
 /// The benchmark's backend server. Dropping it stops the server and closes all connections.
 #[derive(Debug)]
 pub(crate) struct BenchBackend {
     /// The upload bytes received so far.
     pub(crate) bytes_received: Arc<AtomicU64>,
+    /// The delay and the count of the HTTP responses.
+    pub(crate) responses: Arc<ResponseState>,
     _stop: oneshot::Sender<()>,
 }
 
@@ -74,32 +86,44 @@ impl BenchBackend {
         let (stop, stopped) = oneshot::channel::<()>();
         let bytes_received = Arc::<AtomicU64>::default();
         let counter = Arc::clone(&bytes_received);
+        let responses = Arc::<ResponseState>::default();
+        let state = Arc::clone(&responses);
         std::thread::spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    result = accept(listener, counter) => if let Err(error) = result {
+                    result = accept(listener, counter, state) => if let Err(error) = result {
                         eprintln!("the backend ended: {error:#}");
                     },
                     _ = stopped => {}
                 }
             });
         });
-        Ok(BenchBackend { bytes_received, _stop: stop })
+        Ok(BenchBackend { bytes_received, responses, _stop: stop })
     }
 }
 
-async fn accept(listener: std::net::TcpListener, bytes_received: Arc<AtomicU64>) -> Result<()> {
+async fn accept(
+    listener: std::net::TcpListener,
+    bytes_received: Arc<AtomicU64>,
+    state: Arc<ResponseState>,
+) -> Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let response: Arc<[u8]> = response().into();
     loop {
         let (stream, _) = listener.accept().await?;
         let (response, bytes_received) = (Arc::clone(&response), Arc::clone(&bytes_received));
+        let state = Arc::clone(&state);
         // Ignore connection errors here: the load generator notices and counts them.
-        tokio::spawn(async move { serve(stream, &response, &bytes_received).await });
+        tokio::spawn(async move { serve(stream, &response, &bytes_received, &state).await });
     }
 }
 
-async fn serve(mut stream: TcpStream, response: &[u8], bytes_received: &AtomicU64) -> std::io::Result<()> {
+async fn serve(
+    mut stream: TcpStream,
+    response: &[u8],
+    bytes_received: &AtomicU64,
+    state: &ResponseState,
+) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let mut request = [0u8; 1024];
     let mut have = 0;
@@ -119,6 +143,11 @@ async fn serve(mut stream: TcpStream, response: &[u8], bytes_received: &AtomicU6
             // Detect the request only by the blank line at its end, because a proxy may have added headers.
             _ if request[..have].ends_with(b"\r\n\r\n") => {
                 have = 0;
+                let delay_ms = state.delay_ms.load(Ordering::Relaxed);
+                if delay_ms > 0 {
+                    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                }
+                state.count.fetch_add(1, Ordering::Relaxed);
                 stream.write_all(response).await?;
             }
             _ if have == request.len() => return Err(std::io::ErrorKind::InvalidData.into()),

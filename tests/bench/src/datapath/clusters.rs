@@ -59,11 +59,9 @@ async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchR
     for number in 0..args.repetitions {
         for ((route, targets), found) in ROUTES.iter().zip(&stage.routes).zip(&mut found) {
             eprintln!("{}repetition {} of {}", route.name, number + 1, args.repetitions);
-            let (args, targets) = (args.clone(), targets.clone());
-            // The load generators block while their own threads run, so keep them off the async runtime.
-            let measured =
-                tokio::task::spawn_blocking(move || super::measure(&args, &targets, number.into()));
-            found.push(measured.await??);
+            found.push(
+                super::measure_blocking(args.clone(), &super::LOADS, targets.clone(), number.into()).await?,
+            );
         }
     }
     let mut report = BenchReport::new("Data path between pods of two Kubernetes clusters");

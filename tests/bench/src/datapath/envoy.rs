@@ -23,11 +23,16 @@ impl PeerProduct for EnvoyProduct<'_> {
             EnvoyProtocol::Tcp => "envoy-tcp",
             EnvoyProtocol::Http1 => "envoy-http1",
             EnvoyProtocol::Http2 => "envoy-http2",
+            EnvoyProtocol::Grpc => "envoy-grpc",
         }
     }
 
+    fn is_grpc(&self) -> bool {
+        self.protocol == EnvoyProtocol::Grpc
+    }
+
     fn network(&self) -> u8 {
-        12 + self.protocol as u8
+        11 + self.protocol as u8
     }
 
     fn configurations(&self, plan: &ChainAddresses) -> [String; 3] {

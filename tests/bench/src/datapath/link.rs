@@ -11,7 +11,7 @@ mod results;
 mod tun;
 
 use super::backend::BenchBackend;
-use super::sealane::{self, ChainTopology, SealaneChain, SessionMode};
+use super::sealane::{self, ChainOptions, ChainTopology, SealaneChain, SessionMode};
 use super::{binary, namespace};
 use crate::report::BenchReport;
 use anyhow::Result;
@@ -132,7 +132,11 @@ async fn repeat(
 ) -> Result<()> {
     link.set_loss(0);
     let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "info")?;
-    let chain = SealaneChain::start(&lab, args.reach, sessions).await?;
+    let chain = SealaneChain::start(
+        &lab,
+        &ChainOptions { topology: args.reach, sessions, meshed: false, proxy: None },
+    )
+    .await?;
     let backend = Arc::new(BenchBackend::start(sealane::backend(&lab))?);
     let entry = chain.wait_until_reachable().await?;
     let mut began = Instant::now();

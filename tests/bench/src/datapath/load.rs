@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
 /// The warm-up time of a load before measurement starts.
-const WARM_UP_PERIOD: Duration = Duration::from_millis(500);
+pub(super) const WARM_UP_PERIOD: Duration = Duration::from_millis(500);
 /// The number of warm-up requests on each connection of the open loop.
 const WARM_ROUNDS: usize = 100;
 /// The number of connections of the paced (open-loop) load.
@@ -66,18 +66,18 @@ impl LoadResult {
 }
 
 /// Measures elapsed time and the hops' CPU time.
-struct CpuStopwatch<'a> {
+pub(super) struct CpuStopwatch<'a> {
     hops: &'a HopProcesses,
     used: Vec<Duration>,
     start: Instant,
 }
 
 impl<'a> CpuStopwatch<'a> {
-    fn start(hops: &'a HopProcesses) -> Result<Self> {
+    pub(super) fn start(hops: &'a HopProcesses) -> Result<Self> {
         Ok(CpuStopwatch { hops, used: hops.cpu_time()?, start: Instant::now() })
     }
 
-    fn stop(self, count: u64, latency: LatencySamples) -> Result<LoadResult> {
+    pub(super) fn stop(self, count: u64, latency: LatencySamples) -> Result<LoadResult> {
         let span = self.start.elapsed();
         let after = self.hops.cpu_time()?;
         let cpu_time =

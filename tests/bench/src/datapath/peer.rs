@@ -2,7 +2,7 @@
 //! without decrypting.
 
 use super::hop::{HOPS, HopProcesses};
-use super::{identities, load};
+use super::{grpc, identities, load};
 use anyhow::{Context, Result};
 use sealane_demo::harness::{ChildProcess, LocalLab, ProcessLauncher, wait};
 use std::net::SocketAddr;
@@ -31,6 +31,11 @@ pub(crate) struct ChainAddresses {
 pub(crate) trait PeerProduct {
     /// The name used in file names.
     fn name(&self) -> &'static str;
+
+    /// Whether the chain carries gRPC instead of HTTP/1.1.
+    fn is_grpc(&self) -> bool {
+        false
+    }
 
     /// The number of the subnet that this product's proxies use, within the test lab's address block.
     fn network(&self) -> u8;
@@ -81,7 +86,13 @@ impl PeerChain {
             let arguments = [vec!["--pdeathsig".into(), "KILL".into()], product.command(&file)].concat();
             processes.push(launcher.start(&format!("{name}-{hop}"), &arguments)?);
         }
-        let answered = async || load::request_once(plan.entry).await.map(Some);
+        let answered = async || {
+            if product.is_grpc() {
+                grpc::call_once(plan.entry).await.map(Some)
+            } else {
+                load::request_once(plan.entry).await.map(Some)
+            }
+        };
         let standing = wait::until(&format!("the chain of {name} answers"), STARTUP_TIMEOUT, answered).await;
         standing.with_context(|| processes.iter().map(ChildProcess::log_text).collect::<String>())?;
         let hops = HopProcesses::of(processes.iter().map(|process| vec![process.id()]).collect());

@@ -4,17 +4,18 @@
 use super::figure::RepeatedMeasurement;
 use super::hop::{BenchRoute, HOPS};
 use super::load::LoadResult;
-use super::{Contender, DatapathArgs, LoadKind, PEERS, Repetition, envoy, namespace};
+use super::{Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, envoy, namespace, slow_pod};
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
 
-const CONTENDERS: [Contender; 6] = [
+const CONTENDERS: [Contender; 7] = [
     Contender::Direct,
     Contender::Envoy,
     Contender::EnvoyHttp1,
     Contender::EnvoyHttp2,
     Contender::Haproxy,
     Contender::Sealane,
+    Contender::SealaneHttp,
 ];
 /// The bytes in one "MB" in the reports.
 const MEGABYTE: f64 = 1e6;
@@ -32,7 +33,8 @@ pub(crate) fn report(
 ) -> BenchReport {
     let mut report = BenchReport::new("Data path: sidecar, gateway, sidecar");
     add(&mut report, &LOOPBACK, args, found);
-    report.ratios = [goals(found), sizes(found)].concat();
+    report.ratios = [goals(found), slow_pod::goal(found).into_iter().collect(), sizes(found)].concat();
+    report.tables.extend(slow_pod::table(found, args.rate));
     report.tables.extend(Some(memory(found, args.idle)).filter(|table| !table.rows.is_empty()));
     report.notes = notes(args, haproxy, outside);
     report
@@ -44,14 +46,20 @@ pub(crate) fn add(report: &mut BenchReport, route: &BenchRoute, args: &DatapathA
     let requests = format!("Closed loop, {} clients, 1 KiB answers; CPU in us per request", args.clients);
     let paced = format!("The same open loop of {}/s; CPU in us per request", args.rate);
     let connects = "New connections, each with one request, 16 at a time; CPU in us per connection";
+    let grpc = format!(
+        "Closed loop, {} unary gRPC calls at a time, 1 KiB each way; CPU in us per call",
+        args.clients
+    );
     let tables = [
-        ratios(route, found),
+        ratios(route, found, Contender::SealaneHttp),
+        ratios(route, found, Contender::Sealane),
         costs(route, found, LoadKind::Requests, &requests),
         latencies(found, args.rate),
         costs(route, found, LoadKind::Paced, &paced),
         costs(route, found, LoadKind::Upload, "One stream, client to backend; CPU in us per MB"),
         costs(route, found, LoadKind::Download, "One stream, backend to client; CPU in us per MB"),
         costs(route, found, LoadKind::Connects, connects),
+        costs(route, found, LoadKind::Grpc, &grpc),
     ];
     let tables = tables.into_iter().filter(|table| !table.rows.is_empty());
     report.tables.extend(tables.map(|table| ReportTable { caption: named(table.caption), ..table }));
@@ -93,10 +101,10 @@ fn values(
 fn ratio_to_peer(
     found: &[Repetition],
     load: LoadKind,
-    peer: Contender,
+    [ours, peer]: [Contender; 2],
     of: impl Fn(&LoadResult) -> Option<f64>,
 ) -> Option<String> {
-    let (ours, peer) = (values(found, load, Contender::Sealane, &of), values(found, load, peer, &of));
+    let (ours, peer) = (values(found, load, ours, &of), values(found, load, peer, &of));
     let pairs: Vec<f64> =
         ours.iter().zip(&peer).filter(|(_, peer)| **peer > 0.0).map(|(o, p)| o / p).collect();
     spread(&pairs)
@@ -114,12 +122,13 @@ enum ComparedMetric {
     Added(f64),
 }
 
-const MEASURES: [(ComparedMetric, &str); 11] = [
+const MEASURES: [(ComparedMetric, &str); 12] = [
     (ComparedMetric::Rate(LoadKind::Connects), "new connections a second"),
     (ComparedMetric::Cost(LoadKind::Connects), "CPU per new connection"),
     (ComparedMetric::Rate(LoadKind::Requests), "requests a second"),
     (ComparedMetric::Cost(LoadKind::Requests), "CPU per request, closed loop"),
     (ComparedMetric::Cost(LoadKind::Paced), "CPU per request, open loop"),
+    (ComparedMetric::Cost(LoadKind::Grpc), "CPU per unary gRPC call"),
     (ComparedMetric::Added(0.5), "added p50, open loop"),
     (ComparedMetric::Added(0.99), "added p99, open loop"),
     (ComparedMetric::Cost(LoadKind::Upload), "CPU per MB, all hops, client to backend"),
@@ -128,7 +137,18 @@ const MEASURES: [(ComparedMetric, &str); 11] = [
     (ComparedMetric::PassthroughCost(LoadKind::Download), "CPU per MB, gateway, backend to client"),
 ];
 
-/// The performance goals for the loopback benchmark.
+/// The performance goals for HTTP on loopback.
+const HTTP_GOALS: [(ComparedMetric, Contender, &str); 7] = [
+    (ComparedMetric::Cost(LoadKind::Requests), Contender::Haproxy, "at most 0.6"),
+    (ComparedMetric::Cost(LoadKind::Requests), Contender::EnvoyHttp1, "at most 0.25"),
+    (ComparedMetric::Cost(LoadKind::Paced), Contender::Haproxy, "at most 0.9"),
+    (ComparedMetric::Added(0.5), Contender::Haproxy, "at most 0.9"),
+    (ComparedMetric::Added(0.99), Contender::Haproxy, "at most 0.9"),
+    (ComparedMetric::Rate(LoadKind::Connects), Contender::Haproxy, "at least 1.1"),
+    (ComparedMetric::Cost(LoadKind::Grpc), Contender::EnvoyHttp2, "at most 0.33"),
+];
+
+/// The performance goals for opaque TCP on loopback.
 const GOALS: [(ComparedMetric, Contender, &str); 10] = [
     (ComparedMetric::Rate(LoadKind::Connects), Contender::EnvoyHttp1, "at least 2"),
     (ComparedMetric::Rate(LoadKind::Connects), Contender::Haproxy, "at least 1"),
@@ -147,16 +167,16 @@ fn ratio(
     route: &BenchRoute,
     found: &[Repetition],
     measure: ComparedMetric,
-    peer: Contender,
+    pair: [Contender; 2],
 ) -> Option<String> {
     match measure {
-        ComparedMetric::Cost(load) => ratio_to_peer(found, load, peer, total_cpu),
+        ComparedMetric::Cost(load) => ratio_to_peer(found, load, pair, total_cpu),
         ComparedMetric::PassthroughCost(load) => {
-            ratio_to_peer(found, load, peer, |done| done.cost(1.0).get(route.passthrough_hop?).copied())
+            ratio_to_peer(found, load, pair, |done| done.cost(1.0).get(route.passthrough_hop?).copied())
         }
-        ComparedMetric::Rate(load) => ratio_to_peer(found, load, peer, |done| Some(done.rate())),
+        ComparedMetric::Rate(load) => ratio_to_peer(found, load, pair, |done| Some(done.rate())),
         ComparedMetric::Added(share) => {
-            let (ours, theirs) = (added(found, Contender::Sealane, share)?, added(found, peer, share)?);
+            let (ours, theirs) = (added(found, pair[0], share)?, added(found, pair[1], share)?);
             Some(ours.combine(&theirs, |ours, theirs| ours / theirs).to_string())
         }
     }
@@ -164,26 +184,28 @@ fn ratio(
 
 /// Formats the ratios that have a performance goal.
 fn goals(found: &[Repetition]) -> Vec<String> {
-    let line = |(measure, peer, goal): (ComparedMetric, Contender, &str)| {
+    let line = |ours: Contender, (measure, peer, goal): (ComparedMetric, Contender, &str)| {
         let (_, what) = MEASURES.iter().find(|(name, _)| *name == measure)?;
         Some(format!(
-            "{what}: x {} of {} (goal: {goal})",
-            ratio(&LOOPBACK, found, measure, peer)?,
+            "{}, {what}: x {} of {} (goal: {goal})",
+            ours.name(),
+            ratio(&LOOPBACK, found, measure, [ours, peer])?,
             peer.name()
         ))
     };
-    GOALS.into_iter().filter_map(line).collect()
+    let http = HTTP_GOALS.into_iter().filter_map(|goal| line(Contender::SealaneHttp, goal));
+    http.chain(GOALS.into_iter().filter_map(|goal| line(Contender::Sealane, goal))).collect()
 }
 
 /// A table of all ratios, with a column for each measured product.
-fn ratios(route: &BenchRoute, found: &[Repetition]) -> ReportTable {
+fn ratios(route: &BenchRoute, found: &[Repetition], ours: Contender) -> ReportTable {
     let is_measured =
         |peer: &Contender| found.iter().any(|r| r.loads.keys().any(|(_, contender)| contender == peer));
     let peers: Vec<Contender> = PEERS.into_iter().filter(is_measured).collect();
     let columns: Vec<&str> = std::iter::once("").chain(peers.iter().map(|peer| peer.name())).collect();
-    let mut table = ReportTable::new("Sealane, as a multiple of", &columns);
+    let mut table = ReportTable::new(&format!("{}, as a multiple of", ours.name()), &columns);
     for (measure, what) in MEASURES {
-        let cells: Vec<_> = peers.iter().map(|peer| ratio(route, found, measure, *peer)).collect();
+        let cells: Vec<_> = peers.iter().map(|peer| ratio(route, found, measure, [ours, *peer])).collect();
         if cells.iter().any(Option::is_some) {
             let cells = cells.into_iter().map(|cell| cell.map_or_else(dash, |x| format!("x {x}")));
             table.rows.push(std::iter::once(what.to_owned()).chain(cells).collect());
@@ -194,18 +216,18 @@ fn ratios(route: &BenchRoute, found: &[Repetition]) -> ReportTable {
 
 /// Formats the report lines on the resident memory of freshly started sidecars.
 fn sizes(found: &[Repetition]) -> Vec<String> {
-    let mib = |bytes: &mut dyn Iterator<Item = u64>| -> Option<String> {
-        spread(&bytes.map(|bytes| bytes as f64 / MEBIBYTE).collect::<Vec<_>>())
+    let line = |contender: Contender| {
+        let mib = |of: fn(&HopMemory) -> Option<&u64>| {
+            let bytes = found.iter().filter_map(|r| of(r.memory.get(&contender)?));
+            spread(&bytes.map(|bytes| *bytes as f64 / MEBIBYTE).collect::<Vec<_>>())
+        };
+        let (resident, own) = (mib(|memory| memory.fresh.first())?, mib(|memory| memory.own.first())?);
+        Some(format!(
+            "{}, a fresh sidecar: {resident} MiB resident (goal: at most 12), of which {own} MiB are not shared",
+            contender.name()
+        ))
     };
-    let small = mib(&mut found.iter().filter_map(|r| r.proxy_only_memory));
-    let small =
-        small.map(|x| format!("{x} MiB are resident in a fresh sidecar, `sealane-proxy` (goal: at most 12)"));
-    let fresh = |r: &Repetition| r.memory.get(&Contender::Sealane)?.fresh.first().copied();
-    let one = mib(&mut found.iter().filter_map(fresh));
-    let one = one.map(|x| format!("{x} MiB in one of `sealane proxy`, the program that is every component"));
-    let own = mib(&mut found.iter().filter_map(|r| r.memory.get(&Contender::Sealane)?.own.first().copied()));
-    let own = own.map(|x| format!("{x} MiB of that are its own; the sidecars of a machine share the rest"));
-    small.into_iter().chain(one).chain(own).collect()
+    [Contender::SealaneHttp, Contender::Sealane].into_iter().filter_map(line).collect()
 }
 
 /// The CPU time of all hops per request, connection or byte.
@@ -215,7 +237,8 @@ fn total_cpu(done: &LoadResult) -> Option<f64> {
 
 fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str) -> ReportTable {
     let (what, unit) = match load {
-        LoadKind::Requests | LoadKind::Paced => ("requests/s", 1.0),
+        LoadKind::Requests | LoadKind::Paced | LoadKind::SlowPod => ("requests/s", 1.0),
+        LoadKind::Grpc => ("calls/s", 1.0),
         LoadKind::Upload | LoadKind::Download => ("Gbit/s", MEGABYTE),
         LoadKind::Connects => ("connections/s", 1.0),
     };
@@ -340,7 +363,8 @@ mod tests {
         };
         let found = [repetition([10, 10, 10], [20, 20, 20]), repetition([30, 30, 30], [30, 30, 30])];
         assert_eq!(
-            ratio_to_peer(&found, LoadKind::Requests, Contender::Envoy, total_cpu).as_deref(),
+            ratio_to_peer(&found, LoadKind::Requests, [Contender::Sealane, Contender::Envoy], total_cpu)
+                .as_deref(),
             Some("0.75 [0.50 - 1.00]")
         );
         let table = costs(&LOOPBACK, &found, LoadKind::Requests, "");
@@ -364,9 +388,13 @@ mod tests {
         ];
         let found = [Repetition { loads: loads.into(), ..Repetition::default() }];
         let route = BenchRoute { name: "Bare: ", hops: &["here", "there"], passthrough_hop: None };
-        assert_eq!(ratios(&route, &found).columns, ["", "Envoy TCP"]);
-        assert_eq!(ratios(&route, &found).rows, [["CPU per MB, all hops, client to backend", "x 0.50"]]);
-        let gateway = "CPU per MB, gateway, client to backend: x 0.75 of Envoy TCP (goal: at most 0.25)";
+        assert_eq!(ratios(&route, &found, Contender::Sealane).columns, ["", "Envoy TCP"]);
+        assert_eq!(
+            ratios(&route, &found, Contender::Sealane).rows,
+            [["CPU per MB, all hops, client to backend", "x 0.50"]]
+        );
+        let gateway =
+            "Sealane, CPU per MB, gateway, client to backend: x 0.75 of Envoy TCP (goal: at most 0.25)";
         assert_eq!(goals(&found)[1], gateway);
         let table = costs(&route, &found, LoadKind::Upload, "");
         assert_eq!(table.columns, ["", "Gbit/s", "of direct", "here", "there", "all proxies"]);

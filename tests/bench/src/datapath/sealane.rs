@@ -1,11 +1,11 @@
 //! Runs Sealane's proxy chain for the data path benchmark, in a real federation of two clusters.
 
+use super::backend::BenchBackend;
 use super::hop::HopProcesses;
-use super::load;
-use anyhow::{Context, Result};
+use super::{grpc, load};
+use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::{
-    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, ProcessLauncher,
-    inspect, wait,
+    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, inspect, wait,
 };
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,6 +22,11 @@ const WEST_PODS: u8 = 9;
 /// The listen address of every chain's backend.
 pub(crate) fn backend(lab: &LocalLab) -> SocketAddr {
     lab.socket(WEST_PODS, 10, 8080)
+}
+
+/// The listen address of every chain's gRPC backend.
+pub(crate) fn grpc_backend(lab: &LocalLab) -> SocketAddr {
+    lab.socket(WEST_PODS, 10, 8081)
 }
 
 /// How the caller's sidecar reaches the called one.
@@ -42,6 +47,29 @@ pub(crate) enum SessionMode {
     Off,
 }
 
+/// The configuration of a chain.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ChainOptions<'a> {
+    pub(crate) topology: ChainTopology,
+    pub(crate) sessions: SessionMode,
+    /// Whether the pods are meshed, so that the caller's sidecar handles HTTP.
+    pub(crate) meshed: bool,
+    /// The `sealane-proxy` binary. Without it, the proxies run `sealane proxy`.
+    pub(crate) proxy: Option<&'a Path>,
+}
+
+impl<'a> ChainOptions<'a> {
+    /// A chain through a gateway, with sessions.
+    pub(crate) fn through_gateway(proxy: &'a Path, meshed: bool) -> Self {
+        ChainOptions {
+            topology: ChainTopology::Gateway,
+            sessions: SessionMode::Kept,
+            meshed,
+            proxy: Some(proxy),
+        }
+    }
+}
+
 /// The running federation and its two clusters.
 #[derive(Debug)]
 pub(crate) struct SealaneChain {
@@ -52,27 +80,30 @@ pub(crate) struct SealaneChain {
 
 impl SealaneChain {
     /// Starts the federation and both clusters with their proxies, but not the benchmark's backend.
-    pub(crate) async fn start(lab: &LocalLab, reach: ChainTopology, sessions: SessionMode) -> Result<Self> {
+    pub(crate) async fn start(lab: &LocalLab, options: &ChainOptions<'_>) -> Result<Self> {
+        let ChainOptions { topology, sessions, meshed, proxy } = *options;
         let federation = LocalFederation::of(lab, 1).await?;
         let site = |name, block| {
             let mut spec = LabClusterSpec::new(name, block);
-            if reach == ChainTopology::Direct {
+            if topology == ChainTopology::Direct {
                 spec = spec.in_network("lan");
             }
             spec.proxies = vec!["--workers".into(), "1".into()];
+            spec.proxy_binary = proxy.map(Path::to_owned);
             LabCluster::enrol(&federation, lab, spec)
         };
         let (mut east, mut west) = tokio::try_join!(site("east", EAST), site("west", WEST))?;
         west.serve("shop", "echo", 80)?;
         let echo =
             LocalPodSpec::server("echo-1", "echo", lab.address(WEST_PODS, 10), 8080, 15_008).of("echo");
-        west.start_pod(echo).await?;
+        west.start_pod(LocalPodSpec { meshed, ..echo }).await?;
         match sessions {
             SessionMode::Kept => west.export("shop", "echo")?,
             SessionMode::Off => west.export_without_sessions("shop", "echo")?,
         }
         let client = LocalPodSpec::client("client", "client", lab.address(EAST_PODS, 10), 15_008);
-        east.start_pod(client.calling("echo", 80, 18_001)).await?;
+        let client = client.calling("echo", 80, 18_001).calling("grpc", 80, 18_002);
+        east.start_pod(LocalPodSpec { meshed, ..client }).await?;
         // Replace the demo application with the benchmark's backend.
         west.pod_mut("echo-1")?.kill_app()?;
         Ok(SealaneChain { _federation: federation, east, west })
@@ -92,35 +123,50 @@ impl SealaneChain {
         inspect::metric(admin, "sealane_proxy_sessions_total", &[("direction", "outbound")]).await
     }
 
-    /// Starts a second client sidecar from the `sealane-proxy` binary, and returns its resident bytes after one request.
-    /// Returns `None` if that binary was not built.
-    pub(crate) async fn proxy_only_memory(&self, lab: &LocalLab, sealane: &Path) -> Result<Option<u64>> {
-        let program = sealane.with_file_name("sealane-proxy");
-        if !program.exists() {
-            return Ok(None);
-        }
-        let identity_args = ["--namespace", "shop", "--service-account", "client"];
-        let token = self.east.workload_token("small", &identity_args).await?;
-        let at = |port| lab.socket(EAST_PODS, 11, port);
-        let entry = at(18_001);
-        let path = |path: &Path| path.to_string_lossy().into_owned();
-        let options = [
-            ("--token-file", path(&token)),
-            ("--dir", path(&self.east.root().join("sidecar-small"))),
-            ("--inbound", at(15_008).to_string()),
-            ("--admin", at(15_100).to_string()),
-            ("--outbound", format!("shop/echo:80={entry}")),
-            ("--workers", "1".to_owned()),
-        ];
-        let mut arguments = vec!["--pdeathsig".to_owned(), "KILL".to_owned(), path(&program)];
-        arguments.extend(["--role".to_owned(), "sidecar".to_owned()]);
-        arguments.extend(options.into_iter().flat_map(|(name, value)| [name.to_owned(), value]));
-        let launcher = ProcessLauncher::new("setpriv".into(), lab.launcher().logs().into(), "info");
-        let mut process = launcher.start("sidecar-small", &arguments)?;
-        process.ready().await?;
-        let answered = async || load::request_once(entry).await.map(Some);
-        wait::until("the small sidecar's way answers", EXPORT_TIMEOUT, answered).await?;
-        process.resident().map(Some)
+    /// Exports the running gRPC backend, and waits until it responds through the chain. Returns the address for clients.
+    pub(crate) async fn export_grpc(&self, lab: &LocalLab) -> Result<SocketAddr> {
+        self.west.serve("shop", "grpc", 80)?;
+        self.west.add_endpoint("grpc", "echo-1", grpc_backend(lab).port())?;
+        self.west.export("shop", "grpc")?;
+        let entry = self.east.pod("client")?.calls("shop/grpc:80")?;
+        let answered = async || grpc::call_once(entry).await.map(Some);
+        wait::until("Sealane's chain answers a gRPC call", EXPORT_TIMEOUT, answered).await?;
+        Ok(entry)
+    }
+
+    /// Adds the pod `echo-NUMBER` with a running backend to the called service.
+    pub(crate) async fn add_pod(&mut self, lab: &LocalLab, number: u8) -> Result<BenchBackend> {
+        let (name, address) = (format!("echo-{number}"), lab.address(WEST_PODS, 10 + number));
+        let backend = BenchBackend::start((address, 8080).into())?;
+        let meshed = self.west.pod("echo-1")?.spec.meshed;
+        self.west
+            .start_pod(LocalPodSpec { meshed, ..LocalPodSpec::client(&name, "echo", address, 15_008) })
+            .await?;
+        self.west.add_endpoint("echo", &name, 8080)?;
+        Ok(backend)
+    }
+
+    /// Waits until the caller's sidecar knows that the called service has this many endpoints.
+    pub(crate) async fn wait_for_endpoints(&self, count: u32) -> Result<()> {
+        let admin = self.east.pod("client")?.admin;
+        wait::until_true("the caller has all endpoints", EXPORT_TIMEOUT, async || {
+            let config = inspect::config(admin).await?;
+            Ok(config.candidates("shop/echo").map(|candidate| candidate.weight).sum::<u32>() >= count)
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// The number of requests that the caller's sidecar has counted.
+    pub(crate) async fn requests_total(&self) -> Result<u64> {
+        inspect::requests_total(self.east.pod("client")?.admin).await
+    }
+
+    /// Fails unless the caller's sidecar has counted at least this many requests, which proves that it handled HTTP.
+    pub(crate) async fn check_requests_counted(&self, sent: u64) -> Result<()> {
+        let counted = self.requests_total().await?;
+        ensure!(counted >= sent.max(1), "sealane_proxy_requests_total is {counted} after {sent} requests");
+        Ok(())
     }
 
     /// The three proxies: client sidecar, server-side gateway and server sidecar.

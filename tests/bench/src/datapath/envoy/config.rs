@@ -19,12 +19,14 @@ pub(crate) enum EnvoyProtocol {
     Http1,
     /// HTTP/2 streams on one connection.
     Http2,
+    /// HTTP/2 also towards the client and the application.
+    Grpc,
 }
 
 impl EnvoyProtocol {
-    /// The protocol that Envoy uses towards applications: TCP in TCP mode, and otherwise HTTP/1.1.
+    /// The protocol that Envoy uses towards applications.
     fn application_protocol(self) -> Self {
-        if self == EnvoyProtocol::Tcp { EnvoyProtocol::Tcp } else { EnvoyProtocol::Http1 }
+        if self == EnvoyProtocol::Http2 { EnvoyProtocol::Http1 } else { self }
     }
 }
 
@@ -48,15 +50,7 @@ pub(crate) fn outbound_sidecar(
     protocol: EnvoyProtocol,
 ) -> Value {
     let chain = chain(UPSTREAM_CLUSTER, json!({}), protocol.application_protocol());
-    let mut cluster = cluster(UPSTREAM_CLUSTER, next, Some(upstream(files, name)));
-    if protocol == EnvoyProtocol::Http2 {
-        cluster["typed_extension_protocol_options"] = json!({
-            "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
-                "@type": format!("{TYPES}.upstreams.http.v3.HttpProtocolOptions"),
-                "explicit_http_config": { "http2_protocol_options": {} },
-            },
-        });
-    }
+    let cluster = with_protocol(cluster(UPSTREAM_CLUSTER, next, Some(upstream(files, name))), protocol);
     bootstrap(&listener("out", at, vec![chain]), vec![cluster])
 }
 
@@ -68,7 +62,22 @@ pub(crate) fn inbound_sidecar(
     protocol: EnvoyProtocol,
 ) -> Value {
     let chain = chain(UPSTREAM_CLUSTER, downstream(files), protocol);
-    bootstrap(&listener("in", at, vec![chain]), vec![cluster(UPSTREAM_CLUSTER, application, None)])
+    let cluster =
+        with_protocol(cluster(UPSTREAM_CLUSTER, application, None), protocol.application_protocol());
+    bootstrap(&listener("in", at, vec![chain]), vec![cluster])
+}
+
+/// Sets the upstream protocol of an Envoy cluster.
+fn with_protocol(mut cluster: Value, protocol: EnvoyProtocol) -> Value {
+    if matches!(protocol, EnvoyProtocol::Http2 | EnvoyProtocol::Grpc) {
+        cluster["typed_extension_protocol_options"] = json!({
+            "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
+                "@type": format!("{TYPES}.upstreams.http.v3.HttpProtocolOptions"),
+                "explicit_http_config": { "http2_protocol_options": {} },
+            },
+        });
+    }
+    cluster
 }
 
 /// Builds the Envoy configuration of a gateway that routes by SNI. It closes connections whose SNI name matches no route.
@@ -151,7 +160,7 @@ fn chain(cluster: &str, mut properties: Value, protocol: EnvoyProtocol) -> Value
     let filter = match protocol {
         EnvoyProtocol::Tcp => tcp_filter(cluster),
         EnvoyProtocol::Http1 => http_filter(cluster, "HTTP1"),
-        EnvoyProtocol::Http2 => http_filter(cluster, "HTTP2"),
+        EnvoyProtocol::Http2 | EnvoyProtocol::Grpc => http_filter(cluster, "HTTP2"),
     };
     properties["filters"] = json!([filter]);
     properties
