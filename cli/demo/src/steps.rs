@@ -1,5 +1,6 @@
 //! The demo's steps. Each proves one claim, and also runs as an end-to-end test.
 
+pub mod balancing;
 pub mod cross_cluster;
 pub mod enrollment;
 pub mod failover;

@@ -24,6 +24,12 @@ const EDGE_PODS: u8 = 9;
 const ECHO: u16 = 18_001;
 const CART: u16 = 18_002;
 const STOCK: u16 = 18_003;
+const SEARCH: u16 = 18_004;
+
+/// The pods of `shop/search`, in `west` and in `edge`.
+pub const SEARCH_PODS: [&str; 2] = ["search-1", "search-2"];
+/// The meshed pod in `east` that calls `shop/search`.
+pub const MESHED_CLIENT: &str = "meshed-client";
 
 /// All processes of the demo.
 #[derive(Debug)]
@@ -90,6 +96,29 @@ impl DemoEnvironment {
             edge.start_pod(client(lab.address(EDGE_PODS, 11))).await
         };
         tokio::try_join!(first, second, third)?;
+        Ok(())
+    }
+
+    /// Starts and exports `shop/search` in `west` and `edge`, and starts its meshed client in `east`.
+    ///
+    /// # Errors
+    /// Fails if a process does not become ready.
+    pub async fn deploy_search(&mut self) -> Result<()> {
+        let lab = &self.lab;
+        let deploy = async |site: &mut LabCluster, network| {
+            site.serve("shop", "search", 80)?;
+            for (host, name) in (21..).zip(SEARCH_PODS) {
+                let pod = LocalPodSpec::server(name, "search", lab.address(network, host), 8080, 15_008);
+                site.start_pod(pod.of("search")).await?;
+            }
+            site.export("shop", "search")
+        };
+        let client = LocalPodSpec::client(MESHED_CLIENT, "client", lab.address(SHARED_PODS, 20), 15_008);
+        tokio::try_join!(
+            deploy(&mut self.west, SHARED_PODS),
+            deploy(&mut self.edge, EDGE_PODS),
+            self.east.start_pod(client.meshed().calling("search", 80, SEARCH)),
+        )?;
         Ok(())
     }
 
