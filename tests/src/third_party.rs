@@ -6,6 +6,7 @@ pub mod buckets;
 pub mod debian;
 pub mod grpc;
 pub mod haproxy;
+pub mod nginx;
 pub mod nslookup;
 pub mod prometheus;
 pub mod shell;

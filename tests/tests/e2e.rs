@@ -35,6 +35,8 @@ mod gateway_ports;
 mod guides;
 #[path = "e2e/hostile.rs"]
 mod hostile;
+#[path = "e2e/http_mesh.rs"]
+mod http_mesh;
 #[path = "e2e/identity.rs"]
 mod identity;
 #[path = "e2e/invalid_fields.rs"]

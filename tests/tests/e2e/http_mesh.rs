@@ -1,0 +1,6 @@
+//! Tests HTTP and gRPC from a meshed caller, through a gateway and a sidecar in another cluster.
+
+#[path = "http_mesh/fixture.rs"]
+mod fixture;
+#[path = "http_mesh/third_party.rs"]
+mod third_party;
