@@ -2,5 +2,9 @@
 
 #[path = "http_mesh/fixture.rs"]
 mod fixture;
+#[path = "http_mesh/rollout.rs"]
+mod rollout;
 #[path = "http_mesh/third_party.rs"]
 mod third_party;
+#[path = "http_mesh/versions.rs"]
+mod versions;

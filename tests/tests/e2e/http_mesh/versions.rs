@@ -1,0 +1,72 @@
+//! Tests a meshed caller of this version with gateways and sidecars of the released versions.
+
+use super::fixture::{self, Connection};
+use anyhow::{Context, Result, ensure};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPod, LocalPodSpec, inspect,
+};
+use sealane_tests::previous_release::{self, ReleaseChoice};
+use sealane_tests::{WAIT_TIMEOUT, in_lab_alone, skip};
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+/// The minimum number of requests on each connection.
+const MIN_REQUESTS: u64 = 50;
+
+/// Each release, with the name of its cluster and service, its subnet, and the number of pods that one connection must
+/// reach. A gateway of the first release has no slots, so a caller cannot select a pod behind it.
+const RELEASES: [(ReleaseChoice, &str, u8, usize); 2] =
+    [(ReleaseChoice::First, "first", 3, 1), (ReleaseChoice::Latest, "latest", 5, 2)];
+
+#[test]
+fn meshed_caller_balances_requests_through_released_proxies() {
+    if let Some(reason) = RELEASES.iter().find_map(|(release, ..)| previous_release::missing(*release)) {
+        return skip("meshed_caller_balances_requests_through_released_proxies", &reason);
+    }
+    in_lab_alone(async |lab| {
+        let federation = LocalFederation::of(lab, 1).await?;
+        let mut east =
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1).without_gateway()).await?;
+        fixture::start_caller(lab, &mut east, &RELEASES.map(|(_, name, ..)| name)).await?;
+        for (release, name, block, min_pods) in RELEASES {
+            let binary = tokio::task::spawn_blocking(move || previous_release::find(release)).await??.binary;
+            let mut site = enrol(&federation, lab, name, block).await?;
+            let _gateway = fixture::start_gateway(&site, &binary, site.gateway_address()).await?;
+            let mut servers = Vec::new();
+            for number in 1..=2 {
+                let pod = LocalPodSpec {
+                    binary: Some(binary.clone()),
+                    ..fixture::server_pod(lab, &site, name, number)
+                };
+                servers.push(fixture::start_echo_pod(&mut site, name, pod).await?);
+            }
+            fixture::export(&site, name)?;
+            let checked = check_balancing(east.pod("caller")?, name, min_pods).await;
+            checked.with_context(|| format!("through the {name} release"))?;
+        }
+        Ok(())
+    });
+}
+
+/// Enrols a cluster whose gateway the test starts itself.
+async fn enrol(federation: &LocalFederation, lab: &LocalLab, name: &str, block: u8) -> Result<LabCluster> {
+    let spec = LabClusterSpec::new(name, block).without_gateway();
+    let gateway = LabCluster::stopped(lab, spec.clone()).gateway_address();
+    LabCluster::enrol(federation, lab, LabClusterSpec { agent: vec![format!("--gateway={gateway}")], ..spec })
+        .await
+}
+
+async fn check_balancing(caller: &LocalPod, service: &str, min_pods: usize) -> Result<()> {
+    let address = fixture::wait_until_callable(caller, service).await?;
+    let before = inspect::requests_total(caller.admin).await?;
+    for mut connection in Connection::open_both(address).await? {
+        let (protocol, start) = (connection.protocol(), Instant::now());
+        let (mut pods, mut sent) = (BTreeSet::new(), 0);
+        while sent < MIN_REQUESTS || pods.len() < min_pods {
+            ensure!(start.elapsed() < WAIT_TIMEOUT, "{sent} {protocol} requests reached only {pods:?}");
+            pods.insert(connection.request().await.context(protocol)?);
+            sent += 1;
+        }
+    }
+    fixture::check_requests_counted(caller, before + 2 * MIN_REQUESTS).await
+}
