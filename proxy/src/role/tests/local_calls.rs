@@ -280,7 +280,9 @@ async fn pod_address_of_an_import_uses_mtls_only_from_a_meshed_pod() {
     let mut candidate = direct("west", Tier::Remote, ENDPOINT, chain.server.sidecar().await, id);
     let CandidateRoute::Direct { ports, .. } = &mut candidate.path else { unreachable!() };
     ports.insert(port_name(), app.port());
-    chain.client.apply(vec![outbound(vec![candidate])]);
+    let ConfigItem::Outbound(mut import) = outbound(vec![candidate]) else { unreachable!() };
+    import.import.ports[0].app_protocol = Some("tcp".into());
+    chain.client.apply(vec![ConfigItem::Outbound(import)]);
     assert_eq!(call(&chain.client.context, app).await.as_deref(), Ok("west"));
     assert!(chain.server.context.connections.dump().is_empty());
     chain.client.set_mesh(Some(MeshItem { addresses: vec![CALLER], ..MeshItem::default() }));
