@@ -40,10 +40,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The cache size below which unused entries are not swept.
 const MIN_SWEEP_THRESHOLD: usize = 256;
+/// How long lookups wait for the agent after the proxy started or its config stream ended.
+const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 type HealthKey = (String, ClusterName, ServiceKey, u16);
 type ClientTlsKey = (ClusterName, BTreeSet<SpiffeId>, TlsTerminator);
@@ -75,6 +79,8 @@ pub(crate) struct SnapshotBuilder {
     local_items: BTreeMap<IpAddr, LocalItem>,
     local: OrdMap<IpAddr, Arc<LocalDestination>>,
     can_look_up: bool,
+    keeps_last_mesh: bool,
+    reconnect_deadline: Instant,
     domains: Arc<PeersByDomain>,
     probe_tls: Option<Arc<rustls::ServerConfig>>,
     /// The imports that claim each address. An agent assigns an address to one import; on a conflict the first by name wins.
@@ -116,6 +122,8 @@ impl SnapshotBuilder {
             local_items: BTreeMap::new(),
             local: OrdMap::new(),
             can_look_up: false,
+            keeps_last_mesh: false,
+            reconnect_deadline: Instant::now() + RECONNECT_GRACE_PERIOD,
             domains: Arc::default(),
             probe_tls: None,
             claims: BTreeMap::new(),
@@ -150,10 +158,16 @@ impl SnapshotBuilder {
         self.can_look_up = can_look_up;
     }
 
+    /// Lets lookups wait for the agent during the next [`RECONNECT_GRACE_PERIOD`].
+    pub(crate) fn start_reconnect_grace_period(&mut self) {
+        self.reconnect_deadline = Instant::now() + RECONNECT_GRACE_PERIOD;
+    }
+
     /// Applies a delta atomically, and terminates the connections of removed clusters.
     pub(crate) fn apply(&mut self, change: ConfigDelta) -> ConfigSnapshot {
         (self.version, self.revision) = (change.version, change.revision);
         (self.mtls, self.gateway_drain) = (change.mtls, change.gateway_drain);
+        self.keeps_last_mesh = change.keeps_last_mesh;
         let mut dirty = DirtySet::default();
         if change.full {
             self.delete_missing(&change, &mut dirty);
@@ -185,7 +199,8 @@ impl SnapshotBuilder {
         let outbound = self.outbound_items.keys().cloned().map(ConfigKey::Outbound);
         let inbound = self.inbound_items.keys().cloned().map(ConfigKey::Inbound);
         let peers = self.peers.keys().cloned().map(ConfigKey::Peer);
-        let local = self.local_items.keys().copied().map(ConfigKey::Local);
+        let local =
+            self.local_items.keys().filter(|_| !change.keeps_last_mesh).copied().map(ConfigKey::Local);
         let gone: Vec<ConfigKey> =
             outbound.chain(inbound).chain(peers).chain(local).filter(|k| !named.contains(k)).collect();
         for key in gone {
@@ -378,7 +393,8 @@ impl SnapshotBuilder {
             mesh: self.mesh.clone(),
             local: self.local.clone(),
             by_endpoint_address: self.by_endpoint_address.clone(),
-            can_look_up: self.can_look_up,
+            can_look_up: self.can_look_up && !self.keeps_last_mesh,
+            reconnect_deadline: Some(self.reconnect_deadline),
         }
     }
 

@@ -123,6 +123,8 @@ pub(crate) struct ConfigDelta {
     pub(crate) gateway_drain: Option<u32>,
     /// The configuration for local calls, while the proxy's pod is meshed.
     pub(crate) mesh: Option<MeshItem>,
+    /// Whether `mesh` is the last known configuration, because the agent sent none. Cached local destinations then stay.
+    pub(crate) keeps_last_mesh: bool,
     /// New and changed items, with their original messages.
     pub(crate) upserts: Vec<(ConfigKey, ConfigItem, wire::ProxyItem)>,
     /// The keys of the config items that this delta deletes.
@@ -160,6 +162,14 @@ impl ConfigDelta {
             change.deletes.push(key(message).map_err(|e| e.within(&format!("deletes[{at}]")))?);
         }
         Ok(change)
+    }
+
+    /// Makes this delta keep the last mesh configuration and all cached local destinations.
+    pub(crate) fn keep_last_mesh(&mut self, last: wire::MeshConfig) {
+        (self.mesh, self.keeps_last_mesh) = (Some(local::mesh(last)), true);
+        self.upserts.retain(|(key, ..)| !matches!(key, ConfigKey::Local(_)));
+        self.deletes.retain(|key| !matches!(key, ConfigKey::Local(_)));
+        self.rejected.retain(|(key, _)| !matches!(key, Some(ConfigKey::Local(_))));
     }
 }
 

@@ -69,6 +69,8 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) by_endpoint_address: OrdMap<SocketAddr, BTreeSet<ServiceKey>>,
     /// Whether the proxy is connected to an agent that answers lookups.
     pub(crate) can_look_up: bool,
+    /// Until this time, a lookup waits for the agent to reconnect instead of failing at once.
+    pub(crate) reconnect_deadline: Option<tokio::time::Instant>,
 }
 
 /// The target of a gateway port, on which a gateway listens for pods without a proxy.

@@ -26,6 +26,8 @@ pub(crate) struct Subscriptions {
 struct State {
     entries: BTreeMap<IpAddr, Entry>,
     unsent: SubscriptionChanges,
+    /// The addresses whose answers the delta that is being applied deletes.
+    deleting: BTreeSet<IpAddr>,
 }
 
 #[derive(Debug)]
@@ -95,7 +97,28 @@ impl Subscriptions {
         }
     }
 
+    /// Marks an address's cached answer as about to be deleted. Returns `false`, and marks nothing, if it is subscribed.
+    pub(crate) fn begin_delete(&self, address: IpAddr) -> bool {
+        let mut state = self.state();
+        if state.entries.contains_key(&address) {
+            return false;
+        }
+        state.deleting.insert(address);
+        true
+    }
+
+    /// Records that the active snapshot no longer has the marked answers.
+    pub(crate) fn finish_deletes(&self) {
+        self.state().deleting.clear();
+    }
+
+    /// Whether an address's cached answer is about to be deleted.
+    pub(crate) fn is_deleting(&self, address: IpAddr) -> bool {
+        self.state().deleting.contains(&address)
+    }
+
     /// Whether an address is subscribed.
+    #[cfg(test)]
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
         self.state().entries.contains_key(&address)
     }

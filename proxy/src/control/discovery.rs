@@ -102,6 +102,8 @@ pub(crate) struct DiscoveryClient {
     mesh_error: String,
     /// Whether the proxy runs with `--mesh`.
     requires_mesh: bool,
+    /// Whether the last delta lacked the `MeshConfig` that this proxy requires.
+    keeps_last_mesh: bool,
     welcome: wire::ProxyWelcome,
     applied: (u64, Revision),
     unsaved_since: Option<Instant>,
@@ -135,6 +137,7 @@ impl DiscoveryClient {
             mesh: None,
             mesh_error: String::new(),
             requires_mesh: false,
+            keeps_last_mesh: false,
             welcome: wire::ProxyWelcome::default(),
             applied: (0, Revision::default()),
             unsaved_since: None,
@@ -160,7 +163,8 @@ impl DiscoveryClient {
         self.app_ports = app_ports;
     }
 
-    /// Sets whether an agent without support for local calls is reported as an error.
+    /// Sets whether the proxy runs with `--mesh`. It then keeps its last mesh configuration if the agent sends none, and
+    /// reports an agent without support for local calls as an error.
     pub(crate) fn set_requires_mesh(&mut self, requires_mesh: bool) {
         self.requires_mesh = requires_mesh;
     }
@@ -200,6 +204,7 @@ impl DiscoveryClient {
             self.current.origins.agent_disconnected();
             self.builder.set_can_look_up(false);
             if self.current.load().can_look_up {
+                self.builder.start_reconnect_grace_period();
                 self.current.store(self.builder.snapshot());
             }
             self.metrics.agent_connected.set(0);
@@ -337,8 +342,8 @@ impl DiscoveryClient {
         if change.full && change.revision < self.applied.1 {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
+        self.update_mesh(mesh, &mut change);
         subscriptions::record_answers(&self.current.subscriptions, &mut change);
-        self.update_mesh(mesh, &change);
         self.rejected.update(&change);
         if !change.rejected.is_empty() {
             let error = self.rejected.error();
@@ -351,6 +356,7 @@ impl DiscoveryClient {
         tracing::debug!(version = applied.0, revision = %applied.1, outbound = snapshot.outbound.len(),
             inbound = snapshot.inbound.len(), peers = snapshot.peers.len(), "applied a configuration");
         self.current.store(snapshot);
+        self.current.subscriptions.finish_deletes();
         // Update the mapping of source addresses to workloads only after the config snapshot, so that no caller is trusted
         // at a gateway port whose target is outdated.
         if full || origins.is_some() {
@@ -383,7 +389,18 @@ impl DiscoveryClient {
         }
     }
 
-    fn update_mesh(&mut self, mesh: Option<wire::MeshConfig>, change: &ConfigDelta) {
+    fn update_mesh(&mut self, mesh: Option<wire::MeshConfig>, change: &mut ConfigDelta) {
+        // Without a mesh configuration, every local call would be plaintext.
+        if let Some(last) = self.mesh.as_ref().filter(|_| self.requires_mesh && mesh.is_none()) {
+            change.keep_last_mesh(last.clone());
+            if !std::mem::replace(&mut self.keeps_last_mesh, true) {
+                tracing::warn!(
+                    "the agent sent no mesh configuration; the last one stays in use, and lookups fail"
+                );
+            }
+            return;
+        }
+        self.keeps_last_mesh = false;
         if self.mesh == mesh {
             return;
         }
@@ -398,7 +415,7 @@ impl DiscoveryClient {
 
     fn update_items(&mut self, change: &ConfigDelta) {
         if change.full {
-            self.items.clear();
+            self.items.retain(|key, _| change.keeps_last_mesh && matches!(key, ConfigKey::Local(_)));
         }
         for key in change.deletes.iter().chain(change.rejected.iter().filter_map(|(key, _)| key.as_ref())) {
             self.items.remove(key);
@@ -541,5 +558,29 @@ mod tests {
         assert!(matches!(refused, ConfigStreamError::Behind { .. }), "{refused}");
         assert_eq!(current.load().revision.index, 9, "the last configuration stays in use");
         discovery.apply(delta(9, true)).unwrap();
+    }
+
+    #[tokio::test]
+    async fn required_mesh_config_survives_a_delta_without_one() {
+        for requires_mesh in [true, false] {
+            let (directory, current) = (tempfile::tempdir().unwrap(), SharedConfig::new());
+            let mut discovery = discovery(&current);
+            discovery.store = Some(ConfigStore::new(directory.path()));
+            discovery.set_requires_mesh(requires_mesh);
+            discovery.builder.set_can_look_up(true);
+            let local = wire::LocalDestination { address: vec![127, 0, 0, 2], kind: None };
+            let upserts = vec![wire::ProxyItem { kind: Some(wire::proxy_item::Kind::Local(local)) }];
+            let meshed = wire::ProxyDelta { mesh: Some(Default::default()), upserts, ..delta(1, true) };
+            discovery.apply(meshed.clone()).unwrap();
+            discovery.apply(delta(1, true)).unwrap();
+            discovery.save().await;
+            let (_, saved) = ConfigStore::new(directory.path()).load().unwrap();
+            let (snapshot, expected) = (current.load(), (requires_mesh, usize::from(requires_mesh)));
+            assert_eq!((snapshot.mesh.is_some(), snapshot.local.len()), expected);
+            assert_eq!((saved.mesh.is_some(), saved.upserts.len()), expected);
+            assert_eq!(snapshot.can_look_up, !requires_mesh);
+            discovery.apply(meshed).unwrap();
+            assert!(current.load().can_look_up);
+        }
     }
 }

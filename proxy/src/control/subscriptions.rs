@@ -43,10 +43,11 @@ pub(super) async fn send_changes(subscriptions: &Subscriptions, requests: mpsc::
 }
 
 /// Records a delta's answers. Drops the delete of an address that was subscribed again, because its new answer follows.
+/// Call [`Subscriptions::finish_deletes`] after the new snapshot is stored.
 pub(super) fn record_answers(subscriptions: &Subscriptions, change: &mut ConfigDelta) {
     change
         .deletes
-        .retain(|key| !matches!(key, ConfigKey::Local(address) if subscriptions.contains(*address)));
+        .retain(|key| !matches!(key, ConfigKey::Local(address) if !subscriptions.begin_delete(*address)));
     for (_, item, _) in &change.upserts {
         if let ConfigItem::Local(address, item) = item {
             subscriptions.record_answer(*address, *item != LocalItem::Unmeshed);

@@ -90,10 +90,11 @@ fn capture_target(context: &ProxyContext, original: Option<SocketAddr>) -> Captu
     let Some(mesh) = snapshot.mesh.as_ref().filter(|mesh| !mesh.addresses.contains(&to.ip())) else {
         return CaptureTarget::Passthrough(to);
     };
-    if snapshot.by_endpoint_address.contains_key(&to) {
-        CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to))
-    } else if mesh.needs_lookup(to.ip()) {
+    // Look up first: an import's stale endpoint must not hide the local pod that has its address now.
+    if mesh.needs_lookup(to.ip()) {
         CaptureTarget::Lookup(to)
+    } else if snapshot.by_endpoint_address.contains_key(&to) {
+        CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to))
     } else {
         CaptureTarget::Passthrough(to)
     }
@@ -105,6 +106,9 @@ async fn local_target(context: &ProxyContext, to: SocketAddr) -> (CaptureTarget,
     let snapshot = context.current.load();
     let destination = OutboundDestination::Local(to);
     let is_routed = match snapshot.local.get(&to.ip()).map(Arc::as_ref) {
+        None | Some(LocalDestination::Unmeshed) if snapshot.by_endpoint_address.contains_key(&to) => {
+            return (CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to)), None);
+        }
         // An invalid answer has no route, so the call is refused.
         Some(LocalDestination::Invalid) => true,
         Some(_) => snapshot.resolve(&destination).is_some(),

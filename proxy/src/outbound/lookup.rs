@@ -1,10 +1,10 @@
 //! Looks up a local address at the agent, for the first call of a meshed pod to it.
 
-use crate::config::snapshot::SharedConfig;
+use crate::config::snapshot::{ConfigSnapshot, SharedConfig};
 use crate::config::subscriptions::SubscriptionGuard;
 use std::net::IpAddr;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// How long a call waits for the agent's answer.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,7 +23,8 @@ pub(super) enum LookupError {
 /// Waits until the snapshot has an answer for the address. The guard keeps the answer cached and up to date.
 ///
 /// # Errors
-/// Fails at once if the agent is unreachable and no answer is cached, and otherwise after [`LOOKUP_TIMEOUT`].
+/// Fails at once if no answer is cached, the agent is unreachable and the reconnect grace period is over. Otherwise fails
+/// after [`LOOKUP_TIMEOUT`].
 pub(super) async fn look_up(
     config: &SharedConfig,
     address: IpAddr,
@@ -31,15 +32,14 @@ pub(super) async fn look_up(
     let lookup = async {
         let (mut changes, mut guard) = (config.changes(), None);
         loop {
-            let (is_cached, can_look_up) = {
-                let snapshot = config.load();
-                (snapshot.local.contains_key(&address), snapshot.can_look_up)
-            };
-            if !is_cached && !can_look_up {
+            if !may_get_answer(&config.load(), address) {
                 return Err(LookupError::NoAgent);
             }
             // If all subscriptions are in use, retry at the next config change: its answers end other lookups.
             guard = guard.or_else(|| config.subscriptions.acquire(address));
+            // Check in this order, and after `acquire`: no delete can begin while the guard is held.
+            let is_cached =
+                !config.subscriptions.is_deleting(address) && config.load().local.contains_key(&address);
             if let Some(guard) = guard.take_if(|_| is_cached) {
                 return Ok(guard);
             }
@@ -47,4 +47,59 @@ pub(super) async fn look_up(
         }
     };
     timeout(LOOKUP_TIMEOUT, lookup).await.unwrap_or(Err(LookupError::Timeout))
+}
+
+fn may_get_answer(snapshot: &ConfigSnapshot, address: IpAddr) -> bool {
+    snapshot.can_look_up
+        || snapshot.local.contains_key(&address)
+        || snapshot.reconnect_deadline.is_some_and(|deadline| Instant::now() < deadline)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::snapshot::local::LocalDestination;
+    use std::net::Ipv4Addr;
+    use std::pin::{Pin, pin};
+    use std::sync::Arc;
+    use std::task::{Context, Waker};
+
+    const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    fn with_answer() -> ConfigSnapshot {
+        let local = imbl::OrdMap::unit(ADDRESS, Arc::new(LocalDestination::Unmeshed));
+        ConfigSnapshot { local, can_look_up: true, ..ConfigSnapshot::default() }
+    }
+
+    fn is_pending(lookup: Pin<&mut impl Future>) -> bool {
+        lookup.poll(&mut Context::from_waker(Waker::noop())).is_pending()
+    }
+
+    #[tokio::test]
+    async fn lookup_waits_for_the_agent_only_during_the_grace_period() {
+        let config = SharedConfig::new();
+        let until =
+            |deadline| ConfigSnapshot { reconnect_deadline: Some(deadline), ..ConfigSnapshot::default() };
+        config.store(until(Instant::now()));
+        assert_eq!(look_up(&config, ADDRESS).await.unwrap_err(), LookupError::NoAgent);
+        config.store(until(Instant::now() + Duration::from_secs(600)));
+        let mut lookup = pin!(look_up(&config, ADDRESS));
+        assert!(is_pending(lookup.as_mut()));
+        assert_eq!(config.subscriptions.begin_stream(), [ADDRESS]);
+        config.store(with_answer());
+        lookup.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn answer_that_is_being_deleted_is_not_used() {
+        let config = SharedConfig::new();
+        config.store(with_answer());
+        assert!(config.subscriptions.begin_delete(ADDRESS));
+        let mut lookup = pin!(look_up(&config, ADDRESS));
+        assert!(is_pending(lookup.as_mut()));
+        config.subscriptions.finish_deletes();
+        config.store(with_answer());
+        let _guard = lookup.await.unwrap();
+        assert!(!config.subscriptions.begin_delete(ADDRESS));
+    }
 }

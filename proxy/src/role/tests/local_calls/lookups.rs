@@ -1,6 +1,7 @@
 //! Lookups, subscriptions and agent outages.
 
 use super::*;
+use crate::config::items::local::LocalItem;
 use crate::config::persist::ConfigStore;
 use crate::config::subscriptions::SUBSCRIPTION_IDLE_TIMEOUT;
 
@@ -106,4 +107,27 @@ async fn restarted_proxy_calls_from_disk_and_subscribes_again() {
     assert!(caller.context.current.load().local.contains_key(&CLUSTER_IP));
     assert_eq!(caller.call(SERVICE).await.as_deref(), Ok("new"));
     assert_eq!(caller.unresolved_calls(), 0);
+}
+
+#[tokio::test]
+async fn local_answer_wins_over_the_endpoint_address_of_an_import() {
+    let app = greeting_app("west").await;
+    let mut chain = ProxyChain::to(app).await;
+    let id = Some(chain.west.id(CART));
+    let mut candidate = direct("west", Tier::Remote, ENDPOINT, chain.server.sidecar().await, id);
+    let CandidateRoute::Direct { ports, .. } = &mut candidate.path else { unreachable!() };
+    ports.insert(port_name(), app.port());
+    let ConfigItem::Outbound(mut import) = outbound(vec![candidate]) else { unreachable!() };
+    import.import.ports[0].app_protocol = Some("tcp".into());
+    chain.client.apply(vec![ConfigItem::Outbound(import)]);
+    let lookup_ranges = vec!["127.0.0.0/9".parse().unwrap()];
+    let mesh =
+        MeshItem { addresses: vec![CALLER], lookup_ranges, refuse_unknown: true, ..MeshItem::default() };
+    chain.client.set_mesh(Some(mesh));
+    assert_eq!(call(&chain.client.context, app).await.as_deref(), Ok("west"), "no answer");
+    chain.client.apply(vec![ConfigItem::Local(app.ip(), LocalItem::Unmeshed)]);
+    assert_eq!(call(&chain.client.context, app).await.as_deref(), Ok("west"), "a negative answer");
+    assert_eq!(chain.server.context.connections.dump().len(), 2);
+    chain.client.apply(vec![ConfigItem::Local(app.ip(), LocalItem::Invalid)]);
+    assert!(call(&chain.client.context, app).await.is_err(), "any other answer decides");
 }
