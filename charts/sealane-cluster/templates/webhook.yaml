@@ -213,16 +213,26 @@ spec:
         apiVersions: [v1]
         resources: [pods]
   matchConditions:
-    - name: adds-the-annotation
+    - name: has-or-had-the-annotation
       expression: >-
-        has(object.metadata.annotations) && 'sealane.dev/injected-mesh' in object.metadata.annotations
-        && (oldObject == null || !has(oldObject.metadata.annotations)
-        || !('sealane.dev/injected-mesh' in oldObject.metadata.annotations))
+        (has(object.metadata.annotations) && 'sealane.dev/injected-mesh' in object.metadata.annotations)
+        || (oldObject != null && has(oldObject.metadata.annotations)
+        && 'sealane.dev/injected-mesh' in oldObject.metadata.annotations)
+  variables:
+    - name: hadAnnotation
+      expression: >-
+        oldObject != null && has(oldObject.metadata.annotations)
+        && 'sealane.dev/injected-mesh' in oldObject.metadata.annotations
   validations:
     - expression: >-
-        has(object.spec.initContainers)
-        && object.spec.initContainers.exists(c, c.name == 'sealane-proxy' && has(c.args) && '--mesh' in c.args)
+        variables.hadAnnotation || (has(object.spec.initContainers)
+        && object.spec.initContainers.exists(c, c.name == 'sealane-proxy' && has(c.args) && '--mesh' in c.args))
       message: only Sealane's webhook sets the annotation sealane.dev/injected-mesh; use the label sealane.dev/mesh=sidecar
+    - expression: >-
+        !variables.hadAnnotation || (has(object.metadata.annotations)
+        && 'sealane.dev/injected-mesh' in object.metadata.annotations
+        && object.metadata.annotations['sealane.dev/injected-mesh'] == oldObject.metadata.annotations['sealane.dev/injected-mesh'])
+      message: the annotation sealane.dev/injected-mesh cannot be removed or changed; change the label and replace the pod
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -178,8 +178,31 @@ pub(super) async fn mesh_label_decides_the_sidecar(plane: &ControlPlane) -> Resu
         let result = plane.kubectl(&[&run[..], &claim].concat()).await;
         Ok(result.is_err_and(|error| format!("{error:#}").contains("only Sealane's webhook sets")))
     })
-    .await
-    .map(drop)
+    .await?;
+    mesh_annotation_is_immutable(plane).await
+}
+
+async fn mesh_annotation_is_immutable(plane: &ControlPlane) -> Result<()> {
+    plane.kubectl(&["run", "meshed", "--image=trial", "--namespace=meshed"]).await?;
+    for (annotations, is_refused) in [
+        (json!({"sealane.dev/injected-mesh": null}), true),
+        (json!({"sealane.dev/injected-mesh": "other"}), true),
+        (Value::Null, true),
+        (json!({"other": "value"}), false),
+    ] {
+        let patch = format!("--patch={}", json!({"metadata": {"annotations": annotations}}));
+        let result =
+            plane.kubectl(&["patch", "pod/meshed", "--namespace=meshed", "--type=merge", &patch]).await;
+        match result {
+            Ok(_) => ensure!(!is_refused, "{patch} was admitted"),
+            Err(error) => {
+                let error = format!("{error:#}");
+                ensure!(is_refused && error.contains("cannot be removed or changed"), "{patch}: {error}");
+            }
+        }
+    }
+    let delete = ["delete", "pod/meshed", "--namespace=meshed", "--force", "--grace-period=0"];
+    plane.kubectl(&delete).await.map(drop)
 }
 
 async fn admit(lab: &LocalLab, plane: &ControlPlane, namespace: &str, pod: &Value) -> Result<Value> {
