@@ -98,9 +98,9 @@ pub(super) fn inject(
     if let (CapturePlan::Redirect(..), Some(uid)) = (capture, options.uid.0) {
         annotations.push((INJECTED_UID, uid.to_string()));
     }
-    if is_inbound && !options.open_ports.is_empty() {
-        // Copy the ports that bypass the sidecar into the pod's annotation: they may come from the namespace, and an
-        // AccessPolicy's status lists pods that have such ports.
+    if (is_inbound || options.meshed) && !options.open_ports.is_empty() {
+        // Copy the ports that bypass the sidecar into the pod's annotation: they may come from the namespace. Meshed
+        // callers dial them directly, and an AccessPolicy's status lists pods that have such ports.
         let ports: Vec<String> = options.open_ports.iter().map(ToString::to_string).collect();
         annotations.push((OPEN_PORTS, ports.join(",")));
     }

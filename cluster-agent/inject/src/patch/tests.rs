@@ -230,3 +230,13 @@ fn skipped_pod_gets_only_a_status_annotation() {
         "spec": {"hostNetwork": true}});
     assert_eq!(patched(&pod, &refuse(&pod, "so")), expected);
 }
+
+#[test]
+fn meshed_pod_gets_the_excluded_inbound_ports_without_inbound_capture() {
+    let pod = json!({"metadata": {}, "spec": {"containers": [{"name": "app"}]}});
+    for (meshed, expected) in [(true, json!("9090")), (false, Value::Null)] {
+        let options = InjectOptions { meshed, open_ports: vec!["9090".parse().unwrap()], ..inject_options() };
+        let done = patched(&pod, &inject(&pod, &options, (CapturePlan::Explicit, None), &settings()));
+        assert_eq!(done["metadata"]["annotations"][OPEN_PORTS], expected);
+    }
+}
