@@ -250,7 +250,7 @@ monitoring:
 
 injection:
   # -- Whether the agent injects a sidecar into new pods that have the label `sealane.dev/mesh: sidecar` or `sealane.dev/inject: enabled`,
-  # or whose namespace has it. A first `sealane cluster add` sets this to `true`
+  # or whose namespace has it. A first `sealane cluster add` sets this to `true`, unless `rbac.create` is `false`
   enabled: false
   # -- The webhook's failure policy while no agent responds: `Ignore` starts the pod without a sidecar, `Fail` rejects it
   failurePolicy: Ignore

@@ -57,7 +57,10 @@ pub async fn run(
     let current_values = step("inspect the cluster", release.values()).await?;
     let platform = step("detect the platform", Platform::of(&cluster, &args.common)).await?;
     platform.ensure_supported(&args.common, current_values.is_some())?;
-    let current_values = current_values.unwrap_or_else(first_install_values);
+    let current_values = match current_values {
+        Some(values) => values,
+        None => first_install_values(&read_values_files(&charts, &args.common)?),
+    };
     let membership = MembershipState::of(servers, &cluster);
     let membership = step("check whether the cluster is already a member", membership).await?;
     // Run this check outside the `step` helper, which would prefix the error with a misleading installation step name.
@@ -122,8 +125,22 @@ pub async fn run(
 }
 
 /// The values that a new release starts from. Values files override them, and an existing release keeps its own.
-fn first_install_values() -> Value {
-    json!({"injection": {"enabled": true}})
+///
+/// Injection stays off with `rbac.create=false`, because the agent may lack the permissions for it.
+fn first_install_values(files: &[String]) -> Value {
+    // Helm reports invalid files. The last file that sets the value wins.
+    let rbac_create = files.iter().rev().find_map(|text| {
+        let values: Value = serde_saphyr::from_str(text).ok()?;
+        values["rbac"]["create"].as_bool()
+    });
+    if rbac_create == Some(false) { json!({}) } else { json!({"injection": {"enabled": true}}) }
+}
+
+/// Reads the regular files of `--values`. A pipe can be read only once, so it is left for Helm.
+fn read_values_files(charts: &UnpackedCharts, common: &InstallOptions) -> Result<Vec<String>> {
+    let files: Vec<_> = common.values.iter().filter(|file| file.is_file()).cloned().collect();
+    let read = |path: String| std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"));
+    charts.values_in_utf8(&files)?.into_iter().map(read).collect()
 }
 
 /// Waits until the new cluster's gateways are ready, if it has any. Returns the clusters that their probes reach, and the
@@ -307,6 +324,17 @@ mod tests {
         assert!(has_gateways(&values));
         assert_eq!(values["agent"], json!({"replicas": 2}));
         assert_eq!(values["join"], json!({"method": "serviceAccount", "cluster": "east"}));
+    }
+
+    #[test]
+    fn first_install_enables_injection_unless_rbac_is_off() {
+        let injects = |files: &[&str]| {
+            let files: Vec<String> = files.iter().map(|text| (*text).to_owned()).collect();
+            first_install_values(&files)["injection"]["enabled"] == true
+        };
+        let (off, on) = ("rbac:\n  create: false\n", "rbac: {create: true}");
+        assert!(injects(&[]) && injects(&[off, on]));
+        assert!(!injects(&[off]) && !injects(&[on, off, "agent: {replicas: 1}"]));
     }
 
     #[test]
