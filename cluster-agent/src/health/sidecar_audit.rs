@@ -21,6 +21,7 @@ const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The maximum number of sidecar faults kept per kind. A summary has room for fewer.
 const MAX_FAULTS: usize = 200;
 const INJECTION_OFF: &str = "injection is off: install the chart with injection.enabled=true";
+const MANUAL_SIDECAR: &str = "the sidecar was added manually, so calls inside the cluster are plaintext";
 
 /// The state of the audit that finds missing, bypassed and disconnected sidecars.
 #[derive(Debug)]
@@ -121,7 +122,14 @@ impl SidecarAudit {
         pod: &PodInfo,
     ) -> Option<(SidecarFaultKind, String)> {
         match &pod.injection {
-            PodInjectionState::Exempt => None,
+            PodInjectionState::Manual
+                if !pod.mesh.injected
+                    && !self.is_excluded(&key.namespace)
+                    && index.mesh_mode(key, pod) == Ok(Some(MeshMode::Sidecar)) =>
+            {
+                Some((SidecarFaultKind::Bypassed, MANUAL_SIDECAR.to_owned()))
+            }
+            PodInjectionState::Manual | PodInjectionState::Exempt => None,
             PodInjectionState::Injected { bypass } => {
                 let is_unmeshed =
                     !pod.mesh.injected && index.mesh_mode(key, pod) == Ok(Some(MeshMode::Sidecar));
@@ -255,6 +263,7 @@ mod tests {
         meshed["metadata"]["annotations"][INJECTED_MESH] = json!("sidecar");
         let mut index = index(vec![
             ("mesh/imports-only", injected("injected", Value::Null)),
+            ("mesh/manual", json!({"metadata": {"annotations": {INBOUND_PORT: "15008"}}})),
             ("mesh/meshed", meshed),
             ("mesh/plain", json!({})),
             ("other/labelled", labelled("sidecar")),
@@ -275,11 +284,9 @@ mod tests {
                 .join(", ")
         };
         let others = "other/labelled Missing, other/typo Missing";
-        assert_eq!(faults(true), format!("mesh/imports-only Bypassed, mesh/plain Missing, {others}"));
-        assert_eq!(
-            faults(false),
-            format!("empty/* Missing, mesh/* Missing, mesh/imports-only Bypassed, {others}")
-        );
+        let bypassed = "mesh/imports-only Bypassed, mesh/manual Bypassed";
+        assert_eq!(faults(true), format!("{bypassed}, mesh/plain Missing, {others}"));
+        assert_eq!(faults(false), format!("empty/* Missing, mesh/* Missing, {bypassed}, {others}"));
     }
 
     #[test]

@@ -22,7 +22,9 @@ pub enum PodInjectionState {
         /// The reason why some connections bypass the sidecar.
         bypass: Option<String>,
     },
-    /// Injection does not apply: the pod is terminating, is a mirror pod, or has a sidecar that its owner added.
+    /// The pod has a sidecar that its owner added.
+    Manual,
+    /// Injection does not apply: the pod is terminating, or is a mirror pod.
     Exempt,
 }
 
@@ -49,7 +51,7 @@ impl PodInjectionState {
                     .or_else(|| uid_collision(uid.into(), spec, status));
                 PodInjectionState::Injected { bypass }
             }
-            (Some(_), None) => PodInjectionState::Exempt,
+            (Some(_), None) => PodInjectionState::Manual,
             (None, _) => {
                 PodInjectionState::Absent { reason: result.strip_prefix("not injected: ").map(truncate_text) }
             }
