@@ -269,6 +269,8 @@ pub struct ClusterIndex {
     /// Error messages about each service's objects, for its owner.
     pub service_errors: BTreeMap<ServiceKey, String>,
     backing: ServiceReverseIndex,
+    /// The Services that have a cluster IP and no selector.
+    selectorless: BTreeSet<ServiceKey>,
     outage: OutageSnapshot,
 }
 
@@ -355,6 +357,9 @@ impl ClusterIndex {
             let keys = self.services_at.entry(*ip).or_insert_with(|| Vec::with_capacity(1));
             keys.insert(keys.partition_point(|other| *other < key), key.clone());
         }
+        if !service.has_selector && !service.cluster_ips.is_empty() {
+            self.selectorless.insert(key.clone());
+        }
         self.services.insert(key.clone(), service);
         affected_service(true, key)
     }
@@ -362,6 +367,7 @@ impl ClusterIndex {
     /// Removes a Service. Returns whether it existed.
     fn remove_service(&mut self, key: &ServiceKey) -> bool {
         let Some(old) = self.services.remove(key) else { return false };
+        self.selectorless.remove(key);
         for ip in &old.cluster_ips {
             if let Some(keys) = self.services_at.get_mut(ip) {
                 keys.retain(|other| other != key);

@@ -49,7 +49,10 @@ pub fn facts(kind: ServiceKind) -> IndexedObject {
         traffic_distribution: None,
         ip_families: vec![],
     };
-    IndexedObject::Service(key(), crate::index::ServiceInfo { facts, cluster_ips: Box::default() })
+    IndexedObject::Service(
+        key(),
+        crate::index::ServiceInfo { facts, cluster_ips: Box::default(), has_selector: true },
+    )
 }
 
 pub fn slice(endpoints: Vec<SliceEndpoint>) -> IndexedObject {

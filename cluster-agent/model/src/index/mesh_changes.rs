@@ -90,7 +90,10 @@ impl ClusterIndex {
                 }
             }
             IndexedObjectKey::Endpoints(key) => self.mark_mirrored_pods(key, changes),
-            IndexedObjectKey::Pod(key) => self.mark_pod(key, changes),
+            IndexedObjectKey::Pod(key) => {
+                self.mark_pod(key, changes);
+                self.mark_selectorless_services(key, changes);
+            }
             IndexedObjectKey::Namespace(name) => {
                 self.pods_in(name).for_each(|(key, _)| self.mark_pod_and_services(key, changes));
             }
@@ -117,6 +120,17 @@ impl ClusterIndex {
         if let Some(pod) = self.pods.get(key) {
             changes.addresses.extend(&pod.ips);
             changes.pods.insert(key.clone());
+        }
+    }
+
+    /// Marks the Services without a selector that list an address of a pod, also under a reference to another pod.
+    fn mark_selectorless_services(&self, key: &PodKey, changes: &mut MeshChanges) {
+        let Some(pod) = self.pods.get(key) else { return };
+        for service in &self.selectorless {
+            let mut endpoints = self.slices_of(service).flat_map(|(_, slice)| &slice.endpoints);
+            if endpoints.any(|endpoint| endpoint.pod.is_some() && pod.ips.contains(&endpoint.address)) {
+                self.mark_cluster_ips([service], changes);
+            }
         }
     }
 

@@ -25,6 +25,8 @@ pub struct ServiceInfo {
     pub facts: ServiceFacts,
     /// The cluster IPs; empty for a headless Service.
     pub cluster_ips: Box<[IpAddr]>,
+    /// Whether the Service has a pod selector. Without one, its owner writes the endpoints.
+    pub has_selector: bool,
 }
 
 /// Reduces a Service to the fields that the agent uses, and drops invalid ports, IP families and cluster IPs.
@@ -60,6 +62,7 @@ pub fn reduce(
     });
     let kind = ServiceKind::of(non_empty(spec.type_.as_deref()), spec.cluster_ip.as_deref());
     let cluster_ips = cluster_ips(&spec, field_errors);
+    let has_selector = spec.selector.as_ref().is_some_and(|selector| !selector.is_empty());
     let mut ports = ports(spec.ports.unwrap_or_default(), field_errors)?;
     if let Some(list) = object.metadata.annotations.as_ref().and_then(|all| all.get(OPAQUE_PORTS)) {
         mark_opaque_ports(list, &mut ports, field_errors);
@@ -81,7 +84,7 @@ pub fn reduce(
         ),
         ip_families: families(&spec.ip_families.unwrap_or_default(), field_errors)?,
     };
-    Ok((key, ServiceInfo { facts, cluster_ips }))
+    Ok((key, ServiceInfo { facts, cluster_ips, has_selector }))
 }
 
 fn cluster_ips(spec: &core_v1::ServiceSpec, field_errors: &mut FieldErrors) -> Box<[IpAddr]> {

@@ -144,8 +144,9 @@ impl ServiceLookup<'_> {
     fn candidate(&self, endpoint: &SliceEndpoint, app_port: u16) -> Option<Candidate> {
         let ServiceLookup { index, own, caller, .. } = *self;
         let pod = index.pod_of(&self.key.namespace, endpoint);
+        let is_unknown_pod = own.on_kubernetes && endpoint.pod.is_some() && pod.is_none();
         // Pod and EndpointSlice events arrive in any order. The missing pod may be meshed, so plaintext is not safe.
-        if own.on_kubernetes && endpoint.pod.is_some() && pod.is_none() {
+        if is_unknown_pod && self.service.has_selector {
             return None;
         }
         let ready = index.is_ready(endpoint, pod);
@@ -162,6 +163,8 @@ impl ServiceLookup<'_> {
             Some("PreferSameNode" | "PreferSameZone" | "PreferClose") if same_zone => 1,
             _ => 2,
         };
+        // Without a selector, no controller corrects a stale pod reference. Use the pod at the address.
+        let pod = if is_unknown_pod { index.pod_at(&self.key.namespace, endpoint.address) } else { pod };
         // A sidecar serves only the addresses in its pod's status. A new pod's status may not list them yet.
         let meshed = pod
             .filter(|(_, pod)| pod.ips.is_empty() || pod.ips.contains(&endpoint.address))

@@ -38,6 +38,7 @@ fn pod(name: &str, address: &str, edit: impl FnOnce(&mut Value)) -> IndexedObjec
 fn service_with_errors(edit: impl FnOnce(&mut Value)) -> (IndexedObject, FieldErrors) {
     let ports = json!([{"name": "http", "port": 80}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
     let mut object = json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": {"clusterIP": CLUSTER_IP, "ports": ports}});
+    object["spec"]["selector"] = json!({"app": "web"});
     edit(&mut object);
     let mut errors = FieldErrors::new();
     let (key, service) = service::reduce(from_value(object).unwrap(), &mut errors).unwrap();
@@ -135,6 +136,17 @@ fn only_meshed_endpoints_use_mtls() {
     assert_eq!(peer.spiffe_id, "spiffe://east.fed/ns/shop/sa/default");
     assert_eq!(peer.direct_ports, [9, 8080, 15008, 15020, 15021]);
     assert_eq!((found.ports[0].app_port, found.ports[0].name.as_str()), (8080, "http"));
+}
+
+#[test]
+fn service_without_a_selector_uses_the_pod_at_the_address_of_a_stale_reference() {
+    let listed = json!([endpoint_of("gone", "10.1.0.1")]);
+    let mut index = cluster([service(|s| s["spec"]["selector"] = json!({})), slice("web-1", "web", listed)]);
+    assert_eq!(endpoints(&index), "1");
+    let mut changes = MeshChanges::default();
+    index.apply_tracked(IndexChange::Put(pod("new", "10.1.0.1", |_| ())), &mut changes);
+    assert!(changes.addresses.contains(&ip(CLUSTER_IP)));
+    assert_eq!(endpoints(&index), "1 mtls");
 }
 
 #[test]
@@ -282,6 +294,9 @@ fn any_object() -> impl Strategy<Value = IndexedObject> {
                 s["spec"]["clusterIP"] = json!(pick(1, &[CLUSTER_IP, "10.96.0.2", "None"]));
                 s["spec"]["internalTrafficPolicy"] = json!(pick(2, &["Cluster", "Cluster", "Local"]));
                 s["spec"]["trafficDistribution"] = json!("PreferClose");
+                if n[4] < 128 {
+                    s["spec"]["selector"] = json!({});
+                }
                 s["metadata"]["annotations"] = json!({OPAQUE_PORTS: pick(3, &["", "80"])});
             }),
             6 | 7 => {
