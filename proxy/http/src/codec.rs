@@ -18,6 +18,7 @@ pub use body::BodyScanner;
 pub(crate) use head::is_token_byte;
 pub use request::{RequestHead, parse_request};
 pub use response::{ResponseHead, parse_response};
+pub use rewrite::ConnectionHeaders;
 
 /// The size limit of a head, with its start line and any empty lines before it. Trailers have the same limit.
 pub const MAX_HEAD_BYTES: usize = 128 * 1024;

@@ -2,7 +2,7 @@
 
 mod hyper_server;
 
-use super::rewrite::FramingRepair;
+use super::rewrite::{ConnectionHeaders, FramingRepair};
 use super::{
     BodyScanner, MAX_HEADERS, ParseError, RequestHead, ResponseHead, head, parse_request, parse_response,
 };
@@ -114,7 +114,8 @@ pub(super) fn check_response(bytes: &[u8]) {
     let _ = read_body(BodyScanner::response(head.body), body);
     for close in [false, true] {
         let mut out = Vec::new();
-        head.rewrite(bytes, close, &mut out);
+        let connection = if close { ConnectionHeaders::Close } else { ConnectionHeaders::Keep };
+        head.rewrite(bytes, connection, &mut out);
         assert!(head.is_ambiguous || close || out == head_bytes, "the rewrite changed a valid head");
         if may_exceed_limits(&out) {
             continue;

@@ -8,7 +8,7 @@ use httparse::{Header, ParserConfig, Status};
 
 use super::ParseError::{self, Invalid};
 use super::head::{self, COMMON_HEADERS, ConnectionOptions, KnownHeader};
-use super::rewrite::{self, FramingRepair, HeaderRepair};
+use super::rewrite::{self, ConnectionHeaders, FramingRepair, HeaderRepair};
 use super::{BodyFraming, MAX_HEADERS, RequestHead};
 
 /// What the proxy needs to know about a response head.
@@ -18,6 +18,8 @@ pub struct ResponseHead {
     pub len: usize,
     /// The status code, from 100 to 999.
     pub status: u16,
+    /// The version is HTTP/1.0.
+    pub is_http10: bool,
     /// The framing of the body. It is `None` for 1xx, 204 and 304, for a response to HEAD, and for 2xx to CONNECT.
     pub body: BodyFraming,
     /// By its version, Connection headers and framing, the server keeps the connection after this response.
@@ -32,10 +34,8 @@ pub struct ResponseHead {
 
 impl ResponseHead {
     /// Appends the head to `out`, with repaired framing headers. `head` begins with the bytes that were parsed.
-    ///
-    /// With `close`, one `Connection: close` replaces the Connection and Keep-Alive headers. All other bytes stay.
-    pub fn rewrite(&self, head: &[u8], close: bool, out: &mut Vec<u8>) {
-        rewrite::rewrite(&head[..self.len], self.repair, close, out);
+    pub fn rewrite(&self, head: &[u8], connection: ConnectionHeaders, out: &mut Vec<u8>) {
+        rewrite::rewrite(&head[..self.len], self.repair, connection, out);
     }
 }
 
@@ -110,6 +110,7 @@ fn inspect(
     Ok(ResponseHead {
         len: bytes.len(),
         status,
+        is_http10,
         body,
         keep_alive: headers.connection.is_persistent(is_http10)
             && body != BodyFraming::UntilClose

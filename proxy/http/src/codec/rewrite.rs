@@ -12,6 +12,17 @@ pub(super) enum HeaderRepair {
     Normalize,
 }
 
+/// What happens to the headers Connection and Keep-Alive of a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectionHeaders {
+    /// They stay.
+    Keep,
+    /// One `Connection: close` replaces them.
+    Close,
+    /// They are removed.
+    Remove,
+}
+
 /// The changes that make the framing of a response unambiguous.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FramingRepair {
@@ -25,12 +36,20 @@ pub(super) fn is_identity_coding(coding: &[u8]) -> bool {
 }
 
 /// Appends the rewritten head to `out`. `bytes` is one complete head.
-pub(super) fn rewrite(bytes: &[u8], mut repair: FramingRepair, close: bool, out: &mut Vec<u8>) {
+pub(super) fn rewrite(
+    bytes: &[u8],
+    mut repair: FramingRepair,
+    connection: ConnectionHeaders,
+    out: &mut Vec<u8>,
+) {
     const CONNECTION_CLOSE: &[u8] = b"Connection: close";
     let (status_line, rest) = head::split_start_line(bytes);
     let (headers, line_ending) = rest.split_at(rest.len() - if rest.ends_with(b"\r\n") { 2 } else { 1 });
-    let mut connection = if close { HeaderRepair::Normalize } else { HeaderRepair::Keep };
-    let mut keep_alive = if close { HeaderRepair::Remove } else { HeaderRepair::Keep };
+    let (mut connection, mut keep_alive) = match connection {
+        ConnectionHeaders::Keep => (HeaderRepair::Keep, HeaderRepair::Keep),
+        ConnectionHeaders::Close => (HeaderRepair::Normalize, HeaderRepair::Remove),
+        ConnectionHeaders::Remove => (HeaderRepair::Remove, HeaderRepair::Remove),
+    };
     out.reserve(bytes.len() + CONNECTION_CLOSE.len() + line_ending.len());
     out.extend_from_slice(status_line);
     for header in raw_headers(headers) {

@@ -2,7 +2,7 @@
 
 use super::may_end_head;
 use super::request::RequestForwarder;
-use crate::codec::{BodyFraming, BodyScanner, ParseError, ResponseHead, parse_response};
+use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, parse_response};
 use crate::dispatch::Dispatch;
 use crate::stream::UpstreamStream;
 use std::pin::Pin;
@@ -125,15 +125,11 @@ impl ResponseForwarder {
         // After a final response instead of `100 Continue`, it is unknown whether the client will send its body.
         self.declines_body = request.awaits_continue() && !self.has_continued;
         self.closes_client |= self.declines_body;
-        // A request that passed on its own wish to close gets the application's answer to it unchanged.
-        let announces_close = self.closes_client
-            && head.keep_alive
-            && !self.is_upgrade
-            && (request.head.keep_alive || request.head.close_header.is_some());
+        let connection = self.decide_connection(&head, request);
         let mut body = BodyScanner::response(head.body);
         let end = head.len + if body.is_done() { 0 } else { body.scan(&received[head.len..])? };
-        let copied = if announces_close || head.is_ambiguous {
-            head.rewrite(&received[..head.len], announces_close, &mut self.output);
+        let copied = if connection != ConnectionHeaders::Keep || head.is_ambiguous {
+            head.rewrite(&received[..head.len], connection, &mut self.output);
             self.output.extend_from_slice(&received[head.len..end]);
             end - earlier
         } else if earlier > 0 {
@@ -145,6 +141,33 @@ impl ResponseForwarder {
         };
         self.head = Some((head, body));
         Ok(copied)
+    }
+
+    /// Decides whether the client's connection closes after the final response, and what the response must say for that.
+    fn decide_connection(
+        &mut self,
+        head: &ResponseHead,
+        request: &RequestForwarder<'_>,
+    ) -> ConnectionHeaders {
+        if self.is_upgrade {
+            return ConnectionHeaders::Keep;
+        }
+        if head.keep_alive {
+            // If the application got the client's wish to close, its answer stays.
+            let expects_keep_alive = request.head.keep_alive || request.head.close_header.is_some();
+            return if self.closes_client && expects_keep_alive {
+                ConnectionHeaders::Close
+            } else {
+                ConnectionHeaders::Keep
+            };
+        }
+        // One pod's close need not end a connection whose requests go to many pods.
+        self.closes_client |= head.is_http10
+            || request.head.is_http10
+            || head.body == BodyFraming::UntilClose
+            || head.pins_connection
+            || !request.is_sent();
+        if self.closes_client { ConnectionHeaders::Keep } else { ConnectionHeaders::Remove }
     }
 
     pub(super) fn has_received_bytes(&self) -> bool {
@@ -170,7 +193,7 @@ impl ResponseForwarder {
     }
 
     pub(super) fn keeps_client(&self) -> bool {
-        !self.closes_client && self.head.as_ref().is_some_and(|(head, _)| head.keep_alive)
+        !self.closes_client
     }
 
     pub(super) fn keeps_upstream(&self) -> bool {

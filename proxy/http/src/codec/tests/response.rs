@@ -3,7 +3,9 @@
 use super::wire;
 use crate::codec::BodyFraming::{self, Chunked, Length, UntilClose};
 use crate::codec::check::check_response;
-use crate::codec::{MAX_HEAD_BYTES, MAX_HEADERS, ParseError, ResponseHead, parse_request, parse_response};
+use crate::codec::{
+    ConnectionHeaders, MAX_HEAD_BYTES, MAX_HEADERS, ParseError, ResponseHead, parse_request, parse_response,
+};
 
 fn parse_for(method: &str, text: &str) -> Result<Option<ResponseHead>, ParseError> {
     let request = parse_request(&wire(&format!("{method} / HTTP/1.1||"))).unwrap().unwrap();
@@ -17,7 +19,8 @@ fn parse(text: &str) -> ResponseHead {
 
 fn rewrite(text: &str, close: bool) -> String {
     let mut out = b"earlier".to_vec();
-    parse(text).rewrite(&wire(&format!("{text}body")), close, &mut out);
+    let connection = if close { ConnectionHeaders::Close } else { ConnectionHeaders::Keep };
+    parse(text).rewrite(&wire(&format!("{text}body")), connection, &mut out);
     String::from_utf8(out).unwrap().strip_prefix("earlier").unwrap().replace("\r\n", "|")
 }
 

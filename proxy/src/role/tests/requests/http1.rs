@@ -209,12 +209,23 @@ async fn connection_close_is_confirmed_and_keeps_the_upstream_connection() {
     }
 }
 
+/// A pod that closes its connection, as in a shutdown, does not close the client's.
+#[tokio::test]
+async fn application_close_keeps_the_client_connection() {
+    let (mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
+    let mut client = mesh.send(GET).await;
+    let mut server = app.expect(GET).await;
+    server.send("HTTP/1.1 200 OK|Connection: close|Content-Length: 2||ok").await;
+    client.expect(OK).await;
+    server.expect_eof().await;
+    app.exchange(&mut client, POST, OK).await;
+}
+
 /// Cases 3 and 7: responses that end the client's connection pass unchanged.
 #[tokio::test]
 async fn last_responses_pass_unchanged_and_close() {
     // The flag says whether the application's close ends the body.
     let exchanges = [
-        (GET, "HTTP/1.1 200 OK|Connection: close|Content-Length: 2||ok", false),
         (GET, "HTTP/1.1 200 OK||until close", true),
         ("GET / HTTP/1.0||", "HTTP/1.0 200 OK||until close", true),
         ("GET / HTTP/1.0|Host: cart||", "HTTP/1.0 200 OK|Content-Length: 2||ok", false),
