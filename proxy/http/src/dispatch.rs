@@ -32,7 +32,8 @@ pub trait Dispatch: Send {
     /// Counts a stream's unread data in the memory budget. The future completes if the stream must be reset.
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()>;
 
-    /// The attempt has a connection, and begins to send. `round_trip` is the network's share of the response time.
+    /// The whole request is sent, so the wait for the response begins. `round_trip` is the network's share of it. Only an
+    /// attempt's first call counts.
     fn on_sent(&mut self, round_trip: std::time::Duration);
 
     /// The attempt failed at its endpoint.

@@ -10,7 +10,7 @@ mod response;
 use crate::codec::{MAX_HEAD_BYTES, RequestHead, parse_request};
 use crate::dispatch::{AttemptFailure, Dispatch};
 use crate::error::{ProxyError, ProxyErrorKind};
-use crate::read::{MAX_READ_BYTES, poll_append};
+use crate::read::{HEAD_TIMEOUT, MAX_READ_BYTES, poll_append};
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use request::{RequestError, RequestForwarder};
 use response::{ResponseError, ResponseForwarder};
@@ -21,8 +21,6 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// How long a client may take for a request head, from its first byte.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a closing connection discards what the client still sends. A close with unread data would reset the connection,
 /// and the client might lose the response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -183,7 +181,6 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                     Err(_) => return AfterRequest::End(ConnectionEnd::Reset),
                 },
             };
-            dispatch.on_sent(upstream.round_trip());
             let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive);
             let error =
                 match exchange(self.client, &mut *upstream, &mut request, &mut response, dispatch).await {
@@ -246,7 +243,14 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
         if is_complete && (request.is_sent() || response.is_upgrade() || response.declines_body()) {
             return Poll::Ready(Ok(()));
         }
+        let was_sent = request.is_sent();
+        if response.needs_half_close() {
+            request.half_close();
+        }
         request.poll(client, upstream, cx).map_err(ExchangeError::Request)?;
+        if !was_sent && request.is_sent() {
+            dispatch.on_sent(upstream.round_trip());
+        }
         // An application may answer early and still read the body. So the upload goes on until one side ends it.
         if is_complete && (request.is_over() || Pin::new(&mut *upstream).poll_fill_buf(cx).is_ready()) {
             return Poll::Ready(Ok(()));

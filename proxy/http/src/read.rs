@@ -6,8 +6,12 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
+use tokio::time::{Instant, timeout_at};
 
+/// How long a client may take for a request head, from its first byte.
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most bytes of one read.
 pub(crate) const MAX_READ_BYTES: usize = 60 * 1024;
 
@@ -41,22 +45,49 @@ pub enum ClientProtocol {
     Opaque,
 }
 
-/// Reads a client's first bytes, at most [`MAX_DETECT_BYTES`], until its protocol is known. There is no timeout, because
-/// pools connect long before they send.
+/// Reads a client's first bytes, at most [`MAX_DETECT_BYTES`], until its protocol is known. There is no timeout for the very
+/// first byte, because pools connect long before they send.
 ///
 /// # Errors
-/// Fails if the client resets its connection.
+/// Fails if the client resets its connection, or does not finish its first line in time.
 pub async fn read_protocol(client: &mut (impl AsyncRead + Unpin)) -> io::Result<(ClientProtocol, Vec<u8>)> {
-    let mut bytes = Vec::new();
+    let (mut bytes, mut deadline) = (Vec::new(), None);
     loop {
         let limit = MAX_DETECT_BYTES - bytes.len();
-        let is_eof = poll_fn(|cx| poll_append(client, &mut bytes, limit, cx)).await? == 0;
+        let read = poll_fn(|cx| poll_append(client, &mut bytes, limit, cx));
+        let length = match deadline {
+            None => read.await?,
+            Some(deadline) => Box::pin(timeout_at(deadline, read)).await??,
+        };
         let protocol = match detect(&bytes) {
-            Detection::NeedMore if !is_eof => continue,
+            Detection::NeedMore if length > 0 => {
+                deadline.get_or_insert_with(|| Instant::now() + HEAD_TIMEOUT);
+                continue;
+            }
             Detection::NeedMore | Detection::Opaque => ClientProtocol::Opaque,
             Detection::Http1 => ClientProtocol::Http1,
             Detection::Http2 => ClientProtocol::Http2,
         };
         return Ok((protocol, bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::time::sleep;
+
+    #[tokio::test(start_paused = true)]
+    async fn client_may_connect_early_but_must_finish_its_first_line() {
+        let (mut client, mut proxy) = duplex(64);
+        let began = Instant::now();
+        let sending = async {
+            sleep(10 * HEAD_TIMEOUT).await;
+            client.write_all(b"GET /").await.unwrap();
+        };
+        let (read, ()) = tokio::join!(read_protocol(&mut proxy), sending);
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(began.elapsed().as_secs(), 11 * HEAD_TIMEOUT.as_secs());
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct EndpointLoad {
     updated: u64,
     /// When the slow start began.
     started: u64,
+    /// When the last failure was recorded.
+    failed: u64,
     /// The number of requests in flight.
     pub(crate) in_flight: u32,
     /// The number of consecutive failed requests.
@@ -33,7 +35,7 @@ pub(crate) struct EndpointLoad {
 impl EndpointLoad {
     /// The load of an endpoint that begins its slow start now.
     pub(crate) fn new(now: u64) -> Self {
-        EndpointLoad { latency_ms: 0.0, updated: now, started: now, in_flight: 0, failures: 0 }
+        EndpointLoad { latency_ms: 0.0, updated: now, started: now, failed: 0, in_flight: 0, failures: 0 }
     }
 
     fn decay(&self, now: u64) -> f64 {
@@ -48,8 +50,13 @@ impl EndpointLoad {
     }
 
     /// Records a failed request. It doubles the cost, so that a fast failure does not look like a fast endpoint.
-    pub(crate) fn record_failure(&mut self, now: u64) {
-        self.failures = self.failures.saturating_add(1);
+    ///
+    /// Requests that began before the last failure are ignored. They may share its cause, such as one broken connection.
+    pub(crate) fn record_failure(&mut self, began: u64, now: u64) {
+        if began < self.failed {
+            return;
+        }
+        (self.failures, self.failed) = (self.failures.saturating_add(1), now);
         self.record_latency(2.0 * (self.latency_ms * self.decay(now) + LATENCY_FLOOR_MS), now);
     }
 
@@ -113,7 +120,7 @@ mod tests {
         let (mut healthy, mut failing) = (EndpointLoad::new(0), EndpointLoad::new(0));
         healthy.record_latency(3.0, WARM);
         failing.record_latency(0.1, WARM);
-        failing.record_failure(WARM);
+        failing.record_failure(WARM, WARM);
         assert_eq!(share_of_second(&healthy, &failing, WARM), 0);
     }
 
@@ -130,7 +137,7 @@ mod tests {
         assert_eq!(shares, [5, 25, 50]);
         assert_eq!(share_of_second(&EndpointLoad { in_flight: 9, ..old }, &new, WARM), 10);
         let mut failing = old;
-        failing.record_failure(WARM);
+        failing.record_failure(WARM, WARM);
         assert_eq!(share_of_second(&failing, &new, WARM), 100);
         assert_eq!(share_of_second(&new, &EndpointLoad::new(WARM), WARM), 50, "all start together");
     }

@@ -30,10 +30,10 @@ pub(crate) struct RequestStatus {
 }
 
 impl RequestStatus {
-    /// Whether the server failed: a status of 500 or more, or the gRPC status `UNKNOWN`, `DEADLINE_EXCEEDED`, `INTERNAL`,
-    /// `UNAVAILABLE` or `DATA_LOSS`.
+    /// Whether the server failed: a status of 500 or more, or the gRPC status `UNKNOWN`, `INTERNAL`, `UNAVAILABLE` or
+    /// `DATA_LOSS`. An expired deadline is the caller's own limit.
     pub(crate) fn is_failure(self) -> bool {
-        self.http >= 500 || matches!(self.grpc, Some(2 | 4 | 13 | 14 | 15))
+        self.http >= 500 || matches!(self.grpc, Some(2 | 13 | 14 | 15))
     }
 }
 

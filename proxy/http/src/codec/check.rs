@@ -124,6 +124,7 @@ pub(super) fn check_response(bytes: &[u8]) {
         let expected = ResponseHead {
             len: out.len(),
             keep_alive: head.keep_alive && !close,
+            announces_close: head.announces_close || close,
             // Some causes have no repair, such as chunks in HTTP/1.0.
             is_ambiguous: head.is_ambiguous && rewritten.is_ambiguous,
             repair: FramingRepair::default(),

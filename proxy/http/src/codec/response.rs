@@ -24,6 +24,8 @@ pub struct ResponseHead {
     pub body: BodyFraming,
     /// By its version, Connection headers and framing, the server keeps the connection after this response.
     pub keep_alive: bool,
+    /// By its version and Connection headers, the server closes the connection after this response.
+    pub announces_close: bool,
     /// Parsers could disagree about where the response ends. Forward the result of [`Self::rewrite`], and do not reuse the
     /// upstream connection.
     pub is_ambiguous: bool,
@@ -115,6 +117,7 @@ fn inspect(
         keep_alive: headers.connection.is_persistent(is_http10)
             && body != BodyFraming::UntilClose
             && !is_chunked_http10,
+        announces_close: !headers.connection.is_persistent(is_http10),
         is_ambiguous: repair != FramingRepair::default() || is_chunked_http10 || is_204_with_body,
         pins_connection: headers.pins_connection,
         repair,

@@ -15,6 +15,9 @@ use tokio::io::AsyncRead;
 /// A request is kept for a retry until it needs more bytes than these and one read.
 const MAX_REPLAY_BYTES: usize = 64 * 1024;
 
+/// Reading pauses when this many bytes of later requests wait.
+const MAX_PIPELINED_BYTES: usize = 16 * 1024;
+
 /// Why a request cannot be forwarded.
 pub(super) enum RequestError {
     /// The body's framing is invalid.
@@ -45,6 +48,8 @@ pub(super) struct RequestForwarder<'a> {
     /// Whether the buffer still begins with the head.
     is_replayable: bool,
     has_client_closed: bool,
+    /// Whether to half-close the upstream connection after the request, although the client has not.
+    must_half_close: bool,
     write_state: WriteState,
 }
 
@@ -63,6 +68,7 @@ impl<'a> RequestForwarder<'a> {
             sent: 0,
             is_replayable: true,
             has_client_closed: false,
+            must_half_close: false,
             write_state: WriteState::Flushed,
         };
         request.scan()?;
@@ -117,8 +123,8 @@ impl<'a> RequestForwarder<'a> {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => self.write_state = WriteState::Failed,
             }
-            let is_pipelined = self.buffer.len() > self.scanned;
-            if self.write_state != WriteState::Flushed || is_pipelined {
+            let is_pipeline_full = self.buffer.len() - self.scanned >= MAX_PIPELINED_BYTES;
+            if self.write_state != WriteState::Flushed || self.has_client_closed || is_pipeline_full {
                 break;
             }
             if !self.body.is_done() && (!self.is_replayable || self.buffer.len() >= MAX_REPLAY_BYTES) {
@@ -153,11 +159,16 @@ impl<'a> RequestForwarder<'a> {
             ready!(Pin::new(&mut *upstream).poll_flush(cx))?;
             self.write_state = WriteState::Flushed;
         }
-        if self.has_client_closed && self.unsent().is_empty() {
+        if self.has_client_closed && self.unsent().is_empty() || self.must_half_close && self.body.is_done() {
             ready!(Pin::new(upstream).poll_shutdown(cx))?;
             self.write_state = WriteState::ShutDown;
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Tells the application that no further request follows.
+    pub(super) fn half_close(&mut self) {
+        self.must_half_close = true;
     }
 
     /// Whether the whole request was written.

@@ -35,6 +35,9 @@ pub(super) struct ResponseForwarder {
     /// Whether the application sent `100 Continue`.
     has_continued: bool,
     declines_body: bool,
+    /// Whether the final response began before the whole request was sent.
+    is_early: bool,
+    needs_half_close: bool,
     is_upgrade: bool,
     has_received_bytes: bool,
     has_upstream_closed: bool,
@@ -125,6 +128,10 @@ impl ResponseForwarder {
         // After a final response instead of `100 Continue`, it is unknown whether the client will send its body.
         self.declines_body = request.awaits_continue() && !self.has_continued;
         self.closes_client |= self.declines_body;
+        self.is_early = !request.is_sent();
+        self.needs_half_close = request.head.close_header.is_some()
+            && head.body == BodyFraming::UntilClose
+            && !head.announces_close;
         let connection = self.decide_connection(&head, request);
         let mut body = BodyScanner::response(head.body);
         let end = head.len + if body.is_done() { 0 } else { body.scan(&received[head.len..])? };
@@ -166,7 +173,7 @@ impl ResponseForwarder {
             || request.head.is_http10
             || head.body == BodyFraming::UntilClose
             || head.pins_connection
-            || !request.is_sent();
+            || self.is_early;
         if self.closes_client { ConnectionHeaders::Keep } else { ConnectionHeaders::Remove }
     }
 
@@ -188,6 +195,11 @@ impl ResponseForwarder {
         self.declines_body
     }
 
+    /// Whether the response ends only with a close that the application may have left to the removed `Connection: close`.
+    pub(super) fn needs_half_close(&self) -> bool {
+        self.needs_half_close
+    }
+
     pub(super) fn pins_connection(&self) -> bool {
         self.head.as_ref().is_some_and(|(head, _)| head.pins_connection)
     }
@@ -196,8 +208,9 @@ impl ResponseForwarder {
         !self.closes_client
     }
 
+    /// After an early response, a faulty server may read the rest of the body as a request, and answer the next client.
     pub(super) fn keeps_upstream(&self) -> bool {
-        self.head.as_ref().is_some_and(|(head, _)| head.keep_alive && !head.is_ambiguous)
+        !self.is_early && self.head.as_ref().is_some_and(|(head, _)| head.keep_alive && !head.is_ambiguous)
     }
 }
 

@@ -89,7 +89,6 @@ impl<D: Dispatch> Exchange<D> {
         loop {
             let Some(permit) = self.checkout().await? else { continue };
             let is_reused = permit.is_reused;
-            self.dispatch.on_sent(permit.round_trip());
             let request = Request::from_parts(head.clone(), ());
             let (mut response, send) = match permit.send(request, self.request_body.is_sent()) {
                 Ok(opened) => opened,
@@ -112,11 +111,16 @@ impl<D: Dispatch> Exchange<D> {
             let is_refused = reset_reason(&error) == Some(Reason::REFUSED_STREAM);
             let is_unprocessed = is_refused || error.is_go_away() && error.is_remote();
             let may_repeat = error.is_io() && is_reused && head.method.is_idempotent() && !is_repeated;
-            if is_refused || !error.is_reset() {
+            if !error.is_reset() {
                 upstream.permit.retire_connection();
             }
             if !(is_unprocessed || may_repeat) || !self.request_body.rewind() {
                 return Err(ExchangeError::Upstream(error));
+            }
+            if is_refused {
+                let refusal =
+                    ProxyError::new(ProxyErrorKind::Unavailable, "the application refused the stream");
+                self.dispatch.on_failure(AttemptFailure::Refused(refusal));
             }
             is_repeated |= may_repeat;
         }
@@ -128,8 +132,9 @@ impl<D: Dispatch> Exchange<D> {
         let dispatch = &mut self.dispatch;
         let checkout = tokio::select! {
             biased;
-            checkout = pool.checkout_http2(move || dispatch.connect()) => checkout,
+            // A stream that is already reset never reaches the application.
             reset = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(cancelled(reset)),
+            checkout = pool.checkout_http2(move || dispatch.connect()) => checkout,
         };
         match checkout {
             Ok(permit) => return Ok(Some(permit)),
@@ -148,7 +153,9 @@ impl<D: Dispatch> Exchange<D> {
         if let Poll::Ready(reset) = self.respond.poll_reset(cx) {
             return Poll::Ready(Err(cancelled(reset)));
         }
-        let _ = self.poll_request_body(upstream, cx)?;
+        if self.poll_request_body(upstream, cx)?.is_ready() {
+            self.dispatch.on_sent(upstream.permit.round_trip());
+        }
         while let Some(interim) = ready!(response.poll_informational(cx)) {
             let interim = interim.map_err(ExchangeError::Upstream)?;
             self.respond.send_informational(interim).map_err(|error| cancelled(Err(error)))?;
@@ -216,7 +223,7 @@ impl<D: Dispatch> Exchange<D> {
             Ok(()) | Err(ExchangeError::Cancelled(_) | ExchangeError::Reply(_)) => {}
             Err(ExchangeError::OverBudget) => send.send_reset(Reason::ENHANCE_YOUR_CALM),
             Err(ExchangeError::Upstream(error)) => {
-                self.dispatch.on_failure(AttemptFailure::Broken);
+                self.record_broken(&error);
                 match reset_reason(&error) {
                     Some(reason) => send.send_reset(reason),
                     None if self.is_grpc => {
@@ -228,6 +235,13 @@ impl<D: Dispatch> Exchange<D> {
                     None => send.send_reset(Reason::INTERNAL_ERROR),
                 }
             }
+        }
+    }
+
+    /// A server cancels a stream when the caller's deadline expires. That is no failure of the server.
+    fn record_broken(&mut self, error: &h2::Error) {
+        if !matches!(reset_reason(error), Some(Reason::CANCEL | Reason::NO_ERROR)) {
+            self.dispatch.on_failure(AttemptFailure::Broken);
         }
     }
 
@@ -248,7 +262,7 @@ impl<D: Dispatch> Exchange<D> {
                 return self.respond.send_reset(Reason::REFUSED_STREAM);
             }
             ExchangeError::Upstream(error) => {
-                self.dispatch.on_failure(AttemptFailure::Broken);
+                self.record_broken(&error);
                 match reset_reason(&error) {
                     Some(reason) => return self.respond.send_reset(reason),
                     None => upstream_error(&error),

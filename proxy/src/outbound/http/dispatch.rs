@@ -76,7 +76,7 @@ impl RequestAttempt {
         let target = &balancer.targets[self.target];
         let failures = {
             let mut load = target.endpoint.load();
-            load.record_failure(now);
+            load.record_failure(self.began_ms, now);
             load.failures
         };
         if failures >= MAX_CONSECUTIVE_FAILURES
@@ -197,8 +197,8 @@ impl Dispatch for RequestDispatch<'_> {
     fn on_sent(&mut self, round_trip: Duration) {
         // Leave the network's delay out, with a margin for its jitter. The traffic policy decides how much traffic a distant
         // cluster gets.
-        if let Some(attempt) = &mut self.attempt {
-            attempt.latency_start = Some(Instant::now() + round_trip + round_trip / 2);
+        if let Some(attempt) = self.attempt.as_mut().filter(|_| self.status.http == 0) {
+            attempt.latency_start.get_or_insert_with(|| Instant::now() + round_trip + round_trip / 2);
         }
     }
 

@@ -2,6 +2,7 @@
 //! the connection log, and watches for revocation, migration and a dead peer itself.
 
 use crate::balance::retry::{ReplayState, RetryDecision};
+use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::dead_peer::DeadPeerDetector;
@@ -54,17 +55,22 @@ struct HttpUpstream {
     supervisor: Option<Pin<Box<PollOnWake<BoxFuture<'static, RevocationReason>>>>>,
     upstream: Upstream,
     record: UpstreamRecord,
-    /// The time until which a connection outside a session takes new requests.
-    reuse_deadline: Option<Instant>,
     /// Whether the connection reached the picked endpoint. One that failed over to another is not pooled.
     is_picked: bool,
     connect_time: Duration,
-    /// The dead peer detection and keepalive of a connection outside a session.
-    liveness: Option<(Pin<Box<DeadPeerDetector>>, Keepalive)>,
+    /// Present from the first use of a connection outside a session.
+    dedicated: Option<DedicatedState>,
     is_established: bool,
     has_sent_eof: bool,
     has_received_eof: bool,
     _lease: Option<SlotLease>,
+}
+
+/// What a session does for its streams, and a connection outside a session needs for itself.
+struct DedicatedState {
+    since: Instant,
+    dead_peer: Pin<Box<DeadPeerDetector>>,
+    keepalive: Keepalive,
 }
 
 /// The connection's entry in the connection log, which ends on drop.
@@ -74,6 +80,8 @@ struct UpstreamRecord {
     choice: Arc<UpstreamChoice>,
     address: SocketAddr,
     began_ms: u64,
+    /// Whether the candidate is a gateway with several pods, which the failure of one pod must not eject.
+    has_other_pods: bool,
     failure: Option<RelayFailure>,
     refusal: Option<ProxyError>,
 }
@@ -128,12 +136,12 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
             choice,
             address: opened.reached.address,
             began_ms: attempts.began,
+            has_other_pods: endpoint_count(&port.choices[index], &port.choices) > 1,
             failure: None,
             refusal: None,
         },
-        reuse_deadline: None,
         connect_time: opened.connect_time,
-        liveness: None,
+        dedicated: None,
         has_sent_eof: false,
         has_received_eof: false,
         _lease: opened.lease,
@@ -173,7 +181,9 @@ impl UpstreamRecord {
         };
         let broken = RelayError { side, source, has_read_data: replay != ReplayState::NothingRead };
         let failure = RelayFailure::of(&broken, replay, &self.context.identity);
-        if matches!(failure.decision, RetryDecision::EjectAndRetry | RetryDecision::EjectAndFail) {
+        if !self.has_other_pods
+            && matches!(failure.decision, RetryDecision::EjectAndRetry | RetryDecision::EjectAndFail)
+        {
             eject(&self.context, &self.choice, self.began_ms, &failure.why);
         }
         let is_expired = failure.reason == Some(CallFailureReason::Certificate);
@@ -240,8 +250,12 @@ impl HttpUpstream {
             return Poll::Pending;
         }
         let moved = self.record.totals();
-        let (dead_peer, keepalive) =
-            self.liveness.get_or_insert_with(|| (Box::pin(DeadPeerDetector::new()), Keepalive::new()));
+        let DedicatedState { dead_peer, keepalive, .. } =
+            self.dedicated.get_or_insert_with(|| DedicatedState {
+                since: Instant::now(),
+                dead_peer: Box::pin(DeadPeerDetector::new()),
+                keepalive: Keepalive::new(),
+            });
         while let Poll::Ready(pinged) = keepalive.poll_ping(&mut self.upstream, moved, cx) {
             if let Err(error) = pinged {
                 return Poll::Ready(error);
@@ -279,8 +293,7 @@ impl UpstreamStream for HttpUpstream {
             return session.takes_requests(max_age);
         }
         let max_age = if dial.mtls.is_some() { max_age.min(MAX_DEDICATED_AGE) } else { MAX_SESSION_AGE };
-        let now = Instant::now();
-        now < *self.reuse_deadline.get_or_insert(now + max_age)
+        self.dedicated.as_ref().is_none_or(|dedicated| dedicated.since.elapsed() < max_age)
     }
 
     fn round_trip(&self) -> Duration {

@@ -17,6 +17,7 @@ mod balancing;
 mod http1;
 mod http2;
 mod limits;
+mod outliers;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const MODES: [MultiplexMode; 2] = [MultiplexMode::Sessions, MultiplexMode::Dedicated];

@@ -221,6 +221,28 @@ async fn application_close_keeps_the_client_connection() {
     app.exchange(&mut client, POST, OK).await;
 }
 
+/// Some servers send no length, and close only because the request asks for it.
+#[tokio::test]
+async fn removed_connection_close_still_ends_a_response_without_length() {
+    let (mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
+    let mut client = mesh.send("GET / HTTP/1.1|Connection: close|Host: cart||").await;
+    let mut server = app.expect(GET).await;
+    server.send("HTTP/1.1 200 OK||until close").await;
+    server.expect_eof().await;
+    drop(server);
+    assert_eq!(client.read_to_close().await, (crlf("HTTP/1.1 200 OK||until close"), None));
+}
+
+/// Case 4, after bytes that follow the request.
+#[tokio::test]
+async fn reset_after_a_pipelined_request_reaches_the_application() {
+    let (mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
+    let client = mesh.send(&format!("{GET}{GET}")).await;
+    let mut server = app.expect(GET).await;
+    client.reset();
+    server.expect_closed().await;
+}
+
 /// Cases 3 and 7: responses that end the client's connection pass unchanged.
 #[tokio::test]
 async fn last_responses_pass_unchanged_and_close() {

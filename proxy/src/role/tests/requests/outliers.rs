@@ -1,0 +1,81 @@
+//! What counts against an endpoint, and what does not.
+
+use super::*;
+use h2::Reason;
+
+fn ejections(mesh: &TestMesh) -> u64 {
+    mesh.chain.client.context.metrics.ejections.get()
+}
+
+/// The consecutive failures that the caller counts for all endpoints.
+fn failures(mesh: &TestMesh) -> u32 {
+    let snapshot = mesh.chain.client.context.current.load();
+    let targets = &snapshot.outbound[&service()].ports[&80].balancer().targets;
+    targets.iter().map(|target| target.endpoint.load().failures).sum()
+}
+
+fn answer_ok((_request, mut respond): H2Stream) {
+    respond.send_response(Response::new(()), true).unwrap();
+}
+
+/// Case 40: a server reports an expired deadline by a status or by a reset.
+#[tokio::test]
+async fn expired_deadline_is_no_failure() {
+    let (mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+    let (response, _send) = client.open(grpc_request(), true).await;
+    app.accept().await.1.send_reset(Reason::CANCEL);
+    assert_eq!(within("the reset", response).await.unwrap_err().reason(), Some(Reason::CANCEL));
+    mesh.expect_requests(0, "", 1).await;
+    assert_eq!(failures(&mesh), 0);
+    let (_response, _send) = client.open(grpc_request(), true).await;
+    let mut expired = grpc_response();
+    expired.headers_mut().insert("grpc-status", 4.into());
+    app.accept().await.1.send_response(expired, true).unwrap();
+    mesh.expect_requests(200, "4", 1).await;
+    assert_eq!(failures(&mesh), 0);
+}
+
+#[tokio::test]
+async fn concurrent_failures_count_once() {
+    let (mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+    let mut streams = Vec::new();
+    for _ in 0..20 {
+        streams.push((client.open(grpc_request(), true).await, app.accept().await));
+    }
+    // Let the millisecond clock advance past the start of all requests.
+    sleep(Duration::from_millis(10)).await;
+    streams.iter_mut().for_each(|(_, (_, respond))| respond.send_reset(Reason::INTERNAL_ERROR));
+    mesh.expect_requests(0, "", 20).await;
+    assert_eq!(failures(&mesh), 1);
+}
+
+#[tokio::test]
+async fn refused_stream_counts_against_its_endpoint_and_goes_to_another() {
+    let refusing =
+        serve_h2(usize::MAX, |(_request, mut respond)| respond.send_reset(Reason::REFUSED_STREAM)).await;
+    let apps = [refusing, serve_h2(usize::MAX, answer_ok).await];
+    let mesh = TestMesh::new(&apps, Topology::Direct, MultiplexMode::Sessions).await;
+    let client = mesh.connect_h2().await;
+    let until_refused = async {
+        while failures(&mesh) == 0 {
+            assert_eq!(client.call(h2_request(Method::POST, "/")).await.status(), 200);
+        }
+    };
+    within("a counted refusal", until_refused).await;
+}
+
+#[tokio::test]
+async fn pod_that_denies_the_caller_does_not_eject_its_gateway() {
+    let apps = [serve_h2(usize::MAX, answer_ok).await, serve_h2(usize::MAX, answer_ok).await];
+    let mut mesh = TestMesh::new(&apps, Topology::Gateway, MultiplexMode::Sessions).await;
+    let pod = &mut mesh.pods[0];
+    pod.proxy.apply(vec![with_sessions(inbound(vec![target(&pod.endpoint, None, pod.app)], &["west"]))]);
+    let client = mesh.connect_h2().await;
+    let until_denied = async {
+        while failures(&mesh) == 0 {
+            assert_eq!(client.call(h2_request(Method::POST, "/")).await.status(), 200);
+        }
+    };
+    within("a denial", until_denied).await;
+    assert_eq!(ejections(&mesh), 0);
+}
