@@ -142,17 +142,19 @@ pub(crate) async fn serve(
     from: SocketAddr,
     destination: OutboundDestination,
 ) {
-    let first_bytes = match http_service(&context, &destination) {
+    let mut replay = ReplayBuffer::default();
+    if let Some(service) = http_service(&context, &destination) {
         // Box the future, so that an opaque connection does not need its memory.
-        Some(service) => Box::pin(http::serve(&context, &mut client, from, (&destination, service))).await,
-        None => Some(Vec::new()),
-    };
-    let Some(first_bytes) = first_bytes else { return };
+        match Box::pin(http::serve(&context, &mut client, from, (&destination, service))).await {
+            Some(first_bytes) => replay = ReplayBuffer::with_first_bytes(first_bytes),
+            None => return,
+        }
+    }
     let Some((port, affinity_hash, connection)) = admit(&context, from, &destination) else {
         return reset_on_drop(&client);
     };
     let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
-    proxy_opaque(&context, (client, ReplayBuffer::with_first_bytes(first_bytes)), &call, connection).await;
+    proxy_opaque(&context, &mut client, &mut replay, &call, connection).await;
 }
 
 /// The destination's service, if connections to it are handled as HTTP.
@@ -206,16 +208,17 @@ fn client_hash(application: IpAddr) -> u64 {
     if address.is_loopback() { *OWN } else { stable_hash(address.to_string().as_bytes()) }
 }
 
-/// Proxies opaque TCP: one upstream connection or stream for each client connection.
+/// Proxies opaque TCP: one upstream connection or stream for each client connection. The bytes in `replay` are sent first.
 pub(crate) async fn proxy_opaque(
     context: &ProxyContext,
-    (mut client, mut opening): (TcpStream, ReplayBuffer),
+    client: &mut TcpStream,
+    replay: &mut ReplayBuffer,
     call: &OutboundCall<'_>,
     connection: ConnectionGuard,
 ) {
     let mut attempts = ConnectAttempts::new(call);
     loop {
-        let next = match until(attempts.next(context, &connection), wait_client_reset(&client)).await {
+        let next = match until(attempts.next(context, &connection), wait_client_reset(client)).await {
             Ok(next) => next,
             Err(why) => return connection.end(ConnectionResult::Failed, why),
         };
@@ -224,12 +227,11 @@ pub(crate) async fn proxy_opaque(
             (opened.upstream, opened.lease, opened.reached.address, choice, dial)
         });
         let Some((upstream, _lease, address, choice, dial)) = next else {
-            reset_on_drop(&client);
+            reset_on_drop(client);
             return connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
         };
         let carried =
-            relay_upstream(context, call, &mut client, (upstream, choice, dial), &connection, &mut opening)
-                .await;
+            relay_upstream(context, call, client, (upstream, choice, dial), &connection, replay).await;
         let Err(RelayFailure { decision, verdict, why, reason }) = carried else {
             return connection.end(ConnectionResult::Closed, "");
         };
@@ -243,7 +245,7 @@ pub(crate) async fn proxy_opaque(
             RetryDecision::EjectAndRetry => {}
             RetryDecision::RetrySameEndpoint => attempts.allow_retry(choice, &why),
             RetryDecision::EjectAndFail | RetryDecision::Fail => {
-                reset_on_drop(&client);
+                reset_on_drop(client);
                 return connection.fail(verdict, why, failure.as_slice());
             }
         }

@@ -176,7 +176,7 @@ async fn identify_source(
 
 async fn forward(
     port_server: &GatewayPortServer,
-    client: TcpStream,
+    mut client: TcpStream,
     (source, from): (IpAddr, SocketAddr),
     origin: &AddressOwner,
     gateway_port: &GatewayPortTarget,
@@ -207,7 +207,7 @@ async fn forward(
         client: has_affinity.then(|| picker::stable_hash(source.to_string().as_bytes())),
         delegated: Some(DelegatedCaller { identity, source: Some(source), revoked: origin.revoked.clone() }),
     };
-    outbound::proxy_opaque(context, (client, ReplayBuffer::default()), &call, connection).await;
+    outbound::proxy_opaque(context, &mut client, &mut ReplayBuffer::default(), &call, connection).await;
 }
 
 /// The upstream choices for a gateway port. A port for a single endpoint never fails over to another endpoint.
