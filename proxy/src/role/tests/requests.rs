@@ -18,6 +18,7 @@ mod http1;
 mod http2;
 mod limits;
 mod outliers;
+mod picking;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const MODES: [MultiplexMode; 2] = [MultiplexMode::Sessions, MultiplexMode::Dedicated];
