@@ -9,6 +9,7 @@
 mod body;
 #[cfg(any(test, fuzzing))]
 mod check;
+pub mod detect;
 mod head;
 mod request;
 mod response;

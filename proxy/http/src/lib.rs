@@ -7,7 +7,6 @@
 //! `Connection` and `Keep-Alive`, and for ambiguous framing. There is no timeout for a response.
 
 pub mod codec;
-pub mod detect;
 mod dispatch;
 mod error;
 pub mod http1;

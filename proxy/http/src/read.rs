@@ -1,6 +1,6 @@
 //! Reads from a client through a per-thread buffer, so that a connection holds only the bytes that it has received.
 
-use crate::detect::{Detection, MAX_DETECT_BYTES, detect};
+use crate::codec::detect::{Detection, MAX_DETECT_BYTES, detect};
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;

@@ -57,7 +57,7 @@ impl ReplayBuffer {
 
     /// Creates a replay buffer with the bytes that protocol detection has read, which are sent first.
     pub(crate) fn with_first_bytes(bytes: Vec<u8>) -> Self {
-        const { assert!(sealane_http::detect::MAX_DETECT_BYTES <= MAX_REPLAY_BYTES) };
+        const { assert!(sealane_http::codec::detect::MAX_DETECT_BYTES <= MAX_REPLAY_BYTES) };
         ReplayBuffer { bytes, disabled: false }
     }
 

@@ -6,7 +6,7 @@ use super::rewrite::{ConnectionHeaders, FramingRepair};
 use super::{
     BodyScanner, MAX_HEADERS, ParseError, RequestHead, ResponseHead, head, parse_request, parse_response,
 };
-use crate::detect::{Detection, MAX_DETECT_BYTES, detect};
+use crate::codec::detect::{Detection, MAX_DETECT_BYTES, detect};
 
 /// The causes for which the codec may reject a request that hyper accepts. The fuzz target lists them in words.
 const STRICTER_THAN_HYPER: [&str; 14] = [
