@@ -115,13 +115,14 @@ fn a_name_comes_and_goes_with_its_export() {
         ensure!(version == ["5 1.0.0"], "{version:?}");
 
         // A client whose sidecar listens on the imports' own addresses (`--listen-imports`) reaches the service by its DNS
-        // name.
+        // name. Only root may listen on port 80, so the Service moves to another port.
+        pair.west.serve("shop", "echo", 8080)?;
         let mut by_name = LocalPodSpec::client("by-name", "client", lab.address(8, 30), 15_008);
         by_name.options = vec!["--listen-imports".into()];
         pair.east.start_pod(by_name).await?;
         wait::until_true("the name leads to the service", WAIT_TIMEOUT, async || {
             let answer: sealane_demo::echo_app::Greeting =
-                http::get_with_marker(SocketAddr::new(address, 80), "by name", QUERY_TIMEOUT)
+                http::get_with_marker(SocketAddr::new(address, 8080), "by name", QUERY_TIMEOUT)
                     .await?
                     .json()?;
             Ok(answer.name == "west/echo-1")
