@@ -2,7 +2,6 @@
 //!
 //! The pool lives while a request uses it or it has connections.
 
-use crate::dispatch::AttemptFailure;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::pool::http2::{Http2Connection, StreamPermit};
 use crate::stream::{ConnectFuture, UpstreamStream, close_gracefully, is_quiet};
@@ -29,8 +28,8 @@ const MAX_HTTP2_CONNECTIONS: usize = 128;
 pub(crate) enum CheckoutError {
     /// The request fails.
     Final(ProxyError),
-    /// Another endpoint may be tried.
-    Attempt(AttemptFailure),
+    /// The request reached no application, so another endpoint may be tried.
+    Refused(ProxyError),
 }
 
 type PendingConnection = Shared<BoxFuture<'static, Result<Arc<Http2Connection>, CheckoutError>>>;

@@ -139,7 +139,7 @@ impl<D: Dispatch> Exchange<D> {
         match checkout {
             Ok(permit) => return Ok(Some(permit)),
             Err(CheckoutError::Final(error)) => return Err(ExchangeError::Reply(error)),
-            Err(CheckoutError::Attempt(failure)) => self.dispatch.on_failure(failure),
+            Err(CheckoutError::Refused(error)) => self.dispatch.on_failure(AttemptFailure::Refused(error)),
         }
         Ok(None)
     }

@@ -3,7 +3,6 @@
 //! The proxy sends no pings to applications: gRPC servers close connections that ping too often.
 
 use super::CheckoutError;
-use crate::dispatch::AttemptFailure;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::settings::{self, STREAMS_PER_WINDOW};
 use crate::stream::UpstreamStream;
@@ -66,7 +65,7 @@ impl AsyncWrite for SharedStream {
 
 /// The handle that opens streams. The connection closes when the handle is dropped and its last stream has ended.
 pub(crate) struct Http2Connection {
-    requests: Mutex<SendRequest<Bytes>>,
+    requests: SendRequest<Bytes>,
     stream: SharedStream,
     streams: AtomicUsize,
     max_streams: usize,
@@ -100,11 +99,11 @@ pub(super) async fn handshake(
         let details = "the application did not answer the HTTP/2 connection preface with its settings";
         let refusal = stream.lock().refusal();
         let error = refusal.unwrap_or_else(|| ProxyError::new(ProxyErrorKind::BadResponse, details));
-        return Err(CheckoutError::Attempt(AttemptFailure::Refused(error)));
+        return Err(CheckoutError::Refused(error));
     };
     let round_trip = stream.lock().round_trip();
     let handle = Http2Connection {
-        requests: Mutex::new(requests),
+        requests,
         stream: stream.clone(),
         streams: AtomicUsize::new(0),
         max_streams: max_streams.min(STREAMS_PER_WINDOW as usize),
@@ -183,8 +182,7 @@ impl StreamPermit {
         is_end_of_stream: bool,
     ) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
         // Use a clone, because a handle refuses a second stream while its last one waits to be opened.
-        let mut requests = self.connection.requests.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        requests.send_request(request, is_end_of_stream)
+        self.connection.requests.clone().send_request(request, is_end_of_stream)
     }
 
     pub(crate) fn round_trip(&self) -> Duration {
