@@ -62,6 +62,10 @@ use upstream::{OpenedUpstream, PoolPolicy, PreparedAttempt, Upstream};
 /// The retry limit: the maximum number of connect attempts for one outbound connection.
 const MAX_ATTEMPTS: usize = 8;
 
+/// Why a connection or a request is refused at `--max-connections`.
+const CONNECTION_LIMIT_MESSAGE: &str =
+    "this proxy has reached its limit of outbound connections (--max-connections)";
+
 /// The caller's source address was released or reassigned.
 const SOURCE_REASSIGNED: RevocationReason = RevocationReason {
     why: "the caller's address was released or now belongs to another workload",
@@ -183,8 +187,7 @@ fn admit(
     };
     if context.is_full(TrafficDirection::Outbound) {
         context.metrics.rejected("too_many_connections");
-        let why = "this proxy has reached its limit of outbound connections (--max-connections)";
-        count_failure(CallFailureReason::OwnLimit, why);
+        count_failure(CallFailureReason::OwnLimit, CONNECTION_LIMIT_MESSAGE);
         return None;
     }
     let configured = service.filter(|service| !is_import || snapshot.outbound.contains_key(*service));

@@ -12,7 +12,7 @@ use crate::io::relay::{RelayError, RelaySide, ReplayBuffer, relay};
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
 use crate::outbound::failure::RelayFailure;
 use crate::outbound::upstream::{Upstream, max_session_age};
-use crate::outbound::{ConnectAttempts, OutboundCall, eject, record_success};
+use crate::outbound::{CONNECTION_LIMIT_MESSAGE, ConnectAttempts, OutboundCall, eject, record_success};
 use crate::session::MAX_SESSION_AGE;
 use crate::session::pool::SlotLease;
 use crate::session::proxy_status::{StreamRefusal, UnacceptedStream};
@@ -97,10 +97,9 @@ pub(super) fn unavailable(context: &ProxyContext, service: &ServiceKey, why: &st
 pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamStream>, ProxyError> {
     let ConnectRequest { context, service, from, port, target, affinity_hash } = request;
     if context.is_full(TrafficDirection::Outbound) {
-        let why = "this proxy has reached its limit of outbound connections (--max-connections)";
-        let failure = ConnectFailure::new(CallFailureReason::OwnLimit, why);
+        let failure = ConnectFailure::new(CallFailureReason::OwnLimit, CONNECTION_LIMIT_MESSAGE);
         context.connections.failed(TrafficDirection::Outbound, &service, failure);
-        return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, why));
+        return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE));
     }
     let connection = context.connections.begin(TrafficDirection::Outbound, Some(&service), from);
     let target = &port.balancer().targets[target];
