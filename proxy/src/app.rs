@@ -290,6 +290,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),
         max_outbound: args.max_connections.get(),
+        http_limits: sealane_http::Limits::default(),
     });
     let delegated_certs = (args.role == Role::Gateway).then(|| identity_manager.delegated_certs());
     let inbound_address = listeners.traffic.inbound.local_addr()?;

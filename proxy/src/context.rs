@@ -37,6 +37,8 @@ pub(crate) struct ProxyContext {
     /// The limit on open connections from local applications. Connections to imports and passthrough connections each have
     /// this limit.
     pub(crate) max_outbound: usize,
+    /// The limits on HTTP messages and connections.
+    pub(crate) http_limits: sealane_http::Limits,
 }
 
 impl ProxyContext {

@@ -1,7 +1,7 @@
 //! The HTTP/1 codec: it finds where heads and bodies end, and what they mean for the connection.
 //!
 //! The proxy forwards the original bytes, so the codec only inspects them. It does no I/O, and allocates only for a request
-//! target that is not UTF-8.
+//! target that is not UTF-8, and for a head with very many headers.
 //!
 //! A request is rejected if two parsers could disagree about where it ends (request smuggling). Any other request that servers
 //! commonly accept passes. A response with ambiguous framing is repaired where possible.
@@ -20,12 +20,6 @@ pub(crate) use head::is_token_byte;
 pub use request::{RequestHead, parse_request};
 pub use response::{ResponseHead, parse_response};
 pub use rewrite::ConnectionHeaders;
-
-/// The size limit of a head, with its start line and any empty lines before it. Trailers have the same limit.
-pub const MAX_HEAD_BYTES: usize = 128 * 1024;
-
-/// The limit on the number of headers in a head.
-pub const MAX_HEADERS: usize = 1000;
 
 /// The limit on a Content-Length and a chunk size. Larger values are negative for parsers that use signed integers.
 const MAX_LENGTH: u64 = i64::MAX as u64;
@@ -52,12 +46,15 @@ impl BodyFraming {
 /// Why a message is rejected. The text has no quotes or backslashes, so it fits into a `Proxy-Status` header as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// The head is larger than [`MAX_HEAD_BYTES`].
-    #[error("the head is larger than {} KiB", MAX_HEAD_BYTES / 1024)]
-    HeadTooLarge,
-    /// The head has more than [`MAX_HEADERS`] headers.
-    #[error("the head has more than {MAX_HEADERS} headers")]
-    TooManyHeaders,
+    /// The head is larger than this limit.
+    #[error("the head is larger than {0} bytes (--http-max-head-bytes)")]
+    HeadTooLarge(usize),
+    /// The trailers are larger than this limit.
+    #[error("the trailers are larger than {0} bytes (--http-max-head-bytes)")]
+    TrailersTooLarge(usize),
+    /// The head has more headers than this limit.
+    #[error("the head has more than {0} headers (--http-max-headers)")]
+    TooManyHeaders(usize),
     /// The message is malformed, or its framing is ambiguous. The text names the cause.
     #[error("{0}")]
     Invalid(&'static str),

@@ -1,6 +1,7 @@
 //! What the proxy provides for each request: an endpoint, connections to it, and accounting.
 
 use crate::error::ProxyError;
+use crate::identity_header::IdentityHeader;
 use crate::pool::ConnectionPool;
 use crate::stream::ConnectFuture;
 use futures::future::BoxFuture;
@@ -17,14 +18,22 @@ pub enum AttemptFailure {
 
 /// The proxy's side of one request. Dropping it ends the request.
 pub trait Dispatch: Send {
-    /// Picks the endpoint for the next attempt, and returns its pool.
+    /// What [`Self::connect`] needs to know about a picked endpoint.
+    type Endpoint: Send + Sync;
+
+    /// Picks the endpoint for the next attempt, and returns it with its pool.
     ///
     /// # Errors
     /// Fails if no endpoint or no attempt is left.
-    fn pick(&mut self) -> Result<Arc<ConnectionPool>, ProxyError>;
+    fn pick(&mut self) -> Result<(Arc<ConnectionPool>, Self::Endpoint), ProxyError>;
 
     /// Opens a new connection to the picked endpoint. If that fails, the request fails.
-    fn connect(&self) -> ConnectFuture;
+    fn connect(&self, endpoint: &Self::Endpoint) -> ConnectFuture;
+
+    /// The header in which the application gets the caller's identity, if it asked for one.
+    fn identity_header(&self) -> Option<&IdentityHeader> {
+        None
+    }
 
     /// Whether the client's connection should end after this request, because its port is no longer handled as HTTP.
     fn closes_connection(&self) -> bool;

@@ -69,7 +69,9 @@ impl ProxyError {
 
     pub(crate) fn invalid_request(error: ParseError) -> Self {
         let kind = match error {
-            ParseError::HeadTooLarge | ParseError::TooManyHeaders => ProxyErrorKind::HeadTooLarge,
+            ParseError::HeadTooLarge(_) | ParseError::TrailersTooLarge(_) | ParseError::TooManyHeaders(_) => {
+                ProxyErrorKind::HeadTooLarge
+            }
             ParseError::Invalid(_) => ProxyErrorKind::BadRequest,
         };
         ProxyError::new(kind, &error.to_string())

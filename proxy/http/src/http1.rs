@@ -7,15 +7,18 @@
 mod request;
 mod response;
 
-use crate::codec::{MAX_HEAD_BYTES, RequestHead, parse_request};
+use crate::codec::{RequestHead, parse_request};
 use crate::dispatch::{AttemptFailure, Dispatch};
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::limits::Limits;
+use crate::pool::ConnectionPool;
 use crate::read::{HEAD_TIMEOUT, MAX_READ_BYTES, poll_append};
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use request::{RequestError, RequestForwarder};
 use response::{ResponseError, ResponseForwarder};
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -55,6 +58,7 @@ enum ExchangeError {
 
 struct ClientConnection<'a, C> {
     client: &'a mut C,
+    limits: Limits,
     /// The received bytes of the current request, and of pipelined ones.
     buffer: Vec<u8>,
     /// The upstream connection that only this client may use, because NTLM or Negotiate authenticates connections.
@@ -62,12 +66,17 @@ struct ClientConnection<'a, C> {
 }
 
 /// Serves a connection whose first bytes were already read. `dispatch` is called for each request.
-pub async fn serve<C, D>(client: &mut C, first_bytes: Vec<u8>, dispatch: impl Fn() -> D) -> ConnectionEnd
+pub async fn serve<C, D>(
+    client: &mut C,
+    first_bytes: Vec<u8>,
+    limits: Limits,
+    dispatch: impl Fn() -> D,
+) -> ConnectionEnd
 where
     C: AsyncRead + AsyncWrite + Unpin,
     D: Dispatch,
 {
-    let mut connection = ClientConnection { client, buffer: first_bytes, pinned: None };
+    let mut connection = ClientConnection { client, limits, buffer: first_bytes, pinned: None };
     let end = loop {
         let Some(head) = connection.read_head().await.transpose() else { break ConnectionEnd::Close };
         let (mut dispatch, is_head) = (dispatch(), head.as_ref().is_ok_and(|head| head.is_head));
@@ -96,9 +105,9 @@ where
 
 /// Whether the bytes from `from` on complete the empty line that ends a head. Parsing only then keeps the cost of a head
 /// that arrives byte by byte linear.
-fn may_end_head(bytes: &[u8], from: usize) -> bool {
+fn may_end_head(bytes: &[u8], from: usize, limits: &Limits) -> bool {
     let tail = &bytes[from.saturating_sub(2)..];
-    bytes.len() >= MAX_HEAD_BYTES
+    bytes.len() >= limits.max_head_bytes
         || tail.windows(2).any(|pair| pair == b"\n\n")
         || tail.windows(3).any(|triple| triple == b"\n\r\n")
 }
@@ -125,7 +134,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                 return Ok(None);
             }
         }
-        if let Some(head) = parse_request(&self.buffer).map_err(ProxyError::invalid_request)? {
+        if let Some(head) = parse_request(&self.buffer, &self.limits).map_err(ProxyError::invalid_request)? {
             return Ok(Some(head));
         }
         Box::pin(timeout(HEAD_TIMEOUT, self.read_rest_of_head())).await.unwrap_or_else(|_| {
@@ -139,8 +148,9 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             if !self.read_more().await {
                 return Ok(None);
             }
-            if may_end_head(&self.buffer, parsed)
-                && let Some(head) = parse_request(&self.buffer).map_err(ProxyError::invalid_request)?
+            if may_end_head(&self.buffer, parsed, &self.limits)
+                && let Some(head) =
+                    parse_request(&self.buffer, &self.limits).map_err(ProxyError::invalid_request)?
             {
                 return Ok(Some(head));
             }
@@ -159,26 +169,19 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
     /// Forwards one request and its response, with retries.
     async fn forward(&mut self, head: RequestHead, dispatch: &mut impl Dispatch) -> AfterRequest {
         let must_close = dispatch.closes_connection();
-        let mut request = match RequestForwarder::new(head, &mut self.buffer) {
+        let mut request = match RequestForwarder::new(head, &mut self.buffer, &self.limits) {
             Ok(request) => request,
             Err(error) => return AfterRequest::Reply(ProxyError::invalid_request(error)),
         };
         let mut is_repeated = false;
         loop {
             let pinned = self.pinned.take().and_then(|mut stream| is_quiet(&mut *stream).then_some(stream));
-            let pool = match pinned.is_none().then(|| dispatch.pick()).transpose() {
-                Ok(pool) => pool,
-                Err(error) => return AfterRequest::Reply(error),
-            };
-            // After one pooled connection has died, the others may have too.
-            let reused = pinned.or_else(|| pool.as_ref().filter(|_| !is_repeated)?.checkout_http1());
-            let is_reused = reused.is_some();
-            let mut upstream = match reused {
-                Some(stream) => stream,
-                None => match request.connect(self.client, dispatch.connect()).await {
-                    Ok(Ok(stream)) => stream,
-                    Ok(Err(error)) => return AfterRequest::Reply(error),
-                    Err(_) => return AfterRequest::End(ConnectionEnd::Reset),
+            let (pool, mut upstream, is_reused) = match pinned {
+                Some(stream) => (None, stream, true),
+                // After one pooled connection has died, the others may have too.
+                None => match checkout(self.client, &mut request, dispatch, !is_repeated).await {
+                    Ok((pool, stream, is_reused)) => (Some(pool), stream, is_reused),
+                    Err(after) => return after,
                 },
             };
             let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive);
@@ -223,6 +226,23 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                 }
             }
         }
+    }
+}
+
+/// Picks an endpoint. Returns its pool, a connection to it, and whether that connection came from the pool.
+async fn checkout(
+    client: &mut (impl AsyncRead + Unpin),
+    request: &mut RequestForwarder<'_>,
+    dispatch: &mut impl Dispatch,
+    may_reuse: bool,
+) -> Result<(Arc<ConnectionPool>, Box<dyn UpstreamStream>, bool), AfterRequest> {
+    let (pool, endpoint) = dispatch.pick().map_err(AfterRequest::Reply)?;
+    if may_reuse && let Some(stream) = pool.checkout_http1() {
+        return Ok((pool, stream, true));
+    }
+    match request.connect(client, dispatch.connect(&endpoint)).await {
+        Ok(connected) => Ok((pool, connected.map_err(AfterRequest::Reply)?, false)),
+        Err(_) => Err(AfterRequest::End(ConnectionEnd::Reset)),
     }
 }
 

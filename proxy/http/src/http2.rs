@@ -7,6 +7,7 @@ mod body;
 mod exchange;
 
 use crate::dispatch::Dispatch;
+use crate::limits::Limits;
 use crate::settings;
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
@@ -24,6 +25,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub async fn serve<C, D>(
     client: &mut C,
     first_bytes: Vec<u8>,
+    limits: Limits,
     dispatch: impl Fn() -> D,
 ) -> Result<(), h2::Error>
 where
@@ -31,7 +33,7 @@ where
     D: Dispatch,
 {
     let client = PrefixedStream { prefix: first_bytes.into(), stream: client };
-    let mut connection = settings::server().handshake::<_, Bytes>(client).await?;
+    let mut connection = settings::server(&limits).handshake::<_, Bytes>(client).await?;
     let mut exchanges = FuturesUnordered::new();
     poll_fn(|cx| {
         loop {
@@ -44,7 +46,7 @@ where
                 if dispatch.closes_connection() {
                     connection.graceful_shutdown();
                 }
-                exchanges.push(exchange::forward(request, respond, dispatch));
+                exchanges.push(exchange::forward(request, respond, &limits, dispatch));
                 has_accepted = true;
             }
             if !has_accepted {

@@ -11,6 +11,8 @@ mod dispatch;
 mod error;
 pub mod http1;
 pub mod http2;
+mod identity_header;
+mod limits;
 mod pool;
 mod read;
 mod settings;
@@ -18,6 +20,8 @@ mod stream;
 
 pub use dispatch::{AttemptFailure, Dispatch};
 pub use error::{ProxyError, ProxyErrorKind};
+pub use identity_header::IdentityHeader;
+pub use limits::Limits;
 pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
 pub use stream::{ConnectFuture, UpstreamStream};

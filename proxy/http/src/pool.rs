@@ -3,6 +3,7 @@
 //! The pool lives while a request uses it or it has connections.
 
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::limits::Limits;
 use crate::pool::http2::{Http2Connection, StreamPermit};
 use crate::stream::{ConnectFuture, UpstreamStream, close_gracefully, is_quiet};
 use futures::FutureExt;
@@ -102,6 +103,7 @@ impl ConnectionPool {
     /// Reserves a stream of an HTTP/2 connection, and opens a connection if all are full.
     pub(crate) async fn checkout_http2(
         self: &Arc<Self>,
+        limits: &Limits,
         mut connect: impl FnMut() -> ConnectFuture,
     ) -> Result<StreamPermit, CheckoutError> {
         loop {
@@ -118,7 +120,7 @@ impl ConnectionPool {
                         details,
                     )));
                 }
-                state.pending.get_or_insert_with(|| Arc::clone(self).open_http2(connect())).clone()
+                state.pending.get_or_insert_with(|| Arc::clone(self).open_http2(connect(), *limits)).clone()
             };
             if let Some(permit) = pending.await?.reserve(false) {
                 return Ok(permit);
@@ -127,9 +129,10 @@ impl ConnectionPool {
     }
 
     /// Opens an HTTP/2 connection in a task of its own, so that cancelled requests do not keep it from ever opening.
-    fn open_http2(self: Arc<Self>, connect: ConnectFuture) -> PendingConnection {
+    fn open_http2(self: Arc<Self>, connect: ConnectFuture, limits: Limits) -> PendingConnection {
         let opening = tokio::spawn(async move {
-            let opened = async { http2::handshake(connect.await.map_err(CheckoutError::Final)?).await }.await;
+            let opened =
+                async { http2::handshake(connect.await.map_err(CheckoutError::Final)?, &limits).await }.await;
             let mut state = self.state();
             state.pending = None;
             let (connection, driver) = opened?;

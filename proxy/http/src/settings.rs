@@ -1,9 +1,7 @@
 //! The HTTP/2 settings and limits, towards clients and towards applications.
 
-use crate::codec::MAX_HEAD_BYTES;
+use crate::limits::Limits;
 
-/// The most concurrent streams on a client's connection.
-const MAX_CLIENT_STREAMS: u32 = 1024;
 /// The flow-control window of a stream, and so the most data that the proxy buffers for each direction of it.
 const STREAM_WINDOW_SIZE: u32 = 256 * 1024;
 /// How many full stream windows fit into a connection window. A connection to an application carries no more streams, so an
@@ -19,28 +17,28 @@ const MAX_RESET_STREAMS: usize = 4096;
 
 /// The settings towards a client. A client that resets more streams than it may open, before the proxy has even seen them,
 /// loses its connection (rapid reset).
-pub(crate) fn server() -> h2::server::Builder {
+pub(crate) fn server(limits: &Limits) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(STREAM_WINDOW_SIZE)
         .initial_connection_window_size(STREAMS_PER_WINDOW * STREAM_WINDOW_SIZE)
-        .max_header_list_size(MAX_HEAD_BYTES as u32)
+        .max_header_list_size(u32::try_from(limits.max_head_bytes).unwrap_or(u32::MAX))
         .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
         .data_frame_budget(DATA_FRAME_BUDGET)
-        .max_concurrent_streams(MAX_CLIENT_STREAMS)
+        .max_concurrent_streams(limits.max_streams)
         .max_concurrent_reset_streams(MAX_RESET_STREAMS)
-        .max_pending_accept_reset_streams(MAX_CLIENT_STREAMS as usize)
+        .max_pending_accept_reset_streams(limits.max_streams as usize)
         .enable_connect_protocol();
     builder
 }
 
 /// The settings towards an application. No stream may open before the application's settings have arrived.
-pub(crate) fn client() -> h2::client::Builder {
+pub(crate) fn client(limits: &Limits) -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(STREAM_WINDOW_SIZE)
         .initial_connection_window_size(STREAMS_PER_WINDOW * STREAM_WINDOW_SIZE)
-        .max_header_list_size(MAX_HEAD_BYTES as u32)
+        .max_header_list_size(u32::try_from(limits.max_head_bytes).unwrap_or(u32::MAX))
         .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
         .data_frame_budget(DATA_FRAME_BUDGET)
         .initial_max_send_streams(0)

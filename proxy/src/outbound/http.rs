@@ -50,7 +50,8 @@ pub(super) async fn serve(
     match protocol {
         ClientProtocol::Opaque if first_bytes.is_empty() => end_on_drop(stream),
         ClientProtocol::Opaque => return Some(first_bytes),
-        ClientProtocol::Http1 => match http1::serve(stream, first_bytes, dispatch).await {
+        ClientProtocol::Http1 => match http1::serve(stream, first_bytes, context.http_limits, dispatch).await
+        {
             ConnectionEnd::Close => end_on_drop(stream),
             ConnectionEnd::Reset => {}
             ConnectionEnd::Upgrade(upstream) => Box::pin(upstream::relay_upgraded(stream, upstream)).await,
@@ -58,7 +59,9 @@ pub(super) async fn serve(
         ClientProtocol::Http2 => {
             // HTTP/2 marks the end of each response itself, and a reset could destroy a GOAWAY frame.
             end_on_drop(stream);
-            if let Err(error) = Box::pin(http2::serve(stream, first_bytes, dispatch)).await {
+            if let Err(error) =
+                Box::pin(http2::serve(stream, first_bytes, context.http_limits, dispatch)).await
+            {
                 tracing::debug!(%from, %error, "the HTTP/2 connection of a local application failed");
             }
         }

@@ -66,6 +66,7 @@ fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: D
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),
         max_outbound: 1000,
+        http_limits: sealane_http::Limits::default(),
     })
 }
 

@@ -2,7 +2,8 @@
 
 use super::ParseError::{self, Invalid};
 use super::head::is_token_byte;
-use super::{BodyFraming, MAX_HEAD_BYTES, MAX_LENGTH};
+use super::{BodyFraming, MAX_LENGTH};
+use crate::limits::Limits;
 
 /// The limit on a chunk size line with its extensions. The sum over a body has no limit, because signed uploads have an
 /// extension in every chunk.
@@ -16,6 +17,7 @@ pub struct BodyScanner {
     is_strict: bool,
     /// The bytes so far of the chunk size line, or of all trailers.
     framing_bytes: usize,
+    max_trailer_bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,19 +53,19 @@ enum Line {
 
 impl BodyScanner {
     /// A strict scanner for the body of a request.
-    pub fn request(framing: BodyFraming) -> Self {
-        Self { is_strict: true, ..Self::response(framing) }
+    pub fn request(framing: BodyFraming, limits: &Limits) -> Self {
+        Self { is_strict: true, ..Self::response(framing, limits) }
     }
 
     /// A tolerant scanner for the body of a response.
-    pub fn response(framing: BodyFraming) -> Self {
+    pub fn response(framing: BodyFraming, limits: &Limits) -> Self {
         let state = match framing {
             BodyFraming::None | BodyFraming::Length(0) => State::Done,
             BodyFraming::Length(length) => State::Length(length),
             BodyFraming::Chunked => State::Line(Line::SizeStart),
             BodyFraming::UntilClose => State::UntilClose,
         };
-        Self { state, is_strict: false, framing_bytes: 0 }
+        Self { state, is_strict: false, framing_bytes: 0, max_trailer_bytes: limits.max_head_bytes }
     }
 
     /// Consumes the bytes that belong to the body, and returns how many: all, unless the body ends inside them.
@@ -118,15 +120,15 @@ impl BodyScanner {
     }
 
     fn count_framing_byte(&mut self, line: Line) -> Result<(), ParseError> {
-        let (limit, cause) = match line {
+        let (limit, error) = match line {
             Line::AfterData => return Ok(()),
             Line::TrailerStart | Line::TrailerName | Line::TrailerValue => {
-                (MAX_HEAD_BYTES, "trailers too large")
+                (self.max_trailer_bytes, ParseError::TrailersTooLarge(self.max_trailer_bytes))
             }
-            _ => (MAX_CHUNK_LINE_BYTES, "chunk size line or chunk extension too long"),
+            _ => (MAX_CHUNK_LINE_BYTES, Invalid("chunk size line or chunk extension too long")),
         };
         self.framing_bytes += 1;
-        if self.framing_bytes > limit { Err(Invalid(cause)) } else { Ok(()) }
+        if self.framing_bytes > limit { Err(error) } else { Ok(()) }
     }
 
     /// The position after a byte that is neither CR nor LF.

@@ -3,10 +3,24 @@
 mod hyper_server;
 
 use super::rewrite::{ConnectionHeaders, FramingRepair};
-use super::{
-    BodyScanner, MAX_HEADERS, ParseError, RequestHead, ResponseHead, head, parse_request, parse_response,
-};
+use super::{BodyScanner, ParseError, RequestHead, ResponseHead, head};
 use crate::codec::detect::{Detection, MAX_DETECT_BYTES, detect};
+use crate::limits::Limits;
+
+pub(super) const MAX_HEADERS: usize = Limits::DEFAULT.max_headers;
+
+/// Parses a request head under the default limits.
+pub(super) fn parse_request(bytes: &[u8]) -> Result<Option<RequestHead>, ParseError> {
+    super::parse_request(bytes, &Limits::DEFAULT)
+}
+
+/// Parses a response head under the default limits.
+pub(super) fn parse_response(
+    bytes: &[u8],
+    request: &RequestHead,
+) -> Result<Option<ResponseHead>, ParseError> {
+    super::parse_response(bytes, request, &Limits::DEFAULT)
+}
 
 /// The causes for which the codec may reject a request that hyper accepts. The fuzz target lists them in words.
 const STRICTER_THAN_HYPER: [&str; 14] = [
@@ -75,7 +89,7 @@ pub(super) fn check_requests(mut bytes: &[u8]) -> usize {
 fn read_request(bytes: &[u8]) -> Result<Option<Request>, ParseError> {
     let Some(head) = parse_request(bytes).inspect_err(check_error_text)? else { return Ok(None) };
     check_request_head(&head, &bytes[..head.len]);
-    let body = read_body(BodyScanner::request(head.body), &bytes[head.len..])?;
+    let body = read_body(BodyScanner::request(head.body, &Limits::DEFAULT), &bytes[head.len..])?;
     Ok(body.map(|(payload, len)| Request {
         is_head: head.is_head,
         is_connect: head.is_connect,
@@ -111,7 +125,7 @@ pub(super) fn check_response(bytes: &[u8]) {
         assert_eq!(parse_response(&bytes[..len], &request), Ok(None));
     }
     // A body may be invalid. `read_body` checks that every split finds the same error.
-    let _ = read_body(BodyScanner::response(head.body), body);
+    let _ = read_body(BodyScanner::response(head.body, &Limits::DEFAULT), body);
     for close in [false, true] {
         let mut out = Vec::new();
         let connection = if close { ConnectionHeaders::Close } else { ConnectionHeaders::Keep };

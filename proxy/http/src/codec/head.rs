@@ -1,10 +1,14 @@
 //! The syntax that request and response heads share: lines, header names and header values.
 
-use super::{MAX_HEAD_BYTES, MAX_LENGTH, ParseError};
+use std::mem::MaybeUninit;
 
-/// The size of the first header array that a parser tries. An array for `MAX_HEADERS` takes 32 KiB of stack, and stack probes
-/// touch each of its pages even though it is uninitialised.
-pub(super) const COMMON_HEADERS: usize = 96;
+use httparse::Header;
+
+use super::{MAX_LENGTH, ParseError};
+use crate::limits::Limits;
+
+/// How many headers a parser stores on the stack. A head with more needs an allocation.
+const COMMON_HEADERS: usize = 96;
 
 /// The headers that the codec reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,14 +101,26 @@ pub(super) fn parse_content_length(value: &[u8], earlier: Option<u64>) -> Result
     }
 }
 
-/// The part of the input that a head may occupy.
-pub(super) fn limit_to_head_size(bytes: &[u8]) -> &[u8] {
-    &bytes[..bytes.len().min(MAX_HEAD_BYTES)]
-}
-
-/// The result for input that ends inside its head.
-pub(super) fn incomplete<T>(bytes: &[u8]) -> Result<Option<T>, ParseError> {
-    if bytes.len() < MAX_HEAD_BYTES { Ok(None) } else { Err(ParseError::HeadTooLarge) }
+/// Calls `parse` with the part of the input that a head may occupy, and with room for its headers.
+pub(super) fn parse_within_limits<'a, T>(
+    bytes: &'a [u8],
+    limits: &Limits,
+    parse: impl Fn(&'a [u8], &mut [MaybeUninit<Header<'a>>]) -> Result<Option<T>, ParseError>,
+) -> Result<Option<T>, ParseError> {
+    let bytes = &bytes[..bytes.len().min(limits.max_head_bytes)];
+    let mut headers = [const { MaybeUninit::uninit() }; COMMON_HEADERS];
+    let parsed = match parse(bytes, &mut headers[..COMMON_HEADERS.min(limits.max_headers)]) {
+        Err(ParseError::TooManyHeaders(_)) => {
+            parse(bytes, &mut Box::new_uninit_slice(lines(bytes).count().min(limits.max_headers)))
+        }
+        parsed => parsed,
+    };
+    match parsed {
+        Ok(None) if bytes.len() == limits.max_head_bytes => {
+            Err(ParseError::HeadTooLarge(limits.max_head_bytes))
+        }
+        parsed => parsed,
+    }
 }
 
 /// The offset of `part`, which must be a subslice of `bytes`.

@@ -9,9 +9,10 @@ use std::ops::Range;
 
 use httparse::{Header, Status};
 
+use super::BodyFraming;
 use super::ParseError::{self, Invalid};
-use super::head::{self, COMMON_HEADERS, ConnectionOptions, KnownHeader};
-use super::{BodyFraming, MAX_HEADERS};
+use super::head::{self, ConnectionOptions, KnownHeader};
+use crate::limits::Limits;
 
 /// What the proxy needs to know about a request head.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,25 +43,22 @@ pub struct RequestHead {
 }
 
 /// Parses the request head at the start of `bytes`. Returns `None` if the head is incomplete.
-pub fn parse_request(bytes: &[u8]) -> Result<Option<RequestHead>, ParseError> {
-    let bytes = head::limit_to_head_size(bytes);
-    match parse::<COMMON_HEADERS>(bytes) {
-        Err(ParseError::TooManyHeaders) => parse::<MAX_HEADERS>(bytes),
-        result => result,
-    }
+pub fn parse_request(bytes: &[u8], limits: &Limits) -> Result<Option<RequestHead>, ParseError> {
+    head::parse_within_limits(bytes, limits, |bytes, headers| parse(bytes, headers, limits))
 }
 
-// Inlining would put the large header array into the stack frame of every call.
-#[inline(never)]
-fn parse<const HEADERS: usize>(bytes: &[u8]) -> Result<Option<RequestHead>, ParseError> {
-    let mut headers = [const { MaybeUninit::uninit() }; HEADERS];
+fn parse<'a>(
+    bytes: &'a [u8],
+    headers: &mut [MaybeUninit<Header<'a>>],
+    limits: &Limits,
+) -> Result<Option<RequestHead>, ParseError> {
     let mut request = httparse::Request::new(&mut []);
-    match request.parse_with_uninit_headers(bytes, &mut headers) {
+    match request.parse_with_uninit_headers(bytes, headers) {
         Ok(Status::Complete(len)) => inspect(&request, &bytes[..len]).map(Some),
-        Ok(Status::Partial) => head::incomplete(bytes),
+        Ok(Status::Partial) => Ok(None),
         Err(httparse::Error::Token) if request.method.is_none() => Err(Invalid("invalid method")),
-        Err(httparse::Error::Token) => parse_with_ascii_target(bytes),
-        Err(httparse::Error::TooManyHeaders) => Err(ParseError::TooManyHeaders),
+        Err(httparse::Error::Token) => parse_with_ascii_target(bytes, limits),
+        Err(httparse::Error::TooManyHeaders) => Err(ParseError::TooManyHeaders(limits.max_headers)),
         Err(httparse::Error::HeaderName) => Err(header_name_error(bytes)),
         Err(httparse::Error::HeaderValue) => Err(Invalid("bare CR or control character in a header value")),
         Err(httparse::Error::NewLine) => Err(Invalid("bare CR or invalid line ending")),
@@ -70,14 +68,14 @@ fn parse<const HEADERS: usize>(bytes: &[u8]) -> Result<Option<RequestHead>, Pars
 
 /// httparse rejects a target that is not UTF-8, but servers accept it. Parses a copy with an ASCII target of the same length.
 #[cold]
-fn parse_with_ascii_target(bytes: &[u8]) -> Result<Option<RequestHead>, ParseError> {
+fn parse_with_ascii_target(bytes: &[u8], limits: &Limits) -> Result<Option<RequestHead>, ParseError> {
     let (request_line, _) = head::split_start_line(bytes);
     if request_line.is_ascii() {
         return Err(Invalid("invalid request target"));
     }
     let mut copy = bytes.to_vec();
     copy[..request_line.len()].iter_mut().filter(|byte| !byte.is_ascii()).for_each(|byte| *byte = b'_');
-    parse_request(&copy)
+    parse_request(&copy, limits)
 }
 
 /// Names the cause, for which httparse has only one error.

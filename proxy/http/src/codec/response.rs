@@ -7,9 +7,10 @@ use std::mem::MaybeUninit;
 use httparse::{Header, ParserConfig, Status};
 
 use super::ParseError::{self, Invalid};
-use super::head::{self, COMMON_HEADERS, ConnectionOptions, KnownHeader};
+use super::head::{self, ConnectionOptions, KnownHeader};
 use super::rewrite::{self, ConnectionHeaders, FramingRepair, HeaderRepair};
-use super::{BodyFraming, MAX_HEADERS, RequestHead};
+use super::{BodyFraming, RequestHead};
+use crate::limits::Limits;
 
 /// What the proxy needs to know about a response head.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,19 +43,19 @@ impl ResponseHead {
 }
 
 /// Parses the head of a response to `request` at the start of `bytes`. Returns `None` if the head is incomplete.
-pub fn parse_response(bytes: &[u8], request: &RequestHead) -> Result<Option<ResponseHead>, ParseError> {
-    let bytes = head::limit_to_head_size(bytes);
-    match parse::<COMMON_HEADERS>(bytes, request) {
-        Err(ParseError::TooManyHeaders) => parse::<MAX_HEADERS>(bytes, request),
-        result => result,
-    }
-}
-
-// Inlining would put the large header array into the stack frame of every call.
-#[inline(never)]
-fn parse<const HEADERS: usize>(
+pub fn parse_response(
     bytes: &[u8],
     request: &RequestHead,
+    limits: &Limits,
+) -> Result<Option<ResponseHead>, ParseError> {
+    head::parse_within_limits(bytes, limits, |bytes, headers| parse(bytes, headers, request, limits))
+}
+
+fn parse<'a>(
+    bytes: &'a [u8],
+    headers: &mut [MaybeUninit<Header<'a>>],
+    request: &RequestHead,
+    limits: &Limits,
 ) -> Result<Option<ResponseHead>, ParseError> {
     let mut config = ParserConfig::default();
     config
@@ -63,16 +64,15 @@ fn parse<const HEADERS: usize>(
         .allow_spaces_after_header_name_in_responses(true);
     for skip_invalid_lines in [false, true] {
         config.ignore_invalid_headers_in_responses(skip_invalid_lines);
-        let mut headers = [const { MaybeUninit::uninit() }; HEADERS];
         let mut response = httparse::Response::new(&mut []);
-        return match config.parse_response_with_uninit_headers(&mut response, bytes, &mut headers) {
+        return match config.parse_response_with_uninit_headers(&mut response, bytes, headers) {
             Ok(Status::Complete(len)) if skip_invalid_lines && skipped_framing(&bytes[..len], &response) => {
                 Err(Invalid("malformed Content-Length or Transfer-Encoding header"))
             }
             Ok(Status::Complete(len)) => inspect(&response, &bytes[..len], request).map(Some),
-            Ok(Status::Partial) => head::incomplete(bytes),
+            Ok(Status::Partial) => Ok(None),
             Err(httparse::Error::HeaderName | httparse::Error::HeaderValue) => continue,
-            Err(httparse::Error::TooManyHeaders) => Err(ParseError::TooManyHeaders),
+            Err(httparse::Error::TooManyHeaders) => Err(ParseError::TooManyHeaders(limits.max_headers)),
             Err(httparse::Error::NewLine) => Err(Invalid("bare CR or invalid line ending")),
             Err(httparse::Error::Version | httparse::Error::Status | httparse::Error::Token) => {
                 Err(Invalid("invalid status line"))

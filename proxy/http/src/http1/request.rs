@@ -4,6 +4,7 @@
 
 use crate::codec::{BodyScanner, ParseError, RequestHead};
 use crate::error::ProxyError;
+use crate::limits::Limits;
 use crate::read::{MAX_READ_BYTES, poll_append};
 use crate::stream::{ConnectFuture, UpstreamStream};
 use std::future::poll_fn;
@@ -39,6 +40,7 @@ enum WriteState {
 
 pub(super) struct RequestForwarder<'a> {
     pub(super) head: RequestHead,
+    pub(super) limits: &'a Limits,
     buffer: &'a mut Vec<u8>,
     body: BodyScanner,
     /// How many bytes of the buffer belong to this request.
@@ -55,15 +57,20 @@ pub(super) struct RequestForwarder<'a> {
 
 impl<'a> RequestForwarder<'a> {
     /// Prepares the request at the start of the buffer, and checks the part of its body that has arrived.
-    pub(super) fn new(mut head: RequestHead, buffer: &'a mut Vec<u8>) -> Result<Self, ParseError> {
+    pub(super) fn new(
+        mut head: RequestHead,
+        buffer: &'a mut Vec<u8>,
+        limits: &'a Limits,
+    ) -> Result<Self, ParseError> {
         if let Some(line) = head.close_header.clone() {
             head.len -= line.len();
             buffer.drain(line);
         }
         let mut request = RequestForwarder {
-            body: BodyScanner::request(head.body),
+            body: BodyScanner::request(head.body, limits),
             scanned: head.len,
             head,
+            limits,
             buffer,
             sent: 0,
             is_replayable: true,

@@ -66,7 +66,13 @@ impl ResponseForwarder {
             if self.has_upstream_closed || self.head.as_ref().is_some_and(|(_, body)| body.is_done()) {
                 return Pin::new(client).poll_flush(cx).map_err(|_| ResponseError::ClientGone);
             }
-            let bytes = ready!(poll_received(upstream, cx))?;
+            let Poll::Ready(bytes) = poll_received(upstream, cx)? else {
+                // A TLS or session stream holds written bytes back until it is flushed.
+                if self.has_received_bytes {
+                    ready!(Pin::new(client).poll_flush(cx)).map_err(|_| ResponseError::ClientGone)?;
+                }
+                return Poll::Pending;
+            };
             self.has_received_bytes |= !bytes.is_empty();
             match &mut self.head {
                 Some((head, _)) if bytes.is_empty() && head.body == BodyFraming::UntilClose => {
@@ -110,9 +116,11 @@ impl ResponseForwarder {
             partial.extend_from_slice(bytes);
         }
         let received = if earlier > 0 { &partial[..] } else { bytes };
-        let may_be_complete = earlier == 0 || may_end_head(received, earlier);
-        let Some(head) =
-            may_be_complete.then(|| parse_response(received, &request.head)).transpose()?.flatten()
+        let may_be_complete = earlier == 0 || may_end_head(received, earlier, request.limits);
+        let Some(head) = may_be_complete
+            .then(|| parse_response(received, &request.head, request.limits))
+            .transpose()?
+            .flatten()
         else {
             self.partial_head = if earlier > 0 { partial } else { bytes.to_vec() };
             return Ok(bytes.len());
@@ -133,7 +141,7 @@ impl ResponseForwarder {
             && head.body == BodyFraming::UntilClose
             && !head.announces_close;
         let connection = self.decide_connection(&head, request);
-        let mut body = BodyScanner::response(head.body);
+        let mut body = BodyScanner::response(head.body, request.limits);
         let end = head.len + if body.is_done() { 0 } else { body.scan(&received[head.len..])? };
         let copied = if connection != ConnectionHeaders::Keep || head.is_ambiguous {
             head.rewrite(&received[..head.len], connection, &mut self.output);

@@ -3,6 +3,7 @@
 use super::body::{BodyError, BodyForwarder};
 use crate::dispatch::{AttemptFailure, Dispatch};
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::limits::Limits;
 use crate::pool::CheckoutError;
 use crate::pool::http2::StreamPermit;
 use bytes::Bytes;
@@ -28,7 +29,8 @@ enum ExchangeError {
     Reply(ProxyError),
 }
 
-struct Exchange<D> {
+struct Exchange<'a, D> {
+    limits: &'a Limits,
     dispatch: D,
     respond: SendResponse<Bytes>,
     request_body: BodyForwarder,
@@ -47,12 +49,14 @@ struct UpstreamRequest {
 pub(super) async fn forward(
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
+    limits: &Limits,
     dispatch: impl Dispatch,
 ) {
     let (head, body) = request.into_parts();
     let is_grpc =
         head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let mut exchange = Exchange { dispatch, respond, request_body: BodyForwarder::new(body, true), is_grpc };
+    let mut exchange =
+        Exchange { limits, dispatch, respond, request_body: BodyForwarder::new(body, true), is_grpc };
     match exchange.send_request(head).await {
         Ok((upstream, response)) => exchange.forward_response(upstream, response).await,
         Err(error) => exchange.fail(error),
@@ -79,7 +83,7 @@ fn upstream_error(error: &h2::Error) -> ProxyError {
     ProxyError::new(kind, &format!("the stream to the application failed: {error}"))
 }
 
-impl<D: Dispatch> Exchange<D> {
+impl<D: Dispatch> Exchange<'_, D> {
     /// Sends the request until an application answers with the head of a final response.
     async fn send_request(
         &mut self,
@@ -128,13 +132,13 @@ impl<D: Dispatch> Exchange<D> {
 
     /// Picks an endpoint, and reserves a stream to it; `None` if the endpoint failed.
     async fn checkout(&mut self) -> Result<Option<StreamPermit>, ExchangeError> {
-        let pool = self.dispatch.pick().map_err(ExchangeError::Reply)?;
+        let (pool, endpoint) = self.dispatch.pick().map_err(ExchangeError::Reply)?;
         let dispatch = &mut self.dispatch;
         let checkout = tokio::select! {
             biased;
             // A stream that is already reset never reaches the application.
             reset = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(cancelled(reset)),
-            checkout = pool.checkout_http2(move || dispatch.connect()) => checkout,
+            checkout = pool.checkout_http2(self.limits, move || dispatch.connect(&endpoint)) => checkout,
         };
         match checkout {
             Ok(permit) => return Ok(Some(permit)),

@@ -4,6 +4,7 @@
 
 use super::CheckoutError;
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::limits::Limits;
 use crate::settings::{self, STREAMS_PER_WINDOW};
 use crate::stream::UpstreamStream;
 use bytes::Bytes;
@@ -84,10 +85,11 @@ pub(super) struct ConnectionDriver {
 /// Starts HTTP/2, and waits for the application's settings. They show that it accepts the connection, and how many streams.
 pub(super) async fn handshake(
     stream: Box<dyn UpstreamStream>,
+    limits: &Limits,
 ) -> Result<(Arc<Http2Connection>, ConnectionDriver), CheckoutError> {
     let stream = SharedStream(Arc::new(Mutex::new(stream)));
     let handshake = async {
-        let (requests, mut connection) = settings::client().handshake(stream.clone()).await.ok()?;
+        let (requests, mut connection) = settings::client(limits).handshake(stream.clone()).await.ok()?;
         let max_streams = poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
             Poll::Ready(_) => Poll::Ready(None),
             Poll::Pending if connection.max_concurrent_send_streams() == 0 => Poll::Pending,

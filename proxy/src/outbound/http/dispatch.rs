@@ -143,7 +143,10 @@ impl<'a> RequestDispatch<'a> {
 }
 
 impl Dispatch for RequestDispatch<'_> {
-    fn pick(&mut self) -> Result<Arc<ConnectionPool>, ProxyError> {
+    /// A port, and the index of a target in its balancer.
+    type Endpoint = (Arc<OutboundPort>, usize);
+
+    fn pick(&mut self) -> Result<(Arc<ConnectionPool>, Self::Endpoint), ProxyError> {
         self.attempt = None;
         let Some(port) = self.port.clone() else {
             let details = format!("{} no longer exists", self.client.destination);
@@ -157,22 +160,19 @@ impl Dispatch for RequestDispatch<'_> {
         self.attempt = Some(RequestAttempt::new(&port, at, now));
         let call = OutboundCall { choices: &port.choices, client: self.affinity_hash, delegated: None };
         let target = &port.balancer().targets[at];
-        Ok(target.endpoint.pool(call.pool_key(self.client.context), target.slots))
+        let pool = target.endpoint.pool(call.pool_key(self.client.context), target.slots);
+        Ok((pool, (port, at)))
     }
 
-    fn connect(&self) -> ConnectFuture {
-        let request = self.attempt.as_ref().map(|attempt| ConnectRequest {
+    fn connect(&self, (port, target): &Self::Endpoint) -> ConnectFuture {
+        Box::pin(upstream::connect(ConnectRequest {
             context: Arc::clone(self.client.context),
             service: self.client.service.clone(),
             from: self.client.from,
-            port: Arc::clone(&attempt.port),
-            target: attempt.target,
+            port: Arc::clone(port),
+            target: *target,
             affinity_hash: self.affinity_hash,
-        });
-        Box::pin(async move {
-            let unpicked = || ProxyError::new(ProxyErrorKind::Unavailable, "no endpoint was picked");
-            upstream::connect(request.ok_or_else(unpicked)?).await
-        })
+        }))
     }
 
     fn closes_connection(&self) -> bool {

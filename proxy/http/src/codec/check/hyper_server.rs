@@ -13,8 +13,8 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 
+use super::MAX_HEADERS;
 use super::Request;
-use crate::codec::MAX_HEADERS;
 
 /// Reads the first request. Returns `None` if hyper rejects it, or if it is incomplete.
 pub(super) fn read_request(bytes: &[u8]) -> Option<Request> {

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::Detection::{Http1, Http2, NeedMore, Opaque};
 use super::*;
-use crate::codec::parse_request;
+use crate::codec::check::parse_request;
 
 #[test]
 fn decides_at_the_earliest_byte() {

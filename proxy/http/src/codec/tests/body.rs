@@ -1,15 +1,17 @@
 //! Table tests of the body scanner.
 
+use super::MAX_HEAD_BYTES;
 use super::wire;
 use crate::codec::BodyFraming::{self, Chunked, Length, UntilClose};
+use crate::codec::BodyScanner;
 use crate::codec::ParseError::{self, Invalid};
 use crate::codec::body::MAX_CHUNK_LINE_BYTES;
-use crate::codec::{BodyScanner, MAX_HEAD_BYTES};
+use crate::limits::Limits;
 
 /// Whether the chunked body ends exactly at the end of `text`, as a request and as a response.
 fn scan_chunked(text: &str) -> [Result<bool, ParseError>; 2] {
     let bytes = wire(&format!("{text}next"));
-    [BodyScanner::request(Chunked), BodyScanner::response(Chunked)]
+    [BodyScanner::request(Chunked, &Limits::DEFAULT), BodyScanner::response(Chunked, &Limits::DEFAULT)]
         .map(|mut scanner| Ok(scanner.scan(&bytes)? == bytes.len() - 4 && scanner.is_done()))
 }
 
@@ -23,7 +25,7 @@ fn counts_the_bytes_of_a_body_without_chunks() {
         (Length(u64::MAX), [(3, false); 3]),
         (UntilClose, [(3, false); 3]),
     ] {
-        let mut scanner = BodyScanner::response(framing);
+        let mut scanner = BodyScanner::response(framing, &Limits::DEFAULT);
         assert_eq!([b"abc"; 3].map(|read| (scanner.scan(read).unwrap(), scanner.is_done())), expected);
     }
 }
@@ -93,12 +95,15 @@ fn limits_each_chunk_size_line_and_all_trailers() {
 
     let with_trailers = |count| format!("0|{}|", "A: bcde|".repeat(count));
     assert_eq!(scan_chunked(&with_trailers(MAX_HEAD_BYTES / 9)), [Ok(true); 2]);
-    assert_eq!(scan_chunked(&with_trailers(MAX_HEAD_BYTES / 8)), [Err(Invalid("trailers too large")); 2]);
+    assert_eq!(
+        scan_chunked(&with_trailers(MAX_HEAD_BYTES / 8)),
+        [Err(ParseError::TrailersTooLarge(MAX_HEAD_BYTES)); 2]
+    );
 }
 
 #[test]
 fn an_error_is_final() {
-    let mut scanner = BodyScanner::request(Chunked);
+    let mut scanner = BodyScanner::request(Chunked, &Limits::DEFAULT);
     let results = [&b"x"[..], b"0\r\n\r\n", b""].map(|read| scanner.scan(read));
     assert_eq!((results, scanner.is_done()), ([Err(Invalid("invalid chunk size")); 3], false));
 }

@@ -1,8 +1,8 @@
 //! Table tests of request heads.
 
-use super::wire;
-use crate::codec::check::check_requests;
-use crate::codec::{BodyFraming, MAX_HEAD_BYTES, MAX_HEADERS, ParseError, RequestHead, parse_request};
+use super::{MAX_HEAD_BYTES, wire};
+use crate::codec::check::{MAX_HEADERS, check_requests, parse_request};
+use crate::codec::{BodyFraming, ParseError, RequestHead};
 
 fn parse(text: &str) -> RequestHead {
     check_requests(&wire(text));
@@ -177,13 +177,13 @@ fn limits_the_head() {
     let with_headers = |count| wire(&format!("GET / HTTP/1.1|{}|", "A: b|".repeat(count)));
     let most = with_headers(MAX_HEADERS);
     assert_eq!(parse_request(&most), Ok(Some(plain_get(most.len()))));
-    assert_eq!(parse_request(&with_headers(MAX_HEADERS + 1)), Err(ParseError::TooManyHeaders));
+    assert_eq!(parse_request(&with_headers(MAX_HEADERS + 1)), Err(ParseError::TooManyHeaders(MAX_HEADERS)));
 
     let with_len = |len: usize| wire(&format!("GET / HTTP/1.1|A: {}||next", "a".repeat(len - 23)));
     assert_eq!(parse_request(&with_len(MAX_HEAD_BYTES)), Ok(Some(plain_get(MAX_HEAD_BYTES))));
     let too_large = with_len(MAX_HEAD_BYTES + 1);
-    assert_eq!(parse_request(&too_large), Err(ParseError::HeadTooLarge));
-    assert_eq!(parse_request(&too_large[..MAX_HEAD_BYTES]), Err(ParseError::HeadTooLarge));
+    assert_eq!(parse_request(&too_large), Err(ParseError::HeadTooLarge(MAX_HEAD_BYTES)));
+    assert_eq!(parse_request(&too_large[..MAX_HEAD_BYTES]), Err(ParseError::HeadTooLarge(MAX_HEAD_BYTES)));
     assert_eq!(parse_request(&too_large[..MAX_HEAD_BYTES - 1]), Ok(None));
-    assert_eq!(parse_request(&vec![b'\n'; MAX_HEAD_BYTES]), Err(ParseError::HeadTooLarge));
+    assert_eq!(parse_request(&vec![b'\n'; MAX_HEAD_BYTES]), Err(ParseError::HeadTooLarge(MAX_HEAD_BYTES)));
 }

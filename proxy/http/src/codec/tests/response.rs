@@ -1,11 +1,9 @@
 //! Table tests of response heads and their repair.
 
-use super::wire;
+use super::{MAX_HEAD_BYTES, wire};
 use crate::codec::BodyFraming::{self, Chunked, Length, UntilClose};
-use crate::codec::check::check_response;
-use crate::codec::{
-    ConnectionHeaders, MAX_HEAD_BYTES, MAX_HEADERS, ParseError, ResponseHead, parse_request, parse_response,
-};
+use crate::codec::check::{MAX_HEADERS, check_response, parse_request, parse_response};
+use crate::codec::{ConnectionHeaders, ParseError, ResponseHead};
 
 fn parse_for(method: &str, text: &str) -> Result<Option<ResponseHead>, ParseError> {
     let request = parse_request(&wire(&format!("{method} / HTTP/1.1||"))).unwrap().unwrap();
@@ -161,8 +159,8 @@ fn limits_the_head() {
     let len = |text: String| parse_for("GET", &text).map(|head| head.map(|head| head.len));
     let with_headers = |count| format!("HTTP/1.1 200|{}|", "A: b|".repeat(count));
     assert_eq!(len(with_headers(MAX_HEADERS)), Ok(Some(16 + 6 * MAX_HEADERS)));
-    assert_eq!(len(with_headers(MAX_HEADERS + 1)), Err(ParseError::TooManyHeaders));
+    assert_eq!(len(with_headers(MAX_HEADERS + 1)), Err(ParseError::TooManyHeaders(MAX_HEADERS)));
     let with_len = |len: usize| format!("HTTP/1.1 200|A: {}||body", "a".repeat(len - 21));
     assert_eq!(len(with_len(MAX_HEAD_BYTES)), Ok(Some(MAX_HEAD_BYTES)));
-    assert_eq!(len(with_len(MAX_HEAD_BYTES + 1)), Err(ParseError::HeadTooLarge));
+    assert_eq!(len(with_len(MAX_HEAD_BYTES + 1)), Err(ParseError::HeadTooLarge(MAX_HEAD_BYTES)));
 }

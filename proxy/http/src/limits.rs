@@ -1,0 +1,24 @@
+//! The limits that an operator can change.
+
+/// The limits on HTTP messages and connections. They apply to requests and to responses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// The size limit of a head, with its start line and any empty lines before it. Trailers have the same limit.
+    /// Set by `--http-max-head-bytes`.
+    pub max_head_bytes: usize,
+    /// The most headers in an HTTP/1 head. Set by `--http-max-headers`.
+    pub max_headers: usize,
+    /// The most concurrent streams on a client's HTTP/2 connection. Set by `--http-max-streams`.
+    pub max_streams: u32,
+}
+
+impl Limits {
+    /// The default limits.
+    pub const DEFAULT: Limits = Limits { max_head_bytes: 128 * 1024, max_headers: 1000, max_streams: 1024 };
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Limits::DEFAULT
+    }
+}
