@@ -6,4 +6,5 @@ pub(crate) mod connections;
 pub(crate) mod metrics;
 pub(crate) mod requests;
 pub(crate) mod session_metrics;
+pub(crate) mod undeclared_http;
 pub(crate) mod unresolved;

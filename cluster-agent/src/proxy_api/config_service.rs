@@ -511,7 +511,7 @@ impl ConfigService {
                         subscriber.update(&change.add, &change.remove)?;
                     }
                 }
-                None => {
+                Some(Request::UndeclaredHttp(_)) | None => {
                     tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy")
                 }
             }

@@ -251,6 +251,18 @@ impl DiscoveryClient {
         self.requires_mesh && !self.agent_has(hello::FEATURE_LOCAL_CALLS)
     }
 
+    fn send_stats(&mut self, requests: &mpsc::Sender<wire::ProxyRequest>) -> Result<(), ConfigStreamError> {
+        if let Some(stats) = self.stats_reporter.as_mut().and_then(StatsReporter::take_report) {
+            send(requests, Request::Experience(stats.to_wire()))?;
+        }
+        if self.agent_has(hello::FEATURE_LOCAL_CALLS)
+            && let Some(report) = self.metrics.undeclared_http.take_report()
+        {
+            send(requests, Request::UndeclaredHttp(report))?;
+        }
+        Ok(())
+    }
+
     async fn stream(
         &mut self,
         probes: &mut mpsc::Receiver<ProbeRound>,
@@ -310,11 +322,7 @@ impl DiscoveryClient {
                     next_audit_report = Instant::now() + AUDIT_REPORT_INTERVAL;
                     report.applied = Some(self.report());
                 }
-                _ = stats_timer.tick(), if accepts_stats => {
-                    if let Some(outgoing_message) = self.stats_reporter.as_mut().and_then(StatsReporter::take_report) {
-                        send(&requests, Request::Experience(outgoing_message.to_wire()))?;
-                    }
-                }
+                _ = stats_timer.tick(), if accepts_stats => self.send_stats(&requests)?,
                 () = &mut subscribing, if has_delta && answers_lookups => return Err(ConfigStreamError::Ended),
                 Some(results) = probes.recv() => {
                     send(&requests, Request::Probes(wire::ProbeReport { results }))?;

@@ -4,6 +4,7 @@ use crate::authz::audit::AuthzAudit;
 use crate::telemetry::capture_check::CaptureTest;
 use crate::telemetry::requests::RequestMetrics;
 use crate::telemetry::session_metrics::SessionMetrics;
+use crate::telemetry::undeclared_http::UndeclaredHttp;
 use crate::telemetry::unresolved::UnresolvedCalls;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
@@ -179,6 +180,8 @@ pub(crate) struct ProxyMetrics {
     pub(crate) authz_audit: AuthzAudit,
     /// The calls whose destination could not be looked up.
     pub(crate) unresolved_calls: UnresolvedCalls,
+    /// The undeclared ports that received HTTP.
+    pub(crate) undeclared_http: UndeclaredHttp,
     /// Whether the pod's connections are captured.
     pub(crate) capture_test: CaptureTest,
     /// Sessions with other proxies, and their streams.
@@ -206,6 +209,7 @@ impl ProxyMetrics {
             agent_connected: Gauge::default(),
             authz_audit: AuthzAudit::default(),
             unresolved_calls: UnresolvedCalls::default(),
+            undeclared_http: UndeclaredHttp::default(),
             capture_test: CaptureTest::default(),
             sessions: SessionMetrics::default(),
             requests: RequestMetrics::default(),
