@@ -1,7 +1,7 @@
 //! The HTTP/1 codec: it finds where heads and bodies end, and what they mean for the connection.
 //!
-//! The proxy forwards the original bytes, so the codec only inspects them. It does no I/O, and allocates only for a request
-//! target that is not UTF-8, and for a head with very many headers.
+//! The proxy forwards the original bytes, so the codec mostly inspects them. It does no I/O. Parsing allocates only for
+//! a request target that is not UTF-8, and for a head with very many headers.
 //!
 //! A request is rejected if two parsers could disagree about where it ends (request smuggling). Any other request that servers
 //! commonly accept passes. A response with ambiguous framing is repaired where possible.
@@ -11,12 +11,14 @@ mod body;
 mod check;
 pub mod detect;
 mod head;
+mod owned_header;
 mod request;
 mod response;
 mod rewrite;
 
 pub use body::BodyScanner;
 pub(crate) use head::is_token_byte;
+pub(crate) use owned_header::{TrailerFilter, is_same_name, replace_header};
 pub use request::{RequestHead, parse_request};
 pub use response::{ResponseHead, parse_response};
 pub use rewrite::ConnectionHeaders;

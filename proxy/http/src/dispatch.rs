@@ -30,7 +30,8 @@ pub trait Dispatch: Send {
     /// Opens a new connection to the picked endpoint. If that fails, the request fails.
     fn connect(&self, endpoint: &Self::Endpoint) -> ConnectFuture;
 
-    /// The header in which the application gets the caller's identity, if it asked for one.
+    /// The header in which the application gets the caller's identity, if it asked for one. Called before
+    /// [`Self::pick`].
     fn identity_header(&self) -> Option<&IdentityHeader> {
         None
     }

@@ -23,6 +23,8 @@ pub enum ProxyErrorKind {
     Unavailable,
     /// A connection limit is reached.
     ConnectionLimit,
+    /// The buffer budget has no room for a large head.
+    MemoryLimit,
     /// The application's response is not valid HTTP.
     BadResponse,
     /// The upstream connection ended before the response did.
@@ -40,6 +42,7 @@ impl ProxyErrorKind {
             Self::NotFound => (StatusCode::SERVICE_UNAVAILABLE, "destination_not_found", 14),
             Self::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "destination_unavailable", 14),
             Self::ConnectionLimit => (StatusCode::SERVICE_UNAVAILABLE, "connection_limit_reached", 14),
+            Self::MemoryLimit => (StatusCode::SERVICE_UNAVAILABLE, "proxy_internal_response", 14),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, "http_protocol_error", 14),
             Self::ConnectionTerminated => (StatusCode::BAD_GATEWAY, "connection_terminated", 14),
         }
@@ -85,7 +88,7 @@ impl ProxyError {
         self.kind.codes().2
     }
 
-    fn proxy_status(&self) -> String {
+    pub(crate) fn proxy_status(&self) -> String {
         format!("sealane; error={}; details=\"{}\"", self.kind.codes().1, self.details)
     }
 

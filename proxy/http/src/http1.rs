@@ -4,16 +4,20 @@
 //! endpoint, whatever its method. An idempotent request is repeated once if a reused connection ends before any response
 //! byte. Both need the request's bytes, which are kept up to a limit.
 
+mod buffer;
 mod request;
 mod response;
 
+use crate::budget::{self, Purpose};
 use crate::codec::{RequestHead, parse_request};
 use crate::dispatch::{AttemptFailure, Dispatch};
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
 use crate::pool::ConnectionPool;
-use crate::read::{HEAD_TIMEOUT, MAX_READ_BYTES, poll_append};
+use crate::read::HEAD_TIMEOUT;
+use crate::refuse::reply_and_linger;
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
+use buffer::RequestBuffer;
 use request::{RequestError, RequestForwarder};
 use response::{ResponseError, ResponseForwarder};
 use std::future::poll_fn;
@@ -24,11 +28,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// How long a closing connection discards what the client still sends. A close with unread data would reset the connection,
-/// and the client might lose the response.
+/// How long a closing connection discards what the client still sends.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most buffer capacity that an idle connection keeps.
-const MAX_IDLE_CAPACITY: usize = 1024;
 
 /// What to do with the client's connection at the end.
 pub enum ConnectionEnd {
@@ -59,8 +60,7 @@ enum ExchangeError {
 struct ClientConnection<'a, C> {
     client: &'a mut C,
     limits: Limits,
-    /// The received bytes of the current request, and of pipelined ones.
-    buffer: Vec<u8>,
+    buffer: RequestBuffer,
     /// The upstream connection that only this client may use, because NTLM or Negotiate authenticates connections.
     pinned: Option<Box<dyn UpstreamStream>>,
 }
@@ -76,7 +76,8 @@ where
     C: AsyncRead + AsyncWrite + Unpin,
     D: Dispatch,
 {
-    let mut connection = ClientConnection { client, limits, buffer: first_bytes, pinned: None };
+    let mut connection =
+        ClientConnection { client, limits, buffer: RequestBuffer::new(first_bytes), pinned: None };
     let end = loop {
         let Some(head) = connection.read_head().await.transpose() else { break ConnectionEnd::Close };
         let (mut dispatch, is_head) = (dispatch(), head.as_ref().is_ok_and(|head| head.is_head));
@@ -94,9 +95,10 @@ where
                 error.to_http1(!is_head)
             }
         };
-        drop(dispatch);
+        drop((dispatch, std::mem::take(&mut connection.buffer)));
         // The connection closes in any case, so errors and the timeout change nothing.
-        let _ = Box::pin(timeout(LINGER_TIMEOUT, connection.reply_and_linger(&reply))).await;
+        let _ =
+            Box::pin(timeout(LINGER_TIMEOUT, reply_and_linger(connection.client, reply.as_bytes()))).await;
         break ConnectionEnd::Close;
     };
     connection.pinned.into_iter().for_each(close_gracefully);
@@ -113,28 +115,32 @@ fn may_end_head(bytes: &[u8], from: usize, limits: &Limits) -> bool {
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
-    /// Reads more bytes; false if the connection has ended.
-    async fn read_more(&mut self) -> bool {
-        matches!(poll_fn(|cx| poll_append(self.client, &mut self.buffer, MAX_READ_BYTES, cx)).await, Ok(1..))
+    /// Reads more bytes of a head; false if the connection has ended.
+    async fn read_more(&mut self) -> Result<bool, ProxyError> {
+        if !self.buffer.make_room(Purpose::Head) {
+            return Err(budget::exhausted());
+        }
+        Ok(matches!(poll_fn(|cx| self.buffer.poll_read(self.client, cx)).await, Ok(1..)))
     }
 
     /// Reads the next request head; `None` if the client ends the connection first.
     async fn read_head(&mut self) -> Result<Option<RequestHead>, ProxyError> {
         loop {
             // Some clients send an empty line after a body.
-            let empty_lines = self.buffer.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
-            self.buffer.drain(..empty_lines);
-            if !self.buffer.is_empty() {
+            let empty_lines =
+                self.buffer.bytes.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
+            self.buffer.bytes.drain(..empty_lines);
+            if !self.buffer.bytes.is_empty() {
                 break;
             }
-            if self.buffer.capacity() > MAX_IDLE_CAPACITY {
-                self.buffer = Vec::new();
-            }
-            if !self.read_more().await {
+            self.buffer.release();
+            if !self.read_more().await? {
                 return Ok(None);
             }
         }
-        if let Some(head) = parse_request(&self.buffer, &self.limits).map_err(ProxyError::invalid_request)? {
+        if let Some(head) =
+            parse_request(&self.buffer.bytes, &self.limits).map_err(ProxyError::invalid_request)?
+        {
             return Ok(Some(head));
         }
         Box::pin(timeout(HEAD_TIMEOUT, self.read_rest_of_head())).await.unwrap_or_else(|_| {
@@ -144,35 +150,27 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
 
     async fn read_rest_of_head(&mut self) -> Result<Option<RequestHead>, ProxyError> {
         loop {
-            let parsed = self.buffer.len();
-            if !self.read_more().await {
+            let parsed = self.buffer.bytes.len();
+            if !self.read_more().await? {
                 return Ok(None);
             }
-            if may_end_head(&self.buffer, parsed, &self.limits)
+            if may_end_head(&self.buffer.bytes, parsed, &self.limits)
                 && let Some(head) =
-                    parse_request(&self.buffer, &self.limits).map_err(ProxyError::invalid_request)?
+                    parse_request(&self.buffer.bytes, &self.limits).map_err(ProxyError::invalid_request)?
             {
                 return Ok(Some(head));
             }
         }
     }
 
-    async fn reply_and_linger(&mut self, reply: &str) -> std::io::Result<()> {
-        self.client.write_all(reply.as_bytes()).await?;
-        self.client.shutdown().await?;
-        while self.read_more().await {
-            self.buffer.clear();
-        }
-        Ok(())
-    }
-
     /// Forwards one request and its response, with retries.
     async fn forward(&mut self, head: RequestHead, dispatch: &mut impl Dispatch) -> AfterRequest {
         let must_close = dispatch.closes_connection();
-        let mut request = match RequestForwarder::new(head, &mut self.buffer, &self.limits) {
-            Ok(request) => request,
-            Err(error) => return AfterRequest::Reply(ProxyError::invalid_request(error)),
-        };
+        let mut request =
+            match RequestForwarder::new(head, &mut self.buffer, &self.limits, dispatch.identity_header()) {
+                Ok(request) => request,
+                Err(error) => return AfterRequest::Reply(error),
+            };
         let mut is_repeated = false;
         loop {
             let pinned = self.pinned.take().and_then(|mut stream| is_quiet(&mut *stream).then_some(stream));
@@ -318,6 +316,7 @@ fn after_error(error: ExchangeError, response: &ResponseForwarder) -> AfterReque
             let details = format!("the application's response is invalid: {error}");
             AfterRequest::Reply(ProxyError::new(ProxyErrorKind::BadResponse, &details))
         }
+        ExchangeError::Response(ResponseError::OverBudget) => AfterRequest::Reply(budget::exhausted()),
         // The client's connection ends as the application's did, so that the client's own retry rules apply.
         ExchangeError::Response(ResponseError::Closed) => AfterRequest::Linger,
         ExchangeError::Response(ResponseError::Broken | ResponseError::ClientGone)

@@ -4,19 +4,22 @@
 //! reached no application.
 
 mod body;
+mod cancellations;
+mod client_stream;
 mod exchange;
+mod replay;
 
 use crate::dispatch::Dispatch;
 use crate::limits::Limits;
 use crate::settings;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use cancellations::CancellationScore;
+use client_stream::ClientStream;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::future::poll_fn;
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use std::task::Poll;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Serves a connection whose first bytes were already read. `dispatch` is called for each request.
 ///
@@ -32,7 +35,8 @@ where
     C: AsyncRead + AsyncWrite + Unpin,
     D: Dispatch,
 {
-    let client = PrefixedStream { prefix: first_bytes.into(), stream: client };
+    let client = ClientStream::new(first_bytes, client);
+    let cancellations = CancellationScore::default();
     let mut connection = settings::server(&limits).handshake::<_, Bytes>(client).await?;
     let mut exchanges = FuturesUnordered::new();
     poll_fn(|cx| {
@@ -46,7 +50,7 @@ where
                 if dispatch.closes_connection() {
                     connection.graceful_shutdown();
                 }
-                exchanges.push(exchange::forward(request, respond, &limits, dispatch));
+                exchanges.push(exchange::forward(request, respond, &limits, &cancellations, dispatch));
                 has_accepted = true;
             }
             if !has_accepted {
@@ -55,52 +59,4 @@ where
         }
     })
     .await
-}
-
-/// A stream that first yields the bytes that were read for protocol detection.
-struct PrefixedStream<S> {
-    prefix: Bytes,
-    stream: S,
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if self.prefix.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(cx, into);
-        }
-        let length = self.prefix.len().min(into.remaining());
-        into.put_slice(&self.prefix[..length]);
-        self.prefix.advance(length);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bytes)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
 }

@@ -6,6 +6,7 @@
 //! Invariant: the proxy is invisible. Both ends see the messages that they would see without it, except for the headers
 //! `Connection` and `Keep-Alive`, and for ambiguous framing. There is no timeout for a response.
 
+mod budget;
 pub mod codec;
 mod dispatch;
 mod error;
@@ -15,6 +16,7 @@ mod identity_header;
 mod limits;
 mod pool;
 mod read;
+mod refuse;
 mod settings;
 mod stream;
 
@@ -24,4 +26,8 @@ pub use identity_header::IdentityHeader;
 pub use limits::Limits;
 pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
+pub use refuse::refuse;
 pub use stream::{ConnectFuture, UpstreamStream};
+
+#[cfg(test)]
+mod tests;

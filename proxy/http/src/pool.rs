@@ -4,13 +4,14 @@
 
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
-use crate::pool::http2::{Http2Connection, StreamPermit};
+use crate::pool::http2::{ConnectionOwner, Http2Connection, StreamPermit};
 use crate::stream::{ConnectFuture, UpstreamStream, close_gracefully, is_quiet};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -33,7 +34,8 @@ pub(crate) enum CheckoutError {
     Refused(ProxyError),
 }
 
-type PendingConnection = Shared<BoxFuture<'static, Result<Arc<Http2Connection>, CheckoutError>>>;
+/// An HTTP/2 connection that is being opened.
+pub(crate) type PendingConnection = Shared<BoxFuture<'static, Result<Arc<Http2Connection>, CheckoutError>>>;
 
 /// The connections of one caller to one endpoint.
 #[derive(Default)]
@@ -100,31 +102,40 @@ impl ConnectionPool {
         }
     }
 
-    /// Reserves a stream of an HTTP/2 connection, and opens a connection if all are full.
-    pub(crate) async fn checkout_http2(
+    /// Reserves a stream of an HTTP/2 connection, and opens a connection if all are full. `pending` is the caller's state
+    /// between polls, and begins as `None`.
+    pub(crate) fn poll_checkout_http2(
         self: &Arc<Self>,
+        pending: &mut Option<PendingConnection>,
+        owner: ConnectionOwner,
         limits: &Limits,
-        mut connect: impl FnMut() -> ConnectFuture,
-    ) -> Result<StreamPermit, CheckoutError> {
+        connect: impl Fn() -> ConnectFuture,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<StreamPermit, CheckoutError>> {
         loop {
-            let pending = {
-                let mut state = self.state();
-                state.http2.retain(|connection| connection.is_reusable());
-                if let Some(permit) = state.http2.iter().find_map(|connection| connection.reserve(true)) {
-                    return Ok(permit);
-                }
-                if state.http2.len() >= MAX_HTTP2_CONNECTIONS {
-                    let details = "too many concurrent streams to one endpoint";
-                    return Err(CheckoutError::Final(ProxyError::new(
-                        ProxyErrorKind::ConnectionLimit,
-                        details,
-                    )));
-                }
-                state.pending.get_or_insert_with(|| Arc::clone(self).open_http2(connect(), *limits)).clone()
+            let opened = match pending {
+                Some(pending) => Some(ready!(pending.poll_unpin(cx))?),
+                None => None,
             };
-            if let Some(permit) = pending.await?.reserve(false) {
-                return Ok(permit);
+            let mut state = self.state();
+            let reuse = |connection: &Arc<Http2Connection>| {
+                connection.reserve(owner, true).filter(|_| connection.is_reusable())
+            };
+            let permit = opened.as_ref().and_then(|connection| connection.reserve(owner, false));
+            if let Some(permit) = permit.or_else(|| state.http2.iter().find_map(reuse)) {
+                return Poll::Ready(Ok(permit));
             }
+            state.http2.retain(|connection| connection.is_reusable());
+            if state.http2.len() >= MAX_HTTP2_CONNECTIONS {
+                let details = "too many concurrent streams to one endpoint";
+                return Poll::Ready(Err(CheckoutError::Final(ProxyError::new(
+                    ProxyErrorKind::ConnectionLimit,
+                    details,
+                ))));
+            }
+            *pending = Some(
+                state.pending.get_or_insert_with(|| Arc::clone(self).open_http2(connect(), *limits)).clone(),
+            );
         }
     }
 

@@ -34,6 +34,18 @@ pub(crate) fn poll_append(
     })
 }
 
+/// Reads and discards bytes until EOF.
+pub(crate) async fn discard_to_end(client: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+    let mut read = |cx: &mut Context<'_>| {
+        READ_BUFFER.with_borrow_mut(|space| {
+            let mut space = ReadBuf::new(space);
+            Pin::new(&mut *client).poll_read(cx, &mut space).map_ok(|()| space.filled().len())
+        })
+    };
+    while poll_fn(&mut read).await? > 0 {}
+    Ok(())
+}
+
 /// The protocol that a client speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientProtocol {

@@ -4,9 +4,10 @@ use crate::limits::Limits;
 
 /// The flow-control window of a stream, and so the most data that the proxy buffers for each direction of it.
 const STREAM_WINDOW_SIZE: u32 = 256 * 1024;
-/// How many full stream windows fit into a connection window. A connection to an application carries no more streams, so an
-/// unread stream blocks no other.
-pub(crate) const STREAMS_PER_WINDOW: u32 = 64;
+/// The largest flow-control window (RFC 9113, 6.9.1).
+const MAX_WINDOW_SIZE: u32 = i32::MAX as u32;
+/// The most streams on a connection to an application.
+pub(crate) const MAX_UPSTREAM_STREAMS: u32 = 64;
 /// The bytes that a stream may have queued in the HTTP/2 library.
 const MAX_SEND_BUFFER_SIZE: usize = 64 * 1024;
 /// The memory budget for small DATA frames that wait in the HTTP/2 library, about 256 bytes for each. Streams take their
@@ -15,13 +16,22 @@ const DATA_FRAME_BUDGET: usize = 16 * 1024 * 1024;
 /// How many reset streams the HTTP/2 library remembers, so that it can ignore their late frames.
 const MAX_RESET_STREAMS: usize = 4096;
 
+/// The window of a stream and of its connection. The connection's holds the windows of all streams, so an unread stream blocks
+/// no other. The proxy's memory budget limits what the streams really buffer.
+fn window_sizes(max_streams: u32) -> (u32, u32) {
+    let streams = max_streams.clamp(1, MAX_WINDOW_SIZE);
+    let stream_window = STREAM_WINDOW_SIZE.min(MAX_WINDOW_SIZE / streams);
+    (stream_window, streams * stream_window)
+}
+
 /// The settings towards a client. A client that resets more streams than it may open, before the proxy has even seen them,
 /// loses its connection (rapid reset).
 pub(crate) fn server(limits: &Limits) -> h2::server::Builder {
+    let (stream_window, connection_window) = window_sizes(limits.max_streams);
     let mut builder = h2::server::Builder::new();
     builder
-        .initial_window_size(STREAM_WINDOW_SIZE)
-        .initial_connection_window_size(STREAMS_PER_WINDOW * STREAM_WINDOW_SIZE)
+        .initial_window_size(stream_window)
+        .initial_connection_window_size(connection_window)
         .max_header_list_size(u32::try_from(limits.max_head_bytes).unwrap_or(u32::MAX))
         .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
         .data_frame_budget(DATA_FRAME_BUDGET)
@@ -34,10 +44,11 @@ pub(crate) fn server(limits: &Limits) -> h2::server::Builder {
 
 /// The settings towards an application. No stream may open before the application's settings have arrived.
 pub(crate) fn client(limits: &Limits) -> h2::client::Builder {
+    let (stream_window, connection_window) = window_sizes(MAX_UPSTREAM_STREAMS);
     let mut builder = h2::client::Builder::new();
     builder
-        .initial_window_size(STREAM_WINDOW_SIZE)
-        .initial_connection_window_size(STREAMS_PER_WINDOW * STREAM_WINDOW_SIZE)
+        .initial_window_size(stream_window)
+        .initial_connection_window_size(connection_window)
         .max_header_list_size(u32::try_from(limits.max_head_bytes).unwrap_or(u32::MAX))
         .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
         .data_frame_budget(DATA_FRAME_BUDGET)

@@ -72,6 +72,20 @@ impl BodyScanner {
     ///
     /// After an error, every call returns that error.
     pub fn scan(&mut self, bytes: &[u8]) -> Result<usize, ParseError> {
+        self.scan_until(bytes, |_| false)
+    }
+
+    /// Like [`Self::scan`], but stops where the next line of the trailers begins.
+    pub(super) fn scan_to_next_trailer(&mut self, bytes: &[u8]) -> Result<usize, ParseError> {
+        self.scan_until(bytes, Self::is_at_trailer_start)
+    }
+
+    /// Whether the next byte begins a trailer, or the empty line after the trailers.
+    pub(super) fn is_at_trailer_start(&self) -> bool {
+        self.state == State::Line(Line::TrailerStart)
+    }
+
+    fn scan_until(&mut self, bytes: &[u8], stops: impl Fn(&Self) -> bool) -> Result<usize, ParseError> {
         let mut rest = bytes;
         loop {
             let next = match (self.state, rest) {
@@ -95,6 +109,9 @@ impl BodyScanner {
                 (State::LineFeed(_), _) => Err(Invalid("bare CR in chunked framing")),
             };
             self.state = next.unwrap_or_else(State::Failed);
+            if stops(self) {
+                return Ok(bytes.len() - rest.len());
+            }
         }
     }
 

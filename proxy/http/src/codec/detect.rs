@@ -8,7 +8,7 @@ use crate::codec::is_token_byte;
 pub const MAX_DETECT_BYTES: usize = 8 * 1024;
 
 /// The client connection preface of HTTP/2 (RFC 9113, 3.4).
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// What follows the target in a request line that the codec accepts.
 const REQUEST_LINE_ENDS: [&[u8]; 4] = [b" HTTP/1.1\r\n", b" HTTP/1.0\r\n", b" HTTP/1.1\n", b" HTTP/1.0\n"];

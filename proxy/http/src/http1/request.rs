@@ -2,10 +2,12 @@
 //!
 //! Invariant: the application receives only bytes that the body scanner has accepted, and none of the next request.
 
-use crate::codec::{BodyScanner, ParseError, RequestHead};
-use crate::error::ProxyError;
+use super::buffer::RequestBuffer;
+use crate::budget::Purpose;
+use crate::codec::{BodyFraming, BodyScanner, ParseError, RequestHead, TrailerFilter, replace_header};
+use crate::error::{ProxyError, ProxyErrorKind};
+use crate::identity_header::IdentityHeader;
 use crate::limits::Limits;
-use crate::read::{MAX_READ_BYTES, poll_append};
 use crate::stream::{ConnectFuture, UpstreamStream};
 use std::future::poll_fn;
 use std::io;
@@ -13,7 +15,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncRead;
 
-/// A request is kept for a retry until it needs more bytes than these and one read.
+/// A request is kept for a retry until it has more bytes than these and is still incomplete.
 const MAX_REPLAY_BYTES: usize = 64 * 1024;
 
 /// Reading pauses when this many bytes of later requests wait.
@@ -41,8 +43,9 @@ enum WriteState {
 pub(super) struct RequestForwarder<'a> {
     pub(super) head: RequestHead,
     pub(super) limits: &'a Limits,
-    buffer: &'a mut Vec<u8>,
+    buffer: &'a mut RequestBuffer,
     body: BodyScanner,
+    trailer_filter: Option<TrailerFilter>,
     /// How many bytes of the buffer belong to this request.
     scanned: usize,
     /// How many bytes of the buffer were written.
@@ -59,15 +62,27 @@ impl<'a> RequestForwarder<'a> {
     /// Prepares the request at the start of the buffer, and checks the part of its body that has arrived.
     pub(super) fn new(
         mut head: RequestHead,
-        buffer: &'a mut Vec<u8>,
+        buffer: &'a mut RequestBuffer,
         limits: &'a Limits,
-    ) -> Result<Self, ParseError> {
+        identity: Option<&IdentityHeader>,
+    ) -> Result<Self, ProxyError> {
         if let Some(line) = head.close_header.clone() {
             head.len -= line.len();
-            buffer.drain(line);
+            buffer.bytes.drain(line);
+        }
+        if let Some(identity) = identity {
+            if head.is_connect {
+                // Many servers answer it with 200 like any request, and then read the tunnel's bytes as further requests.
+                let details = "CONNECT is not allowed on a port with an identity header";
+                return Err(ProxyError::new(ProxyErrorKind::Denied, details));
+            }
+            replace_header(&mut buffer.bytes, &mut head, &identity.name, identity.value.as_ref());
         }
         let mut request = RequestForwarder {
             body: BodyScanner::request(head.body, limits),
+            trailer_filter: identity
+                .filter(|_| head.body == BodyFraming::Chunked)
+                .map(|identity| TrailerFilter::new(identity.name.clone())),
             scanned: head.len,
             head,
             limits,
@@ -78,13 +93,15 @@ impl<'a> RequestForwarder<'a> {
             must_half_close: false,
             write_state: WriteState::Flushed,
         };
-        request.scan()?;
+        request.scan().map_err(ProxyError::invalid_request)?;
         Ok(request)
     }
 
     fn scan(&mut self) -> Result<(), ParseError> {
-        if !self.body.is_done() {
-            self.scanned += self.body.scan(&self.buffer[self.scanned..])?;
+        if let Some(filter) = &mut self.trailer_filter {
+            self.scanned = filter.scan(&mut self.body, &mut self.buffer.bytes, self.scanned)?;
+        } else if !self.body.is_done() {
+            self.scanned += self.body.scan(&self.buffer.bytes[self.scanned..])?;
         }
         Ok(())
     }
@@ -94,7 +111,7 @@ impl<'a> RequestForwarder<'a> {
         client: &mut (impl AsyncRead + Unpin),
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        self.has_client_closed = ready!(poll_append(client, self.buffer, MAX_READ_BYTES, cx))? == 0;
+        self.has_client_closed = ready!(self.buffer.poll_read(client, cx))? == 0;
         Poll::Ready(Ok(()))
     }
 
@@ -108,7 +125,10 @@ impl<'a> RequestForwarder<'a> {
             if let Poll::Ready(connected) = connecting.as_mut().poll(cx) {
                 return Poll::Ready(Ok(connected));
             }
-            while !self.has_client_closed && self.buffer.len() < MAX_REPLAY_BYTES {
+            while !self.has_client_closed
+                && self.buffer.bytes.len() < MAX_REPLAY_BYTES
+                && self.buffer.make_room(Purpose::Optional)
+            {
                 ready!(self.poll_read(client, cx))?;
             }
             Poll::Pending
@@ -130,16 +150,23 @@ impl<'a> RequestForwarder<'a> {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => self.write_state = WriteState::Failed,
             }
-            let is_pipeline_full = self.buffer.len() - self.scanned >= MAX_PIPELINED_BYTES;
+            let is_pipeline_full = self.buffer.bytes.len() - self.scanned >= MAX_PIPELINED_BYTES;
             if self.write_state != WriteState::Flushed || self.has_client_closed || is_pipeline_full {
                 break;
             }
-            if !self.body.is_done() && (!self.is_replayable || self.buffer.len() >= MAX_REPLAY_BYTES) {
+            if self.body.is_done() {
+                if !self.buffer.make_room(Purpose::Optional) {
+                    break;
+                }
+            } else if !self.is_replayable
+                || self.buffer.bytes.len() > MAX_REPLAY_BYTES
+                || !self.buffer.make_room(Purpose::Optional)
+            {
                 if !upstream.is_accepted() {
                     // The response side waits for the acceptance, and wakes the task.
                     break;
                 }
-                self.buffer.clear();
+                self.buffer.bytes.drain(..self.scanned);
                 (self.scanned, self.sent, self.is_replayable) = (0, 0, false);
             }
             match self.poll_read(client, cx) {
@@ -157,7 +184,9 @@ impl<'a> RequestForwarder<'a> {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         while self.sent < self.scanned {
-            match ready!(Pin::new(&mut *upstream).poll_write(cx, &self.buffer[self.sent..self.scanned]))? {
+            match ready!(
+                Pin::new(&mut *upstream).poll_write(cx, &self.buffer.bytes[self.sent..self.scanned])
+            )? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => (self.sent, self.write_state) = (self.sent + written, WriteState::Unflushed),
             }
@@ -166,7 +195,8 @@ impl<'a> RequestForwarder<'a> {
             ready!(Pin::new(&mut *upstream).poll_flush(cx))?;
             self.write_state = WriteState::Flushed;
         }
-        if self.has_client_closed && self.unsent().is_empty() || self.must_half_close && self.body.is_done() {
+        let is_last = !self.body.is_done() || self.unsent().is_empty();
+        if self.has_client_closed && is_last || self.must_half_close && self.body.is_done() {
             ready!(Pin::new(upstream).poll_shutdown(cx))?;
             self.write_state = WriteState::ShutDown;
         }
@@ -207,7 +237,7 @@ impl<'a> RequestForwarder<'a> {
 
     /// The received bytes that were not written, including those after the request.
     pub(super) fn unsent(&self) -> &[u8] {
-        &self.buffer[self.sent..]
+        &self.buffer.bytes[self.sent..]
     }
 
     /// Prepares to send the request again; false if its bytes are gone.
@@ -218,6 +248,6 @@ impl<'a> RequestForwarder<'a> {
 
     /// Removes the request from the buffer.
     pub(super) fn finish(self) {
-        self.buffer.drain(..self.scanned);
+        self.buffer.bytes.drain(..self.scanned);
     }
 }

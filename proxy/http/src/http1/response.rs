@@ -2,6 +2,7 @@
 
 use super::may_end_head;
 use super::request::RequestForwarder;
+use crate::budget::{FREE_BYTES, Purpose, Reservation};
 use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, parse_response};
 use crate::dispatch::Dispatch;
 use crate::stream::UpstreamStream;
@@ -17,6 +18,8 @@ pub(super) enum ResponseError {
     Broken,
     /// The response is not valid HTTP.
     Invalid(ParseError),
+    /// The buffer budget has no room for the head.
+    OverBudget,
     /// The client reset its connection.
     ClientGone,
 }
@@ -25,6 +28,7 @@ pub(super) enum ResponseError {
 pub(super) struct ResponseForwarder {
     /// The start of a head that did not arrive in one piece.
     partial_head: Vec<u8>,
+    reservation: Reservation,
     /// The final response.
     head: Option<(ResponseHead, BodyScanner)>,
     /// Bytes to write before the upstream's: a head that was assembled or rewritten, with the start of its body.
@@ -83,6 +87,9 @@ impl ResponseForwarder {
                 None => {
                     let copied = self.read_head(bytes, request).map_err(ResponseError::Invalid)?;
                     Pin::new(&mut *upstream).consume(copied);
+                    if !self.reservation.try_cover(self.partial_head.len(), Purpose::Head) {
+                        return Poll::Ready(Err(ResponseError::OverBudget));
+                    }
                     self.head.iter().for_each(|(head, _)| dispatch.on_response(head.status));
                 }
             }
@@ -142,8 +149,14 @@ impl ResponseForwarder {
             && !head.announces_close;
         let connection = self.decide_connection(&head, request);
         let mut body = BodyScanner::response(head.body, request.limits);
-        let end = head.len + if body.is_done() { 0 } else { body.scan(&received[head.len..])? };
-        let copied = if connection != ConnectionHeaders::Keep || head.is_ambiguous {
+        let is_rewritten = connection != ConnectionHeaders::Keep || head.is_ambiguous;
+        let mut body_start = &received[head.len..];
+        if is_rewritten || earlier > 0 {
+            // These bytes are copied, and wait outside the buffer budget if the client does not read.
+            body_start = &body_start[..body_start.len().min(FREE_BYTES)];
+        }
+        let end = head.len + if body.is_done() { 0 } else { body.scan(body_start)? };
+        let copied = if is_rewritten {
             head.rewrite(&received[..head.len], connection, &mut self.output);
             self.output.extend_from_slice(&received[head.len..end]);
             end - earlier

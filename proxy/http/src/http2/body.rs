@@ -3,15 +3,14 @@
 //! Invariant: flow-control credit goes back to the sender only for data that was passed on, so a stream buffers at most one
 //! window.
 
+use super::replay::ReplayCopy;
 use crate::dispatch::Dispatch;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use h2::{RecvStream, SendStream};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use std::task::{Context, Poll, ready};
 
-/// The most request data that is kept for a retry.
-const MAX_REPLAY_BYTES: usize = 64 * 1024;
 /// How much data is queued without waiting for send capacity. A new stream gets capacity only after its HEADERS frame is
 /// written, and waiting for that would cost a second write.
 const INITIAL_ALLOWANCE_BYTES: usize = 16 * 1024;
@@ -19,6 +18,12 @@ const INITIAL_ALLOWANCE_BYTES: usize = 16 * 1024;
 const MIN_FRAME_COST: usize = 256;
 /// A stream that buffers this much is counted in the proxy's memory budget.
 const TRACKED_BUFFER_BYTES: usize = 16 * 1024;
+
+static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+pub(super) fn grpc_status(headers: &HeaderMap) -> Option<u8> {
+    headers.get(&GRPC_STATUS)?.to_str().ok()?.parse().ok()
+}
 
 /// Why a body cannot be forwarded.
 pub(super) enum BodyError {
@@ -39,17 +44,20 @@ pub(super) struct BodyForwarder {
     /// Whether the sender has ended the stream, and its trailers.
     is_received: bool,
     trailers: Option<HeaderMap>,
+    /// The gRPC status in the trailers.
+    grpc_status: Option<u8>,
+    is_request: bool,
     is_sent: bool,
     allowance: usize,
     /// All data sent so far, while a retry is possible.
-    replay: Option<BytesMut>,
+    replay: Option<ReplayCopy>,
     /// How much of the queued data was sent before, so that its credit is already returned.
     credited: usize,
 }
 
 impl BodyForwarder {
-    /// With `is_replayable`, keeps the sent data for a retry.
-    pub(super) fn new(receive: RecvStream, is_replayable: bool) -> Self {
+    /// With `is_request`, keeps the sent data for a retry, and removes the identity header from the trailers.
+    pub(super) fn new(receive: RecvStream, is_request: bool) -> Self {
         let is_empty = receive.is_end_stream();
         BodyForwarder {
             budget: None,
@@ -57,9 +65,11 @@ impl BodyForwarder {
             queue: BytesMut::new(),
             is_received: is_empty,
             trailers: None,
+            grpc_status: None,
+            is_request,
             is_sent: is_empty,
             allowance: INITIAL_ALLOWANCE_BYTES,
-            replay: is_replayable.then(BytesMut::new),
+            replay: is_request.then(ReplayCopy::default),
             credited: 0,
         }
     }
@@ -69,8 +79,8 @@ impl BodyForwarder {
         self.is_sent
     }
 
-    pub(super) fn trailers(&self) -> Option<&HeaderMap> {
-        self.trailers.as_ref()
+    pub(super) fn grpc_status(&self) -> Option<u8> {
+        self.grpc_status
     }
 
     pub(super) fn disable_replay(&mut self) {
@@ -79,7 +89,7 @@ impl BodyForwarder {
 
     /// Prepares to send the body again; false if its data is gone.
     pub(super) fn rewind(&mut self) -> bool {
-        let Some(mut sent) = self.replay.as_mut().map(BytesMut::split) else { return false };
+        let Some(mut sent) = self.replay.as_mut().map(ReplayCopy::take) else { return false };
         self.credited += sent.len();
         sent.extend_from_slice(&self.queue);
         self.is_sent = self.is_received && sent.is_empty() && self.trailers.is_none();
@@ -95,6 +105,7 @@ impl BodyForwarder {
         let data = ready!(self.receive.poll_data(cx)).transpose().map_err(BodyError::Receive)?;
         if data.is_none() {
             self.trailers = ready!(self.receive.poll_trailers(cx)).map_err(BodyError::Receive)?;
+            self.grpc_status = self.trailers.as_ref().and_then(grpc_status);
         }
         self.is_received = data.is_none() || self.receive.is_end_stream();
         Poll::Ready(Ok(data))
@@ -128,13 +139,36 @@ impl BodyForwarder {
         }
         self.queue = BytesMut::new();
         if self.is_received && !std::mem::replace(&mut self.is_sent, true) {
-            let ended = match self.trailers.clone() {
-                Some(trailers) => send.send_trailers(trailers),
+            let trailers = if self.replay.is_some() { self.trailers.clone() } else { self.trailers.take() };
+            let ended = match trailers {
+                Some(mut trailers) => {
+                    if self.is_request
+                        && let Some(identity) = dispatch.identity_header()
+                    {
+                        identity.remove_from(&mut trailers);
+                    }
+                    send.send_trailers(trailers)
+                }
                 None => send.send_data(Bytes::new(), true),
             };
             ended.map_err(|_| BodyError::Send)?;
         }
         if self.is_sent { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    /// While there is no stream to send to: queues what arrives, so that the memory budget counts it.
+    pub(super) fn poll_blocked(
+        &mut self,
+        dispatch: &impl Dispatch,
+        cx: &mut Context<'_>,
+    ) -> Result<(), BodyError> {
+        while let Poll::Ready(Some(data)) = self.poll_data(cx)? {
+            self.queue.extend_from_slice(&data);
+        }
+        match self.poll_budget(dispatch, cx) {
+            Poll::Ready(error) => Err(error),
+            Poll::Pending => Ok(()),
+        }
     }
 
     /// How many bytes may be sent now.
@@ -148,10 +182,7 @@ impl BodyForwarder {
     }
 
     fn send(&mut self, send: &mut SendStream<Bytes>, data: Bytes) -> Result<(), BodyError> {
-        self.replay.take_if(|sent| sent.len() + data.len() > MAX_REPLAY_BYTES);
-        if let Some(sent) = &mut self.replay {
-            sent.extend_from_slice(&data);
-        }
+        self.replay.take_if(|sent| !sent.try_append(&data));
         let repeated = self.credited.min(data.len());
         self.credited -= repeated;
         // Returning credit fails only for a closed stream, which needs none.

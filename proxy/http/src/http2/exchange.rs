@@ -1,6 +1,8 @@
 //! Forwards one HTTP/2 request and its response. A reset is passed on with its error code.
 
-use super::body::{BodyError, BodyForwarder};
+use super::body::{BodyError, BodyForwarder, grpc_status};
+use super::cancellations::CancellationScore;
+use crate::budget::{self, Purpose, Reservation};
 use crate::dispatch::{AttemptFailure, Dispatch};
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
@@ -11,8 +13,7 @@ use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
-use http::request::Parts;
-use http::{HeaderMap, Request, Response};
+use http::{Request, Response};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -31,6 +32,9 @@ enum ExchangeError {
 
 struct Exchange<'a, D> {
     limits: &'a Limits,
+    cancellations: &'a CancellationScore,
+    /// The request's head, until the response begins. The HTTP/2 library consumes a clone for each attempt.
+    head: Request<()>,
     dispatch: D,
     respond: SendResponse<Bytes>,
     request_body: BodyForwarder,
@@ -45,26 +49,55 @@ struct UpstreamRequest {
     permit: StreamPermit,
 }
 
+/// A response whose head was sent to the client.
+struct OpenResponse {
+    body: BodyForwarder,
+    send: SendStream<Bytes>,
+    upstream: UpstreamRequest,
+}
+
 /// Forwards a request, with retries, and then its response.
-pub(super) async fn forward(
+///
+/// This is no `async fn`, because its future would store the arguments a second time.
+pub(super) fn forward<'a>(
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
-    limits: &Limits,
+    limits: &'a Limits,
+    cancellations: &'a CancellationScore,
     dispatch: impl Dispatch,
-) {
-    let (head, body) = request.into_parts();
+) -> impl Future<Output = ()> {
+    let (mut head, body) = request.into_parts();
+    if let Some(identity) = dispatch.identity_header() {
+        identity.replace_in(&mut head.headers);
+    }
     let is_grpc =
         head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let mut exchange =
-        Exchange { limits, dispatch, respond, request_body: BodyForwarder::new(body, true), is_grpc };
-    match exchange.send_request(head).await {
-        Ok((upstream, response)) => exchange.forward_response(upstream, response).await,
-        Err(error) => exchange.fail(error),
+    let (head, request_body) = (Request::from_parts(head, ()), BodyForwarder::new(body, true));
+    let mut exchange = Exchange { limits, cancellations, head, dispatch, respond, request_body, is_grpc };
+    async move {
+        let mut response = match exchange.send_request().await {
+            Ok((upstream, response)) => exchange.begin_response(upstream, response),
+            Err(error) => return exchange.fail(error),
+        };
+        if let Some(response) = &mut response {
+            let forwarded = poll_fn(|cx| exchange.poll_response(response, cx)).await;
+            exchange.end_response(response, forwarded);
+        }
     }
 }
 
-fn grpc_status(headers: &HeaderMap) -> Option<u8> {
-    headers.get("grpc-status")?.to_str().ok()?.parse().ok()
+/// About the memory of a head. Each header has an overhead of 32 bytes, as in SETTINGS_MAX_HEADER_LIST_SIZE.
+fn head_size(head: &Request<()>) -> usize {
+    let headers = head.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
+    headers.sum::<usize>() + head.uri().path_and_query().map_or(0, |target| target.as_str().len())
+}
+
+fn request_error(error: BodyError) -> ExchangeError {
+    match error {
+        BodyError::Receive(error) => ExchangeError::Cancelled(reset_reason(&error).unwrap_or(Reason::CANCEL)),
+        BodyError::Send => ExchangeError::Cancelled(Reason::CANCEL),
+        BodyError::OverBudget => ExchangeError::OverBudget,
+    }
 }
 
 fn cancelled(reset: Result<Reason, h2::Error>) -> ExchangeError {
@@ -85,16 +118,16 @@ fn upstream_error(error: &h2::Error) -> ProxyError {
 
 impl<D: Dispatch> Exchange<'_, D> {
     /// Sends the request until an application answers with the head of a final response.
-    async fn send_request(
-        &mut self,
-        head: Parts,
-    ) -> Result<(UpstreamRequest, Response<RecvStream>), ExchangeError> {
+    async fn send_request(&mut self) -> Result<(UpstreamRequest, Response<RecvStream>), ExchangeError> {
+        let mut reservation = Reservation::default();
+        if !reservation.try_cover(head_size(&self.head), Purpose::Head) {
+            return Err(ExchangeError::Reply(budget::exhausted()));
+        }
         let mut is_repeated = false;
         loop {
-            let Some(permit) = self.checkout().await? else { continue };
+            let Some(mut permit) = self.checkout().await? else { continue };
             let is_reused = permit.is_reused;
-            let request = Request::from_parts(head.clone(), ());
-            let (mut response, send) = match permit.send(request, self.request_body.is_sent()) {
+            let (mut response, send) = match permit.send(self.head.clone(), self.request_body.is_sent()) {
                 Ok(opened) => opened,
                 // The connection has ended or got GOAWAY, and nothing was sent.
                 Err(error) if error.is_io() || error.is_go_away() => {
@@ -110,11 +143,12 @@ impl<D: Dispatch> Exchange<'_, D> {
             let error = match poll_fn(|cx| self.poll_response_head(&mut upstream, &mut response, cx)).await {
                 Ok(response) => return Ok((upstream, response)),
                 Err(ExchangeError::Upstream(error)) => error,
-                Err(error) => return Err(upstream.cancel(error)),
+                Err(error) => return Err(self.cancel(&mut upstream, error)),
             };
+            upstream.permit.record_end();
             let is_refused = reset_reason(&error) == Some(Reason::REFUSED_STREAM);
             let is_unprocessed = is_refused || error.is_go_away() && error.is_remote();
-            let may_repeat = error.is_io() && is_reused && head.method.is_idempotent() && !is_repeated;
+            let may_repeat = error.is_io() && is_reused && self.head.method().is_idempotent() && !is_repeated;
             if !error.is_reset() {
                 upstream.permit.retire_connection();
             }
@@ -133,14 +167,20 @@ impl<D: Dispatch> Exchange<'_, D> {
     /// Picks an endpoint, and reserves a stream to it; `None` if the endpoint failed.
     async fn checkout(&mut self) -> Result<Option<StreamPermit>, ExchangeError> {
         let (pool, endpoint) = self.dispatch.pick().map_err(ExchangeError::Reply)?;
-        let dispatch = &mut self.dispatch;
-        let checkout = tokio::select! {
-            biased;
+        let mut pending = None;
+        let checkout = poll_fn(|cx| {
             // A stream that is already reset never reaches the application.
-            reset = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(cancelled(reset)),
-            checkout = pool.checkout_http2(self.limits, move || dispatch.connect(&endpoint)) => checkout,
-        };
-        match checkout {
+            if let Poll::Ready(reset) = self.respond.poll_reset(cx) {
+                return Poll::Ready(Err(cancelled(reset)));
+            }
+            let (owner, connect) = (self.cancellations.owner(), || self.dispatch.connect(&endpoint));
+            let checkout = pool.poll_checkout_http2(&mut pending, owner, self.limits, connect, cx);
+            if checkout.is_pending() {
+                self.request_body.poll_blocked(&self.dispatch, cx).map_err(request_error)?;
+            }
+            checkout.map(Ok)
+        });
+        match checkout.await? {
             Ok(permit) => return Ok(Some(permit)),
             Err(CheckoutError::Final(error)) => return Err(ExchangeError::Reply(error)),
             Err(CheckoutError::Refused(error)) => self.dispatch.on_failure(AttemptFailure::Refused(error)),
@@ -173,60 +213,71 @@ impl<D: Dispatch> Exchange<'_, D> {
         upstream: &mut UpstreamRequest,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), ExchangeError>> {
-        if upstream.is_stopped || self.request_body.is_sent() {
+        if self.request_body.is_sent() {
             return Poll::Ready(Ok(()));
+        }
+        if upstream.is_stopped {
+            return Poll::Ready(self.request_body.poll_blocked(&self.dispatch, cx).map_err(request_error));
         }
         match self.request_body.poll(&mut upstream.send, &self.dispatch, cx) {
             Poll::Ready(Ok(())) => return Poll::Ready(Ok(())),
-            Poll::Ready(Err(BodyError::Receive(error))) => {
-                return Poll::Ready(Err(ExchangeError::Cancelled(
-                    reset_reason(&error).unwrap_or(Reason::CANCEL),
-                )));
-            }
-            Poll::Ready(Err(BodyError::OverBudget)) => return Poll::Ready(Err(ExchangeError::OverBudget)),
             Poll::Ready(Err(BodyError::Send)) => {}
+            Poll::Ready(Err(error)) => return Poll::Ready(Err(request_error(error))),
             Poll::Pending => drop(ready!(upstream.send.poll_reset(cx))),
         }
         upstream.is_stopped = true;
         Poll::Ready(Ok(()))
     }
 
-    async fn forward_response(&mut self, mut upstream: UpstreamRequest, response: Response<RecvStream>) {
+    /// Sends the response's head; `None` if the client is gone.
+    fn begin_response(
+        &mut self,
+        upstream: UpstreamRequest,
+        response: Response<RecvStream>,
+    ) -> Option<OpenResponse> {
+        self.head = Request::default();
         self.request_body.disable_replay();
         let (head, body) = response.into_parts();
         self.dispatch.on_response(head.status.as_u16());
-        self.record_grpc_status(Some(&head.headers));
-        let mut body = BodyForwarder::new(body, false);
-        let Ok(mut send) = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()) else {
-            return;
+        self.record_grpc_status(grpc_status(&head.headers));
+        let body = BodyForwarder::new(body, false);
+        let send = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()).ok()?;
+        Some(OpenResponse { body, send, upstream })
+    }
+
+    /// Ready when the response is complete, and the request is too or cannot be.
+    fn poll_response(
+        &mut self,
+        response: &mut OpenResponse,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), ExchangeError>> {
+        let OpenResponse { body, send, upstream } = response;
+        let response_error = |error| match error {
+            BodyError::Receive(error) => ExchangeError::Upstream(error),
+            BodyError::Send => ExchangeError::Cancelled(Reason::CANCEL),
+            BodyError::OverBudget => ExchangeError::OverBudget,
         };
-        let forwarded = poll_fn(|cx| {
-            let is_complete = body.is_sent()
-                || match body.poll(&mut send, &self.dispatch, cx) {
-                    Poll::Pending => false,
-                    Poll::Ready(Ok(())) => true,
-                    Poll::Ready(Err(BodyError::Receive(error))) => {
-                        return Poll::Ready(Err(ExchangeError::Upstream(error)));
-                    }
-                    Poll::Ready(Err(BodyError::Send)) => {
-                        return Poll::Ready(Err(ExchangeError::Cancelled(Reason::CANCEL)));
-                    }
-                    Poll::Ready(Err(BodyError::OverBudget)) => {
-                        return Poll::Ready(Err(ExchangeError::OverBudget));
-                    }
-                };
-            // If the client is still sending at the end, dropping the stream resets it with NO_ERROR, after the response.
-            if self.poll_request_body(&mut upstream, cx)?.is_ready() && is_complete {
-                return Poll::Ready(Ok(()));
+        let is_complete =
+            body.is_sent() || body.poll(send, &self.dispatch, cx).map_err(response_error)?.is_ready();
+        // If the client is still sending at the end, dropping the stream resets it with NO_ERROR, after the response.
+        if self.poll_request_body(upstream, cx)?.is_ready() && is_complete {
+            return Poll::Ready(Ok(()));
+        }
+        send.poll_reset(cx).map(|reset| Err(cancelled(reset)))
+    }
+
+    fn end_response(&mut self, response: &mut OpenResponse, forwarded: Result<(), ExchangeError>) {
+        let OpenResponse { body, send, upstream } = response;
+        self.record_grpc_status(body.grpc_status());
+        match forwarded.map_err(|error| self.cancel(upstream, error)) {
+            Ok(()) => {
+                upstream.permit.record_end();
+                self.cancellations.record_completed();
             }
-            send.poll_reset(cx).map(|reset| Err(cancelled(reset)))
-        });
-        let forwarded = forwarded.await;
-        self.record_grpc_status(body.trailers());
-        match forwarded.map_err(|error| upstream.cancel(error)) {
-            Ok(()) | Err(ExchangeError::Cancelled(_) | ExchangeError::Reply(_)) => {}
+            Err(ExchangeError::Cancelled(_) | ExchangeError::Reply(_)) => {}
             Err(ExchangeError::OverBudget) => send.send_reset(Reason::ENHANCE_YOUR_CALM),
             Err(ExchangeError::Upstream(error)) => {
+                upstream.permit.record_end();
                 self.record_broken(&error);
                 match reset_reason(&error) {
                     Some(reason) => send.send_reset(reason),
@@ -249,8 +300,8 @@ impl<D: Dispatch> Exchange<'_, D> {
         }
     }
 
-    fn record_grpc_status(&mut self, headers: Option<&HeaderMap>) {
-        if let Some(status) = headers.filter(|_| self.is_grpc).and_then(grpc_status) {
+    fn record_grpc_status(&mut self, status: Option<u8>) {
+        if let Some(status) = status.filter(|_| self.is_grpc) {
             self.dispatch.on_grpc_status(status);
         }
     }
@@ -278,13 +329,12 @@ impl<D: Dispatch> Exchange<'_, D> {
         // This fails only if the client is gone.
         let _ = self.respond.send_response(response, true);
     }
-}
 
-impl UpstreamRequest {
     /// Passes a client's reset on with its code. In all other cases, dropping the stream cancels it.
-    fn cancel(&mut self, error: ExchangeError) -> ExchangeError {
+    fn cancel(&self, upstream: &mut UpstreamRequest, error: ExchangeError) -> ExchangeError {
         if let ExchangeError::Cancelled(reason) = error {
-            self.send.send_reset(reason);
+            upstream.send.send_reset(reason);
+            self.cancellations.record_cancelled();
         }
         error
     }

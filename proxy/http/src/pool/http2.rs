@@ -5,7 +5,7 @@
 use super::CheckoutError;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
-use crate::settings::{self, STREAMS_PER_WINDOW};
+use crate::settings::{self, MAX_UPSTREAM_STREAMS};
 use crate::stream::UpstreamStream;
 use bytes::Bytes;
 use h2::SendStream;
@@ -27,6 +27,17 @@ const SETTINGS_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a connection without new streams stays pooled. Servers announce a close with GOAWAY, so it can be long.
 const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A connection takes no new streams after this many resets by the proxy. With the resets of its open streams, that stays below
+/// the 200 at which Netty and gRPC for Java end a connection (rapid reset).
+const MAX_RESETS: usize = 100;
+
+/// Whose streams a connection carries: those of one isolated client connection, or those of all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ConnectionOwner(pub(crate) usize);
+
+impl ConnectionOwner {
+    pub(crate) const SHARED: ConnectionOwner = ConnectionOwner(0);
+}
 
 /// The stream of a connection, shared between the HTTP/2 library and the pool.
 #[derive(Clone)]
@@ -70,6 +81,10 @@ pub(crate) struct Http2Connection {
     stream: SharedStream,
     streams: AtomicUsize,
     max_streams: usize,
+    /// The [`ConnectionOwner`] of the open streams.
+    owner: AtomicUsize,
+    /// How many streams the proxy has reset.
+    resets: AtomicUsize,
     round_trip: Duration,
     /// Whether a stream was opened since the last idle check.
     was_used: AtomicBool,
@@ -108,7 +123,9 @@ pub(super) async fn handshake(
         requests,
         stream: stream.clone(),
         streams: AtomicUsize::new(0),
-        max_streams: max_streams.min(STREAMS_PER_WINDOW as usize),
+        max_streams: max_streams.min(MAX_UPSTREAM_STREAMS as usize),
+        owner: AtomicUsize::new(ConnectionOwner::SHARED.0),
+        resets: AtomicUsize::new(0),
         round_trip,
         was_used: AtomicBool::new(false),
         is_retired: AtomicBool::new(false),
@@ -160,12 +177,16 @@ impl Http2Connection {
         !self.is_retired.load(Ordering::Relaxed) && self.stream.lock().is_reusable()
     }
 
-    /// Reserves a stream; `None` if the connection is full.
-    pub(super) fn reserve(self: &Arc<Self>, is_reused: bool) -> Option<StreamPermit> {
-        let one_more = |streams| (streams < self.max_streams).then_some(streams + 1);
-        self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+    /// Reserves a stream; `None` if the connection is full, or carries another owner's streams. Call it under the pool's lock.
+    pub(super) fn reserve(self: &Arc<Self>, owner: ConnectionOwner, is_reused: bool) -> Option<StreamPermit> {
+        let streams = self.streams.load(Ordering::Relaxed);
+        if streams >= self.max_streams || streams > 0 && self.owner.load(Ordering::Relaxed) != owner.0 {
+            return None;
+        }
+        self.streams.fetch_add(1, Ordering::Relaxed);
+        self.owner.store(owner.0, Ordering::Relaxed);
         self.was_used.store(true, Ordering::Relaxed);
-        Some(StreamPermit { connection: Arc::clone(self), is_reused })
+        Some(StreamPermit { connection: Arc::clone(self), is_reused, is_open: false })
     }
 }
 
@@ -174,17 +195,26 @@ pub(crate) struct StreamPermit {
     connection: Arc<Http2Connection>,
     /// Whether the connection was open before the request arrived.
     pub(crate) is_reused: bool,
+    /// Whether the stream is open, so that dropping it sends a reset.
+    is_open: bool,
 }
 
 impl StreamPermit {
     /// Opens the stream.
     pub(crate) fn send(
-        &self,
+        &mut self,
         request: Request<()>,
         is_end_of_stream: bool,
     ) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
         // Use a clone, because a handle refuses a second stream while its last one waits to be opened.
-        self.connection.requests.clone().send_request(request, is_end_of_stream)
+        let opened = self.connection.requests.clone().send_request(request, is_end_of_stream);
+        self.is_open = opened.is_ok();
+        opened
+    }
+
+    /// Records that the stream has ended without a reset by the proxy.
+    pub(crate) fn record_end(&mut self) {
+        self.is_open = false;
     }
 
     pub(crate) fn round_trip(&self) -> Duration {
@@ -199,6 +229,9 @@ impl StreamPermit {
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
+        if self.is_open && self.connection.resets.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_RESETS {
+            self.retire_connection();
+        }
         self.connection.streams.fetch_sub(1, Ordering::Relaxed);
     }
 }

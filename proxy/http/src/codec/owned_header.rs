@@ -1,0 +1,153 @@
+//! Removes a header that the proxy owns from the head and the trailers of a request, and writes the proxy's value.
+
+use super::head::{self, KnownHeader};
+use super::{BodyScanner, ParseError, RequestHead};
+use http::{HeaderName, HeaderValue};
+
+const HTTP2_SETTINGS: &[u8] = b"http2-settings";
+
+/// Whether some server reads both names as one. Servers that follow CGI ignore case, and read `-` as `_`.
+pub(crate) fn is_same_name(one: &[u8], other: &[u8]) -> bool {
+    let fold = |byte: &u8| if *byte == b'_' { b'-' } else { byte.to_ascii_lowercase() };
+    one.len() == other.len() && one.iter().map(fold).eq(other.iter().map(fold))
+}
+
+/// Whether a protocol in an Upgrade header would carry further requests, which the proxy could not see.
+fn carries_requests(protocol: &[u8]) -> bool {
+    [&b"h2"[..], b"http/", b"tls"]
+        .iter()
+        .any(|start| protocol.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start)))
+}
+
+/// Replaces the header `name` in the head at the start of `buffer`, and updates the head's length. Also removes the name from
+/// Connection, which would make a later hop drop the header, and removes offers of upgrades that carry requests.
+pub(crate) fn replace_header(
+    buffer: &mut Vec<u8>,
+    request: &mut RequestHead,
+    name: &HeaderName,
+    value: Option<&HeaderValue>,
+) {
+    let (request_line, rest) = head::split_start_line(&buffer[..request.len]);
+    let line_ending: &[u8] = if rest.ends_with(b"\r\n") { b"\r\n" } else { b"\n" };
+    let (start, mut end) = (request_line.len(), request.len - line_ending.len());
+    let headers = &buffer[start..end];
+    let removal = Removal::new(headers, name.as_ref(), request.offers_upgrade);
+    if head::lines(headers).any(|line| removal.rewrite(line).is_some()) {
+        let mut kept = Vec::with_capacity(headers.len());
+        for line in head::lines(headers) {
+            kept.extend_from_slice(removal.rewrite(line).as_deref().unwrap_or(line));
+        }
+        let replaced = start..end;
+        end = start + kept.len();
+        buffer.splice(replaced, kept);
+    }
+    if let Some(value) = value {
+        let before = buffer.len();
+        for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), line_ending] {
+            buffer.extend_from_slice(part);
+        }
+        let added = buffer.len() - before;
+        buffer[end..].rotate_right(added);
+        end += added;
+    }
+    request.len = end + line_ending.len();
+}
+
+/// What is removed from one head.
+struct Removal<'a> {
+    name: &'a [u8],
+    removes_some_upgrade: bool,
+    removes_all_upgrades: bool,
+}
+
+impl<'a> Removal<'a> {
+    fn new(headers: &[u8], name: &'a [u8], offers_upgrade: bool) -> Self {
+        let protocols = || {
+            head::lines(headers)
+                .filter_map(head::split_header)
+                .filter(|(name, _)| KnownHeader::from_name(name) == Some(KnownHeader::Upgrade))
+                .flat_map(|(_, value)| head::list_elements(value))
+        };
+        let removes_some_upgrade = offers_upgrade && protocols().any(carries_requests);
+        Removal {
+            name,
+            removes_some_upgrade,
+            removes_all_upgrades: removes_some_upgrade && protocols().all(carries_requests),
+        }
+    }
+
+    fn removes_header(&self, name: &[u8]) -> bool {
+        is_same_name(name, self.name)
+            || self.removes_some_upgrade && name.eq_ignore_ascii_case(HTTP2_SETTINGS)
+            || self.removes_all_upgrades && name.eq_ignore_ascii_case(b"upgrade")
+    }
+
+    /// The bytes that replace a header line; `None` if it stays.
+    fn rewrite(&self, line: &[u8]) -> Option<Vec<u8>> {
+        let (name, value) = head::split_header(line)?;
+        match KnownHeader::from_name(name) {
+            _ if self.removes_header(name) => Some(Vec::new()),
+            Some(KnownHeader::Connection) => {
+                without_elements(name, value, |option| self.removes_header(option))
+            }
+            Some(KnownHeader::Upgrade) => without_elements(name, value, carries_requests),
+            _ => None,
+        }
+    }
+}
+
+/// A header line without some elements of its list, or nothing if none is left; `None` if all stay.
+fn without_elements(name: &[u8], value: &[u8], is_removed: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+    head::list_elements(value).any(&is_removed).then(|| {
+        let kept: Vec<_> = head::list_elements(value)
+            .filter(|element| !element.is_empty() && !is_removed(element))
+            .collect();
+        let line_ending: &[u8] = if value.ends_with(b"\r\n") { b"\r\n" } else { b"\n" };
+        if kept.is_empty() { Vec::new() } else { [name, b": ", &kept.join(&b", "[..]), line_ending].concat() }
+    })
+}
+
+/// Removes the trailers with one name from a chunked body.
+pub(crate) struct TrailerFilter {
+    name: HeaderName,
+    /// Whether the scanner is inside a line that is removed.
+    is_removing: bool,
+}
+
+impl TrailerFilter {
+    pub(crate) fn new(name: HeaderName) -> Self {
+        TrailerFilter { name, is_removing: false }
+    }
+
+    /// Scans `buffer` from `from` on, and removes the trailers there. Returns where the bytes that may be forwarded end. The
+    /// start of a trailer stays behind that until its name is known.
+    pub(crate) fn scan(
+        &mut self,
+        body: &mut BodyScanner,
+        buffer: &mut Vec<u8>,
+        from: usize,
+    ) -> Result<usize, ParseError> {
+        let name: &[u8] = self.name.as_ref();
+        let (mut read, mut kept) = (from, from);
+        while read < buffer.len() && !body.is_done() {
+            let rest = &buffer[read..];
+            if body.is_at_trailer_start() {
+                self.is_removing = match rest.get(name.len()) {
+                    Some(next) => *next == b':' && is_same_name(&rest[..name.len()], name),
+                    None if rest.contains(&b'\n') => false,
+                    None => break,
+                };
+            }
+            let length = body.scan_to_next_trailer(rest)?;
+            if !self.is_removing {
+                if kept < read {
+                    buffer.copy_within(read..read + length, kept);
+                }
+                kept += length;
+            }
+            read += length;
+        }
+        buffer.drain(kept..read);
+        Ok(kept)
+    }
+}

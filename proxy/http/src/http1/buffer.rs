@@ -1,0 +1,50 @@
+//! The bytes that a client has sent, within the buffer budget.
+
+use crate::budget::{FREE_BYTES, Purpose, Reservation};
+use crate::read::{MAX_READ_BYTES, poll_append};
+use std::io;
+use std::task::{Context, Poll};
+use tokio::io::AsyncRead;
+
+/// The most capacity that an idle connection keeps.
+const MAX_IDLE_CAPACITY: usize = 1024;
+
+/// The received bytes of the current request, and of pipelined ones.
+#[derive(Default)]
+pub(super) struct RequestBuffer {
+    pub(super) bytes: Vec<u8>,
+    reservation: Reservation,
+}
+
+impl RequestBuffer {
+    pub(super) fn new(bytes: Vec<u8>) -> Self {
+        RequestBuffer { bytes, reservation: Reservation::default() }
+    }
+
+    /// Makes room for a read; false if the buffer is full and the budget is exhausted.
+    pub(super) fn make_room(&mut self, purpose: Purpose) -> bool {
+        let has_room = self.reservation.try_cover(self.bytes.len() + 1, purpose);
+        if has_room && self.bytes.len() >= FREE_BYTES {
+            // The vector's own doubling would exceed the reservation.
+            self.bytes.reserve_exact(self.reservation.capacity() - self.bytes.len());
+        }
+        has_room
+    }
+
+    /// Reads into the room that there is, which must be at least one byte. Returns 0 at EOF.
+    pub(super) fn poll_read(
+        &mut self,
+        client: &mut (impl AsyncRead + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        let room = self.reservation.capacity() - self.bytes.len();
+        poll_append(client, &mut self.bytes, room.min(MAX_READ_BYTES), cx)
+    }
+
+    /// Frees the memory of an empty buffer, unless it is small.
+    pub(super) fn release(&mut self) {
+        if self.bytes.capacity() > MAX_IDLE_CAPACITY {
+            *self = RequestBuffer::default();
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! HTTP/2: the identity header, slow heads, floods, cancellations, the buffer budget and refusals.
+
+use super::*;
+use crate::budget::exhaust;
+use crate::read::HEAD_TIMEOUT;
+use crate::{ProxyErrorKind, refuse};
+use bytes::Bytes;
+use h2::client::{ResponseFuture, SendRequest};
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream, SendStream};
+use http::{HeaderMap, Request, Response};
+use tokio::time::Instant;
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const CONTINUATION: u8 = 9;
+const END_HEADERS: u8 = 4;
+/// The HPACK block of `POST http://a/`.
+const POST: &[u8] = b"\x83\x86\x84\x01\x01a";
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+fn handshake() -> Vec<u8> {
+    [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
+}
+
+/// Whether the bytes end with GOAWAY(ENHANCE_YOUR_CALM) and this debug data.
+fn ends_with_goaway(bytes: &[u8], debug_data: &str) -> bool {
+    bytes.ends_with(&[&[0, 0, 0, 11], debug_data.as_bytes()].concat())
+}
+
+/// A stream at the application, with the number of its connection.
+type AppStream = (usize, Request<RecvStream>, SendResponse<Bytes>);
+
+/// Serves the application's connections with HTTP/2.
+fn serve_app(mut app: TestApp) -> mpsc::UnboundedReceiver<AppStream> {
+    let (sender, streams) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        for number in 0.. {
+            let (Some(stream), sender) = (app.0.recv().await, sender.clone()) else { return };
+            tokio::spawn(async move {
+                let mut connection = h2::server::handshake(stream).await.unwrap();
+                while let Some(Ok((request, respond))) = connection.accept().await {
+                    let _ = sender.send((number, request, respond));
+                }
+            });
+        }
+    });
+    streams
+}
+
+struct Client(SendRequest<Bytes>);
+
+impl Client {
+    async fn new(stream: DuplexStream) -> Client {
+        let (requests, connection) = h2::client::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        Client(requests)
+    }
+
+    fn post(&self, headers: HeaderMap) -> (ResponseFuture, SendStream<Bytes>) {
+        let mut request = Request::post("http://a/").body(()).unwrap();
+        *request.headers_mut() = headers;
+        self.0.clone().send_request(request, false).unwrap()
+    }
+
+    /// Opens a stream and cancels it. Returns the number of the application's connection that carried it.
+    async fn cancel_one(&self, app: &mut mpsc::UnboundedReceiver<AppStream>) -> usize {
+        let (_response, mut send) = self.post(HeaderMap::new());
+        let (number, _request, _respond) = within(app.recv()).await.unwrap();
+        send.send_reset(Reason::CANCEL);
+        settle().await;
+        number
+    }
+}
+
+fn headers(fields: &[(&'static str, &str)]) -> HeaderMap {
+    fields.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap())).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn identity_header_replaces_headers_and_is_removed_from_trailers() {
+    let forged = headers(&[("x-caller", "a"), ("a", "1"), ("x_caller", "b"), ("x-caller", "c")]);
+    for (value, expected) in [(Some("web"), &[("a", "1"), ("x-caller", "web")][..]), (None, &[("a", "1")])] {
+        let (proxy, app) = TestProxy::with_identity(value);
+        let (client, mut app) = (Client::new(proxy.connect_http2()).await, serve_app(app));
+        let (response, mut send) = client.post(forged.clone());
+        send.send_trailers(forged.clone()).unwrap();
+        let (_, mut request, mut respond) = within(app.recv()).await.unwrap();
+        assert_eq!(*request.headers(), headers(expected));
+        assert_eq!(within(request.body_mut().trailers()).await.unwrap(), Some(headers(&[("a", "1")])));
+
+        respond.send_response(Response::new(()), false).unwrap().send_trailers(forged.clone()).unwrap();
+        let mut body = within(response).await.unwrap().into_body();
+        assert_eq!(within(body.trailers()).await.unwrap().as_ref(), Some(&forged), "responses are unchanged");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_head_costs_the_connection() {
+    let open = frame(HEADERS, 0, 1, POST);
+    let complete = frame(HEADERS, END_HEADERS, 1, POST);
+    for bytes in [
+        PREFACE[..10].to_vec(),
+        PREFACE.to_vec(),
+        [PREFACE, &frame(SETTINGS, 0, 0, &[0, 3, 0, 0, 0, 1])[..12]].concat(),
+        [&handshake(), &complete[..4]].concat(),
+        [&handshake(), &complete[..12]].concat(),
+        [handshake(), open.clone()].concat(),
+    ] {
+        let (proxy, _app) = TestProxy::new();
+        let (mut client, began) = (proxy.connect_http2(), Instant::now());
+        client.write_all(&bytes).await.unwrap();
+        if bytes.ends_with(&open) {
+            // Further frames of the same head do not extend the timeout.
+            sleep(HEAD_TIMEOUT / 2).await;
+            client.write_all(&frame(CONTINUATION, 0, 1, &[])).await.unwrap();
+        }
+        read_to_close(&mut client).await;
+        assert_eq!(began.elapsed().as_secs(), HEAD_TIMEOUT.as_secs(), "{bytes:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn head_timeout_spares_idle_connections_and_slow_bodies() {
+    let (proxy, app) = TestProxy::new();
+    let (mut client, mut app) = (proxy.connect_http2(), serve_app(app));
+    client.write_all(&handshake()).await.unwrap();
+    sleep(2 * HEAD_TIMEOUT).await;
+    // Each write ends one head and begins the next.
+    let heads =
+        [1, 3, 5].map(|id| [frame(HEADERS, 0, id, POST), frame(CONTINUATION, END_HEADERS, id, &[])].concat());
+    for part in heads.concat().chunks(heads[0].len() - 1) {
+        client.write_all(part).await.unwrap();
+        sleep(HEAD_TIMEOUT * 2 / 3).await;
+    }
+    for part in frame(DATA, 0, 1, b"ok").chunks(10) {
+        client.write_all(part).await.unwrap();
+        sleep(2 * HEAD_TIMEOUT).await;
+    }
+    let (_, mut request, _respond) = within(app.recv()).await.unwrap();
+    assert_eq!(within(request.body_mut().data()).await.unwrap().unwrap(), "ok");
+}
+
+#[tokio::test(start_paused = true)]
+async fn continuation_flood_costs_the_connection() {
+    let (proxy, app) = TestProxy::new();
+    let mut client = proxy.connect_http2();
+    let flood = [handshake(), frame(HEADERS, 0, 1, POST), frame(CONTINUATION, 0, 1, &[]).repeat(100)];
+    client.write_all(&flood.concat()).await.unwrap();
+    assert!(ends_with_goaway(&read_to_close(&mut client).await, "too_many_continuations"));
+    assert!(app.0.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn rapid_reset_costs_the_connection() {
+    let (mut proxy, app) = TestProxy::new();
+    proxy.limits.max_streams = 10;
+    let mut client = proxy.connect_http2();
+    let reset = |n: u32| {
+        [frame(HEADERS, END_HEADERS, 2 * n + 1, POST), frame(3, 0, 2 * n + 1, &[0, 0, 0, 8])].concat()
+    };
+    client.write_all(&[handshake(), (0..20).flat_map(reset).collect()].concat()).await.unwrap();
+    assert!(ends_with_goaway(&read_to_close(&mut client).await, "too_many_resets"));
+    assert!(app.0.is_empty());
+}
+
+/// Case 35: a client that cancels many requests leaves the connection that other clients share.
+#[tokio::test(start_paused = true)]
+async fn heavy_canceller_gets_its_own_upstream_connection() {
+    let (proxy, app) = TestProxy::new();
+    let mut app = serve_app(app);
+    let (other, canceller) =
+        (Client::new(proxy.connect_http2()).await, Client::new(proxy.connect_http2()).await);
+    let _long = (other.post(HeaderMap::new()), within(app.recv()).await.unwrap());
+    let mut shared_resets = 0;
+    for _ in 0..50 {
+        shared_resets += usize::from(canceller.cancel_one(&mut app).await == 0);
+    }
+    assert!((1..20).contains(&shared_resets), "{shared_resets}");
+    assert_eq!(other.cancel_one(&mut app).await, 0);
+}
+
+/// Case 35: no connection gets the 200 resets at which Netty ends it, even if each comes from a new client connection.
+#[tokio::test(start_paused = true)]
+async fn upstream_connection_is_retired_after_many_resets() {
+    let (proxy, app) = TestProxy::new();
+    let (other, mut app) = (Client::new(proxy.connect_http2()).await, serve_app(app));
+    let ((response, _send), (_, _request, mut respond)) =
+        (other.post(HeaderMap::new()), within(app.recv()).await.unwrap());
+    let mut resets = 0;
+    while Client::new(proxy.connect_http2()).await.cancel_one(&mut app).await == 0 {
+        resets += 1;
+        assert!(resets < 200);
+    }
+    respond.send_response(Response::new(()), true).unwrap();
+    assert_eq!(within(response).await.unwrap().status(), 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_that_waits_for_a_connection_counts_in_the_memory_budget() {
+    let (proxy, _silent_app) = TestProxy::new();
+    let client = Client::new(proxy.connect_http2()).await;
+    let (_response, mut send) = client.post(HeaderMap::new());
+    send.send_data(vec![0; 200 * KIB].into(), false).unwrap();
+    settle().await;
+    assert_eq!(proxy.tracked.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_stream_is_replayed_unless_the_budget_is_exhausted() {
+    for (size, is_exhausted, is_replayed) in
+        [(40 * KIB, false, true), (KIB, true, true), (40 * KIB, true, false)]
+    {
+        let _others = is_exhausted.then(|| exhaust(0));
+        let (proxy, app) = TestProxy::new();
+        let (client, mut app) = (Client::new(proxy.connect_http2()).await, serve_app(app));
+        let body: Vec<u8> = (0..=250).cycle().take(size).collect();
+        let (response, mut send) = client.post(HeaderMap::new());
+        send.send_data(body.clone().into(), false).unwrap();
+        send.send_trailers(headers(&[("a", "1")])).unwrap();
+        for _ in 0..if is_replayed { 3 } else { 1 } {
+            let (_, mut request, mut respond) = within(app.recv()).await.unwrap();
+            let mut received = Vec::new();
+            while let Some(data) = within(request.body_mut().data()).await {
+                received.extend_from_slice(&data.unwrap());
+            }
+            request.body_mut().flow_control().release_capacity(size).unwrap();
+            assert!(received == body && request.body_mut().trailers().await.unwrap().is_some());
+            respond.send_reset(Reason::REFUSED_STREAM);
+        }
+        if !is_replayed {
+            assert_eq!(within(response).await.unwrap_err().reason(), Some(Reason::REFUSED_STREAM));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_heads_are_refused_while_the_budget_is_exhausted() {
+    let _others = exhaust(0);
+    let (proxy, _app) = TestProxy::new();
+    let client = Client::new(proxy.connect_http2()).await;
+    let (response, _send) = client.post(headers(&[("cookie", &"a".repeat(40 * KIB))]));
+    assert_eq!(within(response).await.unwrap().status(), 503);
+
+    // An unfinished head cannot be answered, so its connection ends.
+    let (mut client, began) = (proxy.connect_http2(), Instant::now());
+    let value = [POST, b"\x00\x01a\x7f\xff\xff\x03"].concat();
+    let parts =
+        [handshake(), frame(HEADERS, 0, 1, &value), frame(CONTINUATION, 0, 1, &[b'a'; 16 * KIB]).repeat(2)];
+    client.write_all(&parts.concat()).await.unwrap();
+    read_to_close(&mut client).await;
+    assert!(began.elapsed() < HEAD_TIMEOUT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_is_a_goaway_with_the_cause() {
+    let (client, mut stream) = duplex(KIB);
+    tokio::spawn(async move {
+        refuse(&mut stream, ProxyError::new(ProxyErrorKind::ConnectionLimit, "full")).await
+    });
+    let (response, _send) = Client::new(client).await.post(HeaderMap::new());
+    let error = within(response).await.unwrap_err();
+    assert!(error.is_go_away() && error.to_string().contains("connection_limit_reached"), "{error}");
+}
