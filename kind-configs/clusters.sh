@@ -15,7 +15,7 @@ kubectl_image=registry.k8s.io/kubectl:v1.37.2
 helm_image=alpine/helm:4.3.1
 # The glibc of the Dockerfile's Debian: 2.36.
 glibc_minor=36
-build_it="build it here (cargo build --release -p sealane) or take that of a release (docs/install.md), and name it in SEALANE_BIN"
+build_it="build it here (cargo build --release -p sealane) or take that of a release (docs/start/download.md), and name it in SEALANE_BIN"
 
 # Whether a program that the Dockerfile builds runs on this machine.
 has_glibc() {

@@ -1,5 +1,5 @@
 # Makes a federation of one server from the one volume that is left, where a majority of the servers is lost for good:
-# docs/kubernetes/servers.md says what comes before and after.
+# docs/operate/servers.md says what comes before and after.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -66,7 +66,7 @@ const RECOVER_EXAMPLES: &str = "\
 Example:
   sealane federation recover --dir s1 --force-new-cluster
 
-On Kubernetes, use the Pod in charts/sealane-federation/recover.yaml, as docs/kubernetes/servers.md describes.";
+On Kubernetes, use the Pod in charts/sealane-federation/recover.yaml, as docs/operate/servers.md describes.";
 
 /// The addresses that a server advertises.
 #[derive(Debug, Clone, clap::Args)]

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # `lab` sets the variables
-# Stands in the place of kind-configs/clusters.sh in tests, which run the lab on clusters of docs/test-clusters.md. CLUSTERS and
+# Stands in the place of kind-configs/clusters.sh in tests, which run the lab on clusters of docs/contributing/test-clusters.md. CLUSTERS and
 # IMAGE name the programs that make clusters and images.
 
 clusters_check() { [[ -x "$CLUSTERS" && -x "$IMAGE" ]] || fail "CLUSTERS and IMAGE name no programs"; }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/kubernetes and docs/moving.md as the pages have them, in the lab after its demo. It ends with no
-# Sealane in east.
+# Runs the commands of the manual's Kubernetes pages as the pages have them, in the lab after its demo. It ends with no Sealane
+# in east. A page is tested here if a line that begins with `run` or `leave` has its file name.
 #
 # The argument is a folder with one file for each command, PAGE.NUMBER.sh. The script deletes the file of each command that it
 # runs, or leaves out for a reason. The test fails if a file remains.
@@ -68,9 +68,9 @@ export KUBECONFIG="$work/kubeconfig" PATH="$work/target/release:$PATH"
 user="$(kubectl config view --output 'jsonpath={.contexts[?(@.name=="east")].context.user}')"
 kubectl config set-context hub --cluster east --user "$user"
 kubectl config use-context east
-# first_yaml PAGE: the first object that the page shows.
-first_yaml() { awk '/^```yaml/ {inside = 1; next} inside && /^```/ {exit} inside' "$root/docs/kubernetes/$1.md"; }
-first_yaml install >export.yaml
+# first_yaml PART/PAGE: the first object that the page shows.
+first_yaml() { awk '/^```yaml/ {inside = 1; next} inside && /^```/ {exit} inside' "$root/docs/$1.md"; }
+first_yaml start/quick-start >export.yaml
 kubectl --context west -n shop create deployment frontend --image nicolaka/netshoot:v0.15 -- sleep infinity
 
 leave clouds 'terraform|use-context' "they need a cloud"
@@ -79,42 +79,49 @@ leave kind 'KUBECONFIG=' "the lab of the tests is in another folder"
 leave kind 'kind-configs/lab' "the test runs them around this script"
 leave moving 'subctl' "it needs Submariner"
 leave dns 'getent' "the images of the tests do not have it"
-leave install 'cargo ' "the lab has built its image from the program of the tests"
-leave install 'east.token|delete (secret|pod)' "the lab's clusters have no join token. Only agents outside of pods join again in tests"
-leave install 'helm (install|template)|create (namespace|secret)|token create' "installed.rs and rendered.rs take these steps"
-leave install 'cluster add east --(jwks|oidc-issuer)' "values.rs and joining.rs take these steps"
+leave kubernetes 'cargo ' "the lab has built its image from the program of the tests"
+leave join-errors 'east.token|delete (secret|pod)' "the lab's clusters have no join token. Only agents outside of pods join again in tests"
+leave kubernetes 'helm install|create secret|token create' "installed.rs takes these steps"
+leave gitops 'helm (install|template)|create namespace' "installed.rs and rendered.rs take these steps"
+leave gitops 'cluster add east --(jwks|oidc-issuer)' "values.rs and joining.rs take these steps"
 leave servers 'server remove|helm upgrade' "they need five servers, or new addresses. Only servers outside of pods are removed in tests"
 leave servers 'pvc|delete pod |scale|recover|--for=delete' "they need a lost volume: see lost_volume.rs"
 leave upgrade 'gateway.token|pod sealane-gateway-0' "they need the first version, which upgrade.rs has"
 leave uninstall 'clusterrole' "the lab does not set rbac.coreDNS.create"
 
 # A federation that works.
-run install '^sealane (federation install|cluster add)|export.yaml|^target/release'
+run quick-start
+run kubernetes '^target/release'
 run moving 'export.yaml|explain'
 run upgrade 'upgrade --check'
 run kind
 run clouds
 shopt -s expand_aliases
-run install '^alias'
-run install '^sealane |wait admission|get admission|rollout|exec|get (secret|services)'
+run kubernetes '^alias'
+run kubernetes
+run gitops '(wait|get) admission'
 run servers
-run export-import
+run export
+run export-errors
 run objects
-run observe
-first_yaml access | kubectl apply -f -
+run first-steps
+first_yaml guides/access | kubectl apply -f -
 run access
 names+=(-e "s|web-0|$(kubectl -n shop get pods --selector app=cart --output 'jsonpath={.items[0].metadata.name}')|")
 names+=(-e "s|10.96.0.53|$(kubectl -n sealane-system get service sealane-dns --output 'jsonpath={.spec.clusterIP}')|")
 run dns 'dns plan|dns apply|helm|7451'
+run upgrade-notes
 run upgrade
 run sidecars 'get '
+run sidecar-errors
 run sidecars
 run mesh
 run networks
+run gateways
 
 # East leaves. Then it joins again as a cluster does that had Submariner.
 run moving 'jq '
-run install 'delete admission'
+run gitops 'delete admission'
 unalias sealane
 run uninstall 'cluster remove|uninstall sealane-cluster|dns undo|sealane uninstall'
 run dns

@@ -21,7 +21,7 @@ tests:
               description: >-
                 Other clusters no longer hear what the cluster exports, and it hears nothing of them. Calls go on as before for now.
                 The agent's log says which servers it tries.
-              runbook_url: docs/problems.md#agent-silent
+              runbook_url: docs/troubleshoot/problems.md#agent-silent
       - eval_time: 5m
         alertname: SealaneGatewayUnreachable
         exp_alerts:
@@ -31,7 +31,7 @@ tests:
               description: >-
                 Probes fail at every address of the other cluster's gateways. Check whether these gateways run, and whether a
                 firewall is on the way.
-              runbook_url: docs/problems.md#gateway-unreachable
+              runbook_url: docs/troubleshoot/problems.md#gateway-unreachable
   - name: a lane that was down once
     interval: 30s
     input_series:
@@ -62,7 +62,7 @@ tests:
               description: >-
                 The federation works while a majority of its servers does. Check whether the server runs, and whether the others
                 reach it.
-              runbook_url: docs/problems.md#server-unreachable
+              runbook_url: docs/troubleshoot/problems.md#server-unreachable
       - eval_time: 6m
         alertname: SealaneNoEndpoints
         exp_alerts:
@@ -71,7 +71,7 @@ tests:
               summary: No pod of shop/pay is ready in any cluster
               description: >-
                 Whoever calls it fails. Check why the pods are not ready, and whether the Service selects them.
-              runbook_url: docs/problems.md#no-endpoints
+              runbook_url: docs/troubleshoot/problems.md#no-endpoints
       - {eval_time: 6m, alertname: SealaneNoMajority}
       - {eval_time: 6m, alertname: SealaneNoServer}
   - name: a server that is cut off from the others, which go on, and later the others too
@@ -91,7 +91,7 @@ tests:
               description: >-
                 Nothing can be written: no cluster joins, and no change of a service reaches the others. Calls go on. Start servers
                 until a majority of them runs and reaches each other.
-              runbook_url: docs/problems.md#no-majority
+              runbook_url: docs/troubleshoot/problems.md#no-majority
   - name: an application that refuses every call, and one whose pods are replaced while thousands of calls succeed
     interval: 30s
     input_series:
@@ -115,7 +115,7 @@ tests:
             exp_annotations:
               summary: In east, nothing listens where shop/dead should answer
               description: Check whether the application runs, and whether the Service names the port that it listens on.
-              runbook_url: docs/problems.md#application-refuses
+              runbook_url: docs/troubleshoot/problems.md#application-refuses
       - eval_time: 15m
         alertname: SealaneApplicationHangs
         exp_alerts:
@@ -124,4 +124,4 @@ tests:
               summary: In east, shop/bare does not answer
               description: >-
                 The application is there, but takes no connection in time, or does not answer. It may hang, or have too few threads.
-              runbook_url: docs/problems.md#application-hangs
+              runbook_url: docs/troubleshoot/problems.md#application-hangs

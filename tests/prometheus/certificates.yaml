@@ -20,4 +20,4 @@ tests:
               summary: The certificate of an agent of west was not renewed, and ends in 1h 0m 0s
               description: >-
                 An agent renews its certificate at half of its life, if it reaches a federation server. Its log says why it cannot.
-              runbook_url: docs/problems.md#certificate-expiring
+              runbook_url: docs/troubleshoot/problems.md#certificate-expiring

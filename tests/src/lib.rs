@@ -11,6 +11,7 @@ pub mod control_plane;
 pub mod faults;
 pub mod forward_proxy;
 pub mod interfaces;
+pub mod kind_lab;
 pub mod kubernetes;
 pub mod namespace;
 pub mod oci;

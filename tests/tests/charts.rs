@@ -285,7 +285,7 @@ fn ingress_ports(policy: &Value) -> impl Iterator<Item = &Value> {
 /// The docs must list the egress of servers and backups, because users write their egress NetworkPolicies from that table.
 #[test]
 fn docs_list_the_egress_of_servers_and_backups() -> Result<()> {
-    let rows = table("docs/kubernetes/networkpolicies.md", "## If you limit what")?;
+    let rows = table("docs/guides/network-policies.md", "## If you limit what")?;
     for (pods, needed) in [
         ("federation servers", &["7443/TCP", "7444/TCP", "bucket"][..]),
         ("backups", &["7444/TCP", "bucket"]),
@@ -322,7 +322,7 @@ fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
             rendered.insert(format!("container {component} {} to {}/TCP", port["port"], port["endPort"]));
         }
     }
-    let documented = table("docs/ports.md", "## In Kubernetes")?.into_iter();
+    let documented = table("docs/reference/ports.md", "## In Kubernetes")?.into_iter();
     let documented = documented.map(|row| format!("{} {}", row[0], row[1])).collect::<BTreeSet<_>>();
     assert_eq!(rendered, documented);
     Ok(())

@@ -1,5 +1,6 @@
 //! Sealane's own tests for every row of the Multi-Cluster Services API conformance suite (R: required, O: optional), and for
-//! behaviour that the suite does not test (X). They run in real clusters with Sealane installed. See docs/conformance.md.
+//! behaviour that the suite does not test (X). They run in real clusters with Sealane installed.
+//! See docs/contributing/conformance.md.
 #![allow(clippy::unwrap_used)] // tests may panic with `unwrap`
 
 #[path = "conformance/beyond.rs"]

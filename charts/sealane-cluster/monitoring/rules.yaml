@@ -14,7 +14,7 @@ groups:
           description: >-
             Other clusters no longer hear what the cluster exports, and it hears nothing of them. Calls go on as before for now.
             The agent's log says which servers it tries.
-          runbook_url: docs/problems.md#agent-silent
+          runbook_url: docs/troubleshoot/problems.md#agent-silent
       - alert: SealaneViewOutdated
         expr: >-
           max by (cluster) (sealane_agent_view_connected * on (job, instance) group_left (cluster) sealane_agent_cluster) == 0
@@ -25,7 +25,7 @@ groups:
             The agents of {{ $labels.cluster }} get no news of other clusters
           description: >-
             The proxies go on with the last state that the agents received, and call what was there then.
-          runbook_url: docs/problems.md#view-outdated
+          runbook_url: docs/troubleshoot/problems.md#view-outdated
       - alert: SealaneGatewayUnreachable
         expr: >-
           min by (from, cluster) (sealane_agent_lane_up * on (job, instance) group_left (from)
@@ -38,7 +38,7 @@ groups:
           description: >-
             Probes fail at every address of the other cluster's gateways. Check whether these gateways run, and whether a
             firewall is on the way.
-          runbook_url: docs/problems.md#gateway-unreachable
+          runbook_url: docs/troubleshoot/problems.md#gateway-unreachable
       - alert: SealaneApplicationRefuses
         expr: >-
           (sum by (from, service)
@@ -56,7 +56,7 @@ groups:
             In {{ $labels.from }}, nothing listens where {{ $labels.service }} should answer
           description: >-
             Check whether the application runs, and whether the Service names the port that it listens on.
-          runbook_url: docs/problems.md#application-refuses
+          runbook_url: docs/troubleshoot/problems.md#application-refuses
       - alert: SealaneApplicationHangs
         expr: >-
           (sum by (from, service)
@@ -74,7 +74,7 @@ groups:
             In {{ $labels.from }}, {{ $labels.service }} does not answer
           description: >-
             The application is there, but takes no connection in time, or does not answer. It may hang, or have too few threads.
-          runbook_url: docs/problems.md#application-hangs
+          runbook_url: docs/troubleshoot/problems.md#application-hangs
       - alert: SealaneCallerNotAllowed
         expr: >-
           sum by (from, service) (rate(sealane_agent_service_failures_total{direction="inbound",reason="not_allowed"}[10m]) * on
@@ -86,7 +86,7 @@ groups:
             In {{ $labels.from }}, callers of {{ $labels.service }} are refused again and again
           description: >-
             An AccessPolicy does not let them in. `sealane explain` names them.
-          runbook_url: docs/problems.md#caller-not-allowed
+          runbook_url: docs/troubleshoot/problems.md#caller-not-allowed
       - alert: SealaneProxyDisconnected
         expr: >-
           sealane_proxy_agent_connected == 0
@@ -98,7 +98,7 @@ groups:
           description: >-
             It goes on by its last configuration until its certificate ends. Check whether an agent runs, and whether the proxy
             reaches it.
-          runbook_url: docs/problems.md#proxy-outdated
+          runbook_url: docs/troubleshoot/problems.md#proxy-outdated
       - alert: SealaneProxyCertificateExpired
         expr: >-
           sealane_proxy_certificate_expired == 1
@@ -109,7 +109,7 @@ groups:
             The certificate of the proxy {{ $labels.instance }} has expired
           description: >-
             Nobody accepts its connections. It gets a new certificate as soon as it reaches an agent.
-          runbook_url: docs/problems.md#proxy-certificate-expired
+          runbook_url: docs/troubleshoot/problems.md#proxy-certificate-expired
       - alert: SealaneManifestInvalid
         expr: >-
           max by (cluster) (sealane_agent_manifest_problems * on (job, instance) group_left (cluster) sealane_agent_cluster) > 0
@@ -120,7 +120,7 @@ groups:
             The agents of {{ $labels.cluster }} cannot use {{ $value }} of the objects that describe it
           description: >-
             `sealane status` names them, and says what is wrong with them.
-          runbook_url: docs/problems.md#manifest-invalid
+          runbook_url: docs/troubleshoot/problems.md#manifest-invalid
       - alert: SealaneKindUnreadable
         expr: >-
           max by (cluster, kind) (sealane_agent_unreadable_kinds * on (job, instance) group_left (cluster)
@@ -132,7 +132,7 @@ groups:
             The agents of {{ $labels.cluster }} cannot read any {{ $labels.kind }}
           description: >-
             A right or a CRD is missing, or the API server does not answer.
-          runbook_url: docs/problems.md#manifest-invalid
+          runbook_url: docs/troubleshoot/problems.md#manifest-invalid
       - alert: SealaneExportRefused
         expr: >-
           max by (cluster, reason) (sealane_agent_conditions{kind="ServiceExport",type="Valid",status="False"} * on (job,
@@ -144,7 +144,7 @@ groups:
             {{ $value }} ServiceExports of {{ $labels.cluster }} export nothing ({{ $labels.reason }})
           description: >-
             Their condition `Valid` says why.
-          runbook_url: docs/problems.md#export-refused
+          runbook_url: docs/troubleshoot/problems.md#export-refused
       - alert: SealaneAgentCertificateExpiring
         expr: >-
           min by (cluster) ((sealane_agent_certificate_not_after_seconds - time()) * on (job, instance) group_left (cluster)
@@ -157,7 +157,7 @@ groups:
             The certificate of an agent of {{ $labels.cluster }} was not renewed, and ends in {{ $value | humanizeDuration }}
           description: >-
             An agent renews its certificate at half of its life, if it reaches a federation server. Its log says why it cannot.
-          runbook_url: docs/problems.md#certificate-expiring
+          runbook_url: docs/troubleshoot/problems.md#certificate-expiring
       - alert: SealaneClusterRootExpiring
         expr: >-
           min by (cluster) ((sealane_agent_root_not_after_seconds - time()) * on (job, instance) group_left (cluster)
@@ -168,5 +168,5 @@ groups:
           summary: >-
             The root certificate of {{ $labels.cluster }} ends in {{ $value | humanizeDuration }}
           description: >-
-            When it has ended, no proxy of the cluster is believed any more. docs/certificates.md says how to exchange it.
-          runbook_url: docs/problems.md#certificate-expiring
+            When it has ended, no proxy of the cluster is believed any more. docs/operate/certificates.md says how to exchange it.
+          runbook_url: docs/troubleshoot/problems.md#certificate-expiring

@@ -14,7 +14,7 @@ groups:
             No federation server tells its metrics
           description: >-
             Either no server runs, or Prometheus no longer reaches them. Calls between clusters go on; changes wait.
-          runbook_url: docs/problems.md#no-majority
+          runbook_url: docs/troubleshoot/problems.md#no-majority
       - alert: SealaneNoMajority
         expr: >-
           min(sealane_federation_problems{code="no-majority",severity="error"}) > 0
@@ -26,7 +26,7 @@ groups:
           description: >-
             Nothing can be written: no cluster joins, and no change of a service reaches the others. Calls go on. Start servers
             until a majority of them runs and reaches each other.
-          runbook_url: docs/problems.md#no-majority
+          runbook_url: docs/troubleshoot/problems.md#no-majority
       - alert: SealaneServerUnreachable
         expr: >-
           avg by (server) (sealane_federation_server_reachable) < 0.5
@@ -38,7 +38,7 @@ groups:
           description: >-
             The federation works while a majority of its servers does. Check whether the server runs, and whether the others
             reach it.
-          runbook_url: docs/problems.md#server-unreachable
+          runbook_url: docs/troubleshoot/problems.md#server-unreachable
       - alert: SealaneServerDiskFull
         expr: >-
           sealane_federation_disk_full == 1
@@ -49,7 +49,7 @@ groups:
             The disk of the federation server at {{ $labels.instance }} is full
           description: >-
             The server takes no part until there is room. It then goes on by itself.
-          runbook_url: docs/problems.md#server-disk-full
+          runbook_url: docs/troubleshoot/problems.md#server-disk-full
       - alert: SealaneServerDiskLow
         expr: >-
           sealane_federation_disk_free_bytes / sealane_federation_disk_size_bytes < 0.1
@@ -61,7 +61,7 @@ groups:
             The federation server at {{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left
           description: >-
             Make room before the disk is full: without room for its log, the server takes no part.
-          runbook_url: docs/problems.md#server-disk-low
+          runbook_url: docs/troubleshoot/problems.md#server-disk-low
       - alert: SealaneServerClockWrong
         expr: >-
           abs(sealane_federation_clock_offset_seconds) > 10
@@ -72,7 +72,7 @@ groups:
             The clock of the federation server at {{ $labels.instance }} is {{ $value | humanizeDuration }} off
           description: >-
             Others may refuse its certificates, or it theirs. Check how the machine keeps its time.
-          runbook_url: docs/problems.md#server-clock-wrong
+          runbook_url: docs/troubleshoot/problems.md#server-clock-wrong
       - alert: SealanePagesUnavailable
         expr: >-
           max(sealane_federation_problems{code="pages-unavailable"}) > 0
@@ -83,7 +83,7 @@ groups:
             A federation server does not serve its pages for people who sign in
           description: >-
             It cannot use the certificate that you gave it for browsers. Clusters and calls do not need the pages.
-          runbook_url: docs/problems.md#pages-unavailable
+          runbook_url: docs/troubleshoot/problems.md#pages-unavailable
       - alert: SealaneMostClustersSilent
         expr: >-
           max(sealane_federation_suspected) == 1
@@ -95,7 +95,7 @@ groups:
           description: >-
             The cause may be the servers or their network, so no cluster is withdrawn for now. If the clusters are really gone,
             run `sealane cluster expire-leases`.
-          runbook_url: docs/problems.md#most-clusters-silent
+          runbook_url: docs/troubleshoot/problems.md#most-clusters-silent
       - alert: SealaneClusterGone
         expr: >-
           max(sealane_federation_problems{code="cluster-gone"}) > 0
@@ -107,7 +107,7 @@ groups:
           description: >-
             Neither the servers nor other clusters reach them, so callers use other clusters. `sealane status` names them, and
             the next step.
-          runbook_url: docs/problems.md#cluster-gone
+          runbook_url: docs/troubleshoot/problems.md#cluster-gone
       - alert: SealaneAgentSilent
         expr: >-
           max(sealane_federation_problems{code="agent-silent"}) > 0
@@ -118,7 +118,7 @@ groups:
             The agents of {{ $value }} clusters are silent
           description: >-
             Calls go on, but changes there no longer reach the others. `sealane status` names the clusters, and the next step.
-          runbook_url: docs/problems.md#agent-silent
+          runbook_url: docs/troubleshoot/problems.md#agent-silent
       - alert: SealaneAgentClockWrong
         expr: >-
           max(sealane_federation_problems{code="agent-clock-wrong"}) > 0
@@ -129,7 +129,7 @@ groups:
             The agents of {{ $value }} clusters have a wrong clock
           description: >-
             Certificates may be refused there. `sealane status` names the clusters, and the next step.
-          runbook_url: docs/problems.md#agent-clock-wrong
+          runbook_url: docs/troubleshoot/problems.md#agent-clock-wrong
       - alert: SealaneViewsOutdated
         expr: >-
           max(sealane_federation_problems{code="view-outdated"}) > 0
@@ -140,7 +140,7 @@ groups:
             {{ $value }} clusters work by an old state of the federation
           description: >-
             Their proxies may call what is no longer there. `sealane status` names the clusters, and the next step.
-          runbook_url: docs/problems.md#view-outdated
+          runbook_url: docs/troubleshoot/problems.md#view-outdated
       - alert: SealanePodAddressesOverlap
         expr: >-
           max(sealane_federation_problems{code="pod-addresses-overlap",severity="error"}) > 0
@@ -151,7 +151,7 @@ groups:
             {{ $value }} clusters have the same pod addresses as others of their network
           description: >-
             Calls between them end nowhere, or at wrong pods. `sealane status` names the clusters, and the next step.
-          runbook_url: docs/problems.md#pod-addresses-overlap
+          runbook_url: docs/troubleshoot/problems.md#pod-addresses-overlap
       - alert: SealaneGatewaysUnreachable
         expr: >-
           max(sealane_federation_problems{code="gateway-unreachable"}) > 0
@@ -163,7 +163,7 @@ groups:
           description: >-
             Calls to these clusters fail, or go to other clusters. `sealane status` names who does not reach whom, and the next
             step.
-          runbook_url: docs/problems.md#gateway-unreachable
+          runbook_url: docs/troubleshoot/problems.md#gateway-unreachable
       - alert: SealaneGatewayDown
         expr: >-
           max(sealane_federation_problems{code="gateway-down"}) > 0
@@ -174,7 +174,7 @@ groups:
             {{ $value }} gateways are down
           description: >-
             Others serve for now. `sealane status` names them, and the next step.
-          runbook_url: docs/problems.md#gateway-down
+          runbook_url: docs/troubleshoot/problems.md#gateway-down
       - alert: SealaneProxyCertificatesExpired
         expr: >-
           max(sealane_federation_problems{code="proxy-certificate-expired"}) > 0
@@ -185,7 +185,7 @@ groups:
             The certificates of {{ $value }} proxies have expired
           description: >-
             Nobody accepts their connections. `sealane status` names their pods, and the next step.
-          runbook_url: docs/problems.md#proxy-certificate-expired
+          runbook_url: docs/troubleshoot/problems.md#proxy-certificate-expired
       - alert: SealaneProxiesOutdated
         expr: >-
           max(sealane_federation_problems{code="proxy-outdated"}) > 0
@@ -196,7 +196,7 @@ groups:
             {{ $value }} proxies do not follow their agents
           description: >-
             They go on by an older configuration. `sealane status` names their pods, and the next step.
-          runbook_url: docs/problems.md#proxy-outdated
+          runbook_url: docs/troubleshoot/problems.md#proxy-outdated
       - alert: SealaneSidecarsMissing
         expr: >-
           max(sealane_federation_problems{code="sidecar-missing"}) > 0
@@ -207,7 +207,7 @@ groups:
             {{ $value }} pods ask for a sidecar and have none
           description: >-
             No sidecar encrypts their connections or checks their callers. `sealane status` names the pods, and the next step.
-          runbook_url: docs/problems.md#sidecar-missing
+          runbook_url: docs/troubleshoot/problems.md#sidecar-missing
       - alert: SealaneSidecarsBypassed
         expr: >-
           max(sealane_federation_problems{code="sidecar-bypassed"}) > 0
@@ -218,7 +218,7 @@ groups:
             {{ $value }} pods have connections that bypass their sidecars
           description: >-
             These connections are neither encrypted nor checked. `sealane status` names the pods, and the next step.
-          runbook_url: docs/problems.md#sidecar-bypassed
+          runbook_url: docs/troubleshoot/problems.md#sidecar-bypassed
       - alert: SealaneSidecarsDisconnected
         expr: >-
           max(sealane_federation_problems{code="sidecar-disconnected"}) > 0
@@ -229,7 +229,7 @@ groups:
             {{ $value }} sidecars are not connected to any agent
           description: >-
             They get no configuration or certificate. `sealane status` names the pods, and the next step.
-          runbook_url: docs/problems.md#sidecar-disconnected
+          runbook_url: docs/troubleshoot/problems.md#sidecar-disconnected
       - alert: SealaneSidecarsUnreachable
         expr: >-
           max(sealane_federation_problems{code="sidecar-unreachable"}) > 0
@@ -240,7 +240,7 @@ groups:
             The sidecars before {{ $value }} services do not answer
           description: >-
             Their pods are ready endpoints, and calls to them fail. `sealane status` names the pods, and the next step.
-          runbook_url: docs/problems.md#sidecar-unreachable
+          runbook_url: docs/troubleshoot/problems.md#sidecar-unreachable
       - alert: SealaneApplicationsRefuse
         expr: >-
           max(sealane_federation_problems{code="application-refuses"}) > 0
@@ -251,7 +251,7 @@ groups:
             Nothing listens where {{ $value }} services should answer
           description: >-
             Calls reach the pod, and its application refuses them. `sealane status` names the services, and the next step.
-          runbook_url: docs/problems.md#application-refuses
+          runbook_url: docs/troubleshoot/problems.md#application-refuses
       - alert: SealaneApplicationsHang
         expr: >-
           max(sealane_federation_problems{code="application-hangs"}) > 0
@@ -262,7 +262,7 @@ groups:
             {{ $value }} services do not take connections
           description: >-
             Their applications are there, but do not answer in time. `sealane status` names the services, and the next step.
-          runbook_url: docs/problems.md#application-hangs
+          runbook_url: docs/troubleshoot/problems.md#application-hangs
       - alert: SealaneNoEndpoints
         expr: >-
           max by (service) (sealane_federation_service_without_endpoints) > 0
@@ -273,7 +273,7 @@ groups:
             No pod of {{ $labels.service }} is ready in any cluster
           description: >-
             Whoever calls it fails. Check why the pods are not ready, and whether the Service selects them.
-          runbook_url: docs/problems.md#no-endpoints
+          runbook_url: docs/troubleshoot/problems.md#no-endpoints
       - alert: SealaneCallsWithoutEndpoints
         expr: >-
           max(sealane_federation_problems{code="no-endpoints",severity="error"}) > 0
@@ -284,7 +284,7 @@ groups:
             Programs call {{ $value }} services of which no pod is ready
           description: >-
             Every call fails. `sealane status` names the services, and the next step.
-          runbook_url: docs/problems.md#no-endpoints
+          runbook_url: docs/troubleshoot/problems.md#no-endpoints
       - alert: SealaneExportConflict
         expr: >-
           max by (service) (sealane_federation_service_conflicts) > 0
@@ -295,7 +295,7 @@ groups:
             Clusters export {{ $labels.service }} differently
           description: >-
             The oldest export wins. `sealane explain` says in what the others differ.
-          runbook_url: docs/problems.md#export-conflict
+          runbook_url: docs/troubleshoot/problems.md#export-conflict
       - alert: SealaneExportsRefused
         expr: >-
           max(sealane_federation_problems{code="export-refused"}) > 0
@@ -306,7 +306,7 @@ groups:
             {{ $value }} exports have no effect
           description: >-
             They name no Service, or the servers refused them. `sealane status` names them, and the next step.
-          runbook_url: docs/problems.md#export-refused
+          runbook_url: docs/troubleshoot/problems.md#export-refused
       - alert: SealaneManifestsInvalid
         expr: >-
           max(sealane_federation_problems{code="manifest-invalid"}) > 0
@@ -317,7 +317,7 @@ groups:
             Agents cannot use {{ $value }} objects or manifests
           description: >-
             What they describe is missing, or stays as it was. `sealane status` names them, and the next step.
-          runbook_url: docs/problems.md#manifest-invalid
+          runbook_url: docs/troubleshoot/problems.md#manifest-invalid
       - alert: SealaneNamespaceMissing
         expr: >-
           max(sealane_federation_problems{code="namespace-missing"}) > 0
@@ -329,7 +329,7 @@ groups:
           description: >-
             A cluster imports a service only into a namespace of the same name. `sealane status` names the namespaces, and the
             next step.
-          runbook_url: docs/problems.md#namespace-missing
+          runbook_url: docs/troubleshoot/problems.md#namespace-missing
       - alert: SealaneImporterNotAllowed
         expr: >-
           max(sealane_federation_problems{code="importer-not-allowed"}) > 0
@@ -341,7 +341,7 @@ groups:
           description: >-
             The export or the permission of the cluster does not allow it. `sealane status` names the services, and the next
             step.
-          runbook_url: docs/problems.md#importer-not-allowed
+          runbook_url: docs/troubleshoot/problems.md#importer-not-allowed
       - alert: SealaneCallersNotAllowed
         expr: >-
           max(sealane_federation_problems{code="caller-not-allowed"}) > 0
@@ -353,7 +353,7 @@ groups:
           description: >-
             This goes on for minutes, so somebody probably needs these calls. `sealane status` names the services, and the next
             step.
-          runbook_url: docs/problems.md#caller-not-allowed
+          runbook_url: docs/troubleshoot/problems.md#caller-not-allowed
       - alert: SealaneCallsFail
         expr: >-
           max(sealane_federation_problems{code="calls-fail"}) > 0
@@ -364,7 +364,7 @@ groups:
             Calls to {{ $value }} services fail
           description: >-
             No other problem explains it. `sealane status` names the services, with the reasons that the proxies give.
-          runbook_url: docs/problems.md#calls-fail
+          runbook_url: docs/troubleshoot/problems.md#calls-fail
       - alert: SealaneJoinTokenExpired
         expr: >-
           max(sealane_federation_problems{code="join-token-expired"}) > 0
@@ -375,7 +375,7 @@ groups:
             {{ $value }} join tokens expired before anybody used them
           description: >-
             The clusters that should have joined by them have not. `sealane status` names them, and the next step.
-          runbook_url: docs/problems.md#join-token-expired
+          runbook_url: docs/troubleshoot/problems.md#join-token-expired
       - alert: SealaneCertificateExpiring
         expr: >-
           max(sealane_federation_problems{code="certificate-expiring"}) > 0
@@ -386,7 +386,7 @@ groups:
             {{ $value }} certificates end soon and were not renewed
           description: >-
             They belong to servers, agents, or the federation itself. `sealane status` names them, and the next step.
-          runbook_url: docs/problems.md#certificate-expiring
+          runbook_url: docs/troubleshoot/problems.md#certificate-expiring
       - alert: SealaneAdministratorExpiring
         expr: >-
           min(sealane_federation_administrator_certificate_not_after_timestamp > 0) - time() < 21 * 86400
@@ -396,5 +396,5 @@ groups:
           summary: >-
             An administrator's certificate ends in {{ $value | humanizeDuration }}
           description: >-
-            After that, this administrator can no longer ask or change anything. docs/certificates.md says how to get a new one.
-          runbook_url: docs/problems.md#administrator-expiring
+            After that, this administrator can no longer ask or change anything. docs/operate/certificates.md says how to get a new one.
+          runbook_url: docs/troubleshoot/problems.md#administrator-expiring

@@ -111,11 +111,11 @@ pub struct ManualSetting {
 pub(super) enum DnsPlanError {
     #[error(
         "this cluster has no Deployment `coredns` in kube-system, and is neither GKE nor EKS Auto Mode: \
-         configure its DNS server manually (see docs/kubernetes/dns.md)"
+         configure its DNS server manually (see docs/guides/dns.md)"
     )]
     NoServer,
     #[error(
-        "the ConfigMap kube-system/coredns has no Corefile: configure CoreDNS manually (see docs/kubernetes/dns.md)"
+        "the ConfigMap kube-system/coredns has no Corefile: configure CoreDNS manually (see docs/guides/dns.md)"
     )]
     NoCorefile,
     #[error(

@@ -67,7 +67,7 @@ impl AwsPlatform {
             if self.has_nlb_controller() && kept.get(TARGET_TYPE).is_none_or(|kind| kind != "ip") {
                 print_progress(&format!(
                     "  warning: the load balancer of {service} exists and keeps its settings. It may be internal, and has no \
-                     readiness gates: see \"Amazon EKS\" in docs/kubernetes/install.md"
+                     readiness gates: see \"Amazon EKS\" in docs/start/platforms.md"
                 ));
             }
             return Ok(Some(kept));

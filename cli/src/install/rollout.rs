@@ -129,7 +129,7 @@ fn no_image(image: &str) -> String {
     format!(
         "the nodes have no image {image} and cannot pull it: load it onto them (with kind: `kind load image-archive FILE --name \
          CLUSTER`), or give --values a file that names one that they can pull, by image.registry, image.repository and \
-         image.tag. \"1. Build the image\" in docs/kubernetes/install.md says how to build and load it. Then run this command again"
+         image.tag. \"1. Build the image\" in docs/start/kubernetes.md says how to build and load it. Then run this command again"
     )
 }
 

@@ -129,7 +129,7 @@ fn explain_address_count(error: anyhow::Error) -> anyhow::Error {
     error.context(
         "the number of servers differs from the number of addresses. For a first installation, give the \
          number with --servers, even if a --values file sets servers.replicas. For installed servers, see \
-         docs/kubernetes/servers.md",
+         docs/operate/servers.md",
     )
 }
 
@@ -178,7 +178,7 @@ fn ensure_unchanged(current_values: &Value, args: &InstallArgs) -> Result<()> {
         args.servers.is_none_or(|servers| u64::from(servers) == count)
             && args.common.expose.is_none_or(|given| given == expose),
         "the servers are installed already (replicas: {count}), and --servers and --expose do not change them: \
-         docs/kubernetes/servers.md says how to add servers and how to change their addresses"
+         docs/operate/servers.md says how to add servers and how to change their addresses"
     );
     Ok(())
 }

@@ -147,7 +147,8 @@ impl fmt::Display for AffectedObject {
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// Problem codes. A released code is never renamed or reused. docs/problems.md has a section named after each code.
+        /// Problem codes. A released code is never renamed or reused. docs/troubleshoot/problems.md has a section
+        /// named after each code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Code { $($(#[$doc])* $name,)* }
 

@@ -1,7 +1,7 @@
 # Yours go here.
 
 # manage_coredns creates the EKS add-on coredns, with a server block for clusterset.local. If the cluster has this add-on already,
-# runs Kubernetes 1.32 or older, or uses EKS Auto Mode, see "Cluster DNS" in docs/kubernetes/clouds.md.
+# runs Kubernetes 1.32 or older, or uses EKS Auto Mode, see "Cluster DNS" in docs/start/clouds.md.
 aws = { region = "eu-central-1", cluster = "hub", context = "aws", manage_coredns = true }
 
 google = { project = "acme-prod-1", location = "europe-west1", cluster = "west", context = "google" }

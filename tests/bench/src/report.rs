@@ -9,7 +9,7 @@ use serde::Serialize;
 /// The output format of benchmark results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum ReportFormat {
-    /// Markdown, as in docs/benchmarks.md.
+    /// Markdown, as in docs/reference/benchmarks.md.
     #[default]
     Table,
     /// One JSON document.

@@ -19,7 +19,7 @@ fn every_problem_has_an_alert_that_says_what_to_do() -> Result<()> {
         let code = text(&labels["code"]).with_context(|| format!("{name} has no code"))?;
         ensure!(known_codes.contains(&*code), "{name}: there is no problem {code}");
         ensure!(["critical", "warning", "info"].iter().any(|s| labels["severity"] == *s), "{name}: {labels}");
-        ensure!(notes["runbook_url"] == format!("docs/problems.md#{code}"), "{name}: {notes}");
+        ensure!(notes["runbook_url"] == format!("docs/troubleshoot/problems.md#{code}"), "{name}: {notes}");
         ensure!(
             text(&notes["summary"]).is_some() && text(&notes["description"]).is_some(),
             "{name}: {notes}"

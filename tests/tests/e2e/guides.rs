@@ -6,7 +6,7 @@ use clap::Parser;
 use sealane::args::Args;
 use sealane_tests::charts::root;
 use sealane_tests::third_party::shell::{ConsoleEntry, commands, entries};
-use sealane_tests::{beside_others, binary, skip, tools};
+use sealane_tests::{beside_others, binary, kind_lab, skip, tools};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -22,16 +22,20 @@ const NON_LOCAL_WORDS: [&str; 11] =
 /// The docs pages that continue with the federation of by-hand.md, in order. Each comes with commands to run before it
 /// (setup) and after it (verification).
 const FOLLOW_UP_PAGES: [(&str, &[&str], &[&str]); 9] = [
-    ("check.md", &[], &[]),
-    ("what-if.md", &["cp west/manifests/shop.yaml ."], &[]),
-    ("history.md", &[], &[]),
-    ("diagnose.md", &[], &[]),
-    ("ui.md", &[], &["sealane --credentials anna status"]),
-    ("certificates.md", &[], &["sealane check shop/cart --from east"]),
-    ("failure-modes.md", &[LOSE_SERVERS], &["sealane token create --cluster south --out south.token"]),
-    ("backup.md#Make a backup", &[], &[]),
+    ("troubleshoot/check.md", &[], &[]),
+    ("guides/what-if.md", &["cp west/manifests/shop.yaml ."], &[]),
+    ("troubleshoot/history.md", &[], &[]),
+    ("troubleshoot/diagnose.md", &[], &[]),
+    ("guides/ui.md", &[], &["sealane --credentials anna status"]),
+    ("operate/certificates.md", &[], &["sealane check shop/cart --from east"]),
     (
-        "backup.md#Restore",
+        "troubleshoot/failure-modes.md",
+        &[LOSE_SERVERS],
+        &["sealane token create --cluster south --out south.token"],
+    ),
+    ("operate/backup.md#Make a backup", &[], &[]),
+    (
+        "operate/backup.md#Restore",
         &[LOSE_SERVERS, "cp s1/pki/root.key . && rm -r s1"],
         &["sealane check shop/cart --from east"],
     ),
@@ -41,23 +45,25 @@ const LOSE_SERVERS: &str = "kill $servers; wait $servers; servers=";
 const PLACEHOLDERS: [(&str, &str); 2] = [("--dir DIR", "--dir s1"), ("s1.example.org", "127.20.0.1")];
 /// The page whose commands must all go through an HTTP proxy.
 const HTTP_PROXY_PAGE: &str = "http-proxy.md";
+/// The pages with `kubectl` or `helm` commands that the kind lab does not run.
+const KIND_LAB_EXEMPT_PAGES: [&str; 4] = ["backup.md", "certificates.md", "members.md", "sessions.md"];
 /// The exit code if a network namespace is unavailable.
 const UNSUPPORTED_EXIT_CODE: i32 = 77;
 
 /// Every page of the documentation.
 fn pages() -> Result<Vec<PathBuf>> {
     let mut pages = vec![root().join("README.md"), root().join("CONTRIBUTING.md")];
-    for folder in ["docs", "docs/kubernetes"] {
-        for entry in std::fs::read_dir(root().join(folder))? {
-            let page = entry?.path();
-            if page.extension().is_some_and(|extension| extension == "md") {
-                pages.push(page);
-            }
-        }
-    }
-    for folder in ["terraform", "kind-configs"] {
+    for folder in ["docs", "terraform", "kind-configs"] {
         pages.extend(tools::files(&root().join(folder), &["md"])?);
     }
+    Ok(pages)
+}
+
+/// The pages in `docs` whose commands the kind lab does not run.
+fn pages_outside_kind_lab() -> Result<Vec<PathBuf>> {
+    let in_lab = kind_lab::pages()?;
+    let mut pages = tools::files(&root().join("docs"), &["md"])?;
+    pages.retain(|page| !in_lab.contains(page));
     Ok(pages)
 }
 
@@ -120,11 +126,11 @@ fn is_server(command: &str) -> bool {
 
 /// The commands of by-hand.md, where another cluster joins and leaves, followed by those of the later pages.
 fn by_hand() -> Result<Vec<ConsoleEntry>> {
-    let text = guide("by-hand.md")?;
+    let text = guide("start/by-hand.md")?;
     let (begin, end) = text.split_once("\n## 6.").context("by-hand.md has no last step")?;
     let mut all = local_commands(begin);
     ensure!(all.iter().filter(|entry| is_server(&entry.text)).count() == 3, "not all servers are started");
-    all.extend(local_commands(&guide("membership.md")?));
+    all.extend(local_commands(&guide("operate/members.md")?));
     for (name, before, after) in FOLLOW_UP_PAGES {
         let own = local_commands(&guide(name)?);
         ensure!(!own.is_empty(), "nothing of {name} can run here");
@@ -143,12 +149,25 @@ fn no_page_has_a_command_that_could_run_here_and_does_not() -> Result<()> {
     let is_left_out = |entry: &ConsoleEntry| {
         entry.text.starts_with("sealane ") && run.iter().all(|other| other.text != entry.text)
     };
-    // The pages in `docs/kubernetes` run in the kind lab: see tests/kind/pages.sh.
-    let is_guide =
-        |path: &PathBuf| path.parent() == Some(&root().join("docs")) && !path.ends_with(HTTP_PROXY_PAGE);
-    for path in pages()?.into_iter().filter(is_guide) {
+    for path in pages_outside_kind_lab()?.into_iter().filter(|path| !path.ends_with(HTTP_PROXY_PAGE)) {
         let left: Vec<ConsoleEntry> = local_commands(&page(&path)?).into_iter().filter(is_left_out).collect();
-        ensure!(left.is_empty(), "add {} to FURTHER: {left:?}", path.display());
+        ensure!(left.is_empty(), "add {} to FOLLOW_UP_PAGES: {left:?}", path.display());
+    }
+    Ok(())
+}
+
+#[test]
+fn pages_with_kubernetes_commands_run_in_the_kind_lab() -> Result<()> {
+    for path in pages_outside_kind_lab()? {
+        let needs_cluster =
+            |entry: &ConsoleEntry| entry.text.starts_with("kubectl ") || entry.text.starts_with("helm ");
+        let is_exempt = KIND_LAB_EXEMPT_PAGES.iter().any(|name| path.ends_with(name));
+        ensure!(
+            is_exempt || !entries(&page(&path)?).iter().any(needs_cluster),
+            "add {} to {}",
+            path.display(),
+            kind_lab::PAGES_SCRIPT
+        );
     }
     Ok(())
 }
@@ -157,7 +176,7 @@ fn no_page_has_a_command_that_could_run_here_and_does_not() -> Result<()> {
 #[test]
 fn the_signature_of_a_release_is_checked_for_this_repository() -> Result<()> {
     let workflow = ".github/workflows/release.yml";
-    let all = entries(&guide("install.md")?);
+    let all = entries(&guide("start/download.md")?);
     let check = all.iter().find(|entry| entry.text.starts_with("cosign ")).context("no cosign")?;
     let identity = format!("--certificate-identity URL/{workflow}@refs/tags/vVERSION ");
     ensure!(check.text.contains(&identity) && root().join(workflow).exists(), "{}", check.text);

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// The timeout for clusterset names to resolve. CoreDNS discovers new resource kinds only periodically.
 const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The objects that remain after `helm uninstall`, as docs/kubernetes/uninstall.md says: user-created objects and the
+/// The objects that remain after `helm uninstall`, as docs/operate/uninstall.md says: user-created objects and the
 /// federation's state.
 const KEPT: [&str; 3] = [
     "Secret sealane-system sealane-join-token",

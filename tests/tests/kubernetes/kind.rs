@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use sealane_tests::charts::root;
 use sealane_tests::clusters::{Product, in_clusters};
 use sealane_tests::third_party::shell;
-use sealane_tests::{binary, skip, tools};
+use sealane_tests::{binary, kind_lab, skip, tools};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -229,15 +229,14 @@ impl KindLabRunner {
     /// run or deliberately skipped.
     async fn pages(&self) -> Result<()> {
         let folder = tempfile::tempdir()?;
-        let pages = tools::files(&root().join("docs/kubernetes"), &["md"])?;
-        for page in pages.into_iter().chain([root().join("docs/moving.md")]) {
+        for page in kind_lab::pages()? {
             let name = page.file_stem().context("a page has a name")?.to_string_lossy();
             for (at, entry) in shell::entries(&std::fs::read_to_string(&page)?).iter().enumerate() {
                 std::fs::write(folder.path().join(format!("{name}.{at:03}.sh")), &entry.text)?;
             }
         }
         let mut command = Command::new(env!("CARGO_BIN_EXE_clusters"));
-        command.args(["exec", "--"]).arg(root().join("tests/kind/pages.sh")).arg(folder.path());
+        command.args(["exec", "--"]).arg(root().join(kind_lab::PAGES_SCRIPT)).arg(folder.path());
         self.output(&mut command, "pages.sh").await?;
         let left = tools::files(folder.path(), &["sh"])?;
         let left = left.iter().map(std::fs::read_to_string).collect::<Result<Vec<_>, _>>()?;

@@ -1,5 +1,5 @@
 //! The founding server loses its volume and rejoins the same federation as a new server. Then two of the three servers lose
-//! their volumes while running, and the federation is recovered from the third, as docs/kubernetes/servers.md describes. No
+//! their volumes while running, and the federation is recovered from the third, as docs/operate/servers.md describes. No
 //! cluster is withdrawn during this or for three lease TTLs after, but a cluster that hangs later is withdrawn.
 
 use crate::clusters::exec;

@@ -9,7 +9,7 @@ use sealane_tests::charts::NAMESPACE;
 use sealane_tests::clusters::ClusterLossFixture;
 use std::time::Duration;
 
-/// The documented time within which the other clusters withdraw a lost one (docs/failure-modes.md).
+/// The documented time within which the other clusters withdraw a lost one (docs/troubleshoot/failure-modes.md).
 pub(crate) const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[test]

@@ -119,7 +119,7 @@ async fn delete(environment: &Environment, rendered: &str) -> Result<()> {
     environment.kubectl("east", &["delete", "--ignore-not-found", &filename]).await.map(drop)
 }
 
-/// Runs the CLI as users do on their own machine (docs/kubernetes/uninstall.md and dns.md), and returns its output.
+/// Runs the CLI as users do on their own machine (docs/operate/uninstall.md and dns.md), and returns its output.
 pub(crate) async fn run(environment: &Environment, arguments: &[&str]) -> Result<String> {
     let program = tokio::task::spawn_blocking(binary::path).await??;
     let mut command = environment.command(&program.display().to_string())?;

@@ -159,7 +159,7 @@ impl HelmCluster<'_> {
         Ok(())
     }
 
-    /// Deletes the leftovers that docs/kubernetes/uninstall.md lists, including objects that users created.
+    /// Deletes the leftovers that docs/operate/uninstall.md lists, including objects that users created.
     pub(crate) async fn delete_leftovers(self, releases: &[&str]) -> Result<()> {
         if releases.contains(&CLUSTER) {
             self.delete(&["secrets/sealane-join-token"]).await?;

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the program at a `--reach` address may take to report its time. Most programs other than Sealane's never do.
 const CLOCK_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The default ports of Sealane's programs, as listed in docs/ports.md.
+/// The default ports of Sealane's programs, as listed in docs/reference/ports.md.
 const DEFAULT_PORTS: [(u16, &str); 5] = [
     (7443, "a federation server"),
     (7444, "a server's status API"),
@@ -173,7 +173,7 @@ async fn check_reachable(egress: &Egress, target: &EgressTarget) -> Vec<CheckRes
         }
         Err(error) => checks.push(CheckResult::failed(
             format!("{target} is unreachable: {}", describe_io_error(&error)),
-            "check that a program listens there, and that firewalls allow the port (docs/ports.md)",
+            "check that a program listens there, and that firewalls allow the port (docs/reference/ports.md)",
         )),
     }
     checks

@@ -1,6 +1,6 @@
 //! Computes the upgrade steps from the running versions, without I/O.
 //!
-//! Invariant: the order is that of docs/kubernetes/upgrade.md. Servers come before agents, because an older server does not
+//! Invariant: the order is that of docs/operate/upgrade.md. Servers come before agents, because an older server does not
 //! understand everything from a newer agent. The step that prevents a rollback comes last.
 
 use super::version::ReleaseVersion;

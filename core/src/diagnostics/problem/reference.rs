@@ -1,9 +1,9 @@
-//! The documentation of each problem code, from docs/problems.md. It is embedded, because an on-call engineer may have no
-//! copy of the docs.
+//! The documentation of each problem code, from docs/troubleshoot/problems.md. It is embedded, because an on-call
+//! engineer may have no copy of the docs.
 
 use super::Code;
 
-const PROBLEMS_DOC: &str = include_str!("../../../../docs/problems.md");
+const PROBLEMS_DOC: &str = include_str!("../../../../docs/troubleshoot/problems.md");
 
 /// One block of a code's documentation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +52,7 @@ fn parse_blocks(section: &str) -> Vec<DocBlock> {
     parts
 }
 
-/// Strips line breaks, emphasis and links. A link to another page is replaced by that page's name.
+/// Strips line breaks, emphasis and links. A link to another page is replaced by that page's path.
 fn strip_markdown(text: &str) -> String {
     let text = text.lines().map(str::trim).collect::<Vec<_>>().join(" ").replace("**", "");
     let (mut plain, mut rest) = (String::with_capacity(text.len()), text.as_str());
@@ -62,9 +62,14 @@ fn strip_markdown(text: &str) -> String {
     {
         let page = target.split('#').next().unwrap_or_default();
         plain.push_str(before);
-        plain.push_str(&match name.ends_with(".md") {
-            true => format!("docs/{page}"),
-            false => format!("{name} (docs/{page})"),
+        let path = match page.strip_prefix("../") {
+            Some(other_folder) => format!("docs/{other_folder}"),
+            None => format!("docs/troubleshoot/{page}"),
+        };
+        plain.push_str(&match (page.is_empty(), name.ends_with(".md")) {
+            (true, _) => name.to_owned(),
+            (false, true) => path,
+            (false, false) => format!("{name} ({path})"),
         });
         rest = after;
     }
@@ -77,11 +82,11 @@ mod tests {
 
     #[test]
     fn section_is_parsed_into_blocks_without_markup() {
-        let section = "\nIt is\n[gone](a/b.md#c).\n\n```text\nerror: x\n  y\n```\n\n- **One**: see\n  [p.md](p.md#q).\n- `two`\n";
+        let section = "\nIt is\n[gone](../a/b.md#c).\n\n```text\nerror: x\n  y\n```\n\n- **One**: see\n  [p.md](p.md#q).\n- [`two`](#two)\n";
         let expected = [
             DocBlock::Text("It is gone (docs/a/b.md).".to_owned()),
             DocBlock::Example("error: x\n  y".to_owned()),
-            DocBlock::Item("One: see docs/p.md.".to_owned()),
+            DocBlock::Item("One: see docs/troubleshoot/p.md.".to_owned()),
             DocBlock::Item("`two`".to_owned()),
         ];
         assert_eq!(parse_blocks(section), expected);
