@@ -8,6 +8,7 @@ mod cancellations;
 mod client_stream;
 mod exchange;
 mod replay;
+mod wake;
 
 use crate::dispatch::Dispatch;
 use crate::limits::Limits;
@@ -20,6 +21,10 @@ use futures::stream::FuturesUnordered;
 use std::future::poll_fn;
 use std::task::Poll;
 use tokio::io::{AsyncRead, AsyncWrite};
+use wake::PartWaker;
+
+/// How often one poll of the task alternates between the streams and the connection, before other tasks get their turn.
+const MAX_ROUNDS: usize = 4;
 
 /// Serves a connection whose first bytes were already read. `dispatch` is called for each request.
 ///
@@ -39,24 +44,29 @@ where
     let cancellations = CancellationScore::default();
     let mut connection = settings::server(&limits).handshake::<_, Bytes>(client).await?;
     let mut exchanges = FuturesUnordered::new();
-    poll_fn(|cx| {
-        loop {
+    let (exchanges_waker, connection_waker) = (PartWaker::new(), PartWaker::new());
+    poll_fn(|task| {
+        exchanges_waker.unregister();
+        connection_waker.unregister();
+        for _ in 0..MAX_ROUNDS {
             // Poll the exchanges first, so that the connection writes all that they produce in one system call.
-            while let Poll::Ready(Some(())) = exchanges.poll_next_unpin(cx) {}
-            let mut has_accepted = false;
-            while let Poll::Ready(accepted) = connection.poll_accept(cx) {
+            if let Some(mut cx) = exchanges_waker.take_wake() {
+                while let Poll::Ready(Some(())) = exchanges.poll_next_unpin(&mut cx) {}
+            }
+            let Some(mut cx) = connection_waker.take_wake() else { continue };
+            while let Poll::Ready(accepted) = connection.poll_accept(&mut cx) {
                 let Some((request, respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
                 let dispatch = dispatch();
                 if dispatch.closes_connection() {
                     connection.graceful_shutdown();
                 }
                 exchanges.push(exchange::forward(request, respond, &limits, &cancellations, dispatch));
-                has_accepted = true;
-            }
-            if !has_accepted {
-                return Poll::Pending;
+                exchanges_waker.wake();
             }
         }
+        exchanges_waker.register(task);
+        connection_waker.register(task);
+        Poll::Pending
     })
     .await
 }

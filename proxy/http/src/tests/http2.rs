@@ -43,7 +43,9 @@ fn serve_app(mut app: TestApp) -> mpsc::UnboundedReceiver<AppStream> {
         for number in 0.. {
             let (Some(stream), sender) = (app.0.recv().await, sender.clone()) else { return };
             tokio::spawn(async move {
-                let mut connection = h2::server::handshake(stream).await.unwrap();
+                let mut builder = h2::server::Builder::new();
+                let mut connection =
+                    builder.initial_connection_window_size(1 << 28).handshake(stream).await.unwrap();
                 while let Some(Ok((request, respond))) = connection.accept().await {
                     let _ = sender.send((number, request, respond));
                 }
@@ -167,6 +169,56 @@ async fn rapid_reset_costs_the_connection() {
     client.write_all(&[handshake(), (0..20).flat_map(reset).collect()].concat()).await.unwrap();
     assert!(ends_with_goaway(&read_to_close(&mut client).await, "too_many_resets"));
     assert!(app.0.is_empty());
+}
+
+/// Case 34: stalled uploads on all other streams of a client do not block its last one.
+#[tokio::test(start_paused = true)]
+async fn stalled_uploads_block_no_other_stream() {
+    let (mut proxy, app) = TestProxy::new();
+    proxy.limits.max_streams = 100;
+    let (client, mut app) = (Client::new(proxy.connect_http2()).await, serve_app(app));
+    let (body, mut streams) = (Bytes::from(vec![0; 1024 * KIB]), Vec::new());
+    for _ in 0..100 {
+        let (response, mut send) = client.post(HeaderMap::new());
+        send.send_data(body.clone(), true).unwrap();
+        streams.push((response, send, within(app.recv()).await.unwrap()));
+        settle().await;
+    }
+    assert_eq!(proxy.tracked.load(Ordering::Relaxed), 100, "the memory budget counts each upload");
+    let (_response, _send, (_, mut request, _respond)) = streams.pop().unwrap();
+    while let Some(data) = within(request.body_mut().data()).await {
+        request.body_mut().flow_control().release_capacity(data.unwrap().len()).unwrap();
+    }
+}
+
+/// Each poll of a task costs a trip through the scheduler.
+#[tokio::test(start_paused = true)]
+async fn unary_call_polls_the_client_connection_twice() {
+    let ((proxy, app), (client, mut stream)) = (TestProxy::new(), duplex(KIB));
+    let polls = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&polls);
+    let mut serve = Box::pin(async move {
+        crate::http2::serve(&mut stream, Vec::new(), proxy.limits, move || proxy.clone()).await
+    });
+    tokio::spawn(std::future::poll_fn(move |cx| {
+        counter.fetch_add(1, Ordering::Relaxed);
+        serve.as_mut().poll(cx)
+    }));
+    let (client, mut app) = (Client::new(client).await, serve_app(app));
+    // The first call also opens the connections.
+    for _ in 0..2 {
+        polls.store(0, Ordering::Relaxed);
+        let (response, mut send) = client.post(HeaderMap::new());
+        send.send_data("question".into(), true).unwrap();
+        let (_, _request, mut respond) = within(app.recv()).await.unwrap();
+        settle().await;
+        let mut send = respond.send_response(Response::new(()), false).unwrap();
+        send.send_data("answer".into(), false).unwrap();
+        send.send_trailers(headers(&[("grpc-status", "0")])).unwrap();
+        within(response).await.unwrap();
+        settle().await;
+    }
+    assert_eq!(polls.load(Ordering::Relaxed), 2);
 }
 
 /// Case 35: a client that cancels many requests leaves the connection that other clients share.

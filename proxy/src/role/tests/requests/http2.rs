@@ -297,21 +297,6 @@ async fn unread_streams_block_no_other_stream() {
     app.assert_round_trip(&client).await;
 }
 
-/// Case 34: more stalled uploads than one upstream connection carries block no other stream of their client.
-#[tokio::test]
-async fn many_stalled_uploads_block_no_other_stream() {
-    let body = payload(MIB);
-    let (_mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
-    let mut streams = Vec::new();
-    for _ in 0..80 {
-        let (mut caller, server) = app.open_stream(&client).await;
-        caller.send.send_data(body.clone(), true).unwrap();
-        streams.push((caller, server));
-    }
-    let (_caller, mut server) = streams.pop().unwrap();
-    assert!(body == read_body(&mut server.recv).await.unwrap().0);
-}
-
 /// Case 35: cancelled calls do not end the connection or a long stream on it.
 #[tokio::test]
 async fn cancellations_do_not_fail_a_long_stream() {
