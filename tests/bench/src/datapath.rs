@@ -6,6 +6,7 @@
 //! until the end.
 
 mod backend;
+mod baseline;
 mod clusters;
 mod envoy;
 mod figure;
@@ -19,11 +20,13 @@ mod namespace;
 mod peer;
 mod results;
 mod sealane;
+mod services;
 mod slow_pod;
 
 use crate::report::BenchReport;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use backend::BenchBackend;
+use baseline::BaselinePrograms;
 use envoy::EnvoyProduct;
 use envoy::config::EnvoyProtocol;
 use haproxy::HaproxyProduct;
@@ -33,7 +36,7 @@ use peer::PeerChain;
 use sealane::{ChainOptions, SealaneChain};
 use sealane_demo::harness::LocalLab;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +69,13 @@ pub(crate) struct DatapathArgs {
     /// The `sealane-proxy` binary under test [default: the one beside `sealane`].
     #[arg(long, value_name = "FILE", conflicts_with = "clusters")]
     proxy: Option<PathBuf>,
+    /// Also compare opaque TCP with another release build: a `sealane`, which then runs its own server, agents and proxies,
+    /// or a `sealane-proxy`.
+    #[arg(long, value_name = "FILE", conflicts_with = "clusters", required_if_eq("beside", "baseline"))]
+    baseline: Option<PathBuf>,
+    /// The number of worker threads of Sealane's proxies. The other products have one.
+    #[arg(long, default_value_t = 1, conflicts_with = "clusters", value_parser = clap::value_parser!(u16).range(1..=256))]
+    workers: u16,
     /// Measure between pods of the two Kubernetes clusters that `clusters up 2 --networks` started, instead of on loopback
     /// addresses. DIR is the directory where `clusters` keeps its files, usually /var/lib/sealane-clusters. This needs root.
     #[arg(long, value_name = "DIR")]
@@ -102,6 +112,8 @@ pub(crate) enum Contender {
     EnvoyHttp2,
     /// HAProxy as an HTTP/1.1 proxy.
     Haproxy,
+    /// The program of --baseline, forwarding opaque TCP.
+    Baseline,
     /// Sealane's proxies, forwarding opaque TCP.
     #[value(skip)]
     Sealane,
@@ -118,7 +130,7 @@ impl Contender {
     /// Whether this proxy can carry a benchmark load. HTTP proxies cannot carry the bulk upload and download, which are not
     /// HTTP.
     fn supports(self, load: LoadKind) -> bool {
-        matches!(self, Contender::Direct | Contender::Envoy | Contender::Sealane)
+        matches!(self, Contender::Direct | Contender::Envoy | Contender::Baseline | Contender::Sealane)
             || !matches!(load, LoadKind::Upload | LoadKind::Download)
     }
 
@@ -130,6 +142,7 @@ impl Contender {
             Contender::EnvoyHttp1 => "Envoy HTTP/1.1",
             Contender::EnvoyHttp2 => "Envoy HTTP/2",
             Contender::Haproxy => "HAProxy",
+            Contender::Baseline => "baseline",
             Contender::Sealane => "Sealane",
             Contender::SealaneHttp => "Sealane HTTP",
         }
@@ -142,6 +155,7 @@ struct ProxyPrograms {
     proxy: PathBuf,
     envoy: PathBuf,
     haproxy: HaproxyProduct,
+    baseline: Option<BaselinePrograms>,
 }
 
 /// The kind of load.
@@ -161,6 +175,8 @@ pub(crate) enum LoadKind {
     Grpc,
     /// Open loop over ten pods behind a gateway, of which one is slow.
     SlowPod,
+    /// A sidecar's memory with 100 and with 10,000 local Services, of which it calls ten.
+    Services,
 }
 
 /// The loads that run on the HTTP/1.1 backend of every target.
@@ -193,6 +209,7 @@ pub(crate) struct Repetition {
     loads: BTreeMap<(LoadKind, Contender), LoadResult>,
     memory: BTreeMap<Contender, HopMemory>,
     slow_pod: Option<slow_pod::SlowPodResult>,
+    services: Option<[services::SidecarMemory; 2]>,
 }
 
 impl Repetition {
@@ -208,7 +225,7 @@ pub(crate) async fn run(args: DatapathArgs) -> Result<BenchReport> {
         Some(folder) => {
             ensure!(
                 args.only.iter().all(|load| LOADS.contains(load)),
-                "grpc and slow-pod do not run with --clusters"
+                "grpc, slow-pod and services do not run with --clusters"
             );
             clusters::run(DatapathArgs { idle: 0, ..args }, &folder).await
         }
@@ -220,7 +237,9 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
     let sealane = binary()?;
     let proxy = args.proxy.clone().unwrap_or_else(|| sealane.with_file_name("sealane-proxy"));
     ensure!(proxy.exists(), "there is no {}: build it, or set --proxy", proxy.display());
+    let baseline = args.baseline.as_deref().map(|program| BaselinePrograms::detect(program, &sealane));
     let programs = ProxyPrograms {
+        baseline: baseline.transpose()?,
         sealane,
         proxy: std::path::absolute(proxy)?,
         envoy: envoy::binary::fetch().await?,
@@ -233,16 +252,31 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
         Some(why)
     };
     raise_descriptor_limit()?;
+    let services = args.includes_load(LoadKind::Services).then(services::check_requirements);
+    let skipped = services.as_ref().and_then(|checked| checked.as_ref().err());
+    let skipped = skipped.map(|why| format!("The load `services` is SKIPPED: {why:#}."));
+    skipped.iter().for_each(|note| eprintln!("{note}"));
+    let needs_chains = LOADS.into_iter().chain([LoadKind::Grpc]).any(|load| args.includes_load(load));
     let mut repetitions = Vec::new();
     for number in 0..args.repetitions {
         eprintln!("repetition {} of {}", number + 1, args.repetitions);
-        let mut repetition = repeat(&args, &programs, number.into()).await?;
+        let mut repetition =
+            if needs_chains { repeat(&args, &programs, number.into()).await? } else { Repetition::default() };
         if args.includes_load(LoadKind::SlowPod) {
             repetition.slow_pod = Some(slow_pod::measure(&args, &programs).await?);
         }
         repetitions.push(repetition);
     }
-    Ok(results::report(&args, &repetitions, &programs.haproxy.name, outside))
+    if matches!(services, Some(Ok(()))) {
+        services::redirect_cluster_ips()?;
+        for repetition in &mut repetitions {
+            eprintln!("  Services");
+            repetition.services = Some(services::measure(&programs).await?);
+        }
+    }
+    let mut report = results::report(&args, &repetitions, &programs.haproxy.name, outside);
+    report.notes.extend(skipped);
+    Ok(report)
 }
 
 /// The binary under test: `SEALANE_BIN` if set, otherwise the one from this build.
@@ -268,62 +302,77 @@ impl ProxyPrograms {
     }
 }
 
+/// One of Sealane's chains with its backend. Each has its own lab, so that they share no process.
+struct SealaneDeployment {
+    chain: SealaneChain,
+    target: LoadTarget,
+    lab: LocalLab,
+}
+
+impl SealaneDeployment {
+    async fn start(sealane: &Path, options: ChainOptions<'_>) -> Result<Self> {
+        let lab = LocalLab::new(sealane.to_owned(), &std::env::temp_dir(), "info")?;
+        let chain = SealaneChain::start(&lab, &options).await?;
+        let backend = Arc::new(BenchBackend::start(sealane::backend(&lab))?);
+        let entry = chain.wait_until_reachable().await?;
+        let target = LoadTarget { entry, hops: chain.hops()?, backend, client: None };
+        Ok(SealaneDeployment { chain, target, lab })
+    }
+}
+
 async fn repeat(args: &DatapathArgs, programs: &ProxyPrograms, number: usize) -> Result<Repetition> {
-    // Give each of Sealane's chains its own lab, so that they share no process.
-    let (lab, http_lab) = (programs.new_lab()?, programs.new_lab()?);
-    let opaque = SealaneChain::start(&lab, &ChainOptions::through_gateway(&programs.proxy, false)).await?;
-    let http = SealaneChain::start(&http_lab, &ChainOptions::through_gateway(&programs.proxy, true)).await?;
-    let at = sealane::backend(&lab);
-    let backend = Arc::new(BenchBackend::start(at)?);
-    let http_backend = Arc::new(BenchBackend::start(sealane::backend(&http_lab))?);
-    let target = |entry, hops| LoadTarget { entry, hops, backend: Arc::clone(&backend), client: None };
-    let http_target =
-        LoadTarget { backend: http_backend, ..target(http.wait_until_reachable().await?, http.hops()?) };
-    let mut targets = BTreeMap::from([
-        (Contender::Direct, target(at, HopProcesses::default())),
-        (Contender::Sealane, target(opaque.wait_until_reachable().await?, opaque.hops()?)),
-        (Contender::SealaneHttp, http_target),
-    ]);
+    let options = |proxy, meshed| ChainOptions::through_gateway(proxy, meshed, args.workers);
+    let proxy = Some(programs.proxy.as_path());
+    let opaque = SealaneDeployment::start(&programs.sealane, options(proxy, false)).await?;
+    let http = SealaneDeployment::start(&programs.sealane, options(proxy, true)).await?;
+    let baseline = match &programs.baseline {
+        Some(BaselinePrograms { sealane, proxy }) => Some(
+            SealaneDeployment::start(sealane, options(proxy.as_deref(), false))
+                .await
+                .context("the baseline")?,
+        ),
+        None => None,
+    };
+    let mut deployments = vec![(Contender::Sealane, &opaque), (Contender::SealaneHttp, &http)];
+    deployments.extend(baseline.iter().map(|baseline| (Contender::Baseline, baseline)));
+    let (lab, at) = (&opaque.lab, sealane::backend(&opaque.lab));
+    let target = |entry, hops| LoadTarget { entry, hops, ..opaque.target.clone() };
+    let mut targets = BTreeMap::from([(Contender::Direct, target(at, HopProcesses::default()))]);
+    targets.extend(deployments.iter().map(|(contender, deployment)| (*contender, deployment.target.clone())));
     let mut peers = Vec::new();
     for contender in PEERS.into_iter().filter(|peer| args.includes_peer(*peer)) {
         let chain = match contender {
-            Contender::Haproxy => PeerChain::start(&lab, &programs.haproxy, at).await?,
-            Contender::EnvoyHttp1 => {
-                PeerChain::start(&lab, &programs.envoy(EnvoyProtocol::Http1), at).await?
-            }
-            Contender::EnvoyHttp2 => {
-                PeerChain::start(&lab, &programs.envoy(EnvoyProtocol::Http2), at).await?
-            }
-            _ => PeerChain::start(&lab, &programs.envoy(EnvoyProtocol::Tcp), at).await?,
+            Contender::Haproxy => PeerChain::start(lab, &programs.haproxy, at).await?,
+            Contender::EnvoyHttp1 => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Http1), at).await?,
+            Contender::EnvoyHttp2 => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Http2), at).await?,
+            _ => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Tcp), at).await?,
         };
         targets.insert(contender, target(chain.entry, chain.hops.clone()));
         peers.push(chain);
     }
     let mut found = measure_blocking(args.clone(), &LOADS, targets, number).await?;
     drop(peers);
-    http.check_requests_counted(found.http_requests()).await?;
+    http.chain.check_requests_counted(found.http_requests()).await?;
     if args.includes_load(LoadKind::Grpc) {
-        let at = sealane::grpc_backend(&lab);
-        let _backends =
-            (grpc::GrpcBackend::start(at)?, grpc::GrpcBackend::start(sealane::grpc_backend(&http_lab))?);
-        let mut targets = BTreeMap::from([
-            (Contender::Direct, target(at, HopProcesses::default())),
-            (Contender::Sealane, target(opaque.export_grpc(&lab).await?, opaque.hops()?)),
-            (Contender::SealaneHttp, target(http.export_grpc(&http_lab).await?, http.hops()?)),
-        ]);
+        let (at, mut backends) = (sealane::grpc_backend(lab), Vec::new());
+        let mut targets = BTreeMap::from([(Contender::Direct, target(at, HopProcesses::default()))]);
+        for (contender, SealaneDeployment { chain, lab, .. }) in deployments {
+            backends.push(grpc::GrpcBackend::start(sealane::grpc_backend(lab))?);
+            targets.insert(contender, target(chain.export_grpc(lab).await?, chain.hops()?));
+        }
         let envoy = if args.includes_peer(Contender::EnvoyHttp2) {
-            Some(PeerChain::start(&lab, &programs.envoy(EnvoyProtocol::Grpc), at).await?)
+            Some(PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Grpc), at).await?)
         } else {
             None
         };
         targets.extend(
             envoy.iter().map(|chain| (Contender::EnvoyHttp2, target(chain.entry, chain.hops.clone()))),
         );
-        let before = http.requests_total().await?;
+        let before = http.chain.requests_total().await?;
         let calls =
             measure_blocking(DatapathArgs { idle: 0, ..args.clone() }, &[LoadKind::Grpc], targets, number)
                 .await?;
-        http.check_requests_counted(before + calls.http_requests()).await?;
+        http.chain.check_requests_counted(before + calls.http_requests()).await?;
         found.loads.extend(calls.loads);
     }
     Ok(found)
@@ -383,6 +432,7 @@ fn apply(load: LoadKind, args: &DatapathArgs, target: &LoadTarget) -> Result<Loa
         LoadKind::Download => target.download(span),
         LoadKind::Connects => target.connects(span),
         LoadKind::Grpc => grpc::unary_calls(target, args.clients, span),
+        LoadKind::Services => bail!("the load `services` does not run on a chain"),
     })
 }
 

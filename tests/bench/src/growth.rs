@@ -245,7 +245,7 @@ impl GrowthFixture {
 }
 
 /// An EndpointSlice with one endpoint and no pod.
-fn slice(service: &str, address: Ipv4Addr) -> String {
+pub(crate) fn slice(service: &str, address: Ipv4Addr) -> String {
     format!(
         "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata:\n  name: {service}-1\n  namespace: \
          {NAMESPACE}\n  labels:\n    kubernetes.io/service-name: {service}\naddressType: IPv4\nports:\n- name: http\n  \

@@ -11,11 +11,37 @@ const CLOCK_TICK_PERIOD: Duration = Duration::from_millis(10);
 /// # Errors
 /// Fails if the process is gone.
 pub(crate) fn cpu(process: u32) -> Result<Duration> {
+    user_and_system_time(process).map(|[user, system]| user + system)
+}
+
+/// The user time and the system time of a process, including threads that have ended.
+///
+/// # Errors
+/// Fails if the process is gone.
+pub(crate) fn user_and_system_time(process: u32) -> Result<[Duration; 2]> {
     let path = format!("/proc/{process}/stat");
     let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
-    ticks(&text)
-        .map(|ticks| CLOCK_TICK_PERIOD * ticks)
-        .with_context(|| format!("{path} is not what it should be"))
+    let ticks = ticks(&text).with_context(|| format!("{path} is not what it should be"))?;
+    Ok(ticks.map(|ticks| CLOCK_TICK_PERIOD * ticks))
+}
+
+/// The voluntary and the involuntary context switches of a process's running threads.
+///
+/// # Errors
+/// Fails if the process is gone.
+pub(crate) fn context_switches(process: u32) -> Result<[u64; 2]> {
+    let path = format!("/proc/{process}/task");
+    let mut totals = [0; 2];
+    for thread in std::fs::read_dir(&path).with_context(|| format!("{path}: the process is gone"))? {
+        // A thread may end between the listing and the read.
+        let Ok(status) = std::fs::read_to_string(thread?.path().join("status")) else { continue };
+        for (total, key) in totals.iter_mut().zip(["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"])
+        {
+            let count = status.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<u64>().ok());
+            *total += count.with_context(|| format!("a thread in {path} has no {key}"))?;
+        }
+    }
+    Ok(totals)
 }
 
 /// The anonymous resident memory of a process, in bytes. The file-backed rest is shared with other processes of the same
@@ -33,11 +59,10 @@ pub(crate) fn own_memory(process: u32) -> Result<u64> {
 
 /// Parses the CPU ticks from fields 14 and 15 of a `stat` file. Counts from the end of the process name, which may contain
 /// spaces and parentheses.
-fn ticks(stat: &str) -> Option<u32> {
+fn ticks(stat: &str) -> Option<[u32; 2]> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
-    let (user, system): (u32, u32) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    user.checked_add(system)
+    Some([fields.next()?.parse().ok()?, fields.next()?.parse().ok()?])
 }
 
 #[cfg(test)]
@@ -47,13 +72,15 @@ mod tests {
     #[test]
     fn stat_parsing_handles_any_process_name() {
         let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194304 100 200 0 0 31 11 500 600 20 0 4 0 5 1000 200";
-        assert_eq!(ticks(stat), Some(42));
+        assert_eq!(ticks(stat), Some([31, 11]));
         assert_eq!(ticks("7 (a) S 1"), None);
     }
 
     #[test]
     fn this_process_is_measured() {
         cpu(std::process::id()).unwrap();
+        std::thread::sleep(Duration::from_millis(1));
+        assert_ne!(context_switches(std::process::id()).unwrap(), [0, 0]);
         assert!(own_memory(std::process::id()).unwrap() > 100_000);
     }
 }

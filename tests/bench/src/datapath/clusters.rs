@@ -6,6 +6,7 @@
 
 mod congestion;
 mod deploy;
+mod migrations;
 mod objects;
 
 use super::hop::{BenchRoute, HOPS};
@@ -14,6 +15,7 @@ use crate::report::BenchReport;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use congestion::CONGESTION_CONTROL;
 use deploy::{BenchClusters, BenchDeployment};
+use migrations::MigrationCounts;
 use sealane_tests::clusters::layout::{Plan, Topology};
 use sealane_tests::clusters::{Environment, EnvironmentDir};
 use std::path::Path;
@@ -56,6 +58,7 @@ async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchR
     let envoy = envoy::binary::fetch().await?;
     let stage = sides.deploy(&super::binary()?, &envoy).await?;
     let mut found = [Vec::new(), Vec::new()];
+    let mut migration_counts = vec![MigrationCounts::read(&stage.called_gateways)?];
     for number in 0..args.repetitions {
         for ((route, targets), found) in ROUTES.iter().zip(&stage.routes).zip(&mut found) {
             eprintln!("{}repetition {} of {}", route.name, number + 1, args.repetitions);
@@ -63,11 +66,13 @@ async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchR
                 super::measure_blocking(args.clone(), &super::LOADS, targets.clone(), number.into()).await?,
             );
         }
+        migration_counts.push(MigrationCounts::read(&stage.called_gateways)?);
     }
     let mut report = BenchReport::new("Data path between pods of two Kubernetes clusters");
     for (route, found) in ROUTES.iter().zip(&found) {
         results::add(&mut report, route, args, found);
     }
+    report.tables.push(migrations::table(&found[1], &migration_counts));
     report.notes = notes(args, &stage);
     Ok(report)
 }

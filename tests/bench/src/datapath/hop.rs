@@ -20,6 +20,39 @@ pub(crate) struct BenchRoute {
     pub(crate) passthrough_hop: Option<usize>,
 }
 
+/// The kernel's counters of a chain, summed over all hops.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct KernelUsage {
+    pub(crate) user_time: Duration,
+    pub(crate) system_time: Duration,
+    /// How often a thread blocked.
+    pub(crate) voluntary_switches: u64,
+    /// How often a thread was preempted.
+    pub(crate) involuntary_switches: u64,
+}
+
+impl KernelUsage {
+    /// The sum of both.
+    pub(crate) fn plus(self, other: Self) -> Self {
+        KernelUsage {
+            user_time: self.user_time + other.user_time,
+            system_time: self.system_time + other.system_time,
+            voluntary_switches: self.voluntary_switches + other.voluntary_switches,
+            involuntary_switches: self.involuntary_switches + other.involuntary_switches,
+        }
+    }
+
+    /// The increase since an earlier reading.
+    pub(crate) fn since(self, earlier: Self) -> Self {
+        KernelUsage {
+            user_time: self.user_time.saturating_sub(earlier.user_time),
+            system_time: self.system_time.saturating_sub(earlier.system_time),
+            voluntary_switches: self.voluntary_switches.saturating_sub(earlier.voluntary_switches),
+            involuntary_switches: self.involuntary_switches.saturating_sub(earlier.involuntary_switches),
+        }
+    }
+}
+
 /// The process IDs of each hop in a chain. A gateway may have several. Empty for the direct connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HopProcesses(Vec<Vec<u32>>);
@@ -38,6 +71,15 @@ impl HopProcesses {
     /// Each hop's CPU time so far: user and system, of all threads.
     pub(crate) fn cpu_time(&self) -> Result<Vec<Duration>> {
         self.each(usage::cpu)
+    }
+
+    /// The user time, system time and context switches of all hops so far.
+    pub(crate) fn kernel_usage(&self) -> Result<KernelUsage> {
+        self.0.iter().flatten().try_fold(KernelUsage::default(), |total, &process| {
+            let [user_time, system_time] = usage::user_and_system_time(process)?;
+            let [voluntary_switches, involuntary_switches] = usage::context_switches(process)?;
+            Ok(total.plus(KernelUsage { user_time, system_time, voluntary_switches, involuntary_switches }))
+        })
     }
 
     /// The resident memory of each hop, in bytes.

@@ -134,7 +134,7 @@ async fn repeat(
     let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "info")?;
     let chain = SealaneChain::start(
         &lab,
-        &ChainOptions { topology: args.reach, sessions, meshed: false, proxy: None },
+        &ChainOptions { topology: args.reach, sessions, meshed: false, proxy: None, workers: 1 },
     )
     .await?;
     let backend = Arc::new(BenchBackend::start(sealane::backend(&lab))?);

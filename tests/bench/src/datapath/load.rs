@@ -3,7 +3,7 @@
 use super::backend::{
     BenchBackend, CHUNK, DOWNLOAD_REQUEST, REQUEST, UPLOAD_REQUEST, is_complete_response, response_buffer,
 };
-use super::hop::HopProcesses;
+use super::hop::{HopProcesses, KernelUsage};
 use crate::quantile::LatencySamples;
 use anyhow::{Context, Result, anyhow, ensure};
 use sealane_tests::clusters::PodNetwork;
@@ -40,6 +40,8 @@ pub(crate) struct LoadResult {
     pub(crate) latency: LatencySamples,
     /// The CPU time of each hop.
     pub(crate) cpu_time: Vec<Duration>,
+    /// The user time, system time and context switches of all hops.
+    pub(crate) kernel_usage: KernelUsage,
 }
 
 impl LoadResult {
@@ -56,6 +58,7 @@ impl LoadResult {
             span: self.span + other.span,
             latency: self.latency,
             cpu_time: self.cpu_time.iter().zip(&other.cpu_time).map(|(one, other)| *one + *other).collect(),
+            kernel_usage: self.kernel_usage.plus(other.kernel_usage),
         }
     }
 
@@ -69,12 +72,18 @@ impl LoadResult {
 pub(super) struct CpuStopwatch<'a> {
     hops: &'a HopProcesses,
     used: Vec<Duration>,
+    kernel_usage: KernelUsage,
     start: Instant,
 }
 
 impl<'a> CpuStopwatch<'a> {
     pub(super) fn start(hops: &'a HopProcesses) -> Result<Self> {
-        Ok(CpuStopwatch { hops, used: hops.cpu_time()?, start: Instant::now() })
+        Ok(CpuStopwatch {
+            hops,
+            used: hops.cpu_time()?,
+            kernel_usage: hops.kernel_usage()?,
+            start: Instant::now(),
+        })
     }
 
     pub(super) fn stop(self, count: u64, latency: LatencySamples) -> Result<LoadResult> {
@@ -82,8 +91,9 @@ impl<'a> CpuStopwatch<'a> {
         let after = self.hops.cpu_time()?;
         let cpu_time =
             after.iter().zip(&self.used).map(|(after, before)| after.saturating_sub(*before)).collect();
+        let kernel_usage = self.hops.kernel_usage()?.since(self.kernel_usage);
         ensure!(count > 0, "nothing came through");
-        Ok(LoadResult { count, span, latency, cpu_time })
+        Ok(LoadResult { count, span, latency, cpu_time, kernel_usage })
     }
 }
 

@@ -2,18 +2,21 @@
 //! the responses of all repetitions together.
 
 use super::figure::RepeatedMeasurement;
-use super::hop::{BenchRoute, HOPS};
+use super::hop::{BenchRoute, HOPS, KernelUsage};
 use super::load::LoadResult;
-use super::{Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, envoy, namespace, slow_pod};
+use super::{
+    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, envoy, namespace, services, slow_pod,
+};
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
 
-const CONTENDERS: [Contender; 7] = [
+const CONTENDERS: [Contender; 8] = [
     Contender::Direct,
     Contender::Envoy,
     Contender::EnvoyHttp1,
     Contender::EnvoyHttp2,
     Contender::Haproxy,
+    Contender::Baseline,
     Contender::Sealane,
     Contender::SealaneHttp,
 ];
@@ -33,10 +36,16 @@ pub(crate) fn report(
 ) -> BenchReport {
     let mut report = BenchReport::new("Data path: sidecar, gateway, sidecar");
     add(&mut report, &LOOPBACK, args, found);
-    report.ratios = [goals(found), slow_pod::goal(found).into_iter().collect(), sizes(found)].concat();
+    report.ratios = goals(found);
+    report.ratios.extend([slow_pod::goal(found), services::goal(found)].into_iter().flatten());
+    report.ratios.extend(sizes(found));
     report.tables.extend(slow_pod::table(found, args.rate));
     report.tables.extend(Some(memory(found, args.idle)).filter(|table| !table.rows.is_empty()));
+    report.tables.extend(services::table(found));
     report.notes = notes(args, haproxy, outside);
+    report
+        .notes
+        .extend(args.baseline.iter().map(|program| format!("The baseline is {}.", program.display())));
     report
 }
 
@@ -60,6 +69,7 @@ pub(crate) fn add(report: &mut BenchReport, route: &BenchRoute, args: &DatapathA
         costs(route, found, LoadKind::Download, "One stream, backend to client; CPU in us per MB"),
         costs(route, found, LoadKind::Connects, connects),
         costs(route, found, LoadKind::Grpc, &grpc),
+        cpu_breakdown(found),
     ];
     let tables = tables.into_iter().filter(|table| !table.rows.is_empty());
     report.tables.extend(tables.map(|table| ReportTable { caption: named(table.caption), ..table }));
@@ -74,8 +84,10 @@ fn notes(args: &DatapathArgs, haproxy: &str, outside: Option<anyhow::Error>) -> 
         format!("{location}; congestion control of every socket: {}.", namespace::congestion_control()),
         format!(
             "{} with tcp_proxy or http_connection_manager in its sidecars, and {haproxy} with mode http and http-reuse \
-             always. Every proxy has one worker thread, and no gateway decrypts. All: TLS 1.3, P-256 certificates, AES-128-GCM, no resumption.",
-            envoy::binary::name()
+             always. Worker threads: {} in Sealane's proxies, 1 in the others. No gateway decrypts. All: TLS 1.3, P-256 \
+             certificates, AES-128-GCM, no resumption.",
+            envoy::binary::name(),
+            args.workers
         ),
         format!(
             "Median of {} repetitions [smallest - largest], {} s a load, four times that of the open loop, whose \
@@ -194,14 +206,18 @@ fn goals(found: &[Repetition]) -> Vec<String> {
         ))
     };
     let http = HTTP_GOALS.into_iter().filter_map(|goal| line(Contender::SealaneHttp, goal));
-    http.chain(GOALS.into_iter().filter_map(|goal| line(Contender::Sealane, goal))).collect()
+    let baseline = MEASURES.map(|(measure, _)| {
+        let goal = if matches!(measure, ComparedMetric::Rate(_)) { "at least 1" } else { "at most 1" };
+        (measure, Contender::Baseline, goal)
+    });
+    http.chain(baseline.into_iter().chain(GOALS).filter_map(|goal| line(Contender::Sealane, goal))).collect()
 }
 
 /// A table of all ratios, with a column for each measured product.
 fn ratios(route: &BenchRoute, found: &[Repetition], ours: Contender) -> ReportTable {
     let is_measured =
         |peer: &Contender| found.iter().any(|r| r.loads.keys().any(|(_, contender)| contender == peer));
-    let peers: Vec<Contender> = PEERS.into_iter().filter(is_measured).collect();
+    let peers: Vec<Contender> = PEERS.into_iter().chain([Contender::Baseline]).filter(is_measured).collect();
     let columns: Vec<&str> = std::iter::once("").chain(peers.iter().map(|peer| peer.name())).collect();
     let mut table = ReportTable::new(&format!("{}, as a multiple of", ours.name()), &columns);
     for (measure, what) in MEASURES {
@@ -237,7 +253,7 @@ fn total_cpu(done: &LoadResult) -> Option<f64> {
 
 fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str) -> ReportTable {
     let (what, unit) = match load {
-        LoadKind::Requests | LoadKind::Paced | LoadKind::SlowPod => ("requests/s", 1.0),
+        LoadKind::Requests | LoadKind::Paced | LoadKind::SlowPod | LoadKind::Services => ("requests/s", 1.0),
         LoadKind::Grpc => ("calls/s", 1.0),
         LoadKind::Upload | LoadKind::Download => ("Gbit/s", MEGABYTE),
         LoadKind::Connects => ("connections/s", 1.0),
@@ -263,6 +279,38 @@ fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str
             spread(&values(found, load, contender, |d| total_cpu(d).map(|x| x * unit))).unwrap_or_else(dash),
         );
         table.rows.push(row);
+    }
+    table
+}
+
+/// A table of the user time, system time and context switches of all hops.
+fn cpu_breakdown(found: &[Repetition]) -> ReportTable {
+    const ROWS: [(LoadKind, &str, f64); 6] = [
+        (LoadKind::Requests, "request, closed loop", 1.0),
+        (LoadKind::Paced, "request, open loop", 1.0),
+        (LoadKind::Upload, "MB, client to backend", MEGABYTE),
+        (LoadKind::Download, "MB, backend to client", MEGABYTE),
+        (LoadKind::Connects, "new connection", 1.0),
+        (LoadKind::Grpc, "gRPC call", 1.0),
+    ];
+    let counters: [fn(KernelUsage) -> f64; 4] = [
+        |usage| usage.user_time.as_secs_f64() * 1e6,
+        |usage| usage.system_time.as_secs_f64() * 1e6,
+        |usage| usage.voluntary_switches as f64,
+        |usage| usage.involuntary_switches as f64,
+    ];
+    let columns = ["per", "", "user us", "system us", "voluntary switches", "involuntary switches"];
+    let mut table = ReportTable::new("CPU time and context switches of all proxies", &columns);
+    for (load, per, unit) in ROWS {
+        for contender in CONTENDERS.into_iter().filter(|contender| *contender != Contender::Direct) {
+            let cells = counters.iter().map(|counter| {
+                let per_unit =
+                    |done: &LoadResult| Some(counter(done.kernel_usage) * unit / done.count as f64);
+                spread(&values(found, load, contender, per_unit))
+            });
+            let labels = [per, contender.name()].map(|label| Some(label.to_owned()));
+            table.rows.extend(labels.into_iter().chain(cells).collect::<Option<Vec<_>>>());
+        }
     }
     table
 }
@@ -371,6 +419,35 @@ mod tests {
         assert_eq!(
             table.rows[1][3..7],
             ["20.0 [10.0 - 30.0]", "20.0 [10.0 - 30.0]", "20.0 [10.0 - 30.0]", "60.0 [30.0 - 90.0]"]
+        );
+    }
+
+    #[test]
+    fn baseline_ratio_and_cpu_breakdown_are_reported() {
+        let done = |user_ms: u64| LoadResult {
+            count: 1000,
+            span: Duration::from_secs(1),
+            cpu_time: vec![Duration::from_millis(user_ms + 30)],
+            kernel_usage: KernelUsage {
+                user_time: Duration::from_millis(user_ms),
+                system_time: Duration::from_millis(30),
+                voluntary_switches: 2000,
+                involuntary_switches: 500,
+            },
+            ..LoadResult::default()
+        };
+        let loads = [
+            ((LoadKind::Paced, Contender::Sealane), done(10)),
+            ((LoadKind::Paced, Contender::Baseline), done(20)),
+        ];
+        let found = [Repetition { loads: loads.into(), ..Repetition::default() }];
+        assert_eq!(
+            goals(&found),
+            ["Sealane, CPU per request, open loop: x 0.80 of baseline (goal: at most 1)"]
+        );
+        assert_eq!(
+            cpu_breakdown(&found).rows[1],
+            ["request, open loop", "Sealane", "10.0", "30.0", "2.00", "0.50"]
         );
     }
 

@@ -56,17 +56,14 @@ pub(crate) struct ChainOptions<'a> {
     pub(crate) meshed: bool,
     /// The `sealane-proxy` binary. Without it, the proxies run `sealane proxy`.
     pub(crate) proxy: Option<&'a Path>,
+    /// The number of worker threads of each proxy.
+    pub(crate) workers: u16,
 }
 
 impl<'a> ChainOptions<'a> {
     /// A chain through a gateway, with sessions.
-    pub(crate) fn through_gateway(proxy: &'a Path, meshed: bool) -> Self {
-        ChainOptions {
-            topology: ChainTopology::Gateway,
-            sessions: SessionMode::Kept,
-            meshed,
-            proxy: Some(proxy),
-        }
+    pub(crate) fn through_gateway(proxy: Option<&'a Path>, meshed: bool, workers: u16) -> Self {
+        ChainOptions { topology: ChainTopology::Gateway, sessions: SessionMode::Kept, meshed, proxy, workers }
     }
 }
 
@@ -81,14 +78,14 @@ pub(crate) struct SealaneChain {
 impl SealaneChain {
     /// Starts the federation and both clusters with their proxies, but not the benchmark's backend.
     pub(crate) async fn start(lab: &LocalLab, options: &ChainOptions<'_>) -> Result<Self> {
-        let ChainOptions { topology, sessions, meshed, proxy } = *options;
+        let ChainOptions { topology, sessions, meshed, proxy, workers } = *options;
         let federation = LocalFederation::of(lab, 1).await?;
         let site = |name, block| {
             let mut spec = LabClusterSpec::new(name, block);
             if topology == ChainTopology::Direct {
                 spec = spec.in_network("lan");
             }
-            spec.proxies = vec!["--workers".into(), "1".into()];
+            spec.proxies = vec!["--workers".into(), workers.to_string()];
             spec.proxy_binary = proxy.map(Path::to_owned);
             LabCluster::enrol(&federation, lab, spec)
         };

@@ -37,7 +37,8 @@ struct Phase {
 
 pub(super) async fn measure(args: &DatapathArgs, programs: &ProxyPrograms) -> Result<SlowPodResult> {
     let lab = programs.new_lab()?;
-    let mut chain = SealaneChain::start(&lab, &ChainOptions::through_gateway(&programs.proxy, true)).await?;
+    let options = ChainOptions::through_gateway(Some(&programs.proxy), true, args.workers);
+    let mut chain = SealaneChain::start(&lab, &options).await?;
     let backend = Arc::new(BenchBackend::start(sealane::backend(&lab))?);
     let mut backends = vec![Arc::clone(&backend)];
     for number in 2..=PODS {

@@ -51,6 +51,8 @@ pub(super) struct BenchDeployment {
     pub(super) gateways: [usize; 2],
     /// The number of worker threads of each Envoy.
     pub(super) workers: usize,
+    /// Sealane's gateways in the called cluster.
+    pub(super) called_gateways: Vec<Pod>,
     _congestion: Vec<CongestionOverride>,
 }
 
@@ -117,7 +119,13 @@ impl BenchClusters<'_> {
         for (who, target) in routes.iter().flatten() {
             wait_until_reachable(*who, target).await?;
         }
-        Ok(BenchDeployment { routes, gateways, workers, _congestion: alike })
+        Ok(BenchDeployment {
+            routes,
+            gateways,
+            workers,
+            called_gateways: server_pods.gateways,
+            _congestion: alike,
+        })
     }
 
     fn names(&self) -> [&str; 2] {
