@@ -1,7 +1,7 @@
 //! Benchmarks that compare Sealane with other products in the same run on the same machine.
 //!
 //! Each prints ratios, then the underlying figures and the machine, as a table or JSON. Benchmarks assert nothing. The
-//! methods are in docs/reference/benchmarks.md.
+//! methods are in docs/contributing/benchmark-methods.md.
 
 mod agents;
 mod datapath;
