@@ -86,7 +86,8 @@ leave gitops 'helm (install|template)|create namespace' "installed.rs and render
 leave gitops 'cluster add east --(jwks|oidc-issuer)' "values.rs and joining.rs take these steps"
 leave servers 'server remove|helm upgrade' "they need five servers, or new addresses. Only servers outside of pods are removed in tests"
 leave servers 'pvc|delete pod |scale|recover|--for=delete' "they need a lost volume: see lost_volume.rs"
-leave upgrade 'gateway.token|pod sealane-gateway-0' "they need the first version, which upgrade.rs has"
+leave upgrade 'federation install|cluster add' "the quick start runs the same commands"
+leave upgrade-notes 'gateway.token|pod sealane-gateway-0' "they need the first version, which upgrade.rs has"
 leave uninstall 'clusterrole' "the lab does not set rbac.coreDNS.create"
 
 # A federation that works.
