@@ -88,6 +88,7 @@ leave servers 'server remove|helm upgrade' "they need five servers, or new addre
 leave servers 'pvc|delete pod |scale|recover|--for=delete' "they need a lost volume: see lost_volume.rs"
 leave upgrade 'federation install|cluster add' "the quick start runs the same commands"
 leave upgrade-notes 'gateway.token|pod sealane-gateway-0' "they need the first version, which upgrade.rs has"
+leave sidecars 'cluster add' "the page's helm command makes the same change"
 leave uninstall 'clusterrole' "the lab does not set rbac.coreDNS.create"
 
 # A federation that works.
@@ -103,6 +104,7 @@ run kubernetes
 run gitops '(wait|get) admission'
 run servers
 run export
+run failover
 run export-errors
 run objects
 run first-steps
