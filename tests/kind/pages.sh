@@ -112,7 +112,8 @@ first_yaml guides/access | kubectl apply -f -
 run access
 names+=(-e "s|web-0|$(kubectl -n shop get pods --selector app=cart --output 'jsonpath={.items[0].metadata.name}')|")
 names+=(-e "s|10.96.0.53|$(kubectl -n sealane-system get service sealane-dns --output 'jsonpath={.spec.clusterIP}')|")
-run dns 'dns plan|dns apply|helm|7451'
+run dns 'dns plan|dns apply|helm'
+run dns '7451'
 run upgrade-notes
 run upgrade
 run sidecars 'get '
