@@ -1,9 +1,11 @@
 //! The buffer budget: one limit for the large heads, HTTP/1 buffers and replay copies of all connections of the process.
 //!
 //! Each buffer has [`FREE_BYTES`] outside the budget. So an ordinary request touches no shared state, and passes even while
-//! the budget is exhausted.
+//! the budget is exhausted. A remote peer gets only a share of the budget.
 
 use crate::error::{ProxyError, ProxyErrorKind};
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The size up to which a buffer needs no reservation.
@@ -13,18 +15,48 @@ const MAX_RESERVED_BYTES: usize = 64 * 1024 * 1024;
 /// A reservation grows by doubling, but by no more than this.
 const MAX_STEP_BYTES: usize = 32 * 1024;
 
-/// The sum of all reservations.
+/// The limit for the reservations of one [`PeerBucket`].
+const MAX_PEER_BYTES: usize = MAX_RESERVED_BYTES / 4;
+
+/// The sums of all reservations, and of those of each peer bucket.
+struct Reserved {
+    total: AtomicUsize,
+    by_peer: [AtomicUsize; 256],
+}
+
+impl Reserved {
+    const fn new() -> Self {
+        Reserved { total: AtomicUsize::new(0), by_peer: [const { AtomicUsize::new(0) }; 256] }
+    }
+}
+
 #[cfg(not(test))]
-fn reserved() -> &'static AtomicUsize {
-    static RESERVED: AtomicUsize = AtomicUsize::new(0);
+fn reserved() -> &'static Reserved {
+    static RESERVED: Reserved = Reserved::new();
     &RESERVED
 }
 
 /// Each test runs on one thread, and has a budget of its own.
 #[cfg(test)]
-fn reserved() -> &'static AtomicUsize {
-    thread_local!(static RESERVED: &'static AtomicUsize = Box::leak(Box::default()));
+fn reserved() -> &'static Reserved {
+    thread_local!(static RESERVED: &'static Reserved = Box::leak(Box::new(Reserved::new())));
     RESERVED.with(|reserved| *reserved)
+}
+
+/// A peer's share of the buffer budget. Peers are hashed into 256 buckets by a secret key, so no table grows with them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerBucket(pub(crate) u8);
+
+impl PeerBucket {
+    /// The bucket of a peer's identity or address.
+    pub fn of(peer: impl Hash) -> Self {
+        static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        PeerBucket(KEY.hash_one(peer).to_le_bytes()[0])
+    }
+
+    fn sum(self) -> &'static AtomicUsize {
+        &reserved().by_peer[usize::from(self.0)]
+    }
 }
 
 /// What a buffer is for.
@@ -38,12 +70,20 @@ pub(crate) enum Purpose {
 
 /// One buffer's share of the budget, until dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Reservation(usize);
+pub(crate) struct Reservation {
+    bytes: usize,
+    peer: Option<PeerBucket>,
+}
 
 impl Reservation {
+    /// An empty reservation that also counts against a peer's share.
+    pub(crate) fn new(peer: Option<PeerBucket>) -> Self {
+        Reservation { bytes: 0, peer }
+    }
+
     /// How many bytes the buffer may hold.
     pub(crate) fn capacity(&self) -> usize {
-        FREE_BYTES + self.0
+        FREE_BYTES + self.bytes
     }
 
     /// Grows until the buffer may hold `bytes`; false if the budget is exhausted.
@@ -60,26 +100,44 @@ impl Reservation {
             Purpose::Head => MAX_RESERVED_BYTES,
             Purpose::Optional => MAX_RESERVED_BYTES / 2,
         };
-        let add = |sum: usize| Some(sum + more).filter(|sum| *sum <= limit);
-        let is_granted = reserved().fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
-        self.0 += if is_granted { more } else { 0 };
-        is_granted
+        let try_add = |sum: &AtomicUsize, limit: usize| {
+            let add = |sum: usize| Some(sum + more).filter(|sum| *sum <= limit);
+            sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        };
+        if !try_add(&reserved().total, limit) {
+            return false;
+        }
+        if self.peer.is_some_and(|peer| !try_add(peer.sum(), MAX_PEER_BYTES)) {
+            reserved().total.fetch_sub(more, Ordering::Relaxed);
+            return false;
+        }
+        self.bytes += more;
+        true
+    }
+
+    /// Returns the reserved bytes to the budget.
+    pub(crate) fn release(&mut self) {
+        if self.bytes > 0 {
+            for sum in self.peer.map(PeerBucket::sum).into_iter().chain([&reserved().total]) {
+                sum.fetch_sub(self.bytes, Ordering::Relaxed);
+            }
+            self.bytes = 0;
+        }
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if self.0 > 0 {
-            reserved().fetch_sub(self.0, Ordering::Relaxed);
-        }
+        self.release();
     }
 }
 
 /// The error for a head that the budget has no room for.
 pub(crate) fn exhausted() -> ProxyError {
-    let (mib, kib) = (MAX_RESERVED_BYTES >> 20, FREE_BYTES >> 10);
-    let details =
-        format!("the proxy's buffer budget of {mib} MiB is exhausted, so it takes no head above {kib} KiB");
+    let (mib, share, kib) = (MAX_RESERVED_BYTES >> 20, MAX_PEER_BYTES >> 20, FREE_BYTES >> 10);
+    let details = format!(
+        "the proxy's buffer budget ({mib} MiB, {share} MiB for each peer) is exhausted, so it takes no head above {kib} KiB"
+    );
     ProxyError::new(ProxyErrorKind::MemoryLimit, &details)
 }
 
@@ -88,7 +146,8 @@ pub(crate) fn exhausted() -> ProxyError {
 pub(crate) fn exhaust(left: usize) -> Reservation {
     let mut reservation = Reservation::default();
     assert!(
-        reservation.try_grow(MAX_RESERVED_BYTES - reserved().load(Ordering::Relaxed) - left, Purpose::Head)
+        reservation
+            .try_grow(MAX_RESERVED_BYTES - reserved().total.load(Ordering::Relaxed) - left, Purpose::Head)
     );
     reservation
 }
@@ -96,7 +155,7 @@ pub(crate) fn exhaust(left: usize) -> Reservation {
 /// For tests: the sum of all reservations.
 #[cfg(test)]
 pub(crate) fn reserved_bytes() -> usize {
-    reserved().load(Ordering::Relaxed)
+    reserved().total.load(Ordering::Relaxed)
 }
 
 #[cfg(test)]

@@ -76,8 +76,12 @@ where
     C: AsyncRead + AsyncWrite + Unpin,
     D: Dispatch,
 {
-    let mut connection =
-        ClientConnection { client, limits, buffer: RequestBuffer::new(first_bytes), pinned: None };
+    let mut connection = ClientConnection {
+        client,
+        limits,
+        buffer: RequestBuffer::new(first_bytes, limits.peer),
+        pinned: None,
+    };
     let end = loop {
         let Some(head) = connection.read_head().await.transpose() else { break ConnectionEnd::Close };
         let (mut dispatch, is_head) = (dispatch(), head.as_ref().is_ok_and(|head| head.is_head));

@@ -40,7 +40,7 @@ where
     C: AsyncRead + AsyncWrite + Unpin,
     D: Dispatch,
 {
-    let client = ClientStream::new(first_bytes, client);
+    let client = ClientStream::new(first_bytes, client, limits.peer);
     let cancellations = CancellationScore::default();
     let mut connection = settings::server(&limits).handshake::<_, Bytes>(client).await?;
     let mut exchanges = FuturesUnordered::new();

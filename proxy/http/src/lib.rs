@@ -20,6 +20,7 @@ mod refuse;
 mod settings;
 mod stream;
 
+pub use budget::PeerBucket;
 pub use dispatch::{AttemptFailure, Dispatch};
 pub use error::{ProxyError, ProxyErrorKind};
 pub use identity_header::IdentityHeader;

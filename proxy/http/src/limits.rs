@@ -1,5 +1,7 @@
 //! The limits that an operator can change.
 
+use crate::budget::PeerBucket;
+
 /// The limits on HTTP messages and connections. They apply to requests and to responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -10,11 +12,14 @@ pub struct Limits {
     pub max_headers: usize,
     /// The most concurrent streams on a client's HTTP/2 connection. Set by `--http-max-streams`.
     pub max_streams: u32,
+    /// The client's share of the buffer budget. `None` for the sidecar's own pod, which may use all of it.
+    pub peer: Option<PeerBucket>,
 }
 
 impl Limits {
     /// The default limits.
-    pub const DEFAULT: Limits = Limits { max_head_bytes: 128 * 1024, max_headers: 1000, max_streams: 1024 };
+    pub const DEFAULT: Limits =
+        Limits { max_head_bytes: 128 * 1024, max_headers: 1000, max_streams: 1024, peer: None };
 }
 
 impl Default for Limits {

@@ -1,6 +1,6 @@
 //! The bytes that a client has sent, within the buffer budget.
 
-use crate::budget::{FREE_BYTES, Purpose, Reservation};
+use crate::budget::{FREE_BYTES, PeerBucket, Purpose, Reservation};
 use crate::read::{MAX_READ_BYTES, poll_append};
 use std::io;
 use std::task::{Context, Poll};
@@ -17,8 +17,8 @@ pub(super) struct RequestBuffer {
 }
 
 impl RequestBuffer {
-    pub(super) fn new(bytes: Vec<u8>) -> Self {
-        RequestBuffer { bytes, reservation: Reservation::default() }
+    pub(super) fn new(bytes: Vec<u8>, peer: Option<PeerBucket>) -> Self {
+        RequestBuffer { bytes, reservation: Reservation::new(peer) }
     }
 
     /// Makes room for a read; false if the buffer is full and the budget is exhausted.
@@ -44,7 +44,8 @@ impl RequestBuffer {
     /// Frees the memory of an empty buffer, unless it is small.
     pub(super) fn release(&mut self) {
         if self.bytes.capacity() > MAX_IDLE_CAPACITY {
-            *self = RequestBuffer::default();
+            self.bytes = Vec::new();
+            self.reservation.release();
         }
     }
 }

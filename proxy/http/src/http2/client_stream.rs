@@ -1,7 +1,7 @@
 //! A client's byte stream under the HTTP/2 library. It adds what the library lacks: a timeout for heads, and a memory limit
 //! for the unfinished heads of all connections.
 
-use crate::budget::{Purpose, Reservation};
+use crate::budget::{PeerBucket, Purpose, Reservation};
 use crate::codec::detect::HTTP2_PREFACE;
 use crate::read::HEAD_TIMEOUT;
 use bytes::{Buf, Bytes};
@@ -79,11 +79,18 @@ pub(super) struct ClientStream<S> {
     frames: FrameTracker,
     /// Present only once a read has had to wait inside the current head.
     unfinished: Option<(Pin<Box<Sleep>>, Reservation)>,
+    peer: Option<PeerBucket>,
 }
 
 impl<S> ClientStream<S> {
-    pub(super) fn new(first_bytes: Vec<u8>, stream: S) -> Self {
-        ClientStream { prefix: first_bytes.into(), stream, frames: FrameTracker::new(), unfinished: None }
+    pub(super) fn new(first_bytes: Vec<u8>, stream: S, peer: Option<PeerBucket>) -> Self {
+        ClientStream {
+            prefix: first_bytes.into(),
+            stream,
+            frames: FrameTracker::new(),
+            unfinished: None,
+            peer,
+        }
     }
 
     /// While a read waits: ready if an unfinished head costs the connection.
@@ -91,8 +98,9 @@ impl<S> ClientStream<S> {
         if self.frames.head_bytes == 0 {
             return Poll::Pending;
         }
-        let (deadline, reservation) =
-            self.unfinished.get_or_insert_with(|| (Box::pin(sleep(HEAD_TIMEOUT)), Reservation::default()));
+        let (deadline, reservation) = self
+            .unfinished
+            .get_or_insert_with(|| (Box::pin(sleep(HEAD_TIMEOUT)), Reservation::new(self.peer)));
         if !reservation.try_cover(self.frames.head_bytes, Purpose::Head) {
             return Poll::Ready(io::Error::other(
                 "the buffer budget has no room for an unfinished HTTP/2 head",

@@ -119,7 +119,7 @@ fn upstream_error(error: &h2::Error) -> ProxyError {
 impl<D: Dispatch> Exchange<'_, D> {
     /// Sends the request until an application answers with the head of a final response.
     async fn send_request(&mut self) -> Result<(UpstreamRequest, Response<RecvStream>), ExchangeError> {
-        let mut reservation = Reservation::default();
+        let mut reservation = Reservation::new(self.limits.peer);
         if !reservation.try_cover(head_size(&self.head), Purpose::Head) {
             return Err(ExchangeError::Reply(budget::exhausted()));
         }

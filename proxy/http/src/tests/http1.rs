@@ -97,6 +97,26 @@ async fn slow_head_gets_408() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn slow_heads_of_one_peer_leave_the_budget_to_others() {
+    let (mut proxy, mut app) = TestProxy::new();
+    let cookie = format!("Cookie: {}|", "a".repeat(100 * KIB));
+    let request = format!("GET / HTTP/1.1|{cookie}|");
+    proxy.limits.peer = Some(crate::PeerBucket(1));
+    let mut slow: Vec<_> = (0..700).map(|_| proxy.connect_http1()).collect();
+    for client in &mut slow {
+        send(client, &format!("GET / HTTP/1.1|{cookie}")).await;
+    }
+    settle().await;
+    let mut refused = proxy.connect_http1();
+    send(&mut refused, &request).await;
+    assert!(received(&mut refused).await.starts_with("HTTP/1.1 503 "));
+    proxy.limits.peer = Some(crate::PeerBucket(2));
+    let mut other = proxy.connect_http1();
+    send(&mut other, &request).await;
+    assert!(received(&mut app.accept().await).await == request);
+}
+
+#[tokio::test(start_paused = true)]
 async fn large_heads_get_503_while_the_budget_is_exhausted() {
     let (proxy, mut app) = TestProxy::new();
     let cookie = format!("Cookie: {}|", "a".repeat(40 * KIB));
