@@ -9,7 +9,9 @@ use sealane_core::model::service::Port;
 pub(crate) enum AppProtocol {
     /// Opaque TCP: bytes are relayed without inspection.
     Opaque,
-    /// HTTP/1 or HTTP/2, as the client's first bytes show. A meshed pod balances each request.
+    /// Opaque TCP, on a port without a declared protocol. HTTP on it is reported.
+    Undeclared,
+    /// HTTP/1 or HTTP/2, as the client's first bytes show. Each request is balanced.
     Http,
 }
 
@@ -20,6 +22,8 @@ pub(crate) fn declared(port: &Port) -> AppProtocol {
     let protocol = port.app_protocol.as_deref().unwrap_or_else(prefix);
     if HTTP.iter().any(|http| http.eq_ignore_ascii_case(protocol)) {
         AppProtocol::Http
+    } else if port.app_protocol.is_none() {
+        AppProtocol::Undeclared
     } else {
         AppProtocol::Opaque
     }

@@ -57,6 +57,8 @@ pub(crate) struct OutboundItem {
     pub(crate) traffic: TrafficPolicy,
     /// The import's gateway ports, by listen port.
     pub(crate) gateway_ports: BTreeMap<u16, Arc<GatewayPortTarget>>,
+    /// Whether HTTP ports are balanced by the request even if the caller is not a meshed pod.
+    pub(crate) by_request: bool,
 }
 
 /// The configuration of a service that this proxy serves.
@@ -258,7 +260,9 @@ fn outbound(message: wire::Outbound) -> Result<(ConfigKey, ConfigItem), InvalidM
     let traffic = TrafficPolicy::from_number(message.traffic, "traffic").unwrap_or_default();
     let targets = gateway_ports(&import.service, message.gateway_ports)?;
     let key = ConfigKey::Outbound(import.service.clone());
-    Ok((key, ConfigItem::Outbound(OutboundItem { import, addresses, traffic, gateway_ports: targets })))
+    let item =
+        OutboundItem { import, addresses, traffic, gateway_ports: targets, by_request: message.by_request };
+    Ok((key, ConfigItem::Outbound(item)))
 }
 
 fn gateway_ports(

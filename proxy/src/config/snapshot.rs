@@ -104,7 +104,7 @@ pub(crate) struct OutboundConfig {
 /// A port of an import, a local Service or a pod.
 #[derive(Debug)]
 pub(crate) struct OutboundPort {
-    /// The application protocol.
+    /// How this proxy handles connections to the port.
     pub(crate) protocol: AppProtocol,
     /// The candidates, ordered by priority.
     pub(crate) choices: Vec<Arc<UpstreamChoice>>,
@@ -346,11 +346,6 @@ impl OutboundConfig {
 }
 
 impl ConfigSnapshot {
-    /// Whether connections to a port are handled as HTTP. Only a meshed pod does that.
-    pub(crate) fn handles_http(&self, port: &OutboundPort) -> bool {
-        self.mesh.is_some() && port.protocol == AppProtocol::Http
-    }
-
     /// Whether a configuration has been received.
     pub(crate) fn configured(&self) -> bool {
         self.cluster.is_some()

@@ -43,22 +43,30 @@ pub(crate) async fn wait_client_reset(client: &TcpStream) -> &'static str {
 
 /// The application's first bytes, kept for a retry on another peer if the first one refuses us. They are dropped at the
 /// first response.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct ReplayBuffer {
     bytes: Vec<u8>,
     disabled: bool,
+    observer: Option<FirstReadObserver>,
 }
+
+type FirstReadObserver = Box<dyn FnOnce(&[u8]) + Send>;
 
 impl ReplayBuffer {
     /// Creates a disabled replay buffer, which keeps no data for retries.
     pub(crate) fn none() -> Self {
-        ReplayBuffer { bytes: Vec::new(), disabled: true }
+        ReplayBuffer { disabled: true, ..Self::default() }
     }
 
     /// Creates a replay buffer with the bytes that protocol detection has read, which are sent first.
     pub(crate) fn with_first_bytes(bytes: Vec<u8>) -> Self {
         const { assert!(sealane_http::codec::detect::MAX_DETECT_BYTES <= MAX_REPLAY_BYTES) };
-        ReplayBuffer { bytes, disabled: false }
+        ReplayBuffer { bytes, ..Self::default() }
+    }
+
+    /// Creates a replay buffer that shows the application's first read to `observer`, unless the peer speaks first.
+    pub(crate) fn with_observer(observer: impl FnOnce(&[u8]) + Send + 'static) -> Self {
+        ReplayBuffer { observer: Some(Box::new(observer)), ..Self::default() }
     }
 
     /// Whether all data sent so far is buffered, and no response has arrived.
@@ -74,6 +82,9 @@ impl ReplayBuffer {
     fn record(&mut self, bytes: &[u8]) {
         if self.disabled {
             return;
+        }
+        if let Some(observer) = self.observer.take() {
+            observer(bytes);
         }
         if self.bytes.len() + bytes.len() > MAX_REPLAY_BYTES {
             *self = Self::none();

@@ -7,18 +7,28 @@
 mod dispatch;
 mod upstream;
 
+use super::CONNECTION_LIMIT_MESSAGE;
+use super::call::DelegatedCaller;
 use crate::config::snapshot::destination::OutboundDestination;
+use crate::config::workload_index::SourceWorkload;
 use crate::context::ProxyContext;
+use crate::identity::DelegatedCertCache;
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::telemetry::requests::ServiceRequests;
 use crate::telemetry::session_metrics::GaugeGuard;
 use dispatch::RequestDispatch;
 use sealane_core::name::ServiceKey;
 use sealane_http::http1::ConnectionEnd;
-use sealane_http::{ClientProtocol, http1, http2, read_protocol};
+use sealane_http::{
+    ClientProtocol, Limits, PeerBucket, ProxyError, ProxyErrorKind, http1, http2, read_protocol, refuse,
+};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+
+/// Limits how many clients above the connection limit wait for their error. Others get a reset.
+static REFUSALS: Semaphore = Semaphore::const_new(64);
 
 /// What the requests of one client connection share.
 struct HttpClient<'a> {
@@ -27,31 +37,56 @@ struct HttpClient<'a> {
     destination: &'a OutboundDestination,
     service: ServiceKey,
     metrics: Arc<ServiceRequests>,
+    delegated: Option<Arc<DelegatedClient>>,
+}
+
+impl HttpClient<'_> {
+    fn caller(&self) -> Option<&DelegatedCaller> {
+        self.delegated.as_ref().map(|delegated| &delegated.caller)
+    }
+}
+
+/// A pod without a proxy, whose requests a gateway forwards.
+pub(crate) struct DelegatedClient {
+    /// The caller, with its certificate at the time of the accept. That certificate selects the connection pool.
+    pub(crate) caller: DelegatedCaller,
+    /// The pod's workload.
+    pub(crate) workload: SourceWorkload,
+    /// Provides the certificate for each new upstream connection, because a client connection can outlive one.
+    pub(crate) certs: Arc<DelegatedCertCache>,
 }
 
 /// Serves a connection to an HTTP port. If its first bytes are not HTTP, returns them instead, to be relayed as opaque TCP.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     context: &Arc<ProxyContext>,
     stream: &mut TcpStream,
     from: SocketAddr,
     (destination, service): (&OutboundDestination, ServiceKey),
+    delegated: Option<Arc<DelegatedClient>>,
 ) -> Option<Vec<u8>> {
     // Make a close send a reset until the connection ends cleanly. This also covers the end of a drain and a killed process.
     reset_on_drop(stream);
     let requests = &context.metrics.requests;
     if usize::try_from(requests.connections.get()).unwrap_or(0) >= context.max_outbound {
         context.metrics.rejected("too_many_connections");
+        let error = ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE);
+        if let Ok(_permit) = REFUSALS.try_acquire()
+            && Box::pin(refuse(stream, error)).await
+        {
+            end_on_drop(stream);
+        }
         return None;
     }
     let _active = GaugeGuard::new(requests.connections.clone());
     let (protocol, first_bytes) = read_protocol(stream).await.ok()?;
-    let client = HttpClient { context, from, destination, metrics: requests.outbound(&service), service };
+    let client =
+        HttpClient { context, from, destination, metrics: requests.outbound(&service), service, delegated };
     let dispatch = || RequestDispatch::new(&client);
+    let limits = Limits { peer: client.caller().map(|_| PeerBucket::of(from.ip())), ..context.http_limits };
     match protocol {
         ClientProtocol::Opaque if first_bytes.is_empty() => end_on_drop(stream),
         ClientProtocol::Opaque => return Some(first_bytes),
-        ClientProtocol::Http1 => match http1::serve(stream, first_bytes, context.http_limits, dispatch).await
-        {
+        ClientProtocol::Http1 => match http1::serve(stream, first_bytes, limits, dispatch).await {
             ConnectionEnd::Close => end_on_drop(stream),
             ConnectionEnd::Reset => {}
             ConnectionEnd::Upgrade(upstream) => Box::pin(upstream::relay_upgraded(stream, upstream)).await,
@@ -59,9 +94,7 @@ pub(super) async fn serve(
         ClientProtocol::Http2 => {
             // HTTP/2 marks the end of each response itself, and a reset could destroy a GOAWAY frame.
             end_on_drop(stream);
-            if let Err(error) =
-                Box::pin(http2::serve(stream, first_bytes, context.http_limits, dispatch)).await
-            {
+            if let Err(error) = Box::pin(http2::serve(stream, first_bytes, limits, dispatch)).await {
                 tracing::debug!(%from, %error, "the HTTP/2 connection of a local application failed");
             }
         }

@@ -2,9 +2,9 @@
 //! connection to the same endpoint.
 //!
 //! The stream is unaffected until the called proxy reports that it is ready. A failure before that leaves the transfer in
-//! its session, is not retried, and counts against no endpoint.
+//! its session, and counts against no endpoint.
 
-use super::OutboundCall;
+use super::call::OutboundCall;
 use crate::config::snapshot::{DialConfig, tls_name};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
@@ -22,6 +22,10 @@ use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
+
+/// How many connections look for the proxy that has the stream. Several gateways can share one address, and only the one that
+/// terminates the session knows its streams.
+const MAX_MIGRATION_ATTEMPTS: usize = 8;
 
 /// Waits for a stream's migration request, and performs it. Never returns.
 pub(super) async fn migrate_on_request(
@@ -86,20 +90,21 @@ async fn connect_to_stream_owner(
         GatewayAddress { host: GatewayHost::Ip(reached.address.ip()), port: reached.address.port() };
     let tls = client::for_migration(&call.tls(mtls));
     let on_kubernetes = context.current.load().on_kubernetes;
-    let dialled = client::dial(&address, &name, &tls, context.mark, on_kubernetes).await;
-    let (mut stream, ..) = dialled.map_err(io::Error::other)?;
-    if !client::is_migration(&stream) || client::peer(&stream) != reached.peer {
-        return Err(io::Error::other("the proxy that answered is not the one that has the stream"));
+    for _ in 0..MAX_MIGRATION_ATTEMPTS {
+        let dialled = client::dial(&address, &name, &tls, context.mark, on_kubernetes).await;
+        let (mut stream, ..) = dialled.map_err(io::Error::other)?;
+        if !client::is_migration(&stream) || client::peer(&stream) != reached.peer {
+            return Err(io::Error::other("the proxy that answered is not the one that has the stream"));
+        }
+        let exchange = async {
+            send(&mut stream, &ticket.token.to_be_bytes()).await?;
+            stream.read_u8().await
+        };
+        if timeout(HANDSHAKE_TIMEOUT, exchange).await?? == MIGRATION_READY {
+            return Ok(stream);
+        }
     }
-    let exchange = async {
-        send(&mut stream, &ticket.token.to_be_bytes()).await?;
-        stream.read_u8().await
-    };
-    let answer = timeout(HANDSHAKE_TIMEOUT, exchange).await??;
-    match answer {
-        MIGRATION_READY => Ok(stream),
-        _ => Err(io::Error::other("the responding proxy does not know the stream")),
-    }
+    Err(io::Error::other("no responding proxy knows the stream"))
 }
 
 async fn send(stream: &mut ClientStream, bytes: &[u8]) -> io::Result<()> {

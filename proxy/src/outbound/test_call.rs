@@ -3,8 +3,9 @@
 //! It picks and dials with the same code as any other call. The called proxy connects to its application before it finishes
 //! the handshake, so the test reaches the application without sending data. It is recorded as a probe.
 
+use super::call::{DelegatedCaller, OutboundCall};
+use super::connect::{ConnectAttempts, FailedAttempt};
 use super::upstream::{OpenedUpstream, Upstream};
-use super::{ConnectAttempts, DelegatedCaller, FailedAttempt, OutboundCall};
 use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
 use crate::config::snapshot::{ConfigSnapshot, OutboundPort, UpstreamChoice};
 use crate::context::ProxyContext;
@@ -207,8 +208,10 @@ async fn try_candidates(
     trace: &mut TestCallTrace,
 ) -> Result<(), TestCallFailed> {
     let deadline = tokio::time::Instant::now() + CHECK_TIMEOUT;
-    let mut attempts =
-        ConnectAttempts { deadline, candidate_timeout: HANDSHAKE_TIMEOUT, ..ConnectAttempts::new(call) };
+    let mut attempts = ConnectAttempts::new(call);
+    attempts.deadline = deadline;
+    attempts.candidate_timeout = HANDSHAKE_TIMEOUT;
+
     // The first candidate that finished the handshake and then refused.
     let mut refused: Option<(String, String)> = None;
     loop {

@@ -4,7 +4,7 @@
 //! is shared only if the gateway supports slots: numbers in the SNI that map to different endpoints. Otherwise all of a
 //! caller's connections would go to one endpoint.
 
-use super::OutboundCall;
+use super::call::{OutboundCall, pool_key};
 use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{DialConfig, MtlsDial, UpstreamChoice, UpstreamRoute, tls_name};
 use crate::context::ProxyContext;
@@ -149,7 +149,7 @@ pub(super) async fn prepare(
     (choice, dial): (&UpstreamChoice, &DialConfig),
     policy: PoolPolicy,
 ) -> PreparedAttempt {
-    let pool_key = call.pool_key(context);
+    let pool_key = pool_key(context, call.delegated.as_ref());
     let sharing = SessionSharing::of(choice, dial, call.choices);
     let slot = if let PoolPolicy::ReuseSlot(slot) = policy { Some(slot) } else { None };
     let rules = PoolRules { slot, ..sharing.rules(choice, dial) };
@@ -321,7 +321,9 @@ async fn dial_with_slot(
     let mut dialer = dialer(context, call, mtls);
     // Do not offer a multiplexed session in ALPN if it could not be pooled: an unpooled session uses much more memory than a
     // dedicated connection.
-    if context.memory_budget.under_outbound_pressure() || !dial.pool.has_room(&call.pool_key(context)) {
+    if context.memory_budget.under_outbound_pressure()
+        || !dial.pool.has_room(&pool_key(context, call.delegated.as_ref()))
+    {
         dialer.tls = client::without_sessions(&dialer.tls);
     }
     if let (Some(slot), ServerName::Service(target)) = (slot, &mtls.target)

@@ -360,6 +360,7 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> ConfigItem {
         addresses: Vec::new(),
         traffic: TrafficPolicy::Local,
         gateway_ports,
+        by_request: false,
     })
 }
 

@@ -54,6 +54,7 @@ fn gateway_import(value: &GatewayImport) -> wire::Outbound {
         addresses: Vec::new(),
         traffic: value.traffic.to_number(),
         gateway_ports: value.gateway_ports.iter().map(port).collect(),
+        by_request: false,
     }
 }
 

@@ -1,11 +1,14 @@
 use super::*;
+use crate::config::snapshot::{ENDPOINT_SHARE, UpstreamChoice};
 use crate::role::tests::{
     LOCALHOST, TestCluster, TestProxy, by_gateway, direct, gateway_address, inbound, outbound, port_name,
     target,
 };
 use proptest::prelude::*;
-use sealane_core::compute::reachability::{ImportDataplane, ReachContext};
-use sealane_core::model::service::Tier;
+use sealane_core::compute::reachability::{self, ImportDataplane, ReachContext};
+use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier, TrafficPolicy};
+use sealane_core::name::EndpointId;
+use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT, TlsTerminationCounts};
 use std::net::{IpAddr, Ipv4Addr};
 
 const ENDPOINT: &str = "e-aaaaaaaaaaaaa";

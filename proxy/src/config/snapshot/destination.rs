@@ -47,6 +47,18 @@ impl ConfigSnapshot {
         Some(ResolvedDestination { service: Some(service), port: Arc::clone(port), affinity })
     }
 
+    /// The number of the Service port that a destination is; `None` for a port of a pod.
+    pub(crate) fn service_port(&self, destination: &OutboundDestination) -> Option<u16> {
+        match destination {
+            OutboundDestination::Import(import) => Some(import.port),
+            OutboundDestination::ImportEndpoint(_) => None,
+            OutboundDestination::Local(address) => {
+                matches!(**self.local.get(&address.ip())?, LocalDestination::Service(_))
+                    .then(|| address.port())
+            }
+        }
+    }
+
     fn resolve_local(&self, address: SocketAddr) -> Option<ResolvedDestination<'_>> {
         let mesh = self.mesh.as_ref()?;
         match &**self.local.get(&address.ip())? {

@@ -4,8 +4,10 @@
 
 use super::HttpClient;
 use super::upstream::{self, ConnectRequest};
+use crate::config::app_protocol::AppProtocol;
 use crate::config::snapshot::OutboundPort;
-use crate::outbound::{MAX_ATTEMPTS, OutboundCall, client_hash};
+use crate::outbound::call::{client_hash, pool_key};
+use crate::outbound::connect::MAX_ATTEMPTS;
 use crate::session::memory_budget::BufferAccount;
 use crate::telemetry::connections::RevocationSignal;
 use crate::telemetry::requests::RequestStatus;
@@ -107,9 +109,9 @@ impl<'a> RequestDispatch<'a> {
             resolved.as_ref().is_some_and(|resolved| resolved.affinity == SessionAffinity::ClientIp);
         RequestDispatch {
             client,
-            is_http: resolved.as_ref().is_some_and(|resolved| snapshot.handles_http(&resolved.port)),
+            is_http: resolved.as_ref().is_some_and(|resolved| resolved.port.protocol == AppProtocol::Http),
             port: resolved.map(|resolved| resolved.port),
-            affinity_hash: has_affinity.then(|| client_hash(client.from.ip())),
+            affinity_hash: has_affinity.then(|| client_hash(client.from.ip(), client.caller())),
             began: Instant::now(),
             attempt: None,
             attempts: 0,
@@ -158,9 +160,8 @@ impl Dispatch for RequestDispatch<'_> {
         };
         self.attempts += 1;
         self.attempt = Some(RequestAttempt::new(&port, at, now));
-        let call = OutboundCall { choices: &port.choices, client: self.affinity_hash, delegated: None };
         let target = &port.balancer().targets[at];
-        let pool = target.endpoint.pool(call.pool_key(self.client.context), target.slots);
+        let pool = target.endpoint.pool(pool_key(self.client.context, self.client.caller()), target.slots);
         Ok((pool, (port, at)))
     }
 
@@ -172,11 +173,13 @@ impl Dispatch for RequestDispatch<'_> {
             port: Arc::clone(port),
             target: *target,
             affinity_hash: self.affinity_hash,
+            delegated: self.client.delegated.clone(),
         }))
     }
 
     fn closes_connection(&self) -> bool {
-        !self.is_http
+        // The client of a draining gateway reconnects to another gateway.
+        !self.is_http || self.client.delegated.is_some() && self.client.context.drain.draining()
     }
 
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {

@@ -1,6 +1,7 @@
 //! An upstream connection that carries HTTP requests. It outlives the client that opened it, so it keeps its own record in
 //! the connection log, and watches for revocation, migration and a dead peer itself.
 
+use super::DelegatedClient;
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice};
@@ -10,9 +11,11 @@ use crate::io::poll_on_wake::{PollOnWake, poll_on_wake, until};
 use crate::io::relay::keepalive::Keepalive;
 use crate::io::relay::{RelayError, RelaySide, ReplayBuffer, relay};
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
+use crate::outbound::CONNECTION_LIMIT_MESSAGE;
+use crate::outbound::call::{DelegatedCaller, OutboundCall};
+use crate::outbound::connect::{ConnectAttempts, eject, record_success};
 use crate::outbound::failure::RelayFailure;
 use crate::outbound::upstream::{Upstream, max_session_age};
-use crate::outbound::{CONNECTION_LIMIT_MESSAGE, ConnectAttempts, OutboundCall, eject, record_success};
 use crate::session::MAX_SESSION_AGE;
 use crate::session::pool::SlotLease;
 use crate::session::proxy_status::{StreamRefusal, UnacceptedStream};
@@ -24,6 +27,7 @@ use futures::future::BoxFuture;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::name::ServiceKey;
 use sealane_http::{ProxyError, ProxyErrorKind, UpstreamStream};
+use sealane_trust::tls::TlsIdentity;
 use std::any::Any;
 use std::io;
 use std::net::SocketAddr;
@@ -48,6 +52,7 @@ pub(super) struct ConnectRequest {
     /// The index of the picked target in the port's balancer.
     pub(super) target: usize,
     pub(super) affinity_hash: Option<u64>,
+    pub(super) delegated: Option<Arc<DelegatedClient>>,
 }
 
 struct HttpUpstream {
@@ -76,6 +81,8 @@ struct DedicatedState {
 /// The connection's entry in the connection log, which ends on drop.
 struct UpstreamRecord {
     context: Arc<ProxyContext>,
+    /// The identity that the connection presented.
+    identity: TlsIdentity,
     connection: Option<Arc<ConnectionGuard>>,
     choice: Arc<UpstreamChoice>,
     address: SocketAddr,
@@ -93,17 +100,36 @@ pub(super) fn unavailable(context: &ProxyContext, service: &ServiceKey, why: &st
     ProxyError::new(ProxyErrorKind::Unavailable, &format!("{service}: {why}"))
 }
 
+/// The caller of a pod without a proxy, with its current certificate.
+async fn current_caller(
+    context: &ProxyContext,
+    service: &ServiceKey,
+    client: &DelegatedClient,
+) -> Result<DelegatedCaller, ProxyError> {
+    let identity = client.certs.get(&client.workload).await.map_err(|error| {
+        let why = format!("no certificate to call on behalf of {}: {error}", client.workload);
+        let failure = ConnectFailure::new(CallFailureReason::Certificate, &why);
+        context.connections.failed(TrafficDirection::Outbound, service, failure);
+        ProxyError::new(ProxyErrorKind::Unavailable, &why)
+    })?;
+    Ok(DelegatedCaller { identity, ..client.caller.clone() })
+}
+
 /// Connects to the picked endpoint. If it is dead or slow, tries the other candidates as for any connection.
 pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamStream>, ProxyError> {
-    let ConnectRequest { context, service, from, port, target, affinity_hash } = request;
+    let ConnectRequest { context, service, from, port, target, affinity_hash, delegated } = request;
     if context.is_full(TrafficDirection::Outbound) {
         let failure = ConnectFailure::new(CallFailureReason::OwnLimit, CONNECTION_LIMIT_MESSAGE);
         context.connections.failed(TrafficDirection::Outbound, &service, failure);
         return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE));
     }
+    let delegated = match delegated {
+        Some(client) => Some(current_caller(&context, &service, &client).await?),
+        None => None,
+    };
     let connection = context.connections.begin(TrafficDirection::Outbound, Some(&service), from);
     let target = &port.balancer().targets[target];
-    let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
+    let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated };
     let mut attempts = ConnectAttempts::new(&call);
     attempts.preferred = Some((target.choice, target.slot));
     let connected = attempts.next(&context, &connection).await.and_then(|(opened, choice, _)| {
@@ -117,10 +143,11 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
     let (connection, choice) = (Arc::new(connection), Arc::clone(&port.choices[index]));
     let migration = opened.upstream.migration_requests(&context);
     let shared = (Arc::clone(&context), Arc::clone(&choice), Arc::clone(&connection));
+    let delegated = call.delegated.clone();
     let supervisor: BoxFuture<'static, _> = Box::pin(async move {
         let (context, choice, connection) = shared;
         let Ok(dial) = &choice.dial else { return std::future::pending().await };
-        let call = OutboundCall { choices: &[], client: None, delegated: None };
+        let call = OutboundCall { choices: &[], client: None, delegated };
         call.supervise(&context, dial, &connection, migration).await
     });
     Ok(Box::new(HttpUpstream {
@@ -131,6 +158,7 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         upstream: opened.upstream,
         record: UpstreamRecord {
             context: Arc::clone(&context),
+            identity: call.identity(&context).clone(),
             connection: Some(connection),
             choice,
             address: opened.reached.address,
@@ -179,7 +207,7 @@ impl UpstreamRecord {
             _ => ReplayState::Unreplayable,
         };
         let broken = RelayError { side, source, has_read_data: replay != ReplayState::NothingRead };
-        let failure = RelayFailure::of(&broken, replay, &self.context.identity);
+        let failure = RelayFailure::of(&broken, replay, &self.identity);
         if !self.has_other_pods
             && matches!(failure.decision, RetryDecision::EjectAndRetry | RetryDecision::EjectAndFail)
         {

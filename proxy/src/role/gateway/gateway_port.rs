@@ -3,15 +3,19 @@
 //! The source address identifies the pod, by the agent's address mapping. The gateway then calls as a sidecar does, with a
 //! delegated certificate for the pod's workload. Unknown sources are rejected.
 
-use crate::balance::picker;
-use crate::config::snapshot::{GatewayPortTarget, OutboundConfig, UpstreamChoice};
+use crate::config::app_protocol::AppProtocol;
+use crate::config::snapshot::destination::OutboundDestination;
+use crate::config::snapshot::{GatewayPortTarget, ImportPort, OutboundConfig, UpstreamChoice};
 use crate::config::workload_index::{AddressOwner, UnknownSource};
 use crate::context::ProxyContext;
 use crate::identity::DelegatedCertCache;
 use crate::io::linger::reset_on_drop;
+use crate::io::poll_on_wake::until;
 use crate::io::relay::ReplayBuffer;
 use crate::listen::conn_limit::ConnectionLimiter;
-use crate::outbound::{self, DelegatedCaller, OutboundCall};
+use crate::outbound;
+use crate::outbound::call::{DelegatedCaller, OutboundCall, client_hash};
+use crate::outbound::http::{self, DelegatedClient};
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use sealane_core::diagnostics::summary::CallFailureReason;
@@ -183,13 +187,13 @@ async fn forward(
     outbound: &OutboundConfig,
 ) {
     let GatewayPortServer { context, delegated_certs, .. } = port_server;
-    let connection = context.connections.begin(TrafficDirection::Outbound, Some(&gateway_port.service), from);
+    let GatewayPortTarget { service, port, endpoint } = gateway_port;
+    let begin = || context.connections.begin(TrafficDirection::Outbound, Some(service), from);
     let (Some(choices), Some(workload)) = (choices(outbound, gateway_port), &origin.workload) else {
         reset_on_drop(&client);
-        let GatewayPortTarget { service, port, .. } = gateway_port;
         let why = format!("port {port} of {service} is not imported here");
         let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &why);
-        return connection.fail(ConnectionResult::Refused, why, &[failure]);
+        return begin().fail(ConnectionResult::Refused, why, &[failure]);
     };
     let identity = match delegated_certs.get(workload).await {
         Ok(identity) => identity,
@@ -198,16 +202,26 @@ async fn forward(
             let why = format!("no certificate to call on behalf of {workload}: {error}");
             port_server.report_rejection(gateway_port, format!("{source} ({workload})"), why.clone());
             let failure = ConnectFailure::new(CallFailureReason::Certificate, &why);
-            return connection.fail(ConnectionResult::Failed, why, &[failure]);
+            return begin().fail(ConnectionResult::Failed, why, &[failure]);
         }
     };
-    let has_affinity = outbound.affinity == SessionAffinity::ClientIp;
-    let call = OutboundCall {
-        choices,
-        client: has_affinity.then(|| picker::stable_hash(source.to_string().as_bytes())),
-        delegated: Some(DelegatedCaller { identity, source: Some(source), revoked: origin.revoked.clone() }),
-    };
-    outbound::proxy_opaque(context, &mut client, &mut ReplayBuffer::default(), &call, connection).await;
+    let caller = DelegatedCaller { identity, source: Some(source), revoked: origin.revoked.clone() };
+    let mut replay = ReplayBuffer::default();
+    if endpoint.is_none() && outbound.ports.get(port).is_some_and(|port| port.protocol == AppProtocol::Http) {
+        let destination = OutboundDestination::Import(ImportPort { service: service.clone(), port: *port });
+        let (workload, certs) = (workload.clone(), Arc::clone(delegated_certs));
+        let delegated = Some(Arc::new(DelegatedClient { caller: caller.clone(), workload, certs }));
+        let serving = http::serve(context, &mut client, from, (&destination, service.clone()), delegated);
+        // Box the future, so that an opaque connection does not need its memory.
+        let Ok(Some(first_bytes)) = Box::pin(until(serving, origin.revoked.cancelled())).await else {
+            return;
+        };
+        replay = ReplayBuffer::with_first_bytes(first_bytes);
+    }
+    let affinity_hash =
+        (outbound.affinity == SessionAffinity::ClientIp).then(|| client_hash(source, Some(&caller)));
+    let call = OutboundCall { choices, client: affinity_hash, delegated: Some(caller) };
+    outbound::proxy_opaque(context, &mut client, &mut replay, &call, begin()).await;
 }
 
 /// The upstream choices for a gateway port. A port for a single endpoint never fails over to another endpoint.

@@ -9,14 +9,14 @@ use crate::role::gateway::port_listeners;
 use sealane_trust::tls::TrustDomainPolicy;
 use tokio::time::Instant;
 
-const WEB: &str = "spiffe://east.test/sealane/gateway/ns/shop/sa/web";
+pub(super) const WEB: &str = "spiffe://east.test/sealane/gateway/ns/shop/sa/web";
 
 fn workload(account: &str) -> Option<SourceWorkload> {
     Some(SourceWorkload { namespace: "shop".parse().unwrap(), account: account.parse().unwrap() })
 }
 
 /// An import with a gateway port.
-fn with_gateway_port(item: ConfigItem, listen: u16, endpoint: Option<&str>) -> ConfigItem {
+pub(super) fn with_gateway_port(item: ConfigItem, listen: u16, endpoint: Option<&str>) -> ConfigItem {
     let ConfigItem::Outbound(mut item) = item else { panic!("an import") };
     let endpoint = endpoint.map(|endpoint| EndpointId::parse(endpoint).unwrap());
     let target = GatewayPortTarget { service: item.import.service.clone(), port: 80, endpoint };
@@ -35,7 +35,7 @@ fn cart(chain: &ProxyChain) -> ConfigItem {
 }
 
 /// A gateway of east with these imports. Its clients belong to the workload `web`.
-async fn gateway(chain: &ProxyChain, imports: Vec<ConfigItem>) -> TestProxy {
+pub(super) async fn gateway(chain: &ProxyChain, imports: Vec<ConfigItem>) -> TestProxy {
     let mut gateway = TestProxy::new(&chain.east, "sealane/gateway");
     gateway.apply(vec![ConfigItem::Peer(chain.east.peer(true)), ConfigItem::Peer(chain.west.peer(false))]);
     gateway.apply(imports);
@@ -57,7 +57,7 @@ async fn gateway(chain: &ProxyChain, imports: Vec<ConfigItem>) -> TestProxy {
 }
 
 /// Assigns the source address of all test clients to a workload.
-fn assign_source(gateway: &TestProxy, to: Option<SourceWorkload>) {
+pub(super) fn assign_source(gateway: &TestProxy, to: Option<SourceWorkload>) {
     let update = OriginsUpdate { watched: true, upserts: vec![(LOCALHOST, to)], deletes: Vec::new() };
     gateway.context.current.origins.apply(update, false);
 }

@@ -2,6 +2,8 @@
 
 use super::*;
 
+mod gateway;
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum HttpVersion {
     Http1,
@@ -327,5 +329,25 @@ async fn requests_are_counted() {
         let count =
             text.lines().find(|line| line.starts_with("sealane_proxy_request_duration_seconds_count{"));
         assert!(count.is_some_and(|line| line.contains("shop/cart") && line.ends_with(" 3")), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn http_on_an_undeclared_port_is_reported() {
+    for (app_protocol, is_reported) in [(None, true), (Some("tcp"), false)] {
+        let mut app = RawApp::start().await;
+        let mut mesh = TestMesh::new(&[app.address], Topology::Direct, MultiplexMode::Sessions).await;
+        let mut candidates = mesh.candidates();
+        let name = sealane_core::name::PortName::parse("web").unwrap();
+        if let CandidateRoute::Direct { ports, .. } = &mut candidates[0].path {
+            ports.insert(name.clone(), app.address.port());
+        }
+        let ConfigItem::Outbound(mut item) = outbound(candidates) else { panic!("an import") };
+        (item.import.ports[0].name, item.import.ports[0].app_protocol) =
+            (name, app_protocol.map(str::to_owned));
+        mesh.chain.client.apply(vec![ConfigItem::Outbound(item)]);
+        app.exchange(&mut mesh.connect().await, GET, OK).await;
+        let report = mesh.chain.client.context.metrics.undeclared_http.take_report();
+        assert_eq!(report.map(|report| report.ports[0].port), is_reported.then_some(80));
     }
 }

@@ -202,3 +202,13 @@ async fn denied_caller_gets_403() {
         app.assert_no_request();
     }
 }
+
+#[tokio::test]
+async fn client_above_the_connection_limit_gets_503() {
+    let (mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
+    let context = &mesh.chain.client.context;
+    context.metrics.requests.connections.set(context.max_outbound.try_into().unwrap());
+    mesh.send(GET).await.expect_proxy_error(503, "connection_limit_reached").await;
+    context.metrics.requests.connections.dec();
+    app.exchange(&mut mesh.connect().await, GET, OK).await;
+}

@@ -3,6 +3,7 @@
 use super::*;
 use crate::session::migration::ticket::MigrationTicket;
 use crate::session::migration::{MIGRATION_GO, MIGRATION_READY, MIGRATION_UNKNOWN};
+use tokio::sync::Semaphore;
 
 const MIB: usize = 1024 * 1024;
 
@@ -135,6 +136,8 @@ enum MigrationFault {
     Lost,
     /// The migration connections are closed when the test cancels this `CancellationToken`.
     Cut(CancellationToken),
+    /// Of the migration connections, this many reach another replica at this address, as behind a load balancer.
+    Misrouted(Arc<Semaphore>, SocketAddr),
 }
 
 /// Puts a faulty relay between the caller's proxy and the gateway.
@@ -151,6 +154,14 @@ async fn insert_faulty_relay(chain: &mut ProxyChain, fault: MigrationFault) {
                 if is_continued && matches!(fault, MigrationFault::Refused) {
                     return tls::read_hello::refuse(near, TlsAlert::UnrecognizedName).await;
                 }
+                let to = match &fault {
+                    MigrationFault::Misrouted(left, replica)
+                        if is_continued && left.forget_permits(1) == 1 =>
+                    {
+                        *replica
+                    }
+                    _ => to,
+                };
                 let mut far = TcpStream::connect(to).await.unwrap();
                 far.write_all(hello.bytes.rest()).await.unwrap();
                 if is_continued && matches!(fault, MigrationFault::Lost) {
@@ -172,6 +183,23 @@ async fn insert_faulty_relay(chain: &mut ProxyChain, fault: MigrationFault) {
     });
     let identities = [chain.west.id("ns/shop/sa/cart")];
     chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, address, &identities)])]);
+}
+
+#[tokio::test]
+async fn migration_finds_its_stream_among_replicas() {
+    let (listener, app) = listener().await;
+    let mut chain = chain(app).await;
+    let mut replica = TestProxy::new(&chain.west, "ns/shop/sa/cart");
+    replica.apply(vec![ConfigItem::Peer(chain.west.peer(true)), ConfigItem::Peer(chain.east.peer(false))]);
+    replica.apply(vec![with_sessions(inbound(vec![target(ENDPOINT, None, app)], &["east"]))]);
+    let misrouted = Arc::new(Semaphore::new(3));
+    let fault = MigrationFault::Misrouted(Arc::clone(&misrouted), replica.sidecar().await);
+    insert_faulty_relay(&mut chain, fault).await;
+    let (mut client, mut server) = connected(&chain, &listener).await;
+    carry(&mut server, &mut client, &random(3 * MIB)).await;
+    wait_migrated(&chain).await;
+    assert_eq!(misrouted.available_permits(), 0);
+    carry(&mut server, &mut client, &random(MIB)).await;
 }
 
 #[tokio::test]

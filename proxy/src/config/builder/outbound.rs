@@ -1,0 +1,268 @@
+//! Builds the configuration of an import: the upstream choices of each port, from the view's candidates.
+
+use super::SnapshotBuilder;
+use crate::authz::peer::PeerCluster;
+use crate::balance::picker;
+use crate::config::app_protocol::{self, AppProtocol};
+use crate::config::items::OutboundItem;
+use crate::config::snapshot::{
+    ENDPOINT_SHARE, OutboundConfig, OutboundPort, UndialableReason, UpstreamChoice, UpstreamRoute,
+    gateway_identity, share,
+};
+use sealane_core::apply::MAX_PROBES;
+use sealane_core::compute::reachability::{self, EndpointIngress};
+use sealane_core::identity::SpiffeId;
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::model::service::{
+    FailoverPriority, Port, Protocol, ServiceType, SessionAffinity, TrafficPolicy,
+};
+use sealane_core::name::{EndpointId, ServiceKey};
+use sealane_core::net::sni::{self, ServerName, SniTarget};
+use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT, TlsTerminationCounts};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+struct ChoiceSpec {
+    via: UpstreamRoute,
+    share: u32,
+    address: Result<GatewayAddress, UndialableReason>,
+    identities: BTreeSet<SpiffeId>,
+}
+
+impl SnapshotBuilder {
+    pub(super) fn outbound(&mut self, item: &OutboundItem) -> OutboundConfig {
+        let (mut ports, mut by_endpoint_address) = (BTreeMap::new(), BTreeMap::new());
+        for port in item.import.ports.iter().filter(|p| p.protocol == Protocol::Tcp) {
+            let mut choices = Vec::new();
+            for candidate in &item.import.candidates {
+                let by_endpoint = self.affinity_choices(item, port, candidate);
+                // Also add the gateway as a last resort with no endpoint named in the SNI, so that the gateway picks the
+                // endpoint. It may know pods that started while no federation server was reachable.
+                let rest =
+                    (!by_endpoint.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
+                choices.extend(by_endpoint);
+                let candidate = rest.as_ref().unwrap_or(candidate);
+                self.choices(&item.import.service, port, (candidate, item.traffic), &mut choices);
+            }
+            choices.sort_by_key(|c: &Arc<UpstreamChoice>| (c.priority, c.tier));
+            let endpoints = self.endpoints(item, port, &choices);
+            self.add_endpoint_addresses((item, port), &choices, &mut by_endpoint_address);
+            let parses_http = self.mesh_item.is_some() || item.by_request;
+            ports.insert(
+                port.port,
+                Arc::new(OutboundPort {
+                    protocol: if parses_http { app_protocol::declared(port) } else { AppProtocol::Opaque },
+                    choices,
+                    endpoints,
+                    balancer: OnceLock::new(),
+                }),
+            );
+        }
+        OutboundConfig {
+            service: item.import.service.clone(),
+            addresses: item.addresses.clone(),
+            ports,
+            by_endpoint_address,
+            affinity: item.import.session_affinity,
+            gateway_ports: item.gateway_ports.clone(),
+        }
+    }
+
+    /// For each endpoint that has its own gateway port for this service port, returns the upstreams that lead only to that
+    /// endpoint.
+    fn endpoints(
+        &mut self,
+        item: &OutboundItem,
+        port: &Port,
+        choices: &[Arc<UpstreamChoice>],
+    ) -> BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>> {
+        let of_port = item.gateway_ports.values().filter(|target| target.port == port.port);
+        let endpoints: BTreeSet<&EndpointId> =
+            of_port.filter_map(|target| target.endpoint.as_ref()).collect();
+        let mut by_endpoint = BTreeMap::new();
+        for endpoint in endpoints {
+            let leads = |choice: &&Arc<UpstreamChoice>| choice.via.endpoint() == Some(endpoint);
+            let mut routes: Vec<Arc<UpstreamChoice>> = choices.iter().filter(leads).cloned().collect();
+            for candidate in &item.import.candidates {
+                let CandidateRoute::Gateway { weights, endpoints, .. } = &candidate.path else { continue };
+                if weights.contains_key(&port.name) && endpoints.iter().any(|(id, _)| id == endpoint) {
+                    routes.extend(self.choice_for_endpoint(item, port, candidate, endpoint));
+                }
+            }
+            routes.sort_by_key(|route| (route.priority, route.tier));
+            by_endpoint.insert(endpoint.clone(), routes);
+        }
+        by_endpoint
+    }
+
+    /// With ClientIP affinity, returns one upstream choice for each endpoint behind a gateway, since the gateway does not
+    /// know the client's address. Returns none if the gateway must pick the endpoint, as when it terminates TLS for some
+    /// endpoints: only the gateway knows which.
+    fn affinity_choices(
+        &mut self,
+        item: &OutboundItem,
+        port: &Port,
+        candidate: &Candidate,
+    ) -> Vec<Arc<UpstreamChoice>> {
+        let CandidateRoute::Gateway { weights, answered, endpoints, .. } = &candidate.path else {
+            return Vec::new();
+        };
+        let import = &item.import;
+        let has_affinity = import.session_affinity == SessionAffinity::ClientIp
+            && import.service_type == ServiceType::ClusterSetIp;
+        if !has_affinity || answered.contains_key(&port.name) || !weights.contains_key(&port.name) {
+            return Vec::new();
+        }
+        endpoints.iter().filter_map(|(id, _)| self.choice_for_endpoint(item, port, candidate, id)).collect()
+    }
+
+    /// Builds the upstream choice that reaches one specific endpoint through a gateway.
+    fn choice_for_endpoint(
+        &mut self,
+        item: &OutboundItem,
+        port: &Port,
+        candidate: &Candidate,
+        endpoint: &EndpointId,
+    ) -> Option<Arc<UpstreamChoice>> {
+        let CandidateRoute::Gateway { address, identities, .. } = &candidate.path else { return None };
+        let spec = ChoiceSpec {
+            via: UpstreamRoute::GatewayTo(endpoint.clone()),
+            share: ENDPOINT_SHARE,
+            address: Ok(address.clone()),
+            identities: identities.clone(),
+        };
+        let priority = self.priority(candidate, item.traffic);
+        Some(Arc::new(self.choice(&item.import.service, port.port, (candidate, priority), spec)))
+    }
+
+    /// The failover priority of a candidate, from its tier, its zone and whether it is draining.
+    fn priority(&self, candidate: &Candidate, traffic: TrafficPolicy) -> FailoverPriority {
+        let priority = traffic.priority(candidate.tier, self.is_same_zone(&candidate.path));
+        if candidate.draining { priority.of_draining() } else { priority }
+    }
+
+    /// Adds the upstream choices of a candidate for a port: none, one, or one for each gateway that terminates TLS for the
+    /// candidate.
+    fn choices(
+        &mut self,
+        service: &ServiceKey,
+        port: &Port,
+        (candidate, traffic): (&Candidate, TrafficPolicy),
+        into: &mut Vec<Arc<UpstreamChoice>>,
+    ) {
+        let mut specs = Vec::new();
+        match &candidate.path {
+            CandidateRoute::Direct { id, address, ports, spiffe_id, inbound_port, stray, .. } => {
+                if !ports.contains_key(&port.name) {
+                    return;
+                }
+                let has_gateway = |peer: &Arc<PeerCluster>| !peer.probes.is_empty();
+                let gateway_terminates =
+                    !stray && self.peers.get(&candidate.cluster).is_some_and(has_gateway);
+                match reachability::endpoint_ingress(*inbound_port, gateway_terminates) {
+                    Some(EndpointIngress::Inbound(port)) => specs.push(ChoiceSpec {
+                        via: UpstreamRoute::Direct(id.clone()),
+                        share: ENDPOINT_SHARE,
+                        address: Ok(GatewayAddress { host: GatewayHost::Ip(*address), port }),
+                        identities: spiffe_id.iter().cloned().collect(),
+                    }),
+                    Some(EndpointIngress::TerminatingGateway) => {
+                        self.terminating_gateway_choices(candidate, id, &mut specs)
+                    }
+                    None => specs.push(ChoiceSpec {
+                        via: UpstreamRoute::GatewayFor(id.clone()),
+                        share: ENDPOINT_SHARE,
+                        address: Err(UndialableReason::NoProxy),
+                        identities: BTreeSet::new(),
+                    }),
+                }
+            }
+            CandidateRoute::Gateway { address, weights, milli_weights, identities, answered, .. } => {
+                let whole =
+                    || weights.get(&port.name).map_or(0, |weight| weight.saturating_mul(MILLI_WEIGHT));
+                let milli_weight = milli_weights.get(&port.name).copied().unwrap_or_else(whole);
+                let by = answered.get(&port.name).copied();
+                self.gateway_choices(candidate, (address, identities), milli_weight, by, &mut specs);
+            }
+        }
+        let priority = self.priority(candidate, traffic);
+        for spec in specs.into_iter().filter(|spec| spec.share > 0) {
+            into.push(Arc::new(self.choice(service, port.port, (candidate, priority), spec)));
+        }
+    }
+
+    /// Whether a route's target (an endpoint or a gateway) is in this proxy's zone.
+    fn is_same_zone(&self, path: &CandidateRoute) -> bool {
+        let (CandidateRoute::Direct { locality, .. } | CandidateRoute::Gateway { locality, .. }) = path;
+        locality.zone.is_some() && *locality == self.locality
+    }
+
+    /// Adds the upstream choices for a gateway. If the gateway terminates TLS for only some endpoints (those without a
+    /// proxy), the calls are split by weight, and only those endpoints' share accepts the gateway's own identity as the
+    /// server.
+    fn gateway_choices(
+        &self,
+        candidate: &Candidate,
+        (address, identities): (&GatewayAddress, &BTreeSet<SpiffeId>),
+        milli_weight: u32,
+        by: Option<TlsTerminationCounts>,
+        into: &mut Vec<ChoiceSpec>,
+    ) {
+        let mut add = |via, share, identities| {
+            into.push(ChoiceSpec { via, share, address: Ok(address.clone()), identities });
+        };
+        let Some(TlsTerminationCounts { by_proxies, by_gateway }) = by else {
+            return add(UpstreamRoute::Gateway, share(milli_weight, 1, MILLI_WEIGHT), identities.clone());
+        };
+        let all = by_proxies.saturating_add(by_gateway).saturating_mul(MILLI_WEIGHT);
+        let gateway = self.peers.get(&candidate.cluster).map(|peer| gateway_identity(peer));
+        let proxies = identities.iter().filter(|id| gateway.as_ref() != Some(*id)).cloned().collect();
+        add(UpstreamRoute::Gateway, share(milli_weight, by_proxies, all), proxies);
+        add(UpstreamRoute::GatewayItself, share(milli_weight, by_gateway, all), identities.clone());
+    }
+
+    /// Adds the choices for an endpoint without an inbound proxy: its cluster's gateways, which terminate TLS for it.
+    fn terminating_gateway_choices(
+        &self,
+        candidate: &Candidate,
+        endpoint: &EndpointId,
+        into: &mut Vec<ChoiceSpec>,
+    ) {
+        let Some(peer) = self.peers.get(&candidate.cluster) else { return };
+        let gateways = &peer.probes[..peer.probes.len().min(MAX_PROBES)];
+        let several = u32::try_from(gateways.len()).unwrap_or(u32::MAX);
+        into.extend(gateways.iter().map(|address| ChoiceSpec {
+            via: UpstreamRoute::GatewayFor(endpoint.clone()),
+            share: share(1, 1, several),
+            address: Ok(address.clone()),
+            identities: BTreeSet::from([gateway_identity(peer)]),
+        }));
+    }
+
+    /// Builds one upstream choice for a candidate, with its dial settings, health state and affinity hash.
+    fn choice(
+        &mut self,
+        service: &ServiceKey,
+        port: u16,
+        (candidate, priority): (&Candidate, FailoverPriority),
+        spec: ChoiceSpec,
+    ) -> UpstreamChoice {
+        let ChoiceSpec { via, share, address, identities } = spec;
+        let cluster = candidate.cluster.clone();
+        let named = match &address {
+            Ok(address) => format!("{via} {address}"),
+            Err(_) => via.to_string(),
+        };
+        let selector =
+            via.endpoint().cloned().map_or(sni::EndpointSelector::Any, sni::EndpointSelector::Endpoint);
+        let target = ServerName::Service(SniTarget { selector, port, service: service.clone() });
+        // Several gateways can reach one endpoint. Leave the gateway out of the hash, so that affinity holds through any of
+        // them.
+        let affinity_key =
+            if matches!(via, UpstreamRoute::GatewayTo(_)) { via.to_string() } else { named.clone() };
+        let affinity_hash = picker::stable_hash(format!("{cluster} {affinity_key}").as_bytes());
+        let health = self.health(named, &cluster, service, port);
+        let dial = address.and_then(|address| self.dial(&cluster, address, target, identities, &via));
+        UpstreamChoice { cluster, tier: candidate.tier, priority, share, via, dial, health, affinity_hash }
+    }
+}

@@ -1,0 +1,102 @@
+//! Who makes an outbound call, and with which identity. A gateway calls for pods without a proxy, with delegated certificates.
+
+use super::migration;
+use crate::balance::picker::stable_hash;
+use crate::config::snapshot::{DialConfig, MtlsDial, UpstreamChoice};
+use crate::context::ProxyContext;
+use crate::io::tcp_stream::ClientStream;
+use crate::session::migration::MigrationRequest;
+use crate::session::pool::PoolKey;
+use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
+use crate::tls;
+use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_trust::tls::TlsIdentity;
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock};
+use tokio::sync::oneshot::Receiver;
+use tokio_util::sync::CancellationToken;
+
+/// The caller's source address was released or reassigned.
+const SOURCE_REASSIGNED: RevocationReason = RevocationReason {
+    why: "the caller's address was released or now belongs to another workload",
+    reason: CallFailureReason::NotAllowed,
+};
+
+/// The parameters of one outbound connection.
+#[derive(Debug)]
+pub(crate) struct OutboundCall<'a> {
+    /// The upstream candidates to choose from.
+    pub(crate) choices: &'a [Arc<UpstreamChoice>],
+    /// The client's hash, with ClientIP affinity.
+    pub(crate) client: Option<u64>,
+    /// The pod for which a gateway calls. `None` in a sidecar.
+    pub(crate) delegated: Option<DelegatedCaller>,
+}
+
+/// A pod without a proxy, on whose behalf a gateway calls.
+#[derive(Debug, Clone)]
+pub(crate) struct DelegatedCaller {
+    /// The delegated identity to present.
+    pub(crate) identity: TlsIdentity,
+    /// The pod's address; `None` for a test call.
+    pub(crate) source: Option<IpAddr>,
+    /// Cancelled when the pod's address is released or reassigned.
+    pub(crate) revoked: CancellationToken,
+}
+
+/// The ClientIP affinity hash of a client: the hash of its pod's address. In a sidecar the loopback address is the same in
+/// every pod, so it is replaced by a random number that is fixed for this process.
+pub(crate) fn client_hash(client: IpAddr, delegated: Option<&DelegatedCaller>) -> u64 {
+    static OWN: LazyLock<u64> = LazyLock::new(rand::random);
+    let address = client.to_canonical();
+    if address.is_loopback() && delegated.is_none() {
+        *OWN
+    } else {
+        stable_hash(address.to_string().as_bytes())
+    }
+}
+
+/// The pool key of a caller: only streams with the same key share a session.
+pub(super) fn pool_key(context: &ProxyContext, delegated: Option<&DelegatedCaller>) -> PoolKey {
+    let identity = delegated.map_or(&context.identity, |delegated| &delegated.identity);
+    PoolKey { origin: delegated.and_then(|delegated| delegated.source), certificate: identity.certified() }
+}
+
+impl OutboundCall<'_> {
+    /// The identity presented to peers.
+    pub(super) fn identity<'a>(&'a self, context: &'a ProxyContext) -> &'a TlsIdentity {
+        self.delegated.as_ref().map_or(&context.identity, |delegated| &delegated.identity)
+    }
+
+    pub(super) fn tls(&self, mtls: &MtlsDial) -> Arc<rustls::ClientConfig> {
+        match &self.delegated {
+            Some(delegated) => tls::client::with_identity(&mtls.tls, &delegated.identity),
+            None => Arc::clone(&mtls.tls),
+        }
+    }
+
+    /// Migrates a bulk transfer out of its session on request, until the connection is revoked. Returns the reason.
+    pub(super) async fn supervise(
+        &self,
+        context: &ProxyContext,
+        dial: &DialConfig,
+        connection: &ConnectionGuard,
+        migration: Option<Receiver<Box<MigrationRequest<ClientStream>>>>,
+    ) -> RevocationReason {
+        tokio::select! {
+            why = self.wait_revoked(dial, connection) => why,
+            why = migration::migrate_on_request(context, self, dial, migration) => why,
+        }
+    }
+
+    /// Waits until the connection is revoked, and returns the reason.
+    async fn wait_revoked(&self, dial: &DialConfig, connection: &ConnectionGuard) -> RevocationReason {
+        let Some(delegated) = &self.delegated else {
+            return connection.wait_revoked(&dial.cluster_removed).await;
+        };
+        tokio::select! {
+            over = connection.wait_revoked(&dial.cluster_removed) => over,
+            () = delegated.revoked.cancelled() => SOURCE_REASSIGNED,
+        }
+    }
+}
