@@ -34,6 +34,18 @@ impl Environment {
         capture(|| self.enter(), texts, action).await
     }
 
+    /// The released name of [`Environment::capture_plaintext`].
+    ///
+    /// # Errors
+    /// Fails if the capture or the action fails.
+    pub async fn overheard(
+        &self,
+        texts: &[&str],
+        action: impl AsyncFnOnce() -> Result<()>,
+    ) -> Result<BTreeSet<String>> {
+        self.capture_plaintext(texts, action).await
+    }
+
     /// Like [`Environment::capture_plaintext`], but captures on every interface of a cluster's first node. That includes the
     /// traffic between its pods.
     ///
