@@ -1,4 +1,6 @@
-//! Kubernetes labels, annotations and container names that the agent and the CLI share.
+//! Kubernetes labels, annotations and container names that the agent, the proxy and the CLI share.
+
+use std::ops::RangeInclusive;
 
 /// The agent's name in `managed-by` labels.
 pub const MANAGER_NAME: &str = "sealane-agent";
@@ -33,6 +35,44 @@ pub const PROXY_UID: &str = "sealane.dev/proxy-uid";
 pub const INJECTED_UID: &str = "sealane.dev/injected-uid";
 /// The sidecar's default UID. No common image has such a user.
 pub const DEFAULT_PROXY_UID: u32 = 5678;
+
+/// The annotation that lists the application ports whose requests get [`IDENTITY_HEADER`].
+pub const IDENTITY_HEADER_PORTS: &str = "sealane.dev/identity-header-ports";
+/// The request header in which the called sidecar passes the caller's SPIFFE ID to its application.
+pub const IDENTITY_HEADER: &str = "sealane-client-id";
+
+/// The size limit of an HTTP head. The minimum is what protocol detection may read.
+pub const HTTP_MAX_HEAD_BYTES: ProxyLimit =
+    ProxyLimit { name: "http-max-head-bytes", range: 8192..=1_048_576 };
+/// The limit on the headers of an HTTP/1 head.
+pub const HTTP_MAX_HEADERS: ProxyLimit = ProxyLimit { name: "http-max-headers", range: 32..=10_000 };
+/// The limit on the concurrent streams of an HTTP/2 connection. The maximum is what the pool for one endpoint can carry.
+pub const HTTP_MAX_STREAMS: ProxyLimit = ProxyLimit { name: "http-max-streams", range: 16..=8192 };
+/// The limits that annotations can set: `sealane.dev/http-max-head-bytes`, `sealane.dev/http-max-headers` and
+/// `sealane.dev/http-max-streams`.
+pub const PROXY_LIMITS: [ProxyLimit; 3] = [HTTP_MAX_HEAD_BYTES, HTTP_MAX_HEADERS, HTTP_MAX_STREAMS];
+
+/// A limit of the proxy, set by the flag `--NAME` or the annotation `sealane.dev/NAME`. The webhook and the proxy share the
+/// range, so an injected sidecar never rejects its arguments.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyLimit {
+    /// The name of the flag and of the annotation, without a prefix.
+    pub name: &'static str,
+    range: RangeInclusive<u32>,
+}
+
+impl ProxyLimit {
+    /// Parses a value of this limit.
+    ///
+    /// # Errors
+    /// Fails if the text is not a number in the limit's range.
+    pub fn parse(&self, text: &str) -> Result<u32, String> {
+        let value = text.trim().parse().ok().filter(|value| self.range.contains(value));
+        value.ok_or_else(|| {
+            format!("{text:?} is not a number from {} to {}", self.range.start(), self.range.end())
+        })
+    }
+}
 
 /// The name of the sidecar container. Its presence marks a pod as injected.
 pub const PROXY_CONTAINER: &str = "sealane-proxy";

@@ -12,6 +12,7 @@ use crate::control::lane_probe;
 use crate::control::queries::ProxyQueryHandler;
 use crate::identity::{DelegatedCertCache, IdentityManager, IdentitySources};
 use crate::inbound::capture::{self as inbound_capture, InboundCapture};
+use crate::inbound::http::InboundHttpPorts;
 use crate::inbound::revocation;
 use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
@@ -28,6 +29,7 @@ use crate::telemetry::connections::ConnectionLog;
 use crate::telemetry::metrics::ProxyMetrics;
 use anyhow::{Context as _, bail};
 use args::{Args, Role};
+use sealane_core::labels::IDENTITY_HEADER;
 use sealane_proto::agent::v1 as wire;
 use sealane_runtime::{acceptor, file};
 use std::fs::File;
@@ -67,6 +69,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 
 async fn run_until_signal(args: Args) -> anyhow::Result<()> {
     args.log.start();
+    warn_forgeable_identity_header(&args);
     raise_descriptor_limit();
     let mut signals = ShutdownSignals::new().context("cannot handle signals")?;
     let drain = Drain::default();
@@ -204,8 +207,17 @@ impl TrafficListeners {
         delegated_certs: Option<Arc<DelegatedCertCache>>,
     ) {
         let limiter = ConnectionLimiter::new(limits(args));
+        let http_ports = InboundHttpPorts::with_identity_header(&args.identity_header_ports);
         match args.role {
-            Role::Sidecar => background.spawn(sidecar::serve(Arc::clone(context), limiter, self.inbound)),
+            Role::Sidecar => {
+                let http_ports = http_ports.clone();
+                background.spawn(sidecar::serve_with_http(
+                    Arc::clone(context),
+                    limiter,
+                    self.inbound,
+                    http_ports,
+                ));
+            }
             Role::Gateway => background.spawn(gateway::serve(Arc::clone(context), limiter, self.inbound)),
         }
         if let Some(delegated_certs) = delegated_certs {
@@ -236,7 +248,7 @@ impl TrafficListeners {
             // Use a separate connection limiter, so that plaintext callers cannot use up the connection slots of callers
             // with a proxy.
             let limiter = ConnectionLimiter::new(limits(args));
-            background.spawn(inbound_capture::serve(Arc::clone(context), limiter, listener));
+            background.spawn(inbound_capture::serve(Arc::clone(context), limiter, listener, http_ports));
         }
     }
 }
@@ -290,7 +302,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),
         max_outbound: args.max_connections.get(),
-        http_limits: sealane_http::Limits::default(),
+        http_limits: args.http_limits(),
     });
     let delegated_certs = (args.role == Role::Gateway).then(|| identity_manager.delegated_certs());
     let inbound_address = listeners.traffic.inbound.local_addr()?;
@@ -351,6 +363,15 @@ fn warn_without_pod(args: &Args) {
         tracing::warn!(
             "--pod is missing, so this sidecar belongs to no Service and rejects all connections to \
              Services at --inbound"
+        );
+    }
+}
+
+fn warn_forgeable_identity_header(args: &Args) {
+    if !args.identity_header_ports.is_empty() && args.capture_inbound.is_none() {
+        tracing::warn!(
+            "--identity-header-ports is set without --capture-inbound: a caller that connects to the application directly \
+             can forge the header {IDENTITY_HEADER}"
         );
     }
 }

@@ -6,9 +6,11 @@ use crate::listen::app_health::probe::AppProbe;
 use crate::telemetry::capture_check::CaptureTestTarget;
 use clap::{Parser, ValueEnum};
 use sealane_core::identity::SpiffeId;
+use sealane_core::labels::{HTTP_MAX_HEAD_BYTES, HTTP_MAX_HEADERS, HTTP_MAX_STREAMS};
 use sealane_core::name::{NameError, Namespace, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::parse_duration;
+use sealane_http::Limits;
 use sealane_log::LogArgs;
 use std::io;
 use std::net::SocketAddr;
@@ -90,6 +92,11 @@ pub struct Args {
     /// rule must exclude the proxy's own ports, and connections from the pod itself.
     #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
     pub(crate) capture_inbound: Option<SocketAddr>,
+    /// Add the header sealane-client-id, with the caller's SPIFFE ID, to HTTP requests to these ports of the application,
+    /// and remove what callers send under that name. These ports then accept only HTTP. A caller that bypasses the proxy can
+    /// forge the header, so use --capture-inbound too.
+    #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) identity_header_ports: Vec<u16>,
     /// Listen on this port, at the IP address of --inbound, for HTTP requests to /app-health/CONTAINER/KIND, and answer them
     /// by probing the application (--app-probe). The kubelet uses this port in pods that reject callers without a proxy.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
@@ -138,6 +145,15 @@ pub struct Args {
     /// The maximum number of pipes for forwarding data inside the kernel (splicing); 0 turns splicing off.
     #[arg(long, value_name = "N", default_value_t = 512)]
     pub(crate) max_pipes: usize,
+    /// The maximum size of an HTTP request head or response head, and of trailers, from 8192 to 1048576.
+    #[arg(long, value_name = "BYTES", default_value_t = Limits::DEFAULT.max_head_bytes, value_parser = |text: &str| HTTP_MAX_HEAD_BYTES.parse(text).map(|bytes| bytes as usize))]
+    pub(crate) http_max_head_bytes: usize,
+    /// The maximum number of headers in an HTTP/1 head, from 32 to 10000.
+    #[arg(long, value_name = "N", default_value_t = Limits::DEFAULT.max_headers, value_parser = |text: &str| HTTP_MAX_HEADERS.parse(text).map(|headers| headers as usize))]
+    pub(crate) http_max_headers: usize,
+    /// The maximum number of concurrent streams on a client's HTTP/2 connection, from 16 to 8192.
+    #[arg(long, value_name = "N", default_value_t = Limits::DEFAULT.max_streams, value_parser = |text: &str| HTTP_MAX_STREAMS.parse(text))]
+    pub(crate) http_max_streams: u32,
     /// Logging options.
     #[command(flatten)]
     pub(crate) log: LogArgs,
@@ -200,7 +216,14 @@ impl Args {
     pub(crate) fn inapplicable_flag(&self) -> Option<(&'static str, &'static str)> {
         const SIDECAR_ONLY: &str = "a gateway accepts no connections from local applications";
         const GATEWAY_ONLY: &str = "load balancers are used in front of gateways, not sidecars";
+        const NO_APPLICATION: &str = "a gateway has no application of its own";
         let flags = [
+            (
+                "--identity-header-ports",
+                !self.identity_header_ports.is_empty(),
+                Role::Gateway,
+                NO_APPLICATION,
+            ),
             ("--pod", self.pod.is_some(), Role::Gateway, SIDECAR_ONLY),
             ("--mesh", self.mesh, Role::Gateway, SIDECAR_ONLY),
             ("--outbound", !self.outbound.is_empty(), Role::Gateway, SIDECAR_ONLY),
@@ -230,6 +253,15 @@ impl Args {
     pub(crate) fn pod_files(&self) -> Option<PodFiles> {
         let (token, roots) = (self.service_account_token_file.clone()?, self.agent_root_file.clone()?);
         Some(PodFiles { token, roots })
+    }
+
+    /// The limits on HTTP messages and connections.
+    pub(crate) fn http_limits(&self) -> Limits {
+        Limits {
+            max_head_bytes: self.http_max_head_bytes,
+            max_headers: self.http_max_headers,
+            max_streams: self.http_max_streams,
+        }
     }
 
     /// Whether the proxy accepts outbound connections from local applications.
@@ -329,6 +361,25 @@ mod tests {
         let balancers = ["--proxy-protocol-from", "10.0.0.0/8"];
         assert_eq!(inapplicable("gateway", &balancers), None);
         assert_eq!(inapplicable("sidecar", &balancers), Some(balancers[0]));
+    }
+
+    #[test]
+    fn identity_header_ports_and_http_limits_are_parsed_or_rejected() {
+        let parse = |role, more: &[&str]| {
+            Args::try_parse_from(
+                ["sealane-proxy", "--role", role, "--inbound", "127.0.0.1:0"].iter().chain(more),
+            )
+        };
+        let ports = ["--identity-header-ports", "8080,9090"];
+        assert_eq!(parse("sidecar", &ports).unwrap().identity_header_ports, [8080, 9090]);
+        assert_eq!(parse("gateway", &ports).unwrap().inapplicable_flag().unwrap().0, ports[0]);
+        assert_eq!(parse("sidecar", &[]).unwrap().http_limits(), Limits::default());
+        let limits = ["--http-max-head-bytes=8192", "--http-max-headers=50", "--http-max-streams=100"];
+        let expected = Limits { max_head_bytes: 8192, max_headers: 50, max_streams: 100 };
+        assert_eq!(parse("gateway", &limits).unwrap().http_limits(), expected);
+        for invalid in ["--identity-header-ports=0", "--http-max-head-bytes=8191", "--http-max-streams=0"] {
+            assert!(parse("sidecar", &[invalid]).is_err(), "{invalid}");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::policy::MtlsMode;
 use crate::context::ProxyContext;
+use crate::inbound::http::InboundHttpPorts;
 use crate::io::linger::reset_on_drop;
 use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
@@ -66,9 +67,11 @@ pub(crate) async fn serve(
     context: Arc<ProxyContext>,
     limiter: Arc<ConnectionLimiter>,
     listener: TcpListener,
+    http_ports: InboundHttpPorts,
 ) {
     accept(listener, context.drain.wait_draining(), |stream, from| {
-        context.drain.serve(handle_captured(Arc::clone(&context), Arc::clone(&limiter), stream, from));
+        let (limiter, http_ports) = (Arc::clone(&limiter), http_ports.clone());
+        context.drain.serve(handle_captured(Arc::clone(&context), limiter, stream, from, http_ports));
     })
     .await;
 }
@@ -78,6 +81,7 @@ async fn handle_captured(
     limiter: Arc<ConnectionLimiter>,
     stream: TcpStream,
     from: SocketAddr,
+    http_ports: InboundHttpPorts,
 ) {
     let permit = match limiter.acquire(from.ip()) {
         Ok(permit) => permit,
@@ -92,11 +96,17 @@ async fn handle_captured(
         context.metrics.rejected("made_to_the_capture_listener");
         return reset_on_drop(&stream);
     };
-    forward_or_reject(&context, stream, from, to).await;
+    forward_or_reject(&context, stream, from, to, &http_ports).await;
 }
 
 /// Forwards a plaintext connection to the application, or rejects it.
-async fn forward_or_reject(context: &ProxyContext, stream: TcpStream, from: SocketAddr, to: SocketAddr) {
+pub(crate) async fn forward_or_reject(
+    context: &Arc<ProxyContext>,
+    stream: TcpStream,
+    from: SocketAddr,
+    to: SocketAddr,
+    http_ports: &InboundHttpPorts,
+) {
     let connection = context.connections.begin(TrafficDirection::Plain, None, from);
     // Read the mTLS mode after the connection is recorded, so that a later change to strict mode finds and revokes the
     // connection.
@@ -111,7 +121,11 @@ async fn forward_or_reject(context: &ProxyContext, stream: TcpStream, from: Sock
         return connection
             .end(ConnectionResult::Refused, "the pod's policy requires mTLS, and the caller has no proxy");
     }
-    forward_plain(context, stream, to, connection).await;
+    match http_ports.handler(context, to) {
+        // Box the future, so that opaque connections do not need its memory.
+        Some(http) => Box::pin(http.serve_plaintext(stream, connection)).await,
+        None => forward_plain(context, stream, to, connection).await,
+    }
 }
 
 #[cfg(test)]
@@ -129,7 +143,7 @@ mod tests {
         let serving = Arc::clone(&context);
         tokio::spawn(async move {
             let (stream, from) = captured.accept().await.unwrap();
-            forward_or_reject(&serving, stream, from, app).await;
+            forward_or_reject(&serving, stream, from, app, &InboundHttpPorts::default()).await;
         });
         let responded = read_response(entry).await.is_ok_and(|responded| responded == "hello");
         let judged = &context.metrics.authz_audit;

@@ -13,6 +13,7 @@ use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
 use crate::inbound::connect_retry::BackendFallback;
 use crate::inbound::handshake_authz::HandshakeAuthorizer;
+use crate::inbound::http::{HttpHandler, InboundHttpPorts};
 use crate::inbound::route::{InboundRoute, RouteError, route_in_sidecar};
 use crate::io::poll_on_wake::poll_on_wake;
 use crate::io::tcp_stream::ServerStream;
@@ -92,6 +93,7 @@ struct InboundSession {
     origin: SessionOrigin,
     /// The caller's SPIFFE ID, the key for memory accounting.
     caller_id: Arc<str>,
+    http_ports: InboundHttpPorts,
     transport_state: Arc<TransportState>,
     reset_guard: Mutex<RapidResetGuard>,
     /// Cancelled to stop accepting new streams.
@@ -107,6 +109,7 @@ pub(super) async fn serve(
     stream: ServerStream,
     (name, from, peer): (Option<String>, SocketAddr, Arc<PeerCluster>),
     first: FirstStream,
+    http_ports: &InboundHttpPorts,
 ) {
     let Some(caller) = tls::server::svid(&stream) else {
         return first.unused(ConnectionResult::Failed, "the caller's certificate cannot be read");
@@ -114,7 +117,7 @@ pub(super) async fn serve(
     let is_proxied = first.dialled.backend.inbound_port.is_some();
     let local = dialled_address(stream.get_ref().0.socket());
     let opened = SessionOrigin { name, from, local, caller, peer, is_proxied };
-    let session = Arc::new(InboundSession::new(opened));
+    let session = Arc::new(InboundSession::new(opened, http_ports.clone()));
     let transport =
         SessionTransport::new(stream, FrameScanner::for_client_bytes(), Arc::clone(&session.transport_state));
     // Box the future, so that an open session does not keep the memory of its HTTP/2 handshake.
@@ -225,10 +228,11 @@ impl FirstStream {
 }
 
 impl InboundSession {
-    fn new(origin: SessionOrigin) -> Self {
+    fn new(origin: SessionOrigin, http_ports: InboundHttpPorts) -> Self {
         InboundSession {
             caller_id: origin.caller.spiffe_id.to_string().into(),
             origin,
+            http_ports,
             transport_state: Arc::default(),
             reset_guard: Mutex::default(),
             goaway: CancellationToken::new(),
@@ -394,6 +398,7 @@ struct AcceptedStream {
     stream: MigratableStream<ServerStream>,
     connection: ConnectionGuard,
     dialled: AppConnection,
+    http: Option<Box<HttpHandler>>,
     /// The stream's permits from the per-caller stream limit and from the listener's connection limiter.
     _permits: (Option<OwnedSemaphorePermit>, Option<ConnectionPermit>),
 }
@@ -404,7 +409,7 @@ async fn run_stream(
     peer: Arc<PeerCluster>,
 ) {
     let Some(mut accepted) = begin.await else { return };
-    accepted.dialled.relay_to_app(&mut accepted.stream, &peer, accepted.connection).await;
+    accepted.dialled.relay_to_app(&mut accepted.stream, &peer, accepted.connection, accepted.http).await;
 }
 
 impl NewStream {
@@ -424,7 +429,7 @@ impl NewStream {
 
     async fn accept(
         self,
-        context: &ProxyContext,
+        context: &Arc<ProxyContext>,
         session: &InboundSession,
         limiter: &Arc<ConnectionLimiter>,
     ) -> Option<Box<AcceptedStream>> {
@@ -478,7 +483,14 @@ impl NewStream {
             open,
             own,
         );
-        Some(Box::new(AcceptedStream { stream, connection, dialled, _permits: (stream_permit, permit) }))
+        let http = session.http_ports.handler(context, dialled.backend.application());
+        Some(Box::new(AcceptedStream {
+            stream,
+            connection,
+            dialled,
+            http,
+            _permits: (stream_permit, permit),
+        }))
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 mod balancing;
 mod http1;
 mod http2;
+mod identity_header;
 mod limits;
 mod outliers;
 mod picking;

@@ -1,0 +1,228 @@
+//! HTTP handling at the called sidecar, on the application ports that ask for it.
+//!
+//! Each caller connection has its own pool of connections to the application, so callers never share one. Meshed callers
+//! pool their tunnels, which keeps both ends of a tunnel in use. The connection log and the byte counts record the caller's
+//! connection, as on any other port.
+//!
+//! Invariant: on these ports the application gets only parsed requests, and the data that follows an upgrade that it accepted.
+
+mod caller;
+mod dispatch;
+mod upstream;
+
+use crate::context::ProxyContext;
+use crate::io::linger::reset_on_drop;
+use crate::io::plaintext::PlaintextStream;
+use crate::io::poll_on_wake::until;
+use crate::io::relay::final_flush::CloseKind;
+use crate::io::relay::wait_client_reset;
+use crate::io::tcp_stream::PeerStream;
+use crate::telemetry::connection_stats::ConnectFailure;
+use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
+use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
+use crate::tls::error_text;
+use caller::CallerStream;
+use dispatch::{InboundClient, InboundDispatch};
+use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_http::http1::ConnectionEnd;
+use sealane_http::{ClientProtocol, UpstreamStream, http1, http2, read_protocol};
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use upstream::AppConnector;
+
+/// A draining proxy closes a connection that has been idle for this long. It exceeds the idle timeout of the callers' HTTP/1
+/// pools, so that the close meets no request.
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reason in the connection log for a caller that does not speak HTTP.
+const NOT_HTTP_MESSAGE: &str =
+    "the port is in --identity-header-ports and accepts only HTTP, but the caller sent other bytes";
+
+/// The application ports on which the sidecar handles inbound HTTP.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct InboundHttpPorts {
+    identity_header: Arc<[u16]>,
+}
+
+impl InboundHttpPorts {
+    /// The ports whose requests get the identity header.
+    pub(crate) fn with_identity_header(ports: &[u16]) -> Self {
+        InboundHttpPorts { identity_header: ports.into() }
+    }
+
+    /// The handler for a connection to this application; `None` if its port is opaque TCP.
+    pub(super) fn handler(
+        &self,
+        context: &Arc<ProxyContext>,
+        application: SocketAddr,
+    ) -> Option<Box<HttpHandler>> {
+        let is_http = self.identity_header.contains(&application.port());
+        is_http.then(|| Box::new(HttpHandler { context: Arc::clone(context), application }))
+    }
+}
+
+/// Serves one caller connection as HTTP.
+pub(super) struct HttpHandler {
+    context: Arc<ProxyContext>,
+    application: SocketAddr,
+}
+
+/// How the requests of a connection ended.
+enum RequestsEnd {
+    Close,
+    /// The connection is reset for this reason.
+    Reset(String),
+    NotHttp,
+    Upgrade(Box<dyn UpstreamStream>),
+}
+
+impl HttpHandler {
+    /// Serves a captured plaintext caller.
+    pub(super) async fn serve_plaintext(&self, stream: TcpStream, connection: ConnectionGuard) {
+        connection.update(|info| {
+            info.upstream = Some(self.application.to_string());
+            info.route = Some(ConnectionPath::Direct);
+        });
+        // Make a close send a reset until the connection ends cleanly. This also covers the end of a drain.
+        reset_on_drop(&stream);
+        match until(upstream::dial(self.application, self.context.mark), wait_client_reset(&stream)).await {
+            Ok(Ok(dialled)) => {
+                let no_cluster = CancellationToken::new();
+                self.serve(&mut PlaintextStream::new(stream), dialled, &no_cluster, connection).await;
+            }
+            Ok(Err(error)) => connection.end(ConnectionResult::Failed, error_text(&error)),
+            Err(why) => connection.end(ConnectionResult::Failed, why),
+        }
+    }
+
+    /// Serves an authorized caller, and records the end of its connection. The first request uses the `dialled` connection to
+    /// the application. The caller's identity is the one in the connection's record, which access policies also judge.
+    pub(super) async fn serve(
+        &self,
+        stream: &mut impl PeerStream,
+        dialled: TcpStream,
+        cluster_removed: &CancellationToken,
+        connection: ConnectionGuard,
+    ) {
+        let mut identity = None;
+        connection.update(|info| identity.clone_from(&info.peer));
+        let connector = Arc::new(AppConnector::new(self.application, self.context.mark));
+        let client = InboundClient::new(&self.context, Arc::clone(&connector), identity.as_ref());
+        let caller = CallerStream::new(stream, connection.traffic(), identity.is_none());
+        let serving = async {
+            let end = caller.supervise(self.forward(&caller, &client, dialled)).await;
+            let end = end.unwrap_or_else(|error| {
+                RequestsEnd::Reset(format!("the connection to the caller broke: {}", error_text(&error)))
+            });
+            connector.close();
+            let is_complete = matches!(end, RequestsEnd::Close);
+            caller.close(if is_complete { CloseKind::Graceful } else { CloseKind::Aborted }).await;
+            end
+        };
+        let ended = until(serving, connection.wait_revoked(cluster_removed)).await;
+        match (ended, connector.failure()) {
+            (Err(RevocationReason { why, reason }), _) => {
+                connector.close();
+                stream.abort();
+                connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
+            }
+            (Ok(RequestsEnd::NotHttp), _) => {
+                self.context.metrics.rejected("not_http");
+                let failure = ConnectFailure::new(CallFailureReason::NotAllowed, NOT_HTTP_MESSAGE);
+                connection.fail(ConnectionResult::Refused, NOT_HTTP_MESSAGE, &[failure]);
+            }
+            (Ok(_), Some(failure)) => {
+                connection.fail(ConnectionResult::Failed, &failure.message, std::slice::from_ref(failure));
+            }
+            (Ok(RequestsEnd::Reset(why)), None) => connection.end(ConnectionResult::Failed, why),
+            (Ok(_), None) => connection.end(ConnectionResult::Closed, ""),
+        }
+    }
+
+    /// Forwards the requests, and then the data of an upgraded connection.
+    async fn forward<S: PeerStream>(
+        &self,
+        mut caller: &CallerStream<'_, S>,
+        client: &InboundClient,
+        dialled: TcpStream,
+    ) -> RequestsEnd {
+        let requests = self.forward_requests(caller, client, dialled);
+        match until(requests, self.wait_drained(caller, client)).await.unwrap_or(RequestsEnd::Close) {
+            RequestsEnd::Upgrade(mut upstream) => {
+                match copy_bidirectional(&mut upstream, &mut caller).await {
+                    Ok(_) => RequestsEnd::Close,
+                    Err(error) => {
+                        RequestsEnd::Reset(format!("the upgraded connection broke: {}", error_text(&error)))
+                    }
+                }
+            }
+            end => end,
+        }
+    }
+
+    async fn forward_requests<S: PeerStream>(
+        &self,
+        mut caller: &CallerStream<'_, S>,
+        client: &InboundClient,
+        dialled: TcpStream,
+    ) -> RequestsEnd {
+        let (protocol, first_bytes) = match until(read_protocol(&mut caller), wait_closed(&dialled)).await {
+            Ok(Ok(detected)) => detected,
+            Ok(Err(error)) => {
+                return RequestsEnd::Reset(format!("no request arrived: {}", error_text(&error)));
+            }
+            // The application's timeout for a silent client applies to the caller too.
+            Err(()) => return RequestsEnd::Close,
+        };
+        client.connector.set_dialled(dialled);
+        let (limits, dispatch) = (self.context.http_limits, || InboundDispatch::new(client, protocol));
+        match protocol {
+            ClientProtocol::Opaque if first_bytes.is_empty() => RequestsEnd::Close,
+            ClientProtocol::Opaque => RequestsEnd::NotHttp,
+            ClientProtocol::Http1 => {
+                let serving = http1::serve(&mut caller, first_bytes, limits, dispatch);
+                match until(serving, client.connector.wait_unreachable()).await {
+                    Ok(ConnectionEnd::Close) | Err(()) => RequestsEnd::Close,
+                    Ok(ConnectionEnd::Reset) => {
+                        RequestsEnd::Reset("an HTTP exchange was cut short".to_owned())
+                    }
+                    Ok(ConnectionEnd::Upgrade(upstream)) => RequestsEnd::Upgrade(upstream),
+                }
+            }
+            ClientProtocol::Http2 => {
+                match Box::pin(http2::serve(&mut caller, first_bytes, limits, dispatch)).await {
+                    Err(error) if error.is_io() => {
+                        RequestsEnd::Reset(format!("the caller's HTTP/2 connection broke: {error}"))
+                    }
+                    // After a protocol error, a reset could destroy the GOAWAY frame that explains it.
+                    Ok(()) | Err(_) => RequestsEnd::Close,
+                }
+            }
+        }
+    }
+
+    /// Waits until the proxy drains and the connection is idle.
+    async fn wait_drained<S: PeerStream>(&self, caller: &CallerStream<'_, S>, client: &InboundClient) {
+        self.context.drain.wait_draining().await;
+        loop {
+            let transferred = caller.transferred();
+            sleep(DRAIN_IDLE_TIMEOUT).await;
+            if client.is_idle() && caller.transferred() == transferred {
+                return;
+            }
+        }
+    }
+}
+
+/// Waits until the application closes an unused connection. Data is no close: an HTTP/2 server sends its settings first.
+async fn wait_closed(application: &TcpStream) {
+    if let Ok(1..) = application.peek(&mut [0]).await {
+        pending::<()>().await;
+    }
+}

@@ -1,0 +1,147 @@
+//! One inbound HTTP request: its identity header, and its attempts at the application.
+
+use super::upstream::AppConnector;
+use crate::context::ProxyContext;
+use crate::session::memory_budget::BufferAccount;
+use crate::telemetry::connections::RevocationSignal;
+use futures::future::BoxFuture;
+use http::{HeaderName, HeaderValue};
+use sealane_core::identity::SpiffeId;
+use sealane_core::labels::IDENTITY_HEADER;
+use sealane_http::{
+    AttemptFailure, ClientProtocol, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, ProxyError,
+    ProxyErrorKind,
+};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+/// The most attempts of a request. There is only one endpoint, so a retry helps only if a pooled connection was closing.
+const MAX_ATTEMPTS: usize = 3;
+
+/// The name under which all plaintext callers count in the memory budget.
+const PLAINTEXT_PEER: &str = "plaintext";
+
+/// What the requests of one caller connection share.
+pub(super) struct InboundClient {
+    context: Arc<ProxyContext>,
+    pub(super) connector: Arc<AppConnector>,
+    pool: Arc<ConnectionPool>,
+    /// The caller's name in the memory budget.
+    peer: Arc<str>,
+    identity_header: IdentityHeader,
+    in_flight: AtomicUsize,
+}
+
+impl InboundClient {
+    /// `identity` is `None` for a plaintext caller.
+    pub(super) fn new(
+        context: &Arc<ProxyContext>,
+        connector: Arc<AppConnector>,
+        identity: Option<&SpiffeId>,
+    ) -> Self {
+        let identity = identity.map(ToString::to_string);
+        // A SPIFFE ID is printable ASCII, and so always a valid header value.
+        let value = identity.as_deref().and_then(|identity| HeaderValue::from_str(identity).ok());
+        InboundClient {
+            context: Arc::clone(context),
+            connector,
+            pool: Arc::default(),
+            peer: identity.as_deref().unwrap_or(PLAINTEXT_PEER).into(),
+            identity_header: IdentityHeader { name: HeaderName::from_static(IDENTITY_HEADER), value },
+            in_flight: AtomicUsize::new(0),
+        }
+    }
+
+    /// Whether no request is in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.load(Ordering::Relaxed) == 0
+    }
+}
+
+/// The state of one request.
+pub(super) struct InboundDispatch<'a> {
+    client: &'a InboundClient,
+    protocol: ClientProtocol,
+    attempts: usize,
+    /// Why the application refused the last attempt.
+    refusal: Option<ProxyError>,
+}
+
+impl<'a> InboundDispatch<'a> {
+    pub(super) fn new(client: &'a InboundClient, protocol: ClientProtocol) -> Self {
+        client.in_flight.fetch_add(1, Ordering::Relaxed);
+        InboundDispatch { client, protocol, attempts: 0, refusal: None }
+    }
+}
+
+impl Drop for InboundDispatch<'_> {
+    fn drop(&mut self) {
+        self.client.in_flight.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Dispatch for InboundDispatch<'_> {
+    type Endpoint = ();
+
+    fn pick(&mut self) -> Result<(Arc<ConnectionPool>, ()), ProxyError> {
+        self.attempts += 1;
+        if self.attempts > MAX_ATTEMPTS {
+            let exhausted =
+                || ProxyError::new(ProxyErrorKind::Unavailable, "the application refused every attempt");
+            return Err(self.refusal.take().unwrap_or_else(exhausted));
+        }
+        Ok((Arc::clone(&self.client.pool), ()))
+    }
+
+    fn connect(&self, (): &()) -> ConnectFuture {
+        let (connector, protocol) = (Arc::clone(&self.client.connector), self.protocol);
+        Box::pin(async move {
+            let connected = connector.connect().await;
+            if connected.is_err() && protocol == ClientProtocol::Http1 {
+                // Send no error response. The handler closes the caller's connection, as the application closed its own, so
+                // that the caller can retry at another pod.
+                std::future::pending::<()>().await;
+            }
+            connected
+        })
+    }
+
+    fn identity_header(&self) -> Option<&IdentityHeader> {
+        Some(&self.client.identity_header)
+    }
+
+    fn closes_connection(&self) -> bool {
+        self.client.context.drain.draining() || self.client.connector.is_unreachable()
+    }
+
+    fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {
+        let revocation = Arc::<RevocationSignal>::default();
+        let account = BufferAccount {
+            budget: Arc::clone(&self.client.context.memory_budget),
+            peer: Arc::clone(&self.client.peer),
+            is_outbound: false,
+            revocation: Arc::clone(&revocation),
+        };
+        let tracked = account.track(flow);
+        Box::pin(async move {
+            revocation.wait().await;
+            drop(tracked);
+        })
+    }
+
+    fn on_sent(&mut self, _: Duration) {}
+
+    fn on_failure(&mut self, failure: AttemptFailure) {
+        match failure {
+            AttemptFailure::Refused(error) => self.refusal = Some(error),
+            AttemptFailure::Broken => self.client.connector.record_broken(),
+        }
+    }
+
+    fn on_response(&mut self, _: u16) {}
+
+    fn on_grpc_status(&mut self, _: u8) {}
+
+    fn on_proxy_error(&mut self, _: u16, _: Option<u8>) {}
+}
