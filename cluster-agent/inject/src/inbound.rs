@@ -1,4 +1,5 @@
-//! Plans the interception of inbound traffic for pods whose policy restricts plaintext callers. It does no I/O.
+//! Plans the interception of inbound traffic for pods whose policy restricts plaintext callers, or that ask for the identity
+//! header. It does no I/O.
 //!
 //! The kubelet is a plaintext caller too, and cannot be exempted by address, because other callers share its address. So its
 //! probes are rewritten to a sidecar port, and the sidecar runs them against the application. Other kubelet requests, such

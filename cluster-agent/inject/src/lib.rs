@@ -9,6 +9,7 @@
 //! reason in an annotation. A pod is rejected only with the `failurePolicy` `Fail`, and only while the agent cannot decide.
 
 mod dry_run;
+mod identity_header;
 mod inbound;
 mod injector;
 mod mesh;
@@ -52,7 +53,7 @@ const OUTBOUND_CAPTURE_PORT: u16 = 15_001;
 const SIDECAR_ADMIN_PORT: u16 = 15_020;
 /// The source port from which a sidecar tests that its pod's connections are captured.
 const CAPTURE_TEST_PORT: u16 = 15_003;
-/// The sidecar's additional ports if a policy restricts plaintext callers: for redirected inbound traffic, and for the
+/// The sidecar's additional ports if it captures inbound traffic: for redirected inbound traffic, and for the
 /// kubelet's probes of the application.
 const INBOUND_CAPTURE_PORT: u16 = 15_006;
 const APP_PROBE_PORT: u16 = 15_021;

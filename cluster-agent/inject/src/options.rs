@@ -4,7 +4,9 @@ use super::resources::{ResourceAmounts, SidecarResources};
 use super::uid::ProxyUid;
 use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, patch};
 use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS};
-use sealane_core::labels::{MIRROR_ANNOTATION, MeshMode, PROXY_UID, UnknownMeshMode};
+use sealane_core::labels::{
+    IDENTITY_HEADER_PORTS, MIRROR_ANNOTATION, MeshMode, PROXY_LIMITS, PROXY_UID, UnknownMeshMode,
+};
 use sealane_core::name::{ServiceAccount, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
@@ -64,6 +66,10 @@ pub(super) struct InjectOptions {
     /// The application ports that bypass the sidecar, regardless of policies.
     pub(super) open_ports: Vec<NonZeroU16>,
     pub(super) excluded_ranges: Vec<Cidr>,
+    /// The application ports whose requests get the caller's identity in a header.
+    pub(super) identity_header_ports: Vec<NonZeroU16>,
+    /// The proxy limits that annotations set, by flag name.
+    pub(super) proxy_limits: Vec<(&'static str, u32)>,
     pub(super) resources: SidecarResources,
     pub(super) uid: ProxyUid,
 }
@@ -116,6 +122,8 @@ impl InjectOptions {
                 annotation(EXCLUDE_CIDRS_ANNOTATION),
                 str::parse::<Cidr>,
             )?,
+            identity_header_ports: list(IDENTITY_HEADER_PORTS, annotation(IDENTITY_HEADER_PORTS), port)?,
+            proxy_limits: proxy_limits(annotation)?,
             resources: defaults
                 .with_overrides(amounts(PROXY_REQUESTS_ANNOTATION)?, amounts(PROXY_LIMITS_ANNOTATION)?)?,
             uid: ProxyUid::choose(pod, namespace, annotation(PROXY_UID))?,
@@ -184,6 +192,19 @@ fn check_port_conflicts(pod: &Value, outbound: &[ExplicitOutboundPort]) -> Resul
         }
     }
     Ok(())
+}
+
+/// Reads the annotations that set limits of the proxy.
+fn proxy_limits<'a>(annotation: impl Fn(&str) -> &'a str) -> Result<Vec<(&'static str, u32)>, String> {
+    let mut limits = Vec::new();
+    for limit in PROXY_LIMITS {
+        let name = format!("sealane.dev/{}", limit.name);
+        let text = annotation(&name);
+        if !text.is_empty() {
+            limits.push((limit.name, limit.parse(text).map_err(|error| format!("{name}: {error}"))?));
+        }
+    }
+    Ok(limits)
 }
 
 /// Parses a comma-separated annotation.
@@ -266,8 +287,7 @@ mod tests {
             excluded_ports: [5432, 6379].map(|port| NonZeroU16::new(port).unwrap()).to_vec(),
             open_ports: vec![NonZeroU16::new(9090).unwrap()],
             excluded_ranges: vec!["10.96.7.0/24".parse().unwrap()],
-            resources: SidecarResources::default(),
-            uid: ProxyUid::default(),
+            ..InjectOptions::default()
         };
         assert_eq!(read(&pod, &namespace), Ok(Some(expected)));
     }
@@ -291,6 +311,9 @@ mod tests {
                 "port 15008, which the sidecar needs, is taken",
             ),
             (annotated(EXCLUDE_PORTS_ANNOTATION, "http"), "\"http\" is not a port"),
+            (annotated(IDENTITY_HEADER_PORTS, "80,0"), "identity-header-ports: \"0\" is not a port"),
+            (annotated("sealane.dev/http-max-head-bytes", "64Ki"), "is not a number from 8192 to 1048576"),
+            (annotated("sealane.dev/http-max-streams", "0"), "sealane.dev/http-max-streams: \"0\" is not"),
             (annotated(EXCLUDE_CIDRS_ANNOTATION, "10.0.0.1"), "is not an address range"),
             (annotated(PROXY_REQUESTS_ANNOTATION, "cpu=x"), "is not an amount"),
             (json!({"spec": {"containers": [{"ports": [{"containerPort": 15001}]}]}}), "port 15001"),

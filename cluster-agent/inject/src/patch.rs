@@ -4,6 +4,7 @@
 //! capture, an init container with CAP_NET_ADMIN runs first, writes the nftables redirect rules (the counterpart of
 //! Linkerd's iptables init container) and exits.
 
+use super::identity_header;
 use super::inbound::InboundCapturePlan;
 use super::options::InjectOptions;
 use super::{
@@ -42,7 +43,7 @@ const TOKEN_TTL_S: u32 = 3600;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CapturePlan<'a> {
     /// Redirect outbound traffic to the sidecar: all of a meshed pod's, otherwise that for these address ranges. Redirect
-    /// inbound traffic too if a policy requires it.
+    /// inbound traffic too if a policy or the identity header requires it.
     Redirect(&'a [Cidr], Option<&'a InboundCapturePlan>),
     /// No traffic is redirected.
     Explicit,
@@ -227,6 +228,8 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
         args.extend(inbound.into_iter().flat_map(InboundCapturePlan::proxy_args));
     }
     args.extend(options.outbound.iter().map(|outbound| format!("--outbound={outbound}")));
+    args.extend(identity_header::proxy_arg(&options.identity_header_ports));
+    args.extend(options.proxy_limits.iter().map(|(name, value)| format!("--{name}={value}")));
     let mut container = container(PROXY_CONTAINER, &args, options, settings);
     let own =
         |name: &str, field: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field}}});

@@ -5,7 +5,7 @@ use super::inbound::InboundCapturePlan;
 use super::options::{InjectOptions, SidecarCaptureMode};
 use super::patch::{self, CapturePlan};
 use super::uid::ProxyUid;
-use super::{INJECTED_BY, SidecarSettings, sizing, strip};
+use super::{INJECTED_BY, SidecarSettings, identity_header, sizing, strip};
 use data_encoding::HEXLOWER;
 use sealane_agent_model::index::PolicyKey;
 use sealane_core::name::Namespace;
@@ -176,18 +176,20 @@ impl PodReview {
                 "its connections are not captured, only those to ports of sealane.dev/outbound: {reason}"
             ));
         }
-        let inbound = self.policy.as_ref().and_then(|policy| {
-            let inbound = match is_captured {
-                true => InboundCapturePlan::of(&self.pod, &options.open_ports),
-                false => Err("no connection of the pod is captured".to_owned()),
-            };
-            let note = |reason: String| {
-                notes.push(format!(
-                    "plaintext callers reach it whatever the AccessPolicy {policy} says: {reason}"
-                ));
-            };
-            inbound.map_err(note).ok()
+        let needs_inbound = self.policy.is_some() || !options.identity_header_ports.is_empty();
+        let inbound = needs_inbound.then(|| match is_captured {
+            true => InboundCapturePlan::of(&self.pod, &options.open_ports),
+            false => Err("no connection of the pod is captured".to_owned()),
         });
+        let uncaptured = inbound.as_ref().and_then(|inbound| inbound.as_ref().err());
+        if let (Some(policy), Some(reason)) = (&self.policy, uncaptured) {
+            notes.push(format!(
+                "plaintext callers reach it whatever the AccessPolicy {policy} says: {reason}"
+            ));
+        }
+        // Put this warning first, because a long status is truncated.
+        notes.splice(..0, identity_header::warning(options, uncaptured.map(String::as_str)));
+        let inbound = inbound.and_then(Result::ok);
         let capture = match is_captured {
             true => CapturePlan::Redirect(&self.ranges, inbound.as_ref()),
             false => CapturePlan::Explicit,

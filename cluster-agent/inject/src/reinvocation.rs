@@ -7,6 +7,7 @@
 //! A container inserted before the sidecar would wait forever for its startup probe, so the sidecar is moved to the front
 //! again.
 
+use super::identity_header;
 use super::inbound::{self, InboundCapturePlan};
 use super::patch::annotate;
 use sealane_agent_model::index::INBOUND_CAPTURE;
@@ -66,7 +67,11 @@ pub(super) fn reinvocation_patch(pod: &Value) -> (Vec<Value>, Option<String>) {
             (changes, None)
         }
         Err(reason) => {
-            let note = format!("plaintext callers reach it whatever its AccessPolicy says: {reason}");
+            let forgeable = identity_header::uncaptured_warning(&proxy.args).map(|warning| warning + "; ");
+            let note = format!(
+                "{}plaintext callers reach it whatever its AccessPolicy says: {reason}",
+                forgeable.unwrap_or_default()
+            );
             let marks = [
                 (INBOUND_CAPTURE, "false".to_owned()),
                 (STATUS_ANNOTATION, one_line(format!("injected: {note}"))),

@@ -178,3 +178,55 @@ fn unknown_mesh_value_is_reported_and_a_claimed_annotation_is_removed() {
     let annotations = json!({"a": "b", STATUS_ANNOTATION: format!("not injected: {reason}")});
     assert_eq!((&pod["metadata"]["annotations"], patch::has_sidecar(&pod)), (&annotations, false));
 }
+
+/// Admits a meshed pod that asks for the identity header on two ports, and has these other annotations.
+fn admitted_with_identity_header(annotations: &[(&str, &str)]) -> (Value, Option<String>) {
+    let mut pod = app(json!({"name": "app"}));
+    for (name, value) in [("identity-header-ports", "8080, 9090")].iter().chain(annotations) {
+        pod["metadata"]["annotations"][format!("sealane.dev/{name}")] = json!(value);
+    }
+    admitted_with_label(pod, "sidecar")
+}
+
+fn has_proxy_arg(pod: &Value, arg: &str) -> bool {
+    patch::init_container(pod, PROXY_CONTAINER).unwrap()["args"].as_array().unwrap().contains(&json!(arg))
+}
+
+#[test]
+fn identity_header_and_http_limit_annotations_become_flags() {
+    let (pod, warning) = admitted_with_identity_header(&[
+        ("exclude-inbound-ports", "7070"),
+        ("http-max-head-bytes", "262144"),
+        ("http-max-headers", "2000"),
+        ("http-max-streams", "100"),
+    ]);
+    assert_eq!(warning, None);
+    for arg in [
+        "--identity-header-ports=8080,9090",
+        "--capture-inbound=[::]:15006",
+        "--http-max-head-bytes=262144",
+        "--http-max-headers=2000",
+        "--http-max-streams=100",
+    ] {
+        assert!(has_proxy_arg(&pod, arg), "{arg} is missing in {pod}");
+    }
+}
+
+#[test]
+fn forgeable_identity_header_is_reported() {
+    let forgeable = "callers can bypass the sidecar and forge the header sealane-client-id on port";
+    for (annotation, end) in [
+        (("exclude-inbound-ports", "7070,9090"), "9090: remove it from sealane.dev/exclude-inbound-ports"),
+        (("capture", "explicit"), "8080,9090: no connection of the pod is captured"),
+    ] {
+        let (pod, warning) = admitted_with_identity_header(&[annotation]);
+        assert_eq!(warning, Some(format!("{forgeable} {end}")));
+        assert_eq!(pod["metadata"]["annotations"][STATUS_ANNOTATION], format!("injected: {forgeable} {end}"));
+        assert!(has_proxy_arg(&pod, "--identity-header-ports=8080,9090"));
+    }
+    // Another webhook adds a hook that prevents inbound capture.
+    let (mut pod, _) = admitted_with_identity_header(&[]);
+    pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"httpGet": {"port": 80}}});
+    let warning = crate::reinvocation::reinvocation_patch(&pod).1.unwrap();
+    assert!(warning.starts_with(&format!("{forgeable} 8080,9090; ")), "{warning}");
+}
