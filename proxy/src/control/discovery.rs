@@ -351,6 +351,9 @@ impl DiscoveryClient {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
         self.update_mesh(mesh, &mut change);
+        if change.full && change.mesh.is_some() && !change.keeps_last_mesh {
+            subscriptions::keep_subscribed_answers(&self.current.subscriptions, &self.items, &mut change)?;
+        }
         subscriptions::record_answers(&self.current.subscriptions, &mut change);
         self.rejected.update(&change);
         if !change.rejected.is_empty() {
@@ -566,6 +569,28 @@ mod tests {
         assert!(matches!(refused, ConfigStreamError::Behind { .. }), "{refused}");
         assert_eq!(current.load().revision.index, 9, "the last configuration stays in use");
         discovery.apply(delta(9, true)).unwrap();
+    }
+
+    #[tokio::test]
+    async fn full_config_keeps_an_answer_that_was_subscribed_after_the_hello() {
+        let current = SharedConfig::new();
+        let mut discovery = discovery(&current);
+        let [used, idle] = [2, 3].map(|host| std::net::IpAddr::from([127, 0, 0, host]));
+        let upserts = [used, idle].map(|address| {
+            let local = wire::LocalDestination { address: field::address_bytes(address), kind: None };
+            wire::ProxyItem { kind: Some(wire::proxy_item::Kind::Local(local)) }
+        });
+        let full = wire::ProxyDelta { mesh: Some(Default::default()), ..delta(1, true) };
+        discovery.apply(wire::ProxyDelta { upserts: upserts.into(), ..full.clone() }).unwrap();
+        // Both answers are cached but not subscribed, as when a stream breaks before the agent deletes them.
+        assert!(current.subscriptions.begin_stream().is_empty());
+        let _connection = current.subscriptions.acquire(used).unwrap();
+        discovery.apply(full).unwrap();
+        let snapshot = current.load();
+        assert!(snapshot.local.contains_key(&used) && !snapshot.local.contains_key(&idle));
+        assert!(discovery.items.keys().eq([&ConfigKey::Local(used)]), "the saved configuration keeps it too");
+        assert!(!current.subscriptions.is_deleting(idle));
+        assert_eq!(current.subscriptions.next_changes().await.add, [used].into());
     }
 
     #[tokio::test]

@@ -5,7 +5,8 @@ use crate::config::items::{ConfigDelta, ConfigItem, ConfigKey};
 use crate::config::subscriptions::{SubscriptionChanges, Subscriptions};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
-use std::collections::BTreeSet;
+use sealane_proto::{InvalidMessage, Wire};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -40,6 +41,29 @@ pub(super) async fn send_changes(subscriptions: &Subscriptions, requests: mpsc::
             }
         }
     }
+}
+
+/// Adds to a full delta the cached answers that it omits but that are still subscribed. The agent sends them later: the
+/// address was subscribed after the hello, or did not fit into the delta. Marks the other omitted answers as about to be
+/// deleted.
+pub(super) fn keep_subscribed_answers(
+    subscriptions: &Subscriptions,
+    cached: &BTreeMap<ConfigKey, wire::ProxyItem>,
+    change: &mut ConfigDelta,
+) -> Result<(), InvalidMessage> {
+    let rejected = change.rejected.iter().filter_map(|(key, _)| key.as_ref());
+    let answered: BTreeSet<&ConfigKey> = change.upserts.iter().map(|(key, ..)| key).chain(rejected).collect();
+    let mut upserts = Vec::new();
+    for (key, item) in cached.iter().filter(|(key, _)| !answered.contains(key)) {
+        if let ConfigKey::Local(address) = key
+            && !subscriptions.begin_delete(*address)
+        {
+            upserts.push(item.clone());
+        }
+    }
+    let kept = wire::ProxyDelta { revision: Some(change.revision.to_wire()), upserts, ..Default::default() };
+    change.upserts.extend(ConfigDelta::parse(kept)?.upserts);
+    Ok(())
 }
 
 /// Records a delta's answers. Drops the delete of an address that was subscribed again, because its new answer follows.
