@@ -177,8 +177,8 @@ pub enum Command {
         #[command(flatten)]
         watch: WatchArgs,
     },
-    /// Check the health of servers, clusters, services and certificates; test a call from a cluster to a service; or run
-    /// preflight checks on a machine or cluster.
+    /// Check the health of servers, clusters, services and certificates; test a call from a cluster to a service; run
+    /// preflight checks on a machine or cluster; or preview what meshing a namespace would change.
     #[command(after_help = check::HELP)]
     Check(Box<CheckArgs>),
     /// Create a support bundle: one file with the state, metrics and recent logs of all federation components.
@@ -294,7 +294,7 @@ impl Command {
     #[must_use]
     pub fn queries_servers(&self) -> bool {
         if let Command::Check(args) = self {
-            return !args.pre;
+            return !args.pre && args.mesh.is_none();
         }
         matches!(
             self,

@@ -16,6 +16,8 @@ pub mod uplink;
 
 pub use app::run;
 pub use args::Args;
+pub use sealane_agent_identity::roots_config_map;
+pub use sealane_agent_inject::preview as injection_preview;
 
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]

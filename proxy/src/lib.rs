@@ -16,6 +16,7 @@ mod inbound;
 mod io;
 mod listen;
 mod outbound;
+pub mod preview;
 mod role;
 mod session;
 mod telemetry;

@@ -1,9 +1,11 @@
-//! `sealane check`: health checks of the federation, test calls, and preflight checks before an installation.
+//! `sealane check`: health checks of the federation, test calls, and preflight checks before an installation or before
+//! a namespace is meshed.
 
 mod cluster;
 mod connectivity;
 mod federation;
 mod host;
+mod mesh;
 mod report;
 
 use crate::k8s::KubeconfigArgs;
@@ -13,7 +15,7 @@ use clap::Args;
 use report::CheckReport;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::rest::StatusClient;
-use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_runtime::egress::EgressTarget;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
@@ -27,9 +29,10 @@ Examples:
   sealane check shop/pay --from east --to west --http /healthz
   sealane check --pre --kube-context east           before an installation: the cluster, and your rights there
   sealane check --pre --reach s1.example.org:7443   before an installation: this machine
+  sealane check --mesh shop --kube-context east     what the label sealane.dev/mesh=sidecar on shop would change
   sealane check -o json | jq '.groups[].checks[] | select(.result != \"passed\")'
 
-The exit code is 1 if a check fails. Warnings do not change it.
+The exit code is 1 if a check fails. Warnings and notes do not change it.
 
 To test a call, a proxy of the calling cluster connects as far as the application. It sends nothing, unless you give --http. \
 This needs the certificate of an administrator.";
@@ -50,6 +53,10 @@ pub struct CheckArgs {
     /// no federation.
     #[arg(long)]
     pub pre: bool,
+    /// Show what the label sealane.dev/mesh=sidecar would change for this namespace, in the Kubernetes cluster of
+    /// --kube-context. This only reads the cluster.
+    #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["service", "from", "to", "port", "http", "proxy", "pre", "listen", "reach"])]
+    pub mesh: Option<Namespace>,
     /// The options of the preflight checks.
     #[command(flatten)]
     pub before: PreflightArgs,
@@ -103,11 +110,14 @@ fn target(text: &str) -> Result<EgressTarget, String> {
 /// Runs the checks. The exit code says whether any failed.
 ///
 /// # Errors
-/// Fails if there is no administrator's context, or no proxy could make the test call.
+/// Fails if there is no administrator's context, no proxy could make the test call, or `--mesh` cannot read the cluster.
 pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     let format = global.output;
-    let CheckArgs { service, from, call, pre, before } = args;
-    ensure!(pre || !before.names_cluster(), "--kubeconfig and --kube-context require --pre");
+    let CheckArgs { service, from, call, pre, mesh, before } = args;
+    if let Some(namespace) = mesh {
+        return CheckReport::new(mesh::groups(&before.access, namespace).await?).print(format);
+    }
+    ensure!(pre || !before.names_cluster(), "--kubeconfig and --kube-context require --pre or --mesh");
     if pre {
         let names_cluster = before.names_cluster();
         let mut groups = if names_cluster { cluster::groups(&before.access).await } else { Vec::new() };
@@ -146,6 +156,10 @@ mod tests {
     fn options_that_would_have_no_effect_are_refused() {
         let parses = |line: &str| Args::try_parse_from(line.split(' ')).is_ok();
         assert!(parses("sealane check shop/pay --from east --port 80"));
+        assert!(parses("sealane check --mesh shop --kube-context east"));
+        for other in ["--pre", "shop/pay --from east", "--port 80", "--reach s1:1"] {
+            assert!(!parses(&format!("sealane check --mesh shop {other}")), "{other}");
+        }
         for bad in
             ["shop/pay", "--from east", "--http /", "--listen 127.0.0.1:1", "shop/pay --from east --pre"]
         {

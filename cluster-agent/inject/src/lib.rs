@@ -17,6 +17,7 @@ mod namespaces;
 mod options;
 mod patch;
 mod plan;
+pub mod preview;
 mod reinvocation;
 mod resources;
 mod server;

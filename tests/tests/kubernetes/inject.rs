@@ -2,6 +2,8 @@
 
 #[path = "inject/admission.rs"]
 mod admission;
+#[path = "inject/check_mesh.rs"]
+mod check_mesh;
 
 use super::member::MemberCluster;
 use super::rbac::{AGENT, grant};
@@ -89,6 +91,7 @@ fn a_pod_gets_the_sidecar_that_its_namespace_allows() {
         east.start_with("a", Some(&kubeconfig), &args).await?;
         admission::valid_pods_stay_valid(lab, &east.plane).await?;
         admission::mesh_label_decides_the_sidecar(&east.plane).await?;
+        check_mesh::names_what_the_label_would_change(lab, &east.plane).await?;
 
         until_true("a pod is to have its connections captured", WAIT_TIMEOUT, async || {
             let changes = ask(&east.plane, webhook).await?;

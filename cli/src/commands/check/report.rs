@@ -12,6 +12,8 @@ use std::process::ExitCode;
 pub(super) enum CheckOutcome {
     /// The check passed.
     Passed,
+    /// The checked item works, and there is something to know about it.
+    Note,
     /// The checked item works but needs attention, or cannot be checked from this machine.
     Warning,
     /// The check failed.
@@ -22,6 +24,7 @@ impl CheckOutcome {
     pub(super) fn mark(self) -> char {
         match self {
             CheckOutcome::Passed => '✓',
+            CheckOutcome::Note => 'i',
             CheckOutcome::Warning => '!',
             CheckOutcome::Failed => '✗',
         }
@@ -42,6 +45,10 @@ pub(super) struct CheckResult {
 impl CheckResult {
     pub(super) fn passed(found: impl Into<String>) -> Self {
         CheckResult { result: CheckOutcome::Passed, found: found.into(), hint: None }
+    }
+
+    pub(super) fn note(found: impl Into<String>, hint: impl Into<String>) -> Self {
+        CheckResult::of(CheckOutcome::Note, found, hint)
     }
 
     pub(super) fn warning(found: impl Into<String>, hint: impl Into<String>) -> Self {

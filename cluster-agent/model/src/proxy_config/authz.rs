@@ -41,7 +41,9 @@ impl<'a> ServicePolicyTable<'a> {
     }
 }
 
-pub(crate) fn policy(access: &PolicyRules) -> wire::AccessPolicy {
+/// The wire form of a policy's rules.
+#[must_use]
+pub fn policy(access: &PolicyRules) -> wire::AccessPolicy {
     let mode = match access.mode {
         AccessPolicyMode::Enforce => wire::AccessMode::Enforce,
         AccessPolicyMode::Audit => wire::AccessMode::Audit,

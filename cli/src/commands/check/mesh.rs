@@ -1,0 +1,132 @@
+//! `sealane check --mesh NAMESPACE`: what the label `sealane.dev/mesh=sidecar` would change. It only reads the cluster.
+
+mod access;
+mod network_policy;
+mod read;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use super::report::{CheckGroup, CheckResult};
+use crate::k8s::KubeconfigArgs;
+use anyhow::Result;
+use sealane_agent::injection_preview::INBOUND_PORT;
+use sealane_core::labels::MESH_LABEL;
+use sealane_core::model::service::{Port, Protocol};
+use sealane_core::name::Namespace;
+use sealane_proxy::preview::is_http;
+use snapshot::{ClusterSnapshot, Webhook, join};
+use std::collections::{BTreeMap, BTreeSet};
+
+const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
+
+/// Reads the cluster, and evaluates it.
+pub(super) async fn groups(access: &KubeconfigArgs, namespace: Namespace) -> Result<Vec<CheckGroup>> {
+    evaluate(&read::snapshot(&access.client().await?, namespace).await?)
+}
+
+fn evaluate(cluster: &ClusterSnapshot) -> Result<Vec<CheckGroup>> {
+    let group = |name, mut checks: Vec<CheckResult>, passed: &str| {
+        if checks.is_empty() {
+            checks.push(CheckResult::passed(passed));
+        }
+        CheckGroup { name, checks }
+    };
+    let no_conflict = format!("no NetworkPolicy blocks port {INBOUND_PORT}, and no port rule would lapse");
+    Ok(vec![
+        CheckGroup { name: "webhook", checks: vec![check_webhook(cluster.webhook)] },
+        group("pods", check_pods(cluster), "the namespace has no pods"),
+        group(
+            "access policies",
+            access::check(cluster)?,
+            "no AccessPolicy would refuse a workload of this cluster",
+        ),
+        group("network policies", network_policy::check(cluster), &no_conflict),
+        group(
+            "services",
+            check_services(cluster).into_iter().collect(),
+            "no TCP port lacks a declared protocol",
+        ),
+    ])
+}
+
+fn check_webhook(webhook: Webhook) -> CheckResult {
+    match webhook {
+        Webhook::On => CheckResult::passed("the injection webhook is on"),
+        Webhook::NotReady => CheckResult::failed(
+            "the injection webhook has no CA bundle, so the API server cannot call it",
+            "the agent writes the bundle: check that it runs, and read its log",
+        ),
+        Webhook::Off => CheckResult::failed(
+            "the injection webhook is off, so the label has no effect",
+            "upgrade the chart sealane-cluster with injection.enabled=true",
+        ),
+    }
+}
+
+fn check_pods(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
+    let (mut meshed, mut pending, mut uncaptured) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut skipped: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for workload in cluster.own_workloads() {
+        let name = workload.name.as_str();
+        match &workload.sidecar {
+            Err(reason) => skipped.entry(reason).or_default().insert(name),
+            Ok(sidecar) if !sidecar.captures => uncaptured.insert(name),
+            Ok(_) if workload.pod.mesh.injected => meshed.insert(name),
+            Ok(_) => pending.insert(name),
+        };
+    }
+    let mut checks = Vec::new();
+    if !meshed.is_empty() {
+        checks.push(CheckResult::passed(format!("meshed already: {}", join(&meshed))));
+    }
+    if !pending.is_empty() {
+        checks.push(CheckResult::passed(format!("meshed after a restart: {}", join(&pending))));
+        checks.push(CheckResult::note(
+            "applications no longer see the caller's address: calls from meshed pods come from the called pod's own address",
+            "replace allowlists of pod addresses with an AccessPolicy",
+        ));
+    }
+    if !uncaptured.is_empty() {
+        checks.push(CheckResult::warning(
+            format!(
+                "a sidecar without traffic capture, so calls to local Services stay plaintext: {}",
+                join(&uncaptured)
+            ),
+            "capture needs a node other than Fargate, and no annotation sealane.dev/capture=explicit",
+        ));
+    }
+    checks.extend(skipped.into_iter().map(|(reason, names)| {
+        let hint = format!("calls to and from these pods stay plaintext. Fix the cause, or keep them out with {MESH_LABEL}=disabled");
+        CheckResult::warning(format!("not meshed, because {reason}: {}", join(names)), hint)
+    }));
+    let level = cluster.labels_of(&cluster.namespace).and_then(|labels| labels.get(POD_SECURITY_LABEL));
+    checks.extend(level.filter(|level| *level != "privileged").map(|level| {
+        CheckResult::warning(
+            format!("Pod Security level {level} forbids traffic capture, so calls to local Services would stay plaintext"),
+            format!("capture needs NET_ADMIN in an init container: set {POD_SECURITY_LABEL}=privileged on the namespace"),
+        )
+    }));
+    checks
+}
+
+fn check_services(cluster: &ClusterSnapshot) -> Option<CheckResult> {
+    let is_undeclared =
+        |port: &&Port| port.protocol == Protocol::Tcp && port.app_protocol.is_none() && !is_http(port);
+    let services = cluster.index.services.iter().filter(|(key, _)| key.namespace == cluster.namespace);
+    let ports = services.flat_map(|(key, service)| {
+        service
+            .facts
+            .ports
+            .iter()
+            .filter(is_undeclared)
+            .map(move |port| format!("{}:{}", key.name, port.port))
+    });
+    let ports = join(ports);
+    (!ports.is_empty()).then(|| {
+        CheckResult::note(
+            format!("these ports are not declared as HTTP, so they are balanced by connection: {ports}"),
+            "for HTTP or gRPC, set the port's appProtocol to http or grpc",
+        )
+    })
+}

@@ -1,0 +1,103 @@
+//! Reads the objects for `sealane check --mesh` from the API server.
+
+use super::snapshot::{ClusterSnapshot, Webhook};
+use crate::k8s::tools::NAMESPACE;
+use crate::k8s::with_api_timeout;
+use anyhow::{Context, Result, bail, ensure};
+use http::Request;
+use kube::Client;
+use kube::api::ListParams;
+use sealane_agent::roots_config_map::{ROOTS_CONFIG_MAP, ROOTS_KEY};
+use sealane_agent_k8s::describe_api_error;
+use sealane_core::name::{ClusterName, Namespace, TrustDomain};
+use sealane_trust::bundle::Bundle;
+use sealane_trust::pem;
+use serde_json::Value;
+
+const PAGE_SIZE: u32 = 500;
+const WEBHOOK_PATH: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/sealane-mesh";
+
+type AddObject = fn(&mut ClusterSnapshot, &Value) -> Result<()>;
+
+/// The collections to list. Pods come after namespaces and Services.
+const COLLECTIONS: [(&str, AddObject); 5] = [
+    ("/api/v1/namespaces", ClusterSnapshot::add_namespace),
+    ("/api/v1/services", ClusterSnapshot::add_service),
+    ("/api/v1/pods", ClusterSnapshot::add_pod),
+    ("/apis/sealane.dev/v1alpha1/accesspolicies", ClusterSnapshot::add_access_policy),
+    ("/apis/networking.k8s.io/v1/networkpolicies", ClusterSnapshot::add_network_policy),
+];
+
+pub(super) async fn snapshot(client: &Client, namespace: Namespace) -> Result<ClusterSnapshot> {
+    ensure!(
+        get(client, &format!("/api/v1/namespaces/{namespace}")).await?.is_some(),
+        "the cluster has no namespace {namespace}: check the name, and select the cluster with --kube-context"
+    );
+    let configuration = get(client, WEBHOOK_PATH).await?.unwrap_or_default();
+    let target = &configuration["webhooks"][0]["clientConfig"];
+    let webhook = match (target.is_null(), target["caBundle"].is_null()) {
+        (true, _) => Webhook::Off,
+        (false, true) => Webhook::NotReady,
+        (false, false) => Webhook::On,
+    };
+    let system = Namespace::parse(target["service"]["namespace"].as_str().unwrap_or(NAMESPACE))?;
+    ensure!(
+        namespace != system && namespace.as_str() != "kube-system",
+        "the webhook never injects sidecars in {namespace}: name the namespace of an application"
+    );
+    let identity = identity(client, &system).await.map_err(|error| format!("{error:#}"));
+    let mut cluster = ClusterSnapshot::new(namespace, system, webhook);
+    cluster.identity = identity;
+    for (path, add) in COLLECTIONS {
+        list(client, path, |object| add(&mut cluster, object)).await?;
+    }
+    Ok(cluster)
+}
+
+/// The cluster's name and trust domain, as its agent publishes them.
+async fn identity(client: &Client, system: &Namespace) -> Result<(ClusterName, TrustDomain)> {
+    let roots = get(client, &format!("/api/v1/namespaces/{system}/configmaps/{ROOTS_CONFIG_MAP}")).await?;
+    let roots = roots.as_ref().and_then(|map| map["data"][ROOTS_KEY].as_str());
+    let roots = roots.with_context(|| format!("the ConfigMap {system}/{ROOTS_CONFIG_MAP} is missing"))?;
+    let bundle = Bundle::from_roots(pem::certificates(roots.as_bytes())?)?;
+    for version in ["v1beta1", "v1alpha1"] {
+        let path = format!("/apis/about.k8s.io/{version}/clusterproperties/cluster.clusterset.k8s.io");
+        if let Some(name) = get(client, &path).await?.unwrap_or_default()["spec"]["value"].as_str() {
+            return Ok((ClusterName::parse(name)?, bundle.trust_domain().clone()));
+        }
+    }
+    bail!("the ClusterProperty cluster.clusterset.k8s.io is missing")
+}
+
+/// Visits all objects of a collection, with one page in memory. A kind without its CRD has no objects.
+async fn list(client: &Client, path: &str, mut visit: impl FnMut(&Value) -> Result<()>) -> Result<()> {
+    let mut params = ListParams::default().limit(PAGE_SIZE);
+    loop {
+        let page = send(client, kube::core::Request::new(path).list(&params)?).await?.unwrap_or_default();
+        for object in page["items"].as_array().into_iter().flatten() {
+            visit(object)
+                .with_context(|| format!("cannot parse {} of {path}", object["metadata"]["name"]))?;
+        }
+        match page["metadata"]["continue"].as_str() {
+            None | Some("") => return Ok(()),
+            Some(token) => params = params.continue_token(token),
+        }
+    }
+}
+
+async fn get(client: &Client, path: &str) -> Result<Option<Value>> {
+    send(client, Request::get(path).body(Vec::new())?).await
+}
+
+/// Sends a request; `None` for status 404.
+async fn send(client: &Client, request: Request<Vec<u8>>) -> Result<Option<Value>> {
+    let path = request.uri().path().to_owned();
+    match with_api_timeout(client.request(request)).await.with_context(|| format!("cannot read {path}"))? {
+        Ok(object) => Ok(Some(object)),
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        Err(error) => bail!(
+            "cannot read {path}: {}. Use a --kube-context that reaches the cluster and may read all namespaces",
+            describe_api_error(&error)
+        ),
+    }
+}

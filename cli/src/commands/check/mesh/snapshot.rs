@@ -1,0 +1,224 @@
+//! The objects that `sealane check --mesh` evaluates, reduced with the agent's own parsers. Pure.
+
+use anyhow::{Context, Result};
+use k8s_openapi::api::core::v1 as core_v1;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use sealane_agent::injection_preview::{MeshSidecar, mesh_sidecar};
+use sealane_agent_model::index::policy::{AccessPolicyObject, PodLabels, header_errors};
+use sealane_agent_model::index::{
+    ClusterIndex, FieldErrors, IndexedPolicy, PodInfo, PodInjectionState, PodObject, service,
+};
+use sealane_core::labels::{CAPTURE_CONTAINER, MANAGED_BY, MANAGER_NAME, MESH_LABEL, PROXY_CONTAINER};
+use sealane_core::name::{ClusterName, Namespace, TrustDomain};
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+type Labels = BTreeMap<String, String>;
+
+/// The state of the injection webhook.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Webhook {
+    On,
+    NotReady,
+    Off,
+}
+
+/// The pods of one controller that have the same labels.
+#[derive(Debug)]
+pub(super) struct Workload {
+    pub(super) namespace: Namespace,
+    /// The controller, or a pod without one, as `namespace/name`.
+    pub(super) name: String,
+    /// One of the pods.
+    pub(super) pod: PodInfo,
+    /// The TCP ports that the containers declare or that a Service targets, with their names.
+    pub(super) ports: BTreeMap<u16, Option<String>>,
+    /// The sidecar once the checked namespace is meshed, or why the pods are not meshed then.
+    pub(super) sidecar: Result<MeshSidecar, String>,
+}
+
+impl Workload {
+    /// Whether its calls to meshed pods use mTLS.
+    pub(super) fn calls_through_mesh(&self) -> bool {
+        self.sidecar.as_ref().is_ok_and(|sidecar| sidecar.captures)
+    }
+
+    /// Whether meshed callers reach this port through the sidecar.
+    pub(super) fn is_meshed_port(&self, port: u16) -> bool {
+        self.sidecar.as_ref().is_ok_and(|sidecar| !sidecar.excluded_inbound_ports.contains(&port))
+    }
+}
+
+/// A cluster, and the namespace to check.
+#[derive(Debug)]
+pub(super) struct ClusterSnapshot {
+    pub(super) namespace: Namespace,
+    pub(super) webhook: Webhook,
+    /// The cluster's name and trust domain, or why they are unknown.
+    pub(super) identity: Result<(ClusterName, TrustDomain), String>,
+    /// The Services and AccessPolicies.
+    pub(super) index: ClusterIndex,
+    pub(super) network_policies: Vec<NetworkPolicy>,
+    /// The labels of each namespace. The checked one has the mesh label.
+    namespaces: BTreeMap<Namespace, PodLabels>,
+    /// The labels and annotations of the checked namespace.
+    own_metadata: (Labels, Labels),
+    service_specs: BTreeMap<Namespace, Vec<core_v1::ServiceSpec>>,
+    workloads: BTreeMap<(String, Labels), Workload>,
+}
+
+impl ClusterSnapshot {
+    /// Creates an empty snapshot. Add namespaces and Services before pods.
+    pub(super) fn new(namespace: Namespace, system: Namespace, webhook: Webhook) -> Self {
+        ClusterSnapshot {
+            namespace,
+            webhook,
+            identity: Err(String::new()),
+            index: ClusterIndex::with_system_namespace(system),
+            network_policies: Vec::new(),
+            namespaces: BTreeMap::new(),
+            own_metadata: Default::default(),
+            service_specs: BTreeMap::new(),
+            workloads: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn add_namespace(&mut self, object: &Value) -> Result<()> {
+        let metadata = core_v1::Namespace::deserialize(object)?.metadata;
+        let name = Namespace::parse(&metadata.name.unwrap_or_default())?;
+        let mut labels = metadata.labels.unwrap_or_default();
+        if name == self.namespace {
+            labels.insert(MESH_LABEL.to_owned(), "sidecar".to_owned());
+            self.own_metadata = (labels.clone(), metadata.annotations.unwrap_or_default());
+        }
+        self.namespaces.insert(name, labels.into());
+        Ok(())
+    }
+
+    /// Adds a Service. Like the agent, it skips derived Services and those that it cannot use.
+    pub(super) fn add_service(&mut self, object: &Value) -> Result<()> {
+        let parsed = core_v1::Service::deserialize(object)?;
+        let spec = parsed.spec.clone();
+        if object["metadata"]["labels"][MANAGED_BY] != MANAGER_NAME
+            && let Ok((key, info)) = service::reduce(parsed, &mut FieldErrors::new())
+        {
+            self.service_specs.entry(key.namespace.clone()).or_default().extend(spec);
+            self.index.services.insert(key, info);
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_access_policy(&mut self, object: &Value) -> Result<()> {
+        let header_flaws = header_errors(object.as_object().context("it is not an object")?);
+        let object = AccessPolicyObject { header_flaws, ..AccessPolicyObject::deserialize(object)? };
+        let (key, policy) = IndexedPolicy::reduce(object, &mut FieldErrors::new())?;
+        self.index.policies.insert(key, policy);
+        Ok(())
+    }
+
+    pub(super) fn add_network_policy(&mut self, object: &Value) -> Result<()> {
+        self.network_policies.push(NetworkPolicy::deserialize(object)?);
+        Ok(())
+    }
+
+    /// Adds a pod, unless it has ended or is terminating.
+    pub(super) fn add_pod(&mut self, object: &Value) -> Result<()> {
+        let parsed = PodObject::deserialize(object)?;
+        let labels = parsed.metadata.labels.clone().unwrap_or_default();
+        let is_terminating = parsed.metadata.deletion_timestamp.is_some();
+        let reduced = PodInfo::reduce(parsed, &mut FieldErrors::new())?;
+        let Some((key, pod)) = reduced.filter(|_| !is_terminating) else { return Ok(()) };
+        let name = format!("{}/{}", key.namespace, controller(object).unwrap_or(&key.name));
+        let sidecar = if key.namespace == self.namespace {
+            mesh_sidecar(object, &self.own_metadata.0, &self.own_metadata.1)
+        } else if self.index.is_meshed(&key, &pod, true) {
+            let captures = pod.injection == PodInjectionState::Injected { bypass: None }
+                && containers(object).any(|container| container["name"] == CAPTURE_CONTAINER);
+            Ok(MeshSidecar { captures, excluded_inbound_ports: pod.mesh.excluded_inbound_ports.to_vec() })
+        } else {
+            Err("the pod is not meshed".to_owned())
+        };
+        let mut ports = container_ports(object);
+        for port in self.target_ports(&key.namespace, &labels) {
+            ports.entry(port).or_default();
+        }
+        let workload = Workload { namespace: key.namespace, name: name.clone(), pod, ports, sidecar };
+        self.workloads.entry((name, labels)).or_insert(workload);
+        Ok(())
+    }
+
+    /// The numeric TCP target ports of the Services that select a pod.
+    fn target_ports(&self, namespace: &Namespace, labels: &Labels) -> Vec<u16> {
+        let selects = |spec: &&core_v1::ServiceSpec| {
+            let selector = spec.selector.as_ref().filter(|selector| !selector.is_empty());
+            selector
+                .is_some_and(|selector| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
+        };
+        let specs = self.service_specs.get(namespace).into_iter().flatten().filter(selects);
+        let ports =
+            specs.flat_map(|spec| spec.ports.iter().flatten()).filter(|p| is_tcp(p.protocol.as_deref()));
+        let number = |port: &core_v1::ServicePort| match &port.target_port {
+            Some(IntOrString::String(_)) => None,
+            Some(IntOrString::Int(target)) => u16::try_from(*target).ok(),
+            None => u16::try_from(port.port).ok(),
+        };
+        ports.filter_map(number).collect()
+    }
+
+    pub(super) fn labels_of(&self, namespace: &Namespace) -> Option<&PodLabels> {
+        self.namespaces.get(namespace)
+    }
+
+    pub(super) fn workloads(&self) -> impl Iterator<Item = &Workload> {
+        self.workloads.values()
+    }
+
+    /// The workloads of the checked namespace.
+    pub(super) fn own_workloads(&self) -> impl Iterator<Item = &Workload> {
+        self.workloads().filter(|workload| workload.namespace == self.namespace)
+    }
+
+    /// Each meshed workload with its possible mTLS callers. One side of each call is in the checked namespace.
+    pub(super) fn meshed_calls(&self) -> impl Iterator<Item = (&Workload, Vec<&Workload>)> {
+        let all: Vec<_> = self.workloads().filter(|caller| caller.calls_through_mesh()).collect();
+        let own: Vec<_> = self.own_workloads().filter(|caller| caller.calls_through_mesh()).collect();
+        let meshed = self.workloads().filter(|called| called.sidecar.is_ok());
+        meshed.map(move |called| {
+            (called, if called.namespace == self.namespace { all.clone() } else { own.clone() })
+        })
+    }
+}
+
+/// The name of a pod's controller. For a ReplicaSet it is that of the Deployment.
+fn controller(pod: &Value) -> Option<&str> {
+    let owners = pod["metadata"]["ownerReferences"].as_array()?;
+    let name = owners.iter().find(|owner| owner["controller"] == true)?["name"].as_str()?;
+    let hash = pod["metadata"]["labels"]["pod-template-hash"].as_str();
+    Some(hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-')).unwrap_or(name))
+}
+
+fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    ["containers", "initContainers"].into_iter().filter_map(|list| pod["spec"][list].as_array()).flatten()
+}
+
+fn container_ports(pod: &Value) -> BTreeMap<u16, Option<String>> {
+    let applications = containers(pod).filter(|container| container["name"] != PROXY_CONTAINER);
+    let ports = applications.filter_map(|container| container["ports"].as_array()).flatten();
+    let entry = |port: &Value| {
+        Some((u16::try_from(port["containerPort"].as_u64()?).ok()?, port["name"].as_str().map(str::to_owned)))
+    };
+    ports.filter(|port| is_tcp(port["protocol"].as_str())).filter_map(entry).collect()
+}
+
+/// Whether a `protocol` field means TCP, which is its default.
+pub(super) fn is_tcp(protocol: Option<&str>) -> bool {
+    protocol.is_none_or(|protocol| protocol == "TCP")
+}
+
+/// Formats a comma-separated list.
+pub(super) fn join<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,168 @@
+//! Tests of the decisions of `sealane check --mesh`.
+
+use super::*;
+use crate::commands::check::report::CheckOutcome::{self, Failed, Note, Passed, Warning};
+use serde_json::{Value, json};
+
+fn pod(namespace: &str, name: &str, ports: Value) -> Value {
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": format!("{name}-5d"), "uid": "1", "controller": true});
+    json!({
+        "metadata": {"namespace": namespace, "name": format!("{name}-5d-x"), "ownerReferences": [owner],
+            "labels": {"app": name, "pod-template-hash": "5d"}},
+        "spec": {"serviceAccountName": name, "containers": [{"name": "app", "ports": ports}]},
+        "status": {"podIPs": [{"ip": "10.1.0.7"}]},
+    })
+}
+
+/// A pod with an injected sidecar for the mesh.
+fn meshed(mut pod: Value) -> Value {
+    pod["metadata"]["annotations"] = json!({"sealane.dev/injected-mesh": "sidecar",
+        "sealane.dev/inject-status": "injected", "sealane.dev/inbound-port": "15008"});
+    let proxy = json!({"name": "sealane-proxy", "args": ["--mesh"], "ports": [{"containerPort": 15008}]});
+    pod["spec"]["initContainers"] = json!([{"name": "sealane-capture"}, proxy]);
+    pod
+}
+
+/// `shop` has `web`, and `cart` with the ports 8080 and 9090. `billing/report` is meshed, and `billing/cron` is not.
+fn shop() -> ClusterSnapshot {
+    let namespace = |name| Namespace::parse(name).unwrap();
+    let mut cluster = ClusterSnapshot::new(namespace("shop"), namespace("sealane-system"), Webhook::On);
+    cluster.identity = Ok(("east".parse().unwrap(), "east.test".parse().unwrap()));
+    for name in ["shop", "billing", "sealane-system"] {
+        cluster.add_namespace(&json!({"metadata": {"name": name, "labels": {"name": name}}})).unwrap();
+    }
+    let ports = json!([{"name": "http", "port": 80, "targetPort": "api"}, {"name": "admin", "port": 90, "targetPort": 9090},
+        {"name": "db", "port": 91, "targetPort": 9090, "appProtocol": "mysql"}, {"name": "raw", "port": 92, "targetPort": 9090}]);
+    let metadata =
+        json!({"namespace": "shop", "name": "cart", "annotations": {"sealane.dev/opaque-ports": "raw"}});
+    cluster
+        .add_service(&json!({"metadata": metadata, "spec": {"selector": {"app": "cart"}, "ports": ports}}))
+        .unwrap();
+    for pod in [
+        pod("shop", "cart", json!([{"name": "api", "containerPort": 8080}])),
+        pod("shop", "web", json!([])),
+        meshed(pod("billing", "report", json!([{"containerPort": 7000}]))),
+        pod("billing", "cron", json!([])),
+    ] {
+        cluster.add_pod(&pod).unwrap();
+    }
+    cluster
+}
+
+fn policy(namespace: &str, spec: Value) -> Value {
+    json!({"metadata": {"namespace": namespace, "name": "p"}, "spec": spec})
+}
+
+#[track_caller]
+fn assert_group(cluster: &ClusterSnapshot, name: &str, expected: &[(CheckOutcome, &str)]) {
+    let group = evaluate(cluster).unwrap().into_iter().find(|group| group.name == name).unwrap();
+    assert_eq!(group.checks.len(), expected.len(), "{group:#?}");
+    for (check, (result, text)) in group.checks.iter().zip(expected) {
+        assert!(check.result == *result && check.found.contains(text), "{text}: {check:#?}");
+    }
+}
+
+#[test]
+fn pods_are_listed_by_what_the_webhook_would_do() {
+    let mut cluster = shop();
+    let [mut host, mut disabled, mut explicit] =
+        ["host", "off", "explicit"].map(|name| pod("shop", name, json!([])));
+    host["spec"]["hostNetwork"] = json!(true);
+    disabled["metadata"]["labels"][MESH_LABEL] = json!("disabled");
+    explicit["metadata"]["annotations"] = json!({"sealane.dev/capture": "explicit"});
+    for pod in [host, disabled, explicit, meshed(pod("shop", "db", json!([])))] {
+        cluster.add_pod(&pod).unwrap();
+    }
+    let expected = [
+        (Passed, "meshed already: shop/db"),
+        (Passed, "meshed after a restart: shop/cart, shop/web"),
+        (Note, "no longer see the caller's address"),
+        (Warning, "stay plaintext: shop/explicit"),
+        (Warning, "(hostNetwork): shop/host"),
+        (Warning, "disables the sidecar: shop/off"),
+    ];
+    assert_group(&cluster, "pods", &expected);
+}
+
+#[test]
+fn webhook_and_undeclared_ports_are_reported() {
+    let mut cluster = shop();
+    cluster.webhook = Webhook::Off;
+    assert_group(&cluster, "webhook", &[(Failed, "is off")]);
+    assert!(check_services(&cluster).unwrap().found.ends_with("by connection: cart:90"));
+}
+
+#[test]
+fn enforced_policy_names_refused_callers_by_port() {
+    let rules =
+        json!([{"identities": ["spiffe://east.test/ns/shop/*"]}, {"clusters": ["east"], "ports": [8080]}]);
+    let spec = |mode| json!({"podSelector": {"matchLabels": {"app": "cart"}}, "mode": mode, "rules": rules});
+    let mut cluster = shop();
+    cluster.add_access_policy(&policy("shop", spec("Audit"))).unwrap();
+    assert_group(&cluster, "access policies", &[(Passed, "no AccessPolicy")]);
+    cluster.add_access_policy(&policy("shop", spec("Enforce"))).unwrap();
+    let refused = "AccessPolicy shop/p would refuse calls to shop/cart on port 9090 from: billing/report";
+    assert_group(&cluster, "access policies", &[(Warning, refused)]);
+    cluster.identity = Err("it is missing".to_owned());
+    assert_group(&cluster, "access policies", &[(Failed, "it is missing")]);
+}
+
+#[test]
+fn outbound_calls_and_plaintext_callers_are_checked() {
+    let mut cluster = shop();
+    cluster.add_access_policy(&policy("billing", json!({"rules": [{"identities": ["*/sa/web"]}]}))).unwrap();
+    cluster.add_access_policy(&policy("shop", json!({"mtls": "Strict"}))).unwrap();
+    let expected = [
+        (Warning, "calls to billing/report on port 7000 from: shop/cart"),
+        (Warning, "plaintext calls to shop/cart, shop/web from: billing/cron"),
+    ];
+    assert_group(&cluster, "access policies", &expected);
+}
+
+#[test]
+fn ingress_port_rules_block_the_sidecar_or_lapse() {
+    let check = |from: Value, ports: Value, expected: &[(CheckOutcome, &str)]| {
+        let mut cluster = shop();
+        let spec = json!({"podSelector": {"matchLabels": {"app": "cart"}}, "policyTypes": ["Ingress"],
+            "ingress": [{"from": [from], "ports": ports}]});
+        cluster.add_network_policy(&policy("shop", spec)).unwrap();
+        assert_group(&cluster, "network policies", expected);
+    };
+    let web = || json!({"podSelector": {"matchLabels": {"app": "web"}}});
+    let blocked = (Failed, "shop/p (Ingress) would block port 15008 from shop/web to shop/cart");
+    let lapses = (Warning, "would lapse: port 15008 also carries calls from shop/web to shop/cart:9090");
+    let passed = [(Passed, "no NetworkPolicy")];
+    check(web(), json!([{"port": "api"}]), &[blocked, lapses]);
+    check(web(), json!([{"port": 8080}, {"port": 15008}]), &[lapses]);
+    check(web(), json!([{"port": 8000, "endPort": 9999}, {"port": 15008, "protocol": "UDP"}]), &[blocked]);
+    check(web(), json!([]), &passed);
+    let both = || json!([{"port": 8080}, {"port": 9090}]);
+    check(
+        json!({"namespaceSelector": {"matchLabels": {"name": "billing"}}}),
+        both(),
+        &[(Failed, "from billing/report to")],
+    );
+    check(
+        json!({"ipBlock": {"cidr": "10.0.0.0/8"}}),
+        both(),
+        &[(Failed, "from billing/report, shop/cart, shop/web to")],
+    );
+    check(json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}}), both(), &passed);
+}
+
+#[test]
+fn egress_must_allow_the_agent_and_the_sidecar() {
+    let mut cluster = shop();
+    let mut agent = pod("sealane-system", "agent", json!([]));
+    agent["metadata"]["labels"]["app.kubernetes.io/name"] = json!("sealane");
+    agent["metadata"]["labels"]["app.kubernetes.io/component"] = json!("agent");
+    cluster.add_pod(&agent).unwrap();
+    let spec = json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Egress"],
+        "egress": [{"ports": [{"port": 53}, {"port": 7000}]}]});
+    cluster.add_network_policy(&policy("shop", spec)).unwrap();
+    let expected = [
+        (Failed, "(Egress) would block the agent's port 7450 from shop/web to sealane-system/agent"),
+        (Failed, "(Egress) would block port 15008 from shop/web to billing/report"),
+    ];
+    assert_group(&cluster, "network policies", &expected);
+}
