@@ -261,6 +261,7 @@ impl Args {
             max_head_bytes: self.http_max_head_bytes,
             max_headers: self.http_max_headers,
             max_streams: self.http_max_streams,
+            peer: None,
         }
     }
 
@@ -375,7 +376,7 @@ mod tests {
         assert_eq!(parse("gateway", &ports).unwrap().inapplicable_flag().unwrap().0, ports[0]);
         assert_eq!(parse("sidecar", &[]).unwrap().http_limits(), Limits::default());
         let limits = ["--http-max-head-bytes=8192", "--http-max-headers=50", "--http-max-streams=100"];
-        let expected = Limits { max_head_bytes: 8192, max_headers: 50, max_streams: 100 };
+        let expected = Limits { max_head_bytes: 8192, max_headers: 50, max_streams: 100, peer: None };
         assert_eq!(parse("gateway", &limits).unwrap().http_limits(), expected);
         for invalid in ["--identity-header-ports=0", "--http-max-head-bytes=8191", "--http-max-streams=0"] {
             assert!(parse("sidecar", &[invalid]).is_err(), "{invalid}");

@@ -181,7 +181,7 @@ impl HttpHandler {
             Err(()) => return RequestsEnd::Close,
         };
         client.connector.set_dialled(dialled);
-        let (limits, dispatch) = (self.context.http_limits, || InboundDispatch::new(client, protocol));
+        let (limits, dispatch) = (client.limits(), || InboundDispatch::new(client, protocol));
         match protocol {
             ClientProtocol::Opaque if first_bytes.is_empty() => RequestsEnd::Close,
             ClientProtocol::Opaque => RequestsEnd::NotHttp,

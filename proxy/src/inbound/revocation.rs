@@ -3,23 +3,27 @@
 //! The proxy on the server side decides for both sides. A connection is revoked only because of its service or its caller's
 //! cluster, never because of new roots or certificates. A connection that an access policy denies ends at once: a denial is
 //! deliberate, while an export may be missing by mistake.
+//!
+//! A session whose backend is no longer ready gets GOAWAY. Its streams go on, but callers stop pooling them for new requests.
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::imports;
 use crate::authz::peer::PeerCluster;
 use crate::authz::policy::{AccessDecision, AccessPolicy, CallerIdentity, MtlsMode, evaluate};
-use crate::config::snapshot::{Backend, ConfigSnapshot};
+use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
 use crate::telemetry::connections::{EXPORT_REVOKED, MESH_REVOKED, OpenConnection, POLICY_REVOKED};
 use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
+use sealane_core::name::ServiceKey;
 use sealane_trust::clock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
 
 /// Bounds of the interval between revocation checks. A revocation may be late by one interval.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -47,6 +51,7 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
         {
             continue;
         }
+        retire_sessions(&context, &last_checked.0, &snapshot.inbound);
         last_checked = (snapshot.inbound.clone(), snapshot.mtls, pod_policies(&snapshot).to_vec());
         revoke_denied(&context, &snapshot);
         if is_change {
@@ -57,6 +62,29 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
             revoked.expired(&open, |connection| is_authorized(&snapshot, connection), grace, Instant::now());
         for connection in expired {
             connection.revoked.revoke(if connection.is_local { MESH_REVOKED } else { EXPORT_REVOKED });
+        }
+    }
+}
+
+type InboundServices = OrdMap<ServiceKey, Arc<InboundConfig>>;
+
+/// Sends GOAWAY on the sessions that have a stream to a backend that was ready `before`, and is not `now`.
+fn retire_sessions(context: &ProxyContext, before: &InboundServices, now: &InboundServices) {
+    let ready = |service: &InboundConfig| -> BTreeSet<SocketAddr> {
+        service.ports.values().flatten().filter(|backend| backend.ready).map(|b| b.application()).collect()
+    };
+    let mut unready = BTreeSet::new();
+    for (key, old) in before {
+        if let Some(new) = now.get(key).filter(|new| !Arc::ptr_eq(old, new)) {
+            unready.extend(ready(old).difference(&ready(new)).map(|application| (key, *application)));
+        }
+    }
+    if unready.is_empty() {
+        return;
+    }
+    for OpenConnection { service, application, session_goaway, .. } in context.connections.open() {
+        if service.as_ref().zip(application).is_some_and(|backend| unready.contains(&backend)) {
+            session_goaway.inspect(CancellationToken::cancel);
         }
     }
 }
@@ -182,6 +210,7 @@ mod tests {
         let from = (LOCALHOST, 1).into();
         let revoked = Arc::default();
         OpenConnection {
+            session_goaway: None,
             number,
             direction,
             from,

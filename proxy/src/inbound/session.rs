@@ -421,8 +421,11 @@ impl NewStream {
         limiter: Arc<ConnectionLimiter>,
     ) -> Option<Box<AcceptedStream>> {
         let accepted = self.accept(&context, &session, &limiter).await;
-        if accepted.is_none() {
-            session.record_wasted_stream(&context);
+        match &accepted {
+            Some(accepted) => {
+                accepted.connection.update(|info| info.session_goaway = Some(session.goaway.clone()))
+            }
+            None => session.record_wasted_stream(&context),
         }
         accepted
     }

@@ -105,6 +105,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) application: Option<SocketAddr>,
     /// Whether this is an inbound local call, which needs no export.
     pub(crate) is_local: bool,
+    /// For an inbound stream: makes its session send GOAWAY.
+    pub(crate) session_goaway: Option<CancellationToken>,
     /// How the connection ended, why, and when; `None` while it is open.
     pub(crate) end: Option<(ConnectionResult, String, Millis)>,
 }
@@ -185,6 +187,8 @@ pub(crate) struct OpenConnection {
     pub(crate) application: Option<SocketAddr>,
     /// Whether this is an inbound local call, which needs no export.
     pub(crate) is_local: bool,
+    /// For an inbound stream: makes its session send GOAWAY.
+    pub(crate) session_goaway: Option<CancellationToken>,
     /// The signal that terminates the connection.
     pub(crate) revoked: Arc<RevocationSignal>,
 }
@@ -265,6 +269,7 @@ impl ConnectionLog {
                 peer: info.peer.clone(),
                 application: info.application,
                 is_local: info.is_local,
+                session_goaway: info.session_goaway.clone(),
                 revoked: Arc::clone(&entry.revoked),
             }
         };

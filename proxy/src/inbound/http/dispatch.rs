@@ -9,8 +9,8 @@ use http::{HeaderName, HeaderValue};
 use sealane_core::identity::SpiffeId;
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_http::{
-    AttemptFailure, ClientProtocol, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, ProxyError,
-    ProxyErrorKind,
+    AttemptFailure, ClientProtocol, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, Limits,
+    PeerBucket, ProxyError, ProxyErrorKind,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -51,6 +51,11 @@ impl InboundClient {
             identity_header: IdentityHeader { name: HeaderName::from_static(IDENTITY_HEADER), value },
             in_flight: AtomicUsize::new(0),
         }
+    }
+
+    /// The proxy's limits, with this caller's share of the buffer budget.
+    pub(super) fn limits(&self) -> Limits {
+        Limits { peer: Some(PeerBucket::of(&self.peer)), ..self.context.http_limits }
     }
 
     /// Whether no request is in flight.

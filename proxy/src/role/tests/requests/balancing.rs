@@ -247,6 +247,33 @@ async fn removed_endpoint_gets_no_more_requests() {
     }
 }
 
+/// Configuration: the caller does not see that a pod behind a gateway was replaced, because their number is the same.
+#[tokio::test]
+async fn replaced_pod_behind_a_gateway_gets_no_more_requests() {
+    for version in VERSIONS {
+        let mut mesh = start_mesh(version, Topology::Gateway, &[HEALTHY; 2]).await;
+        mesh.endpoints = vec![0];
+        mesh.configure();
+        let mut client = Client::connect(&mesh, version).await;
+        assert_eq!(client.call().await, (200, 0));
+        mesh.endpoints = vec![1];
+        mesh.configure();
+        let old = &mut mesh.pods[0];
+        tokio::spawn(crate::inbound::revocation::run_revocation(
+            Arc::clone(&old.proxy.context),
+            WAIT_TIMEOUT,
+        ));
+        tokio::task::yield_now().await;
+        let terminating = TargetItem { ready: false, ..target(&old.endpoint, None, old.app) };
+        old.proxy.apply(vec![with_sessions(inbound(vec![terminating], &["east"]))]);
+        let mut pods = Vec::new();
+        for _ in 0..50 {
+            pods.push(client.call().await.1);
+        }
+        assert_eq!(pods.last(), Some(&1), "{version:?}: {pods:?}");
+    }
+}
+
 /// Configuration: a port that becomes opaque closes an open connection after a response, and relays new ones.
 #[tokio::test]
 async fn opaque_port_closes_open_connections_gracefully() {
