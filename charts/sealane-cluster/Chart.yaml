@@ -1,6 +1,6 @@
 apiVersion: v2
 name: sealane-cluster
-description: The agent that joins a Kubernetes cluster to a Sealane federation, its DNS service and, where wanted, its gateway.
+description: The agent that joins a Kubernetes cluster to a Sealane federation, with its DNS service and optional gateways.
 type: application
 # The charts and the product have one version: `version` and `appVersion` change together.
 version: 0.1.0

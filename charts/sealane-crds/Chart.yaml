@@ -1,6 +1,6 @@
 apiVersion: v2
 name: sealane-crds
-description: The CustomResourceDefinitions that Sealane works with, ServiceExport, ServiceImport and ClusterProperty.
+description: The CustomResourceDefinitions that Sealane uses.
 type: application
 # The charts and the product have one version: `version` and `appVersion` change together.
 version: 0.1.0

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: sealane-federation
-description: The servers of a Sealane federation, the store that clusters publish to and learn from.
+description: The servers of a Sealane federation. They store the exports of all clusters, and send each cluster its imports.
 type: application
 # The charts and the product have one version: `version` and `appVersion` change together.
 version: 0.1.0

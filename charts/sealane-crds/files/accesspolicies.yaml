@@ -27,17 +27,17 @@ spec:
       subresources:
         status: {}
       additionalPrinterColumns:
-        - {name: Mode, type: string, jsonPath: .spec.mode, description: What becomes of callers that no rule names.}
-        - {name: mTLS, type: string, jsonPath: .spec.mtls, description: What becomes of callers that do not encrypt.}
-        - {name: Accepted, type: string, jsonPath: '.status.conditions[?(@.type=="Accepted")].status', description: Whether the policy is understood.}
-        - {name: Enforced, type: string, jsonPath: '.status.conditions[?(@.type=="Enforced")].status', description: Whether it holds for every caller of its pods.}
-        - {name: Refused, type: string, jsonPath: '.status.conditions[?(@.type=="CallersRefused")].status', description: Whether it keeps callers out.}
+        - {name: Mode, type: string, jsonPath: .spec.mode, description: Whether callers that match no rule are denied or only reported.}
+        - {name: mTLS, type: string, jsonPath: .spec.mtls, description: How plaintext callers are handled.}
+        - {name: Accepted, type: string, jsonPath: '.status.conditions[?(@.type=="Accepted")].status', description: Whether the policy is valid.}
+        - {name: Enforced, type: string, jsonPath: '.status.conditions[?(@.type=="Enforced")].status', description: Whether the policy is enforced for all callers of its pods.}
+        - {name: Refused, type: string, jsonPath: '.status.conditions[?(@.type=="CallersRefused")].status', description: Whether the policy denies callers.}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema:
         openAPIV3Schema:
           description: >-
-            Says who may call the selected pods, or all pods of its namespace. In the namespace of Sealane's agent it applies to
-            the pods of every namespace. Where several policies apply to a pod, it is enough that one names the caller.
+            Defines who may call the selected pods, or all pods of its namespace. In the namespace of Sealane's agent it applies to
+            the pods of every namespace. If several policies apply to a pod, one matching policy allows the caller.
           type: object
           x-kubernetes-preserve-unknown-fields: true
           x-kubernetes-validations:
@@ -58,7 +58,7 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: The policy. Without rules it keeps nobody out.
+              description: The policy. Without the field rules, it does not restrict callers by identity.
               type: object
               x-kubernetes-preserve-unknown-fields: true
               x-kubernetes-validations:
@@ -89,7 +89,7 @@ spec:
               properties:
                 podSelector:
                   nullable: true
-                  description: The pods that the policy applies to; without it, all.
+                  description: The pods that the policy applies to. The default is all pods.
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                   x-kubernetes-validations:
@@ -120,7 +120,7 @@ spec:
                             an update cannot make the value of a label empty
                     matchExpressions:
                       nullable: true
-                      description: What else a pod's labels must be.
+                      description: Further requirements for a pod's labels.
                       type: array
                       maxItems: 64
                       x-kubernetes-list-type: atomic
@@ -138,17 +138,17 @@ spec:
                         required: [key, operator]
                         properties:
                           key:
-                            description: The label.
+                            description: The label key.
                             type: string
                             minLength: 1
                             maxLength: 317
                           operator:
-                            description: How it is compared.
+                            description: How the label is compared with the values.
                             type: string
                             maxLength: 12
                             enum: [In, NotIn, Exists, DoesNotExist]
                           values:
-                            description: What it is compared with.
+                            description: The label values, for In and NotIn.
                             type: array
                             maxItems: 64
                             x-kubernetes-list-type: atomic
@@ -165,30 +165,30 @@ spec:
                             message: In and NotIn need values; Exists and DoesNotExist take none
                 mode:
                   description: >-
-                    What becomes of callers that no rule names: Enforce refuses them; Audit lets them through and reports them.
+                    How callers that match no rule are handled: Enforce denies them, Audit allows and reports them.
                   type: string
                   enum: [Enforce, Audit]
                   default: Enforce
                 mtls:
                   nullable: true
                   description: >-
-                    What becomes of callers that do not encrypt, from a pod's next start on: Permissive lets them through, Audit
-                    reports them as well, Strict refuses them.
+                    How plaintext callers are handled, from a pod's next start: Permissive allows them, Audit allows and
+                    reports them, Strict rejects them.
                   type: string
                   enum: [Permissive, Audit, Strict]
                 rules:
                   nullable: true
-                  description: Who may call. A caller is admitted if one rule fits. An empty list admits nobody.
+                  description: The allowed callers. A call is allowed if it matches any rule. An empty list denies all calls.
                   type: array
                   maxItems: 64
                   x-kubernetes-list-type: atomic
                   items:
-                    description: Of each list that is given, one item has to fit.
+                    description: A rule matches if each of its lists has a matching item.
                     type: object
                     properties:
                       identities:
                         nullable: true
-                        description: SPIFFE IDs of callers, in which * stands for any run of characters.
+                        description: The callers' SPIFFE IDs. The wildcard * matches any characters.
                         type: array
                         minItems: 1
                         maxItems: 64
@@ -236,11 +236,11 @@ spec:
                       - rule: has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports)
                         message: 'a rule must say whom it admits; a rule for every caller is identities: ["*"]'
             status:
-              description: How the policy stands; written by the agent.
+              description: The policy's status. The agent writes it.
               type: object
               properties:
                 conditions:
-                  description: What holds of the policy now, one entry a type.
+                  description: The current conditions, one per type.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -249,28 +249,28 @@ spec:
                     required: [lastTransitionTime, message, reason, status, type]
                     properties:
                       type:
-                        description: Which question this answers (Accepted, Enforced, CallersRefused).
+                        description: The condition type (Accepted, Enforced, CallersRefused).
                         type: string
                         maxLength: 316
                       status:
-                        description: The answer.
+                        description: The condition's status.
                         type: string
                         enum: ["True", "False", Unknown]
                       reason:
-                        description: Why, as a word that programs can compare, or several joined by commas.
+                        description: A machine-readable reason, or several separated by commas.
                         type: string
                         minLength: 1
                         maxLength: 1024
                       message:
-                        description: Why, as a sentence for people.
+                        description: A human-readable message.
                         type: string
                         maxLength: 32768
                       lastTransitionTime:
-                        description: When the answer last changed.
+                        description: When the status last changed.
                         type: string
                         format: date-time
                       observedGeneration:
-                        description: The generation of this object that the answer is about.
+                        description: The object's generation that the condition refers to.
                         type: integer
                         format: int64
                         minimum: 0

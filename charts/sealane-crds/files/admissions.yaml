@@ -26,13 +26,13 @@ spec:
         status: {}
       additionalPrinterColumns:
         - {name: Accepted, type: string, jsonPath: '.status.conditions[?(@.type=="Accepted")].status', description: Whether the cluster may join.}
-        - {name: Issuer, type: string, jsonPath: .spec.issuer, description: What the cluster's tokens name as their issuer.}
+        - {name: Issuer, type: string, jsonPath: .spec.issuer, description: The issuer of the cluster's tokens.}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema:
         openAPIV3Schema:
           description: >-
-            Lets the cluster of this name join the federation whose servers run in this namespace, with ServiceAccount tokens of
-            its own issuer. If the object is deleted, the cluster cannot join again, and a member stays one.
+            Allows the cluster of this name to join the federation whose servers run in this namespace, with its own
+            ServiceAccount tokens. Deleting the object prevents further joins, but does not remove a cluster that has joined.
           type: object
           required: [spec]
           x-kubernetes-preserve-unknown-fields: true
@@ -52,7 +52,7 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: Whose tokens admit the cluster, and what it may do.
+              description: The tokens with which the cluster may join, and the namespaces that it may export from and import into.
               type: object
               x-kubernetes-preserve-unknown-fields: true
               x-kubernetes-validations:
@@ -81,7 +81,7 @@ spec:
                 issuer:
                   nullable: true
                   description: >-
-                    What the tokens name as their issuer. Without jwks it must be an https URL where the servers can fetch the
+                    The OIDC issuer of the tokens. Without jwks it must be an https URL where the servers can fetch the
                     issuer's keys.
                   type: string
                   minLength: 1
@@ -102,7 +102,7 @@ spec:
                 exports:
                   nullable: true
                   description: >-
-                    Patterns for the namespaces from which the cluster may export services; without any, all but kube-* and
+                    Patterns for the namespaces from which the cluster may export services. The default is all but kube-* and
                     sealane-system. They are fixed when the cluster joins.
                   type: array
                   maxItems: 64
@@ -111,7 +111,7 @@ spec:
                 imports:
                   nullable: true
                   description: >-
-                    Patterns for the namespaces into which the cluster may import services; without any, all. They are fixed when
+                    Patterns for the namespaces into which the cluster may import services. The default is all. They are fixed when
                     the cluster joins.
                   type: array
                   maxItems: 64
@@ -124,7 +124,7 @@ spec:
                     cannot join again.
                   type: boolean
             status:
-              description: Whether the cluster may join, and what its agent needs for that; written by the servers.
+              description: Whether the cluster may join, and the values that its agent needs to join. The servers write it.
               type: object
               properties:
                 federation:
@@ -134,7 +134,7 @@ spec:
                   description: The SHA-256 of the federation's root certificate.
                   type: string
                 servers:
-                  description: Where agents reach the servers.
+                  description: The server addresses for agents.
                   type: array
                   x-kubernetes-list-type: atomic
                   items: {type: string}
@@ -145,7 +145,7 @@ spec:
                   description: The trust domain that the cluster has, or will have.
                   type: string
                 conditions:
-                  description: What holds now, one entry a type.
+                  description: The current conditions, one per type.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -154,28 +154,28 @@ spec:
                     required: [lastTransitionTime, message, reason, status, type]
                     properties:
                       type:
-                        description: Which question this answers (Accepted).
+                        description: The condition type (Accepted).
                         type: string
                         maxLength: 316
                       status:
-                        description: The answer.
+                        description: The condition's status.
                         type: string
                         enum: ["True", "False", Unknown]
                       reason:
-                        description: Why, as a word that programs can compare.
+                        description: A machine-readable reason.
                         type: string
                         minLength: 1
                         maxLength: 1024
                       message:
-                        description: Why, as a sentence for people.
+                        description: A human-readable message.
                         type: string
                         maxLength: 32768
                       lastTransitionTime:
-                        description: When the answer last changed.
+                        description: When the status last changed.
                         type: string
                         format: date-time
                       observedGeneration:
-                        description: The generation of this object that the answer is about.
+                        description: The object's generation that the condition refers to.
                         type: integer
                         format: int64
                         minimum: 0

@@ -30,7 +30,7 @@ spec:
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema: &schema
         openAPIV3Schema:
-          description: A fact about this cluster; its name says which.
+          description: A property of this cluster. The object's name identifies the property.
           type: object
           required: [spec]
           properties:
@@ -38,17 +38,17 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: The fact.
+              description: The property.
               type: object
               required: [value]
               properties:
                 value:
-                  description: What the property is, as text whose meaning its name gives.
+                  description: The property's value.
                   type: string
                   minLength: 1
                   maxLength: 128000
             status:
-              description: Nothing is reported here yet.
+              description: Unused.
               type: object
     - name: v1alpha1
       served: true

@@ -31,7 +31,7 @@ spec:
         status: {}
       additionalPrinterColumns: &columns
         - {name: Valid, type: string, jsonPath: '.status.conditions[?(@.type=="Valid")].status', description: Whether there is a Service that can be exported.}
-        - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status', description: Whether the other clusters know it.}
+        - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status', description: Whether the export is published to the other clusters.}
         - {name: Conflict, type: string, jsonPath: '.status.conditions[?(@.type=="Conflict")].status', description: Whether it differs from what other clusters export under this name.}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema: &schema
@@ -44,7 +44,7 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: What is exported beside the Service itself.
+              description: Metadata that is exported with the Service.
               type: object
               properties:
                 exportedLabels:
@@ -56,11 +56,11 @@ spec:
                   type: object
                   additionalProperties: {type: string}
             status:
-              description: How the export stands; written by the controller.
+              description: The export's status. The controller writes it.
               type: object
               properties:
                 conditions:
-                  description: What holds of the export now, one entry a type.
+                  description: The current conditions, one per type.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -69,30 +69,30 @@ spec:
                     required: [lastTransitionTime, message, reason, status, type]
                     properties:
                       type:
-                        description: Which question this answers (Valid, Ready, Conflict).
+                        description: The condition type (Valid, Ready, Conflict).
                         type: string
                         maxLength: 316
                         pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
                       status:
-                        description: The answer.
+                        description: The condition's status.
                         type: string
                         enum: ["True", "False", Unknown]
                       reason:
-                        description: Why, as a word that programs can compare.
+                        description: A machine-readable reason.
                         type: string
                         minLength: 1
                         maxLength: 1024
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                       message:
-                        description: Why, as a sentence for people.
+                        description: A human-readable message.
                         type: string
                         maxLength: 32768
                       lastTransitionTime:
-                        description: When the answer last changed.
+                        description: When the status last changed.
                         type: string
                         format: date-time
                       observedGeneration:
-                        description: The generation of this object that the answer is about.
+                        description: The object's generation that the condition refers to.
                         type: integer
                         format: int64
                         minimum: 0

@@ -31,31 +31,31 @@ spec:
         status: {}
       additionalPrinterColumns: &columns
         - {name: Type, type: string, jsonPath: '.spec.type', description: ClusterSetIP or Headless.}
-        - {name: IP, type: string, jsonPath: '.spec.ips', description: Where the service is reached.}
+        - {name: IP, type: string, jsonPath: '.spec.ips', description: The service's virtual IPs.}
         - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status', description: Whether it can be used.}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema: &schema
         openAPIV3Schema:
           description: >-
-            A service that clusters of the ClusterSet export under this name and namespace. The controller makes it,
-            keeps it and deletes it with the last export.
+            A service that clusters of the ClusterSet export under this name and namespace. The controller creates
+            and updates it, and deletes it with the last export.
           type: object
           properties:
             apiVersion: {type: string}
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: How the service is used; written by the controller.
+              description: The service's type, addresses and ports. The controller writes it.
               type: object
               required: [ports, type]
               properties:
                 type:
                   description: >-
-                    ClusterSetIP, one address for all endpoints, or Headless, no address but those of the endpoints.
+                    ClusterSetIP has one virtual IP for all endpoints. Headless has only the endpoints' addresses.
                   type: string
                   enum: [ClusterSetIP, Headless]
                 ips:
-                  description: The addresses of a ClusterSetIP import, one a family, in the order of ipFamilies.
+                  description: The addresses of a ClusterSetIP import, one per IP family, in the order of ipFamilies.
                   type: array
                   maxItems: 2
                   items: {type: string}
@@ -65,7 +65,7 @@ spec:
                   maxItems: 2
                   items: {type: string}
                 ports:
-                  description: What all exports together offer.
+                  description: The merged ports of all exports.
                   type: array
                   x-kubernetes-list-type: atomic
                   items:
@@ -73,40 +73,40 @@ spec:
                     required: [port]
                     properties:
                       name:
-                        description: A DNS label; may be left out where there is one port only.
+                        description: The port's name, a DNS label. Optional if there is only one port.
                         type: string
                       protocol:
-                        description: TCP, UDP or SCTP; TCP where it is left out.
+                        description: TCP (the default), UDP or SCTP.
                         type: string
                       appProtocol:
-                        description: What is spoken on the port, as in a Service.
+                        description: The application protocol, as in a Service.
                         type: string
                       port:
                         description: The port's number.
                         type: integer
                         format: int32
                 sessionAffinity:
-                  description: None, or ClientIP for always the same endpoint for a client; not for Headless.
+                  description: None, or ClientIP to send a client to the same endpoint. Not used for Headless.
                   type: string
                 sessionAffinityConfig:
-                  description: How session affinity works.
+                  description: The session affinity settings.
                   type: object
                   properties:
                     clientIP:
                       type: object
                       properties:
                         timeoutSeconds:
-                          description: For how long a client keeps its endpoint, 1 to 86400; 10800 where it is left out.
+                          description: The session affinity timeout in seconds, 1 to 86400. The default is 10800.
                           type: integer
                           format: int32
                 internalTrafficPolicy:
                   description: Cluster, or Local for endpoints on the client's own node only.
                   type: string
                 trafficDistribution:
-                  description: Which endpoints are preferred, as in a Service (PreferClose and others); a hint.
+                  description: A hint for which endpoints to prefer, as in a Service (PreferClose and others).
                   type: string
             status:
-              description: Where the service comes from, and how the import stands; written by the controller.
+              description: The exporting clusters and the import's conditions. The controller writes it.
               type: object
               properties:
                 clusters:
@@ -126,7 +126,7 @@ spec:
                   type: string
                   enum: [Present, Absent]
                 conditions:
-                  description: What holds of the import now, one entry a type.
+                  description: The current conditions, one per type.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -135,30 +135,30 @@ spec:
                     required: [lastTransitionTime, message, reason, status, type]
                     properties:
                       type:
-                        description: Which question this answers (Ready).
+                        description: The condition type (Ready).
                         type: string
                         maxLength: 316
                         pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
                       status:
-                        description: The answer.
+                        description: The condition's status.
                         type: string
                         enum: ["True", "False", Unknown]
                       reason:
-                        description: Why, as a word that programs can compare.
+                        description: A machine-readable reason.
                         type: string
                         minLength: 1
                         maxLength: 1024
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                       message:
-                        description: Why, as a sentence for people.
+                        description: A human-readable message.
                         type: string
                         maxLength: 32768
                       lastTransitionTime:
-                        description: When the answer last changed.
+                        description: When the status last changed.
                         type: string
                         format: date-time
                       observedGeneration:
-                        description: The generation of this object that the answer is about.
+                        description: The object's generation that the condition refers to.
                         type: integer
                         format: int64
                         minimum: 0
