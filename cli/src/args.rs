@@ -85,7 +85,8 @@ impl Args {
 
 /// Builds all commands, each with the description that the command list shows. Without this, clap would replace a deferred
 /// command's description with the doc comment of its arguments struct.
-pub(crate) fn command_with_descriptions() -> clap::Command {
+#[must_use]
+pub fn command_with_descriptions() -> clap::Command {
     let mut root = Args::command();
     let about = |command: &clap::Command| {
         let (short, long) = (command.get_about()?.clone(), command.get_long_about().cloned());

@@ -7,7 +7,7 @@
 mod command_line;
 mod keys;
 mod running;
-mod sources;
+pub(crate) mod sources;
 
 use anyhow::{Context, Result};
 use sealane_demo::harness::{LocalLab, wait};

@@ -8,6 +8,8 @@ pub mod binary;
 pub mod charts;
 pub mod clusters;
 pub mod control_plane;
+#[cfg(test)]
+mod docs;
 pub mod faults;
 pub mod forward_proxy;
 pub mod interfaces;

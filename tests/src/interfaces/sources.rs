@@ -14,14 +14,13 @@ const SKIPPED_FOLDERS: [&str; 3] = ["target", "tests", "examples"];
 const KUBERNETES_COMMANDS: [&str; 3] = ["cli/src/install", "cli/src/dns", "cli/src/commands/proxies"];
 
 /// A text file of the source tree, with its path.
-struct SourceFile {
-    path: String,
-    text: String,
+pub(crate) struct SourceFile {
+    pub(crate) path: String,
+    pub(crate) text: String,
 }
 
 pub(super) fn collect(root: &Path) -> Result<Interfaces> {
-    let mut files = Vec::new();
-    read_tree(root, Path::new(""), &mut files)?;
+    let files = product_files(root)?;
     let mut found = Interfaces::new();
     let (mut documented, mut used) = (BTreeSet::new(), BTreeSet::new());
     for SourceFile { path, text } in &files {
@@ -59,6 +58,19 @@ pub(super) fn collect(root: &Path) -> Result<Interfaces> {
     Ok(found)
 }
 
+/// The text files of the product, sorted by path, without tests.
+pub(crate) fn product_files(root: &Path) -> Result<Vec<SourceFile>> {
+    let mut files = Vec::new();
+    read_tree(root, Path::new(""), &mut files)?;
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(files)
+}
+
+/// Rust source text without its module of unit tests.
+pub(crate) fn without_tests(text: &str) -> &str {
+    text.split_once("#[cfg(test)]\nmod tests {").map_or(text, |(code, _)| code)
+}
+
 fn read_tree(root: &Path, below: &Path, files: &mut Vec<SourceFile>) -> Result<()> {
     let folder = root.join(below);
     for entry in std::fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
@@ -70,7 +82,7 @@ fn read_tree(root: &Path, below: &Path, files: &mut Vec<SourceFile>) -> Result<(
         if root.join(&path).is_dir() {
             read_tree(root, &path, files)?;
         } else if let Ok(mut text) = String::from_utf8(std::fs::read(root.join(&path))?) {
-            text.truncate(text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len()));
+            text.truncate(without_tests(&text).len());
             files.push(SourceFile { path: path.display().to_string(), text });
         }
     }
@@ -103,7 +115,7 @@ fn grpc_methods(proto: &str) -> Vec<String> {
 }
 
 /// The names of labels and annotations, without `sealane.dev/`. Excludes token audiences, which end in a trust domain.
-fn labels(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn labels(text: &str) -> impl Iterator<Item = &str> {
     let is_end = |c: char| !matches!(c, 'a'..='z' | '0'..='9' | '-' | '.');
     let names = text.split("sealane.dev/").skip(1).filter_map(move |rest| rest.split(is_end).next());
     names.map(|name| name.trim_end_matches('.')).filter(|name| !name.is_empty() && !name.contains('.'))

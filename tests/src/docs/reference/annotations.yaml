@@ -1,0 +1,185 @@
+# The labels and annotations with the prefix `sealane.dev/`. The reference page is generated from this file.
+# An entry without `description` gets the doc comment of the key's constant.
+
+# A token audience and an API version.
+ignored: [gateway, v1alpha1]
+
+sections:
+  - title: Sidecar injection
+    introduction: |
+      Set these on a pod, or on its namespace. The pod's value wins. A change applies to new pods, so restart the workload.
+      A list is comma-separated and has at most 64 entries. A pod with an invalid value starts without a sidecar, and its
+      annotation `sealane.dev/inject-status` gives the reason. See [Encrypt and authorize every call](../guides/mesh.md) and
+      [Sidecars](../guides/sidecars.md).
+    keys:
+      - name: mesh
+        kind: label
+        objects: Namespace, Pod
+        values: "`sidecar`, `disabled`"
+        description: Adds pods to the mesh, with a sidecar for all TCP calls. On the same object, it wins over `sealane.dev/inject`.
+      - name: inject
+        kind: label
+        objects: Namespace, Pod
+        values: "`enabled`, `disabled`"
+        description: Injects a sidecar only for calls to imported services.
+      - name: capture
+        kind: annotation
+        objects: Namespace, Pod
+        values: "`redirect` (default), `explicit`"
+        description: "`redirect` redirects the pod's connections to the sidecar. `explicit` redirects nothing: the application connects to the ports of `sealane.dev/outbound`."
+      - name: outbound
+        kind: annotation
+        objects: Namespace, Pod
+        values: list of `NAMESPACE/NAME:PORT=LOCAL_PORT`, such as `shop/cart:80=18080`
+        description: The sidecar listens on 127.0.0.1 at the local port, and forwards to the port of the imported service. The local port must be 1024 or higher.
+      - name: exclude-ports
+        kind: annotation
+        objects: Namespace, Pod
+        values: list of ports, such as `3306,5432`
+        description: Outbound connections to these ports bypass the sidecar.
+      - name: exclude-cidrs
+        kind: annotation
+        objects: Namespace, Pod
+        values: list of CIDRs, such as `10.96.7.0/24`
+        description: Outbound connections to these addresses bypass the sidecar.
+      - name: exclude-inbound-ports
+        kind: annotation
+        objects: Namespace, Pod
+        values: list of ports, such as `9090`
+        description: Inbound connections to these ports bypass the sidecar. They get no mTLS, and access policies do not apply.
+      - name: proxy-requests
+        kind: annotation
+        objects: Namespace, Pod
+        values: such as `cpu=50m,memory=64Mi`
+        description: The sidecar's resource requests. For a resource that you name, the chart's default request and limit no longer apply.
+      - name: proxy-limits
+        kind: annotation
+        objects: Namespace, Pod
+        values: such as `memory=512Mi`
+        description: The sidecar's resource limits. For a resource that you name, the chart's default request and limit no longer apply.
+      - name: proxy-uid
+        kind: annotation
+        objects: Namespace, Pod
+        values: a UID that no other container of the pod has
+
+  - title: Services and networks
+    introduction: |
+      Set these to control who imports a service, and how calls reach it. See [Export and import a service](../guides/export.md) and
+      [Networks](../concepts/networks.md).
+    keys:
+      - name: importers
+        kind: annotation
+        objects: ServiceExport
+        values: list of clusters, such as `west,north`
+        description: The clusters that may import the service, besides the exporting one. An empty value allows none. Without the annotation, all may.
+      - name: import
+        kind: label
+        objects: Namespace
+        values: "`disabled`"
+        description: The cluster imports no services into this namespace.
+      - name: traffic
+        kind: annotation
+        objects: ServiceExport
+        values: "`local`, `spread`, `zone`"
+        description: The endpoints that callers prefer. `local` prefers their own cluster, `zone` their own zone, and `spread` uses all clusters. The oldest export decides. The default is the calling cluster's chart value `cluster.traffic`.
+      - name: sessions
+        kind: annotation
+        objects: ServiceExport
+        values: "`on` (default), `off`"
+      - name: opaque-ports
+        kind: annotation
+        objects: Service
+        values: list of ports, such as `8080,admin`
+      - name: gateway-address
+        kind: annotation
+        objects: the gateways' Service
+        values: list of `HOST` or `HOST:PORT`
+      - name: network
+        kind: annotation
+        objects: Pod, Node
+        values: a network name
+      - name: inbound-port
+        kind: annotation
+        objects: Pod
+        values: a port, usually `15008`
+        description: The port on which the pod's sidecar accepts mTLS connections. Injection sets it. Set it yourself only for a sidecar that you add manually.
+
+  - title: Set by Sealane
+    introduction: Sealane and its charts set these. Do not change them. See also [the objects that the agent writes](objects.md).
+    keys:
+      - name: inject-status
+        kind: annotation
+        objects: Pod
+        values: "`injected`, `injected: NOTE`, `not injected: REASON`"
+      - name: injected-mesh
+        kind: annotation
+        objects: Pod
+        values: "`sidecar`"
+        description: Marks a pod whose sidecar was injected for the label `sealane.dev/mesh`. An admission policy rejects changes.
+      - name: injected-by
+        kind: annotation
+        objects: Pod
+        values: a fingerprint
+      - name: injected-uid
+        kind: annotation
+        objects: Pod
+        values: a UID
+        description: The sidecar's UID, which the capture rules exempt. Without the annotation, it is 5678.
+      - name: inbound-capture
+        kind: annotation
+        objects: Pod
+        values: "`true`, `false`"
+      - name: dry-run
+        kind: annotation
+        objects: Pod
+        values: "`true`"
+      - name: drain-seconds
+        kind: label
+        objects: gateway Pod
+        values: the chart value `gateway.drainSeconds`
+      - name: federation
+        kind: annotation
+        objects: objects that the agent writes, the federation's Secret
+        values: a federation ID
+        description: The federation that the object belongs to.
+      - name: revision
+        kind: annotation
+        objects: objects that the agent writes
+        values: a number
+        description: The revision of the view from which the object was written. An agent does not overwrite an object that has a newer revision of the same federation.
+      - name: doors
+        kind: annotation
+        objects: EndpointSlice
+        values: list of `IMPORT_PORT=GATEWAY_PORT`
+      - name: endpoint
+        kind: annotation
+        objects: EndpointSlice, Service
+        values: an endpoint of a headless import
+      - name: path
+        kind: annotation
+        objects: EndpointSlice files that the agent writes
+        values: "`direct`, `gateway`"
+        description: Whether the slice's addresses are those of the endpoints, or those of their cluster's gateways.
+      - name: stub-domain
+        kind: annotation
+        objects: ConfigMap `kube-dns`
+        values: the entry that `sealane dns` wrote
+      - name: unused
+        kind: annotation
+        objects: the federation's Secret
+        values: "`true`"
+        description: Marks a new Secret, so that the first server may create a federation. It has no effect once the Secret records one.
+      - name: restored
+        kind: annotation
+        objects: the federation's Secret
+        values: the location of a backup
+      - name: former-gateway
+        kind: annotation
+        objects: StatefulSet `sealane-gateway`
+        values: "`true`"
+        description: Marks the gateways of an earlier chart version. The agent deletes them when the new gateways are ready.
+      - name: image
+        kind: annotation
+        objects: Chart.yaml of a released chart
+        values: an image reference
+        description: The image that the chart installs by default.
