@@ -4,6 +4,7 @@
 //! [`StatsWindow`] and [`summarize`] are pure. Invariant: stats never influence the proxy configuration.
 
 mod summary;
+mod undeclared_http;
 mod window;
 
 pub use summary::{SummaryExtras, summarize};
@@ -16,9 +17,9 @@ use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceSyncState;
 use sealane_core::diagnostics::summary::{
     CallFailure, ClusterHealthSummary, ConnectionMetrics, ConnectionSide, ProxyStatsReport, SidecarFault,
-    truncate_text,
+    UndeclaredHttpPort, truncate_text,
 };
-use sealane_core::name::{Namespace, NetworkName, PodKey};
+use sealane_core::name::{Namespace, NetworkName, PodKey, ServiceKey};
 use sealane_proto::Wire;
 use sealane_proto::summary::v1 as wire;
 use sealane_runtime::monotonic_clock::now_ms;
@@ -30,12 +31,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until};
+use undeclared_http::UndeclaredHttpPorts;
 
 /// How often a summary is sent.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// How soon a summary is sent after a new connection failure. Manifest errors are reported with the same delay, because a
 /// half-written file has transient errors.
 const URGENT_SUMMARY_DELAY: Duration = Duration::from_secs(1);
+
+/// The protocol's limit on undeclared ports in one proxy report.
+const MAX_REPORTED_PORTS: usize = 64;
 
 /// Collects the proxies' recent stats. Clones share the state.
 #[derive(Debug, Clone, Default)]
@@ -47,6 +52,7 @@ pub struct ProxyStatsCollector {
     new_failures: watch::Sender<u64>,
     /// The result of the last sidecar audit.
     sidecar_faults: watch::Sender<Vec<SidecarFault>>,
+    undeclared_http: Arc<Mutex<UndeclaredHttpPorts>>,
 }
 
 impl ProxyStatsCollector {
@@ -90,6 +96,20 @@ impl ProxyStatsCollector {
         let mut totals = self.totals.lock().unwrap_or_else(PoisonError::into_inner);
         stats.traffic.iter().for_each(|traffic| totals.add(traffic));
         stats.failures.iter().for_each(|failure| totals.failed(failure));
+    }
+
+    fn undeclared_http(&self) -> MutexGuard<'_, UndeclaredHttpPorts> {
+        self.undeclared_http.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the undeclared ports on which a proxy saw HTTP.
+    pub(crate) fn record_undeclared_http(&self, proxy: u64, report: wire::UndeclaredHttpReport) {
+        for port in report.ports.into_iter().take(MAX_REPORTED_PORTS) {
+            match UndeclaredHttpPort::from_wire(port) {
+                Ok(port) => self.undeclared_http().record(port, now_ms()),
+                Err(error) => tracing::debug!(proxy, %error, "ignoring an invalid port from a proxy"),
+            }
+        }
     }
 
     /// Records a proxy's stats. `index` resolves addresses to pods.
@@ -146,13 +166,28 @@ impl SummarySources {
         // Do not report lookups of services that are imported: the import may have appeared since the query, and a headless
         // import without endpoints has no DNS name.
         unknown.retain(|lookup| cached_view.import(&lookup.service).is_none());
-        let pod_ranges = self.index.read().unwrap_or_else(PoisonError::into_inner).pod_ranges(&self.network);
+        let is_undeclared_import = |service: &ServiceKey, number: u16| {
+            let mut ports = cached_view.import(service).into_iter().flat_map(|import| &import.ports);
+            ports.any(|port| port.port == number && port.is_undeclared())
+        };
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let pod_ranges = index.pod_ranges(&self.network);
+        let undeclared_http =
+            self.connection_stats.undeclared_http().report(&index, is_undeclared_import, now);
+        drop(index);
         let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();
         let mut window = self.connection_stats.window();
         window.sync_proxies(&proxies, |proxy| self.is_pod_deleted(proxy), now);
         summarize(
             &mut window,
-            SummaryExtras { clock: clock::now(), unread, unknown, pod_ranges, sidecar_faults },
+            SummaryExtras {
+                clock: clock::now(),
+                unread,
+                unknown,
+                pod_ranges,
+                sidecar_faults,
+                undeclared_http,
+            },
             now,
         )
     }

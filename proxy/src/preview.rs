@@ -1,10 +1,8 @@
 //! The proxy's decisions for `sealane check --mesh`, which previews them without a running proxy.
 
 use crate::authz::policy::{AccessDecision, AccessPolicy, CallerIdentity, evaluate};
-use crate::config::app_protocol::{AppProtocol, declared};
 use crate::config::items::ConfigDelta;
 use sealane_core::identity::SpiffeId;
-use sealane_core::model::service::Port;
 use sealane_core::name::ClusterName;
 use sealane_core::time::Revision;
 use sealane_proto::agent::v1 as wire;
@@ -36,10 +34,4 @@ impl PodPolicies {
             AccessDecision::Allowed | AccessDecision::Audited(_) => None,
         }
     }
-}
-
-/// Whether a Service port is declared as HTTP.
-#[must_use]
-pub fn is_http(port: &Port) -> bool {
-    declared(port) == AppProtocol::Http
 }

@@ -365,6 +365,17 @@ groups:
           description: >-
             No other problem explains it. `sealane status` names the services, with the reasons that the proxies give.
           runbook_url: docs/troubleshoot/problems.md#calls-fail
+      - alert: SealaneUndeclaredHttp
+        expr: >-
+          max(sealane_federation_problems{code="undeclared-http"}) > 0
+        for: 1h
+        labels: {severity: info, code: undeclared-http}
+        annotations:
+          summary: >-
+            {{ $value }} services receive HTTP on ports that declare no protocol
+          description: >-
+            These calls are balanced by connection, not by request. `sealane check` prints the patch that declares the ports.
+          runbook_url: docs/troubleshoot/problems.md#undeclared-http
       - alert: SealaneJoinTokenExpired
         expr: >-
           max(sealane_federation_problems{code="join-token-expired"}) > 0

@@ -4,7 +4,7 @@ use super::StatsWindow;
 use prost::Message;
 use sealane_core::diagnostics::summary::{
     ClusterHealthSummary, InvalidObjectReport, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault,
-    SidecarFaultKind, TrafficStats, UnknownServiceLookup,
+    SidecarFaultKind, TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
@@ -19,6 +19,7 @@ const MAX_FAILURES_BYTES: usize = 20 * 1024;
 const MAX_UNREAD_BYTES: usize = 8 * 1024;
 const MAX_UNKNOWN_BYTES: usize = 4 * 1024;
 const MAX_SIDECAR_FAULTS_BYTES: usize = 5 * 1024;
+const MAX_UNDECLARED_HTTP_BYTES: usize = 3 * 1024;
 const MAX_DISCONNECTED_SIDECARS_BYTES: usize = 3 * 1024;
 /// Bytes of a health summary that its traffic stats must leave free for the list of healthy proxies.
 const HEALTHY_PROXIES_RESERVED_BYTES: usize = 6 * 1024;
@@ -42,6 +43,8 @@ pub struct SummaryExtras {
     pub pod_ranges: Vec<Cidr>,
     /// Pods whose sidecar is missing, bypassed or disconnected, the most important first.
     pub sidecar_faults: Vec<SidecarFault>,
+    /// The undeclared ports that received HTTP.
+    pub undeclared_http: Vec<UndeclaredHttpPort>,
 }
 
 /// Summarizes a stats window in at most [`MAX_SUMMARY_BYTES`] bytes.
@@ -53,6 +56,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         unknown: mut unknown_services,
         mut pod_ranges,
         sidecar_faults,
+        undeclared_http,
     } = extras;
     pod_ranges.truncate(MAX_POD_RANGES);
     let is_unhealthy = |proxy: &ProxySummary| {
@@ -79,6 +83,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         sidecar_faults.into_iter().partition(|fault| fault.kind == SidecarFaultKind::Disconnected);
     let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);
     sidecar_faults.extend(take_within_budget(&mut left, MAX_DISCONNECTED_SIDECARS_BYTES, disconnected).0);
+    let (undeclared_http, _) = take_within_budget(&mut left, MAX_UNDECLARED_HTTP_BYTES, undeclared_http);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES);
     let traffic = busiest(&mut left, budget, window.traffic(now).iter().cloned().collect());
     let budget = left;
@@ -95,6 +100,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         unknown_services,
         pod_ranges,
         sidecar_faults,
+        undeclared_http,
     }
 }
 

@@ -511,7 +511,10 @@ impl ConfigService {
                         subscriber.update(&change.add, &change.remove)?;
                     }
                 }
-                Some(Request::UndeclaredHttp(_)) | None => {
+                Some(Request::UndeclaredHttp(report)) => {
+                    self.connection_stats.record_undeclared_http(proxy.id, report)
+                }
+                None => {
                     tracing::debug!(proxy = proxy.id, "ignored an unknown message from a newer proxy")
                 }
             }

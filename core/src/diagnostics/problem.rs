@@ -19,6 +19,7 @@ mod servers;
 mod sidecars;
 #[cfg(test)]
 mod tests;
+mod undeclared_http;
 mod unexplained_calls;
 
 pub use calls::ONGOING_FAILURE_WINDOW_MS;
@@ -226,6 +227,8 @@ codes! {
     CallerNotAllowed = "caller-not-allowed",
     /// Calls fail, and no other problem explains it.
     CallsFail = "calls-fail",
+    /// Meshed pods send HTTP to a port that declares no protocol.
+    UndeclaredHttp = "undeclared-http",
     /// A join token expired before it was used.
     JoinTokenExpired = "join-token-expired",
     /// A certificate of a server, an agent or the federation expires soon and is not renewed.

@@ -65,6 +65,21 @@ pub struct ClusterHealthSummary {
     pub pod_ranges: Vec<Cidr>,
     /// Pods whose sidecar is missing, bypassed or disconnected.
     pub sidecar_faults: Vec<SidecarFault>,
+    /// The undeclared ports to which the cluster's meshed pods sent HTTP in the last hour.
+    pub undeclared_http: Vec<UndeclaredHttpPort>,
+}
+
+/// A port of a Service or an import that declares no protocol, but receives HTTP.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UndeclaredHttpPort {
+    /// The called service.
+    pub service: ServiceKey,
+    /// The Service port.
+    pub port: u16,
+    /// Whether a client spoke HTTP/2.
+    pub http2: bool,
+    /// Whether the reporting cluster has a Service of this name on which the port is undeclared.
+    pub local: bool,
 }
 
 /// The end of [`SidecarFault::pod`] for a fault of a whole namespace, as in `shop/*`.

@@ -53,6 +53,23 @@ pub struct Port {
     pub app_protocol: Option<String>,
 }
 
+impl Port {
+    /// Whether the port is declared as HTTP: by its `appProtocol`, or else by its name.
+    #[must_use]
+    pub fn is_http(&self) -> bool {
+        const HTTP: [&str; 5] = ["http", "http2", "grpc", "kubernetes.io/h2c", "kubernetes.io/ws"];
+        let prefix = || self.name.as_str().split('-').next().unwrap_or_default();
+        let protocol = self.app_protocol.as_deref().unwrap_or_else(prefix);
+        HTTP.iter().any(|http| http.eq_ignore_ascii_case(protocol))
+    }
+
+    /// Whether this is a TCP port that declares no application protocol.
+    #[must_use]
+    pub fn is_undeclared(&self) -> bool {
+        self.protocol == Protocol::Tcp && self.app_protocol.is_none() && !self.is_http()
+    }
+}
+
 impl fmt::Display for Port {
     /// Formats as `http 80/TCP`, or `80/TCP` without a name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -152,6 +152,8 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
         + proxies.chain(failures).chain(unread).chain(faults).sum::<usize>()
         + summary.traffic.len() * (size_of::<TrafficStats>() + NAME_OVERHEAD_BYTES)
         + summary.unknown_services.len() * (size_of::<UnknownServiceLookup>() + NAME_OVERHEAD_BYTES)
+        + size_of_val(summary.undeclared_http.as_slice())
+        + summary.undeclared_http.len() * NAME_OVERHEAD_BYTES
         + size_of_val(summary.pod_ranges.as_slice())
 }
 

@@ -46,10 +46,13 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         let are_known = pieces.iter().enumerate().all(|(other, piece)| other == index || names_all(piece));
         merged.add(&piece.summary, piece.age_ms - newest.age_ms, are_known);
     }
+    let undeclared_http: BTreeSet<_> =
+        pieces.iter().flat_map(|piece| &piece.summary.undeclared_http).collect();
     let summary = ClusterHealthSummary {
         now: newest.summary.now,
         version: newest.summary.version.clone(),
         sidecar_faults: sidecar_faults(&pieces),
+        undeclared_http: undeclared_http.into_iter().cloned().collect(),
         ..merged.into_summary()
     };
     Some(ReplicaSummary { summary: Arc::new(summary), ..newest })

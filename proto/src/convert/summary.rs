@@ -9,7 +9,7 @@ use prost::Message;
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
     InvalidObjectReport, MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyRole, ProxyStatsReport,
-    ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UnknownServiceLookup,
+    ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
 };
 use sealane_core::name::ClusterName;
 use sealane_core::net::cidr::Cidr;
@@ -54,6 +54,7 @@ impl Wire for ClusterHealthSummary {
             unknown: to_list(&self.unknown_services),
             pod_ranges: texts(&self.pod_ranges),
             sidecar_faults: to_list(&self.sidecar_faults),
+            undeclared_http: to_list(&self.undeclared_http),
         }
     }
 
@@ -70,6 +71,7 @@ impl Wire for ClusterHealthSummary {
         check_max_len(&m.unknown, MAX_LIST_ENTRIES, "unknown")?;
         check_max_len(&m.pod_ranges, MAX_LIST_ENTRIES, "pod_ranges")?;
         check_max_len(&m.sidecar_faults, MAX_LIST_ENTRIES, "sidecar_faults")?;
+        check_max_len(&m.undeclared_http, MAX_LIST_ENTRIES, "undeclared_http")?;
         Ok(ClusterHealthSummary {
             now: Millis(m.now_ms),
             version: text(m.version, "version")?,
@@ -81,6 +83,7 @@ impl Wire for ClusterHealthSummary {
             unknown_services: list(m.unknown, "unknown")?,
             pod_ranges: ranges(m.pod_ranges, "pod_ranges")?,
             sidecar_faults: list(m.sidecar_faults, "sidecar_faults")?,
+            undeclared_http: list(m.undeclared_http, "undeclared_http")?,
         })
     }
 }
@@ -230,6 +233,24 @@ impl Wire for SidecarFault {
             pod: text(m.pod, "pod")?,
             kind: SidecarFaultKind::from_number(m.kind, "kind")?,
             reason: text(m.reason, "reason")?,
+        })
+    }
+}
+
+impl Wire for UndeclaredHttpPort {
+    type Message = wire::UndeclaredHttp;
+
+    fn to_wire(&self) -> wire::UndeclaredHttp {
+        let service = Some(self.service.to_wire());
+        wire::UndeclaredHttp { service, port: self.port.into(), http2: self.http2, local: self.local }
+    }
+
+    fn from_wire(m: wire::UndeclaredHttp) -> Result<Self, InvalidMessage> {
+        Ok(UndeclaredHttpPort {
+            service: required(m.service, "service")?,
+            port: super::field::port(m.port, "port")?,
+            http2: m.http2,
+            local: m.local,
         })
     }
 }

@@ -8,7 +8,7 @@ use proptest::sample::select;
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
     InvalidObjectReport, ProxyRole, ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind,
-    TrafficStats, UnknownServiceLookup,
+    TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
 };
 use sealane_core::net::cidr::Cidr;
 use std::net::IpAddr;
@@ -96,6 +96,11 @@ fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
     (text(), select(kinds), text()).prop_map(|(pod, kind, reason)| SidecarFault { pod, kind, reason })
 }
 
+fn undeclared_http() -> impl Strategy<Value = UndeclaredHttpPort> {
+    (service(), 1..=u16::MAX, any::<(bool, bool)>())
+        .prop_map(|(service, port, (http2, local))| UndeclaredHttpPort { service, port, http2, local })
+}
+
 fn range() -> impl Strategy<Value = Cidr> {
     (any::<IpAddr>(), 0u8..=32).prop_map(|(ip, bits)| {
         format!("{ip}/{bits}").parse::<Cidr>().expect("the prefix length is valid for both IP families")
@@ -106,27 +111,38 @@ fn range() -> impl Strategy<Value = Cidr> {
 pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
     let lists = (vec(failure(), 0..3), vec(traffic(), 0..3), vec(unread(), 0..3), vec(unknown(), 0..3));
     let proxies = (vec(proxy(), 0..3), any::<u32>());
-    (millis(), text(), proxies, lists, vec(range(), 0..3), vec(sidecar_fault(), 0..3)).prop_map(
-        |(
-            now,
-            version,
-            (proxies, more_proxies),
-            (failures, traffic, invalid_objects, unknown_services),
-            pod_ranges,
-            sidecar_faults,
-        )| ClusterHealthSummary {
-            now,
-            version,
-            proxies,
-            more_proxies,
-            failures,
-            traffic,
-            invalid_objects,
-            unknown_services,
-            pod_ranges,
-            sidecar_faults,
-        },
+    (
+        millis(),
+        text(),
+        proxies,
+        lists,
+        vec(range(), 0..3),
+        vec(sidecar_fault(), 0..3),
+        vec(undeclared_http(), 0..3),
     )
+        .prop_map(
+            |(
+                now,
+                version,
+                (proxies, more_proxies),
+                (failures, traffic, invalid_objects, unknown_services),
+                pod_ranges,
+                sidecar_faults,
+                undeclared_http,
+            )| ClusterHealthSummary {
+                now,
+                version,
+                proxies,
+                more_proxies,
+                failures,
+                traffic,
+                invalid_objects,
+                unknown_services,
+                pod_ranges,
+                sidecar_faults,
+                undeclared_http,
+            },
+        )
 }
 
 /// A proxy's connection stats.

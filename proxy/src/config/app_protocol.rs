@@ -17,10 +17,7 @@ pub(crate) enum AppProtocol {
 
 /// The declared protocol of a port: by its `appProtocol`, or else by its name.
 pub(crate) fn declared(port: &Port) -> AppProtocol {
-    const HTTP: [&str; 5] = ["http", "http2", "grpc", "kubernetes.io/h2c", "kubernetes.io/ws"];
-    let prefix = || port.name.as_str().split('-').next().unwrap_or_default();
-    let protocol = port.app_protocol.as_deref().unwrap_or_else(prefix);
-    if HTTP.iter().any(|http| http.eq_ignore_ascii_case(protocol)) {
+    if port.is_http() {
         AppProtocol::Http
     } else if port.app_protocol.is_none() {
         AppProtocol::Undeclared

@@ -145,6 +145,7 @@ fn group_of(problem: &Problem) -> &'static str {
 
 fn problem(problem: &Problem) -> CheckResult {
     let result = match problem.severity {
+        Severity::Notice if problem.code == Code::UndeclaredHttp.as_str() => CheckOutcome::Note,
         Severity::Notice | Severity::Warning => CheckOutcome::Warning,
         Severity::Error => CheckOutcome::Failed,
     };
@@ -319,6 +320,7 @@ mod tests {
             problem("cluster-gone", "cluster", Severity::Error),
             problem("certificate-expiring", "server", Severity::Warning),
             problem("no-endpoints", "service", Severity::Notice),
+            problem("undeclared-http", "service", Severity::Notice),
         ];
         let groups = evaluate(&observations(vec![Ok(status(Some(1), "1"))], Some(problems)), None);
         assert_eq!(names(&groups), ["servers", "clusters", "services", "certificates"]);
@@ -326,6 +328,7 @@ mod tests {
         assert!(has("clusters", CheckOutcome::Failed, "cluster west: cluster-gone"));
         assert!(has("certificates", CheckOutcome::Warning, "server west: certificate-expiring"));
         assert!(has("services", CheckOutcome::Warning, "service west: no-endpoints"));
+        assert!(has("services", CheckOutcome::Note, "service west: undeclared-http"));
         assert!(found(&groups, "servers").iter().all(|(result, _)| *result == CheckOutcome::Passed));
         let hint = groups[1]
             .checks

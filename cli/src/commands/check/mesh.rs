@@ -12,9 +12,7 @@ use crate::k8s::KubeconfigArgs;
 use anyhow::Result;
 use sealane_agent::injection_preview::INBOUND_PORT;
 use sealane_core::labels::MESH_LABEL;
-use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::Namespace;
-use sealane_proxy::preview::is_http;
 use snapshot::{ClusterSnapshot, Webhook, join};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,15 +109,13 @@ fn check_pods(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
 }
 
 fn check_services(cluster: &ClusterSnapshot) -> Option<CheckResult> {
-    let is_undeclared =
-        |port: &&Port| port.protocol == Protocol::Tcp && port.app_protocol.is_none() && !is_http(port);
     let services = cluster.index.services.iter().filter(|(key, _)| key.namespace == cluster.namespace);
     let ports = services.flat_map(|(key, service)| {
         service
             .facts
             .ports
             .iter()
-            .filter(is_undeclared)
+            .filter(|port| port.is_undeclared())
             .map(move |port| format!("{}:{}", key.name, port.port))
     });
     let ports = join(ports);

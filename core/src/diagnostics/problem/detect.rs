@@ -9,7 +9,7 @@ use super::exports::ExportSurvey;
 use super::{AffectedObject, Code, DiagnosisInput, Problem, ProblemSeverity};
 use super::{
     applications, certificates, clusters, exports, gateways, imports, manifests, networks, servers, sidecars,
-    unexplained_calls,
+    undeclared_http, unexplained_calls,
 };
 use crate::time::Millis;
 use std::cmp::Reverse;
@@ -33,6 +33,7 @@ pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     problems.extend(exports::find(&context, &mut calls, survey));
     problems.extend(imports::find(&context, &mut calls));
     problems.extend(unexplained_calls::find(&context, &calls));
+    problems.extend(undeclared_http::find(&context));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
     problems.sort_by(|one, other| rank(one).cmp(&rank(other)));
     problems

@@ -7,6 +7,7 @@ mod docs;
 mod networks;
 mod services;
 mod sidecars;
+mod undeclared_http;
 
 use super::*;
 use crate::command::CatalogChange;

@@ -49,7 +49,7 @@ impl ProblemStartTracker {
         }
         let is_recent = |(code, _): &(Code, AffectedObject), tracked: &TrackedProblem| {
             tracked.is_gone
-                && *code != Code::CallsFail
+                && !matches!(code, Code::CallsFail | Code::UndeclaredHttp)
                 && at.saturating_duration_since(tracked.last) < LATE_FAILURE_WINDOW
         };
         let ended = self.0.iter().filter(|(key, tracked)| is_recent(key, tracked));
