@@ -168,5 +168,5 @@ groups:
           summary: >-
             The root certificate of {{ $labels.cluster }} ends in {{ $value | humanizeDuration }}
           description: >-
-            When it has ended, no proxy of the cluster is believed any more. docs/operate/certificates.md says how to exchange it.
+            When it has ended, no proxy of the cluster is believed any more. docs/operate/certificates.md says how to rotate it.
           runbook_url: docs/troubleshoot/problems.md#certificate-expiring

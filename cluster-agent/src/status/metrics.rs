@@ -108,10 +108,10 @@ impl Default for AgentMetrics {
         };
         let r = &mut metrics.registry;
         r.register("certificates_issued", "Certificates issued to proxies", metrics.issued.clone());
-        r.register("lane_transitions", "Lane verdict changes", metrics.lane_transitions.clone());
+        r.register("lane_transitions", "Changes between up and down of the paths to other clusters", metrics.lane_transitions.clone());
         r.register(
             "lanes_down",
-            "Lanes that this cluster's probes report as down",
+            "Other clusters that fail this cluster's probes",
             metrics.lanes_down.clone(),
         );
         r.register("proxies", "Connected proxies", metrics.proxies.clone());

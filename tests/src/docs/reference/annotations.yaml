@@ -47,6 +47,26 @@ sections:
         objects: Namespace, Pod
         values: list of ports, such as `9090`
         description: Inbound connections to these ports bypass the sidecar. They get no mTLS, and access policies do not apply.
+      - name: identity-header-ports
+        kind: annotation
+        objects: Namespace, Pod
+        values: list of ports, such as `8080`
+        description: Requests to these ports get the caller's SPIFFE ID in the [header `sealane-client-id`](../concepts/http.md#the-callers-identity). The ports then accept only HTTP.
+      - name: http-max-head-bytes
+        kind: annotation
+        objects: Namespace, Pod
+        values: 8192 to 1048576; default 131072
+        description: The size limit of an HTTP head, in bytes.
+      - name: http-max-headers
+        kind: annotation
+        objects: Namespace, Pod
+        values: 32 to 10000; default 1000
+        description: The most headers in an HTTP/1 head.
+      - name: http-max-streams
+        kind: annotation
+        objects: Namespace, Pod
+        values: 16 to 8192; default 1024
+        description: The most concurrent streams on a client's HTTP/2 connection.
       - name: proxy-requests
         kind: annotation
         objects: Namespace, Pod
