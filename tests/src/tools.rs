@@ -1,5 +1,5 @@
-//! Third-party tools for tests: Kubernetes, etcd, CoreDNS, Helm, OpenTofu and kind. They are built once from Go modules,
-//! into a cache outside the checkout.
+//! Third-party tools for tests: Kubernetes, etcd, CoreDNS, Helm, OpenTofu, kind, h2spec and gRPC's interop programs. They
+//! are built once from Go modules, into a cache outside the checkout.
 //!
 //! Invariant: `tests/tools` pins what is built (go.mod, go.sum and our own Go files), the cache folder is named by their
 //! hash, and each tool is installed atomically. OpenTofu has its own module, `tests/tofu`, because it replaces a library.
@@ -113,6 +113,21 @@ pub static TOFU: GoTool =
     GoTool { name: "tofu", package: "github.com/opentofu/opentofu/cmd/tofu", module: GoModule::Tofu };
 /// kind (Kubernetes in Docker), used to check the cluster configs of the Docker-based lab.
 pub static KIND: GoTool = GoTool { name: "kind", package: "sigs.k8s.io/kind", module: GoModule::Kind };
+/// h2spec, the HTTP/2 conformance suite.
+pub static H2SPEC: GoTool =
+    GoTool { name: "h2spec", package: "github.com/summerwind/h2spec/cmd/h2spec", module: GoModule::Tools };
+/// The client of grpc-go's interop tests.
+pub static GRPC_INTEROP_CLIENT: GoTool = GoTool {
+    name: "grpc-interop-client",
+    package: "google.golang.org/grpc/interop/client",
+    module: GoModule::Tools,
+};
+/// The server of grpc-go's interop tests. It cannot share a `go build` with [`ETCD`]: Go names both binaries `server`.
+pub static GRPC_INTEROP_SERVER: GoTool = GoTool {
+    name: "grpc-interop-server",
+    package: "google.golang.org/grpc/interop/server",
+    module: GoModule::Tools,
+};
 
 /// Every tool that clusters need.
 pub static ALL: [&GoTool; 10] =
@@ -238,7 +253,8 @@ mod tests {
 
     #[test]
     fn every_tool_is_pinned_by_its_module() {
-        for tool in ALL.into_iter().chain([&TOFU, &KIND]) {
+        for tool in ALL.into_iter().chain([&TOFU, &KIND, &H2SPEC, &GRPC_INTEROP_CLIENT, &GRPC_INTEROP_SERVER])
+        {
             let sources = sources(tool.module);
             let module = std::fs::read_to_string(sources.join("go.mod")).unwrap();
             let stated = module.lines().any(|line| line.trim().trim_start_matches("tool ") == tool.package);
