@@ -2,7 +2,10 @@
 
 use anyhow::{Result, ensure};
 use sealane_demo::harness::http::{self, KeepAliveConnection};
-use sealane_demo::harness::{ChildProcess, LabCluster, LocalLab, LocalPod, LocalPodSpec, inspect, wait};
+use sealane_demo::harness::{
+    ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPod, LocalPodSpec, inspect,
+    wait,
+};
 use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::third_party::grpc::{EchoClient, EchoServer};
 use std::net::SocketAddr;
@@ -10,6 +13,16 @@ use std::path::Path;
 
 /// The port of every echo server.
 pub(super) const APP_PORT: u16 = 8080;
+
+/// Starts a federation server, the cluster `east` for the caller, and the cluster `west` with a gateway.
+pub(super) async fn start_clusters(lab: &LocalLab) -> Result<(LocalFederation, LabCluster, LabCluster)> {
+    let federation = LocalFederation::of(lab, 1).await?;
+    let (east, west) = tokio::try_join!(
+        LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1).without_gateway()),
+        LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3)),
+    )?;
+    Ok((federation, east, west))
+}
 
 /// Starts the meshed pod `caller`, with an outbound listener for port 80 of each service.
 pub(super) async fn start_caller(lab: &LocalLab, site: &mut LabCluster, services: &[&str]) -> Result<()> {

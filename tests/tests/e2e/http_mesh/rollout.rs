@@ -1,6 +1,8 @@
-//! Steady HTTP/1.1 and gRPC load while a gateway and a pod are replaced, and then without any control plane.
+//! Steady HTTP/1.1 and gRPC load while a gateway and a pod are replaced, certificates and roots rotate, and the
+//! configuration changes 50 times a second. Then the same load without any control plane.
 
 use super::fixture::{self, APP_PORT, Connection};
+use super::rotation::{self, Credentials};
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_demo::harness::{
@@ -9,9 +11,10 @@ use sealane_demo::harness::{
 use sealane_tests::third_party::grpc::EchoServer;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio::time::MissedTickBehavior;
 
 /// The delay between two requests on one connection.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
@@ -19,19 +22,24 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const PHASE_RESPONSES: u64 = 20;
 /// The number of responses on each connection without a control plane.
 const OUTAGE_RESPONSES: u64 = 150;
+/// The delay between two configuration changes.
+const CHANGE_INTERVAL: Duration = Duration::from_millis(20);
+/// The minimum number of changes that the caller's sidecar must apply. On a busy machine, the agents merge some changes.
+const MIN_APPLIED_CHANGES: usize = 100;
 
 #[test]
 fn no_request_fails_during_a_rollout_or_a_control_plane_outage() {
     in_lab(async |lab| {
         let mut federation = LocalFederation::of(lab, 1).await?;
         let second_gateway = lab.socket(3, 10, 15_443);
+        let east = LabClusterSpec::new("east", 1).without_gateway();
         let west = LabClusterSpec {
             agent: vec![format!("--gateway={second_gateway}")],
             ..LabClusterSpec::new("west", 3)
         };
         let (mut east, mut west) = tokio::try_join!(
-            LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1).without_gateway()),
-            LabCluster::enrol(&federation, lab, west),
+            LabCluster::enrol(&federation, lab, rotation::with_short_ttl(east)),
+            LabCluster::enrol(&federation, lab, rotation::with_short_ttl(west)),
         )?;
         let _second_gateway = fixture::start_gateway(&west, lab.launcher().binary(), second_gateway).await?;
         let pod = fixture::server_pod(lab, &west, "echo", 1).meshed();
@@ -47,9 +55,7 @@ fn no_request_fails_during_a_rollout_or_a_control_plane_outage() {
         let load = Load::default();
         let phases = async {
             load.wait_for_responses("echo-1", PHASE_RESPONSES).await?;
-            let new_server = roll_out(lab, &mut west, &load, old_server).await?;
-            wait_for_both_gateways(admin).await?;
-            load.wait_for_responses("echo-2", PHASE_RESPONSES).await?;
+            let new_server = change_everything(lab, &mut east, &mut west, &load, old_server).await?;
 
             load.phase.set("the agents and the server are down");
             federation.kill_all();
@@ -71,6 +77,67 @@ fn no_request_fails_during_a_rollout_or_a_control_plane_outage() {
         let sent = load.responses.borrow().values().sum();
         fixture::check_requests_counted(east.pod("caller")?, sent).await
     });
+}
+
+/// Rotates both clusters' roots and the proxies' certificates, and rolls out a gateway and a pod while both roots are
+/// trusted. The configuration changes from the rollout until the previous roots are withdrawn.
+///
+/// Returns the new pod's server.
+async fn change_everything(
+    lab: &LocalLab,
+    east: &mut LabCluster,
+    west: &mut LabCluster,
+    load: &Load,
+    old_server: EchoServer,
+) -> Result<EchoServer> {
+    let caller = east.pod("caller")?.admin;
+    let (caller_before, server_before) =
+        tokio::try_join!(Credentials::of(caller), Credentials::of(west.pod("echo-1")?.admin))?;
+    load.phase.set("the root rotations start");
+    tokio::try_join!(rotation::rotate_root(lab, east), rotation::rotate_root(lab, west))?;
+    load.phase.set("the proxies renew their certificates");
+    caller_before.wait_for_renewal(caller).await?;
+    server_before.wait_for_renewal(west.pod("echo-1")?.admin).await?;
+
+    // A second handle on west's manifests, because the rollout borrows the cluster.
+    let (west_manifests, is_done) = (LabCluster::stopped(lab, west.spec().clone()), Cell::new(false));
+    let steps = async {
+        let new_server = roll_out(lab, west, load, old_server).await?;
+        wait_for_both_gateways(caller).await?;
+
+        load.phase.set("the previous roots are withdrawn");
+        caller_before.wait_for_new_root_alone(caller, "west").await?;
+        server_before.wait_for_new_root_alone(west.pod("echo-2")?.admin, "east").await?;
+        load.wait_for_responses("echo-2", PHASE_RESPONSES).await?;
+        is_done.set(true);
+        Ok(new_server)
+    };
+    Ok(tokio::try_join!(steps, change_config(&west_manifests, caller, &is_done))?.0)
+}
+
+/// Gives the Service `echo` another second port at every [`CHANGE_INTERVAL`], until `is_done` is set and the caller's
+/// configuration has shown [`MIN_APPLIED_CHANGES`] of these ports.
+async fn change_config(west: &LabCluster, caller_admin: SocketAddr, is_done: &Cell<bool>) -> Result<()> {
+    let (mut ticks, start) = (tokio::time::interval(CHANGE_INTERVAL), Instant::now());
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut applied = BTreeSet::new();
+    for (written, port) in (1024..u16::MAX).enumerate() {
+        let (count, elapsed) = (applied.len(), start.elapsed());
+        let progress = format!("the caller applied {count} of {written} changes in {elapsed:.1?}");
+        if count < MIN_APPLIED_CHANGES {
+            ensure!(elapsed < WAIT_TIMEOUT, "{progress}");
+        } else if is_done.get() {
+            println!("{progress}");
+            break;
+        }
+        let second_port = format!("  - name: other\n    protocol: TCP\n    port: {port}\n");
+        west.apply("shop.echo.service", &(manifests::service("shop", "echo", 80) + &second_port))?;
+        ticks.tick().await;
+        let imports = inspect::config(caller_admin).await?.outbound;
+        let ports = imports.iter().flat_map(|import| &import.ports).map(|port| port.port);
+        applied.extend(ports.filter(|&port| port != 80));
+    }
+    Ok(())
 }
 
 /// Replaces west's first gateway, and the pod `echo-1` with `echo-2`. Returns the new pod's server.

@@ -2,7 +2,7 @@
 
 use super::fixture;
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::{ChildProcess, LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
+use sealane_demo::harness::{ChildProcess, LabCluster, LocalLab, wait};
 use sealane_tests::third_party::applications::run_client;
 use sealane_tests::third_party::debian::{DebianProgram, with_libraries};
 use sealane_tests::third_party::grpc::EchoClient;
@@ -29,11 +29,7 @@ fn third_party_http_programs_work_through_a_meshed_caller() {
         }
     };
     in_lab(async |lab| {
-        let federation = LocalFederation::of(lab, 1).await?;
-        let (mut east, mut west) = tokio::try_join!(
-            LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1).without_gateway()),
-            LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3)),
-        )?;
+        let (_federation, mut east, mut west) = fixture::start_clusters(lab).await?;
         let root = lab.directory("www")?;
         let large: Vec<u8> = (0..LARGE_BYTES / 4).flat_map(u32::to_be_bytes).collect();
         std::fs::write(root.join("small"), SMALL)?;
