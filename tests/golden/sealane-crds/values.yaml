@@ -64,23 +64,23 @@ data:
       scope: Namespaced
       versions:
       - additionalPrinterColumns:
-        - description: What becomes of callers that no rule names.
+        - description: Whether callers that match no rule are denied or only reported.
           jsonPath: .spec.mode
           name: Mode
           type: string
-        - description: What becomes of callers that do not encrypt.
+        - description: How plaintext callers are handled.
           jsonPath: .spec.mtls
           name: mTLS
           type: string
-        - description: Whether the policy is understood.
+        - description: Whether the policy is valid.
           jsonPath: .status.conditions[?(@.type=="Accepted")].status
           name: Accepted
           type: string
-        - description: Whether it holds for every caller of its pods.
+        - description: Whether the policy is enforced for all callers of its pods.
           jsonPath: .status.conditions[?(@.type=="Enforced")].status
           name: Enforced
           type: string
-        - description: Whether it keeps callers out.
+        - description: Whether the policy denies callers.
           jsonPath: .status.conditions[?(@.type=="CallersRefused")].status
           name: Refused
           type: string
@@ -90,9 +90,9 @@ data:
         name: v1alpha1
         schema:
           openAPIV3Schema:
-            description: Says who may call the selected pods, or all pods of its namespace.
+            description: Defines who may call the selected pods, or all pods of its namespace.
               In the namespace of Sealane's agent it applies to the pods of every namespace.
-              Where several policies apply to a pod, it is enough that one names the caller.
+              If several policies apply to a pod, one matching policy allows the caller.
             properties:
               apiVersion:
                 type: string
@@ -101,20 +101,21 @@ data:
               metadata:
                 type: object
               spec:
-                description: The policy. Without rules it keeps nobody out.
+                description: The policy. Without the field rules, it does not restrict
+                  callers by identity.
                 properties:
                   mode:
                     default: Enforce
-                    description: 'What becomes of callers that no rule names: Enforce
-                      refuses them; Audit lets them through and reports them.'
+                    description: 'How callers that match no rule are handled: Enforce
+                      denies them, Audit allows and reports them.'
                     enum:
                     - Enforce
                     - Audit
                     type: string
                   mtls:
-                    description: 'What becomes of callers that do not encrypt, from a
-                      pod''s next start on: Permissive lets them through, Audit reports
-                      them as well, Strict refuses them.'
+                    description: 'How plaintext callers are handled, from a pod''s next
+                      start: Permissive allows them, Audit allows and reports them, Strict
+                      rejects them.'
                     enum:
                     - Permissive
                     - Audit
@@ -122,20 +123,21 @@ data:
                     nullable: true
                     type: string
                   podSelector:
-                    description: The pods that the policy applies to; without it, all.
+                    description: The pods that the policy applies to. The default is all
+                      pods.
                     nullable: true
                     properties:
                       matchExpressions:
-                        description: What else a pod's labels must be.
+                        description: Further requirements for a pod's labels.
                         items:
                           properties:
                             key:
-                              description: The label.
+                              description: The label key.
                               maxLength: 317
                               minLength: 1
                               type: string
                             operator:
-                              description: How it is compared.
+                              description: How the label is compared with the values.
                               enum:
                               - In
                               - NotIn
@@ -144,7 +146,7 @@ data:
                               maxLength: 12
                               type: string
                             values:
-                              description: What it is compared with.
+                              description: The label values, for In and NotIn.
                               items:
                                 maxLength: 63
                                 type: string
@@ -202,10 +204,11 @@ data:
                       rule: 'size(dyn(self)) == (has(self.matchLabels) ? 1 : 0) + (has(self.matchExpressions)
                         ? 1 : 0)'
                   rules:
-                    description: Who may call. A caller is admitted if one rule fits.
-                      An empty list admits nobody.
+                    description: The allowed callers. A call is allowed if it matches
+                      any rule. An empty list denies all calls.
                     items:
-                      description: Of each list that is given, one item has to fit.
+                      description: A rule matches if each of its lists has a matching
+                        item.
                       properties:
                         clusters:
                           description: The callers' clusters.
@@ -219,8 +222,8 @@ data:
                           type: array
                           x-kubernetes-list-type: atomic
                         identities:
-                          description: SPIFFE IDs of callers, in which * stands for any
-                            run of characters.
+                          description: The callers' SPIFFE IDs. The wildcard * matches
+                            any characters.
                           items:
                             maxLength: 2048
                             pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
@@ -295,42 +298,41 @@ data:
                     > 0 || has(self.podSelector.matchExpressions) && size(self.podSelector.matchExpressions)
                     > 0)'
               status:
-                description: How the policy stands; written by the agent.
+                description: The policy's status. The agent writes it.
                 properties:
                   conditions:
-                    description: What holds of the policy now, one entry a type.
+                    description: The current conditions, one per type.
                     items:
                       properties:
                         lastTransitionTime:
-                          description: When the answer last changed.
+                          description: When the status last changed.
                           format: date-time
                           type: string
                         message:
-                          description: Why, as a sentence for people.
+                          description: A human-readable message.
                           maxLength: 32768
                           type: string
                         observedGeneration:
-                          description: The generation of this object that the answer is
-                            about.
+                          description: The object's generation that the condition refers
+                            to.
                           format: int64
                           minimum: 0
                           type: integer
                         reason:
-                          description: Why, as a word that programs can compare, or several
-                            joined by commas.
+                          description: A machine-readable reason, or several separated
+                            by commas.
                           maxLength: 1024
                           minLength: 1
                           type: string
                         status:
-                          description: The answer.
+                          description: The condition's status.
                           enum:
                           - "True"
                           - "False"
                           - Unknown
                           type: string
                         type:
-                          description: Which question this answers (Accepted, Enforced,
-                            CallersRefused).
+                          description: The condition type (Accepted, Enforced, CallersRefused).
                           maxLength: 316
                           type: string
                       required:
@@ -390,7 +392,7 @@ data:
           jsonPath: .status.conditions[?(@.type=="Accepted")].status
           name: Accepted
           type: string
-        - description: What the cluster's tokens name as their issuer.
+        - description: The issuer of the cluster's tokens.
           jsonPath: .spec.issuer
           name: Issuer
           type: string
@@ -400,10 +402,10 @@ data:
         name: v1alpha1
         schema:
           openAPIV3Schema:
-            description: Lets the cluster of this name join the federation whose servers
-              run in this namespace, with ServiceAccount tokens of its own issuer. If
-              the object is deleted, the cluster cannot join again, and a member stays
-              one.
+            description: Allows the cluster of this name to join the federation whose
+              servers run in this namespace, with its own ServiceAccount tokens. Deleting
+              the object prevents further joins, but does not remove a cluster that has
+              joined.
             properties:
               apiVersion:
                 type: string
@@ -412,11 +414,12 @@ data:
               metadata:
                 type: object
               spec:
-                description: Whose tokens admit the cluster, and what it may do.
+                description: The tokens with which the cluster may join, and the namespaces
+                  that it may export from and import into.
                 properties:
                   exports:
                     description: Patterns for the namespaces from which the cluster may
-                      export services; without any, all but kube-* and sealane-system.
+                      export services. The default is all but kube-* and sealane-system.
                       They are fixed when the cluster joins.
                     items:
                       maxLength: 64
@@ -428,7 +431,7 @@ data:
                     x-kubernetes-list-type: atomic
                   imports:
                     description: Patterns for the namespaces into which the cluster may
-                      import services; without any, all. They are fixed when the cluster
+                      import services. The default is all. They are fixed when the cluster
                       joins.
                     items:
                       maxLength: 64
@@ -439,8 +442,8 @@ data:
                     type: array
                     x-kubernetes-list-type: atomic
                   issuer:
-                    description: What the tokens name as their issuer. Without jwks it
-                      must be an https URL where the servers can fetch the issuer's keys.
+                    description: The OIDC issuer of the tokens. Without jwks it must be
+                      an https URL where the servers can fetch the issuer's keys.
                     maxLength: 2048
                     minLength: 1
                     nullable: true
@@ -485,41 +488,41 @@ data:
                 - message: give an issuer, or its keys as jwks
                   rule: has(self.issuer) || has(self.jwks) || (has(self.removed) && self.removed)
               status:
-                description: Whether the cluster may join, and what its agent needs for
-                  that; written by the servers.
+                description: Whether the cluster may join, and the values that its agent
+                  needs to join. The servers write it.
                 properties:
                   conditions:
-                    description: What holds now, one entry a type.
+                    description: The current conditions, one per type.
                     items:
                       properties:
                         lastTransitionTime:
-                          description: When the answer last changed.
+                          description: When the status last changed.
                           format: date-time
                           type: string
                         message:
-                          description: Why, as a sentence for people.
+                          description: A human-readable message.
                           maxLength: 32768
                           type: string
                         observedGeneration:
-                          description: The generation of this object that the answer is
-                            about.
+                          description: The object's generation that the condition refers
+                            to.
                           format: int64
                           minimum: 0
                           type: integer
                         reason:
-                          description: Why, as a word that programs can compare.
+                          description: A machine-readable reason.
                           maxLength: 1024
                           minLength: 1
                           type: string
                         status:
-                          description: The answer.
+                          description: The condition's status.
                           enum:
                           - "True"
                           - "False"
                           - Unknown
                           type: string
                         type:
-                          description: Which question this answers (Accepted).
+                          description: The condition type (Accepted).
                           maxLength: 316
                           type: string
                       required:
@@ -545,7 +548,7 @@ data:
                     description: The SHA-256 of the federation's root certificate.
                     type: string
                   servers:
-                    description: Where agents reach the servers.
+                    description: The server addresses for agents.
                     items:
                       type: string
                     type: array
@@ -608,7 +611,8 @@ data:
         name: v1beta1
         schema:
           openAPIV3Schema:
-            description: A fact about this cluster; its name says which.
+            description: A property of this cluster. The object's name identifies the
+              property.
             properties:
               apiVersion:
                 type: string
@@ -617,11 +621,10 @@ data:
               metadata:
                 type: object
               spec:
-                description: The fact.
+                description: The property.
                 properties:
                   value:
-                    description: What the property is, as text whose meaning its name
-                      gives.
+                    description: The property's value.
                     maxLength: 128000
                     minLength: 1
                     type: string
@@ -629,7 +632,7 @@ data:
                 - value
                 type: object
               status:
-                description: Nothing is reported here yet.
+                description: Unused.
                 type: object
             required:
             - spec
@@ -649,7 +652,8 @@ data:
         name: v1alpha1
         schema:
           openAPIV3Schema:
-            description: A fact about this cluster; its name says which.
+            description: A property of this cluster. The object's name identifies the
+              property.
             properties:
               apiVersion:
                 type: string
@@ -658,11 +662,10 @@ data:
               metadata:
                 type: object
               spec:
-                description: The fact.
+                description: The property.
                 properties:
                   value:
-                    description: What the property is, as text whose meaning its name
-                      gives.
+                    description: The property's value.
                     maxLength: 128000
                     minLength: 1
                     type: string
@@ -670,7 +673,7 @@ data:
                 - value
                 type: object
               status:
-                description: Nothing is reported here yet.
+                description: Unused.
                 type: object
             required:
             - spec
@@ -714,7 +717,7 @@ data:
           jsonPath: .status.conditions[?(@.type=="Valid")].status
           name: Valid
           type: string
-        - description: Whether the other clusters know it.
+        - description: Whether the export is published to the other clusters.
           jsonPath: .status.conditions[?(@.type=="Ready")].status
           name: Ready
           type: string
@@ -738,7 +741,7 @@ data:
               metadata:
                 type: object
               spec:
-                description: What is exported beside the Service itself.
+                description: Metadata that is exported with the Service.
                 properties:
                   exportedAnnotations:
                     additionalProperties:
@@ -752,41 +755,41 @@ data:
                     type: object
                 type: object
               status:
-                description: How the export stands; written by the controller.
+                description: The export's status. The controller writes it.
                 properties:
                   conditions:
-                    description: What holds of the export now, one entry a type.
+                    description: The current conditions, one per type.
                     items:
                       properties:
                         lastTransitionTime:
-                          description: When the answer last changed.
+                          description: When the status last changed.
                           format: date-time
                           type: string
                         message:
-                          description: Why, as a sentence for people.
+                          description: A human-readable message.
                           maxLength: 32768
                           type: string
                         observedGeneration:
-                          description: The generation of this object that the answer is
-                            about.
+                          description: The object's generation that the condition refers
+                            to.
                           format: int64
                           minimum: 0
                           type: integer
                         reason:
-                          description: Why, as a word that programs can compare.
+                          description: A machine-readable reason.
                           maxLength: 1024
                           minLength: 1
                           pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                           type: string
                         status:
-                          description: The answer.
+                          description: The condition's status.
                           enum:
                           - "True"
                           - "False"
                           - Unknown
                           type: string
                         type:
-                          description: Which question this answers (Valid, Ready, Conflict).
+                          description: The condition type (Valid, Ready, Conflict).
                           maxLength: 316
                           pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
                           type: string
@@ -812,7 +815,7 @@ data:
           jsonPath: .status.conditions[?(@.type=="Valid")].status
           name: Valid
           type: string
-        - description: Whether the other clusters know it.
+        - description: Whether the export is published to the other clusters.
           jsonPath: .status.conditions[?(@.type=="Ready")].status
           name: Ready
           type: string
@@ -836,7 +839,7 @@ data:
               metadata:
                 type: object
               spec:
-                description: What is exported beside the Service itself.
+                description: Metadata that is exported with the Service.
                 properties:
                   exportedAnnotations:
                     additionalProperties:
@@ -850,41 +853,41 @@ data:
                     type: object
                 type: object
               status:
-                description: How the export stands; written by the controller.
+                description: The export's status. The controller writes it.
                 properties:
                   conditions:
-                    description: What holds of the export now, one entry a type.
+                    description: The current conditions, one per type.
                     items:
                       properties:
                         lastTransitionTime:
-                          description: When the answer last changed.
+                          description: When the status last changed.
                           format: date-time
                           type: string
                         message:
-                          description: Why, as a sentence for people.
+                          description: A human-readable message.
                           maxLength: 32768
                           type: string
                         observedGeneration:
-                          description: The generation of this object that the answer is
-                            about.
+                          description: The object's generation that the condition refers
+                            to.
                           format: int64
                           minimum: 0
                           type: integer
                         reason:
-                          description: Why, as a word that programs can compare.
+                          description: A machine-readable reason.
                           maxLength: 1024
                           minLength: 1
                           pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                           type: string
                         status:
-                          description: The answer.
+                          description: The condition's status.
                           enum:
                           - "True"
                           - "False"
                           - Unknown
                           type: string
                         type:
-                          description: Which question this answers (Valid, Ready, Conflict).
+                          description: The condition type (Valid, Ready, Conflict).
                           maxLength: 316
                           pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
                           type: string
@@ -940,7 +943,7 @@ data:
           jsonPath: .spec.type
           name: Type
           type: string
-        - description: Where the service is reached.
+        - description: The service's virtual IPs.
           jsonPath: .spec.ips
           name: IP
           type: string
@@ -955,8 +958,8 @@ data:
         schema:
           openAPIV3Schema:
             description: A service that clusters of the ClusterSet export under this name
-              and namespace. The controller makes it, keeps it and deletes it with the
-              last export.
+              and namespace. The controller creates and updates it, and deletes it with
+              the last export.
             properties:
               apiVersion:
                 type: string
@@ -965,7 +968,8 @@ data:
               metadata:
                 type: object
               spec:
-                description: How the service is used; written by the controller.
+                description: The service's type, addresses and ports. The controller writes
+                  it.
                 properties:
                   internalTrafficPolicy:
                     description: Cluster, or Local for endpoints on the client's own node
@@ -978,29 +982,29 @@ data:
                     maxItems: 2
                     type: array
                   ips:
-                    description: The addresses of a ClusterSetIP import, one a family,
+                    description: The addresses of a ClusterSetIP import, one per IP family,
                       in the order of ipFamilies.
                     items:
                       type: string
                     maxItems: 2
                     type: array
                   ports:
-                    description: What all exports together offer.
+                    description: The merged ports of all exports.
                     items:
                       properties:
                         appProtocol:
-                          description: What is spoken on the port, as in a Service.
+                          description: The application protocol, as in a Service.
                           type: string
                         name:
-                          description: A DNS label; may be left out where there is one
-                            port only.
+                          description: The port's name, a DNS label. Optional if there
+                            is only one port.
                           type: string
                         port:
                           description: The port's number.
                           format: int32
                           type: integer
                         protocol:
-                          description: TCP, UDP or SCTP; TCP where it is left out.
+                          description: TCP (the default), UDP or SCTP.
                           type: string
                       required:
                       - port
@@ -1008,28 +1012,28 @@ data:
                     type: array
                     x-kubernetes-list-type: atomic
                   sessionAffinity:
-                    description: None, or ClientIP for always the same endpoint for a
-                      client; not for Headless.
+                    description: None, or ClientIP to send a client to the same endpoint.
+                      Not used for Headless.
                     type: string
                   sessionAffinityConfig:
-                    description: How session affinity works.
+                    description: The session affinity settings.
                     properties:
                       clientIP:
                         properties:
                           timeoutSeconds:
-                            description: For how long a client keeps its endpoint, 1 to
-                              86400; 10800 where it is left out.
+                            description: The session affinity timeout in seconds, 1 to
+                              86400. The default is 10800.
                             format: int32
                             type: integer
                         type: object
                     type: object
                   trafficDistribution:
-                    description: Which endpoints are preferred, as in a Service (PreferClose
-                      and others); a hint.
+                    description: A hint for which endpoints to prefer, as in a Service
+                      (PreferClose and others).
                     type: string
                   type:
-                    description: ClusterSetIP, one address for all endpoints, or Headless,
-                      no address but those of the endpoints.
+                    description: ClusterSetIP has one virtual IP for all endpoints. Headless
+                      has only the endpoints' addresses.
                     enum:
                     - ClusterSetIP
                     - Headless
@@ -1039,8 +1043,8 @@ data:
                 - type
                 type: object
               status:
-                description: Where the service comes from, and how the import stands;
-                  written by the controller.
+                description: The exporting clusters and the import's conditions. The controller
+                  writes it.
                 properties:
                   clusters:
                     description: The clusters that export it.
@@ -1057,38 +1061,38 @@ data:
                     - cluster
                     x-kubernetes-list-type: map
                   conditions:
-                    description: What holds of the import now, one entry a type.
+                    description: The current conditions, one per type.
                     items:
                       properties:
                         lastTransitionTime:
-                          description: When the answer last changed.
+                          description: When the status last changed.
                           format: date-time
                           type: string
                         message:
-                          description: Why, as a sentence for people.
+                          description: A human-readable message.
                           maxLength: 32768
                           type: string
                         observedGeneration:
-                          description: The generation of this object that the answer is
-                            about.
+                          description: The object's generation that the condition refers
+                            to.
                           format: int64
                           minimum: 0
                           type: integer
                         reason:
-                          description: Why, as a word that programs can compare.
+                          description: A machine-readable reason.
                           maxLength: 1024
                           minLength: 1
                           pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                           type: string
                         status:
-                          description: The answer.
+                          description: The condition's status.
                           enum:
                           - "True"
                           - "False"
                           - Unknown
                           type: string
                         type:
-                          description: Which question this answers (Ready).
+                          description: The condition type (Ready).
                           maxLength: 316
                           pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
                           type: string
@@ -1120,7 +1124,7 @@ data:
           jsonPath: .spec.type
           name: Type
           type: string
-        - description: Where the service is reached.
+        - description: The service's virtual IPs.
           jsonPath: .spec.ips
           name: IP
           type: string
@@ -1135,8 +1139,8 @@ data:
         schema:
           openAPIV3Schema:
             description: A service that clusters of the ClusterSet export under this name
-              and namespace. The controller makes it, keeps it and deletes it with the
-              last export.
+              and namespace. The controller creates and updates it, and deletes it with
+              the last export.
             properties:
               apiVersion:
                 type: string
@@ -1145,7 +1149,8 @@ data:
               metadata:
                 type: object
               spec:
-                description: How the service is used; written by the controller.
+                description: The service's type, addresses and ports. The controller writes
+                  it.
                 properties:
                   internalTrafficPolicy:
                     description: Cluster, or Local for endpoints on the client's own node
@@ -1158,29 +1163,29 @@ data:
                     maxItems: 2
                     type: array
                   ips:
-                    description: The addresses of a ClusterSetIP import, one a family,
+                    description: The addresses of a ClusterSetIP import, one per IP family,
                       in the order of ipFamilies.
                     items:
                       type: string
                     maxItems: 2
                     type: array
                   ports:
-                    description: What all exports together offer.
+                    description: The merged ports of all exports.
                     items:
                       properties:
                         appProtocol:
-                          description: What is spoken on the port, as in a Service.
+                          description: The application protocol, as in a Service.
                           type: string
                         name:
-                          description: A DNS label; may be left out where there is one
-                            port only.
+                          description: The port's name, a DNS label. Optional if there
+                            is only one port.
                           type: string
                         port:
                           description: The port's number.
                           format: int32
                           type: integer
                         protocol:
-                          description: TCP, UDP or SCTP; TCP where it is left out.
+                          description: TCP (the default), UDP or SCTP.
                           type: string
                       required:
                       - port
@@ -1188,28 +1193,28 @@ data:
                     type: array
                     x-kubernetes-list-type: atomic
                   sessionAffinity:
-                    description: None, or ClientIP for always the same endpoint for a
-                      client; not for Headless.
+                    description: None, or ClientIP to send a client to the same endpoint.
+                      Not used for Headless.
                     type: string
                   sessionAffinityConfig:
-                    description: How session affinity works.
+                    description: The session affinity settings.
                     properties:
                       clientIP:
                         properties:
                           timeoutSeconds:
-                            description: For how long a client keeps its endpoint, 1 to
-                              86400; 10800 where it is left out.
+                            description: The session affinity timeout in seconds, 1 to
+                              86400. The default is 10800.
                             format: int32
                             type: integer
                         type: object
                     type: object
                   trafficDistribution:
-                    description: Which endpoints are preferred, as in a Service (PreferClose
-                      and others); a hint.
+                    description: A hint for which endpoints to prefer, as in a Service
+                      (PreferClose and others).
                     type: string
                   type:
-                    description: ClusterSetIP, one address for all endpoints, or Headless,
-                      no address but those of the endpoints.
+                    description: ClusterSetIP has one virtual IP for all endpoints. Headless
+                      has only the endpoints' addresses.
                     enum:
                     - ClusterSetIP
                     - Headless
@@ -1219,8 +1224,8 @@ data:
                 - type
                 type: object
               status:
-                description: Where the service comes from, and how the import stands;
-                  written by the controller.
+                description: The exporting clusters and the import's conditions. The controller
+                  writes it.
                 properties:
                   clusters:
                     description: The clusters that export it.
@@ -1237,38 +1242,38 @@ data:
                     - cluster
                     x-kubernetes-list-type: map
                   conditions:
-                    description: What holds of the import now, one entry a type.
+                    description: The current conditions, one per type.
                     items:
                       properties:
                         lastTransitionTime:
-                          description: When the answer last changed.
+                          description: When the status last changed.
                           format: date-time
                           type: string
                         message:
-                          description: Why, as a sentence for people.
+                          description: A human-readable message.
                           maxLength: 32768
                           type: string
                         observedGeneration:
-                          description: The generation of this object that the answer is
-                            about.
+                          description: The object's generation that the condition refers
+                            to.
                           format: int64
                           minimum: 0
                           type: integer
                         reason:
-                          description: Why, as a word that programs can compare.
+                          description: A machine-readable reason.
                           maxLength: 1024
                           minLength: 1
                           pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                           type: string
                         status:
-                          description: The answer.
+                          description: The condition's status.
                           enum:
                           - "True"
                           - "False"
                           - Unknown
                           type: string
                         type:
-                          description: Which question this answers (Ready).
+                          description: The condition type (Ready).
                           maxLength: 316
                           pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
                           type: string
@@ -1355,7 +1360,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-ec7f1a971a
+  name: sealane-crds-a14fc9fe9b
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
