@@ -12,7 +12,6 @@ use crate::control::lane_probe;
 use crate::control::queries::ProxyQueryHandler;
 use crate::identity::{DelegatedCertCache, IdentityManager, IdentitySources};
 use crate::inbound::capture::{self as inbound_capture, InboundCapture};
-use crate::inbound::http::InboundHttpPorts;
 use crate::inbound::revocation;
 use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
@@ -207,17 +206,8 @@ impl TrafficListeners {
         delegated_certs: Option<Arc<DelegatedCertCache>>,
     ) {
         let limiter = ConnectionLimiter::new(limits(args));
-        let http_ports = InboundHttpPorts::with_identity_header(&args.identity_header_ports);
         match args.role {
-            Role::Sidecar => {
-                let http_ports = http_ports.clone();
-                background.spawn(sidecar::serve_with_http(
-                    Arc::clone(context),
-                    limiter,
-                    self.inbound,
-                    http_ports,
-                ));
-            }
+            Role::Sidecar => background.spawn(sidecar::serve(Arc::clone(context), limiter, self.inbound)),
             Role::Gateway => background.spawn(gateway::serve(Arc::clone(context), limiter, self.inbound)),
         }
         if let Some(delegated_certs) = delegated_certs {
@@ -248,7 +238,7 @@ impl TrafficListeners {
             // Use a separate connection limiter, so that plaintext callers cannot use up the connection slots of callers
             // with a proxy.
             let limiter = ConnectionLimiter::new(limits(args));
-            background.spawn(inbound_capture::serve(Arc::clone(context), limiter, listener, http_ports));
+            background.spawn(inbound_capture::serve(Arc::clone(context), limiter, listener));
         }
     }
 }
@@ -303,6 +293,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         pending_migrations: Arc::default(),
         max_outbound: args.max_connections.get(),
         http_limits: args.http_limits(),
+        identity_header_ports: args.identity_header_ports.clone(),
     });
     let delegated_certs = (args.role == Role::Gateway).then(|| identity_manager.delegated_certs());
     let inbound_address = listeners.traffic.inbound.local_addr()?;

@@ -39,6 +39,8 @@ pub(crate) struct ProxyContext {
     pub(crate) max_outbound: usize,
     /// The limits on HTTP messages and connections.
     pub(crate) http_limits: sealane_http::Limits,
+    /// The application ports whose inbound requests get the identity header.
+    pub(crate) identity_header_ports: Vec<u16>,
 }
 
 impl ProxyContext {

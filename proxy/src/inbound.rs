@@ -5,13 +5,13 @@
 pub(crate) mod capture;
 pub(crate) mod connect_retry;
 pub(crate) mod handshake_authz;
-pub(crate) mod http;
+mod http;
 mod migration;
 pub(crate) mod revocation;
 pub(crate) mod route;
 mod session;
 
-use self::http::{HttpHandler, InboundHttpPorts};
+use self::http::HttpHandler;
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::peer::PeerCluster;
 use crate::balance::{CallerAuth, PreauthPermit, reprobe};
@@ -123,7 +123,12 @@ pub(crate) async fn evicted(context: &ProxyContext, permit: &ConnectionPermit) -
     io::Error::other("closed, because its source address opened too many connections")
 }
 
-/// Terminates TLS in a gateway, which handles no inbound HTTP. See [`terminate_with_http`].
+/// Terminates TLS in this proxy. The application is dialled before the handshake finishes, so a dead application fails the
+/// handshake and the caller can retry elsewhere. The handshake comes first if the limit on connections for unauthenticated
+/// callers is reached, or if access policies deny the caller at the dialled backend. Returns the connection if no
+/// application answers, or if our certificate has expired.
+///
+/// If the caller opened the connection to migrate a stream out of its session, the connection is handed to that stream.
 pub(crate) async fn terminate(
     context: &Arc<ProxyContext>,
     permit: &ConnectionPermit,
@@ -131,31 +136,6 @@ pub(crate) async fn terminate(
     service: &InboundConfig,
     backends: &[Arc<Backend>],
     fallback: BackendFallback,
-) -> Option<IncomingTls> {
-    terminate_with_http(
-        context,
-        permit,
-        incoming,
-        (service, backends),
-        fallback,
-        &InboundHttpPorts::default(),
-    )
-    .await
-}
-
-/// Terminates TLS in this proxy. The application is dialled before the handshake finishes, so a dead application fails the
-/// handshake and the caller can retry elsewhere. The handshake comes first if the limit on connections for unauthenticated
-/// callers is reached, or if access policies deny the caller at the dialled backend. Returns the connection if no
-/// application answers, or if our certificate has expired.
-///
-/// If the caller opened the connection to migrate a stream out of its session, the connection is handed to that stream.
-pub(crate) async fn terminate_with_http(
-    context: &Arc<ProxyContext>,
-    permit: &ConnectionPermit,
-    incoming: IncomingTls,
-    (service, backends): (&InboundConfig, &[Arc<Backend>]),
-    fallback: BackendFallback,
-    http_ports: &InboundHttpPorts,
 ) -> Option<IncomingTls> {
     if incoming.hello.parsed.offers(ALPN_CONTINUE) {
         Box::pin(migration::serve(context, permit, incoming, service)).await;
@@ -231,9 +211,9 @@ pub(crate) async fn terminate_with_http(
     };
     if tls::server::is_session(&stream) {
         let (name, first) = (hello.parsed.server_name, session::FirstStream { connection, dialled });
-        Box::pin(session::serve(context, permit, stream, (name, from, peer), first, http_ports)).await;
+        Box::pin(session::serve(context, permit, stream, (name, from, peer), first)).await;
     } else {
-        let http = http_ports.handler(context, dialled.backend.application());
+        let http = HttpHandler::of(context, dialled.backend.application());
         dialled.relay_to_app(&mut stream, &peer, connection, http).await;
     }
     None

@@ -108,7 +108,11 @@ impl Default for AgentMetrics {
         };
         let r = &mut metrics.registry;
         r.register("certificates_issued", "Certificates issued to proxies", metrics.issued.clone());
-        r.register("lane_transitions", "Changes between up and down of the paths to other clusters", metrics.lane_transitions.clone());
+        r.register(
+            "lane_transitions",
+            "Changes between up and down of the paths to other clusters",
+            metrics.lane_transitions.clone(),
+        );
         r.register(
             "lanes_down",
             "Other clusters that fail this cluster's probes",

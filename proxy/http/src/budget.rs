@@ -4,8 +4,7 @@
 //! the budget is exhausted. A remote peer gets only a share of the budget.
 
 use crate::error::{ProxyError, ProxyErrorKind};
-use std::hash::{BuildHasher, Hash, RandomState};
-use std::sync::LazyLock;
+use crate::limits::PeerBucket;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The size up to which a buffer needs no reservation.
@@ -43,20 +42,8 @@ fn reserved() -> &'static Reserved {
     RESERVED.with(|reserved| *reserved)
 }
 
-/// A peer's share of the buffer budget. Peers are hashed into 256 buckets by a secret key, so no table grows with them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerBucket(pub(crate) u8);
-
-impl PeerBucket {
-    /// The bucket of a peer's identity or address.
-    pub fn of(peer: impl Hash) -> Self {
-        static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-        PeerBucket(KEY.hash_one(peer).to_le_bytes()[0])
-    }
-
-    fn sum(self) -> &'static AtomicUsize {
-        &reserved().by_peer[usize::from(self.0)]
-    }
+fn peer_sum(peer: PeerBucket) -> &'static AtomicUsize {
+    &reserved().by_peer[usize::from(peer.0)]
 }
 
 /// What a buffer is for.
@@ -107,7 +94,7 @@ impl Reservation {
         if !try_add(&reserved().total, limit) {
             return false;
         }
-        if self.peer.is_some_and(|peer| !try_add(peer.sum(), MAX_PEER_BYTES)) {
+        if self.peer.is_some_and(|peer| !try_add(peer_sum(peer), MAX_PEER_BYTES)) {
             reserved().total.fetch_sub(more, Ordering::Relaxed);
             return false;
         }
@@ -118,7 +105,7 @@ impl Reservation {
     /// Returns the reserved bytes to the budget.
     pub(crate) fn release(&mut self) {
         if self.bytes > 0 {
-            for sum in self.peer.map(PeerBucket::sum).into_iter().chain([&reserved().total]) {
+            for sum in self.peer.map(peer_sum).into_iter().chain([&reserved().total]) {
                 sum.fetch_sub(self.bytes, Ordering::Relaxed);
             }
             self.bytes = 0;

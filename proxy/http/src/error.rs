@@ -21,6 +21,8 @@ pub enum ProxyErrorKind {
     NotFound,
     /// No endpoint accepts the request.
     Unavailable,
+    /// The only endpoint accepts no connection. An HTTP/2 client gets `REFUSED_STREAM`, so that it may retry elsewhere.
+    ConnectionRefused,
     /// A connection limit is reached.
     ConnectionLimit,
     /// The buffer budget has no room for a large head.
@@ -41,6 +43,7 @@ impl ProxyErrorKind {
             Self::Denied => (StatusCode::FORBIDDEN, "http_request_denied", 7),
             Self::NotFound => (StatusCode::SERVICE_UNAVAILABLE, "destination_not_found", 14),
             Self::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "destination_unavailable", 14),
+            Self::ConnectionRefused => (StatusCode::SERVICE_UNAVAILABLE, "connection_refused", 14),
             Self::ConnectionLimit => (StatusCode::SERVICE_UNAVAILABLE, "connection_limit_reached", 14),
             Self::MemoryLimit => (StatusCode::SERVICE_UNAVAILABLE, "proxy_internal_response", 14),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, "http_protocol_error", 14),
@@ -52,7 +55,7 @@ impl ProxyErrorKind {
 /// An error that the proxy sends to the client instead of the application's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyError {
-    kind: ProxyErrorKind,
+    pub(crate) kind: ProxyErrorKind,
     /// Printable ASCII that needs no escaping in `Proxy-Status` or `grpc-message`.
     details: String,
 }

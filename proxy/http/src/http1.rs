@@ -61,27 +61,38 @@ struct ClientConnection<'a, C> {
     client: &'a mut C,
     limits: Limits,
     buffer: RequestBuffer,
-    /// The upstream connection that only this client may use, because NTLM or Negotiate authenticates connections.
+    /// The upstream connection that only this client may use, for example because NTLM or Negotiate authenticates
+    /// connections. The client's connection ends with it.
     pinned: Option<Box<dyn UpstreamStream>>,
 }
 
 /// Serves a connection whose first bytes were already read. `dispatch` is called for each request.
-pub async fn serve<C, D>(
+pub fn serve<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
     client: &mut C,
     first_bytes: Vec<u8>,
     limits: Limits,
     dispatch: impl Fn() -> D,
-) -> ConnectionEnd
-where
-    C: AsyncRead + AsyncWrite + Unpin,
-    D: Dispatch,
-{
-    let mut connection = ClientConnection {
-        client,
-        limits,
-        buffer: RequestBuffer::new(first_bytes, limits.peer),
-        pinned: None,
-    };
+) -> impl Future<Output = ConnectionEnd> {
+    let buffer = RequestBuffer::new(first_bytes, limits.peer);
+    serve_requests(ClientConnection { client, limits, buffer, pinned: None }, dispatch)
+}
+
+/// Like [`serve`], but all requests use `upstream`, and the client's connection ends with it.
+pub fn serve_pinned<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
+    client: &mut C,
+    first_bytes: Vec<u8>,
+    limits: Limits,
+    upstream: Box<dyn UpstreamStream>,
+    dispatch: impl Fn() -> D,
+) -> impl Future<Output = ConnectionEnd> {
+    let buffer = RequestBuffer::new(first_bytes, limits.peer);
+    serve_requests(ClientConnection { client, limits, buffer, pinned: Some(upstream) }, dispatch)
+}
+
+async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
+    mut connection: ClientConnection<'_, C>,
+    dispatch: impl Fn() -> D,
+) -> ConnectionEnd {
     let end = loop {
         let Some(head) = connection.read_head().await.transpose() else { break ConnectionEnd::Close };
         let (mut dispatch, is_head) = (dispatch(), head.as_ref().is_ok_and(|head| head.is_head));
@@ -119,12 +130,19 @@ fn may_end_head(bytes: &[u8], from: usize, limits: &Limits) -> bool {
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
-    /// Reads more bytes of a head; false if the connection has ended.
+    /// Reads more bytes of a head; false if the connection, or its pinned upstream, has ended.
     async fn read_more(&mut self) -> Result<bool, ProxyError> {
         if !self.buffer.make_room(Purpose::Head) {
             return Err(budget::exhausted());
         }
-        Ok(matches!(poll_fn(|cx| self.buffer.poll_read(self.client, cx)).await, Ok(1..)))
+        let read = poll_fn(|cx| {
+            if self.pinned.as_mut().is_some_and(|pinned| Pin::new(&mut **pinned).poll_fill_buf(cx).is_ready())
+            {
+                return Poll::Ready(Ok(0));
+            }
+            self.buffer.poll_read(self.client, cx)
+        });
+        Ok(matches!(read.await, Ok(1..)))
     }
 
     /// Reads the next request head; `None` if the client ends the connection first.
@@ -177,16 +195,18 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             };
         let mut is_repeated = false;
         loop {
-            let pinned = self.pinned.take().and_then(|mut stream| is_quiet(&mut *stream).then_some(stream));
-            let (pool, mut upstream, is_reused) = match pinned {
-                Some(stream) => (None, stream, true),
+            if self.pinned.as_mut().is_some_and(|pinned| !is_quiet(&mut **pinned)) {
+                return AfterRequest::Linger;
+            }
+            let (pool, mut upstream, is_reused) = match self.pinned.take() {
+                Some(stream) => (None, stream, false),
                 // After one pooled connection has died, the others may have too.
                 None => match checkout(self.client, &mut request, dispatch, !is_repeated).await {
                     Ok((pool, stream, is_reused)) => (Some(pool), stream, is_reused),
                     Err(after) => return after,
                 },
             };
-            let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive);
+            let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive, pool.is_none());
             let error =
                 match exchange(self.client, &mut *upstream, &mut request, &mut response, dispatch).await {
                     Ok(()) if response.is_upgrade() => return upgrade(upstream, request.unsent()).await,

@@ -20,11 +20,10 @@ mod refuse;
 mod settings;
 mod stream;
 
-pub use budget::PeerBucket;
 pub use dispatch::{AttemptFailure, Dispatch};
 pub use error::{ProxyError, ProxyErrorKind};
 pub use identity_header::IdentityHeader;
-pub use limits::Limits;
+pub use limits::{Limits, PeerBucket};
 pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
 pub use refuse::refuse;

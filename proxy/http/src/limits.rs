@@ -1,6 +1,7 @@
 //! The limits that an operator can change.
 
-use crate::budget::PeerBucket;
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::sync::LazyLock;
 
 /// The limits on HTTP messages and connections. They apply to requests and to responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,5 +26,17 @@ impl Limits {
 impl Default for Limits {
     fn default() -> Self {
         Limits::DEFAULT
+    }
+}
+
+/// A peer's share of the buffer budget. Peers are hashed into 256 buckets by a secret key, so no table grows with them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerBucket(pub(crate) u8);
+
+impl PeerBucket {
+    /// The bucket of a peer's identity or address.
+    pub fn of(peer: impl Hash) -> Self {
+        static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        PeerBucket(KEY.hash_one(peer).to_le_bytes()[0])
     }
 }

@@ -63,6 +63,11 @@ impl ConnectionPool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Closes the HTTP/2 connections once their streams have ended.
+    pub fn retire_http2(&self) {
+        self.state().http2.clear();
+    }
+
     /// Takes the most recently used HTTP/1 connection that is still open.
     pub(crate) fn checkout_http1(&self) -> Option<Box<dyn UpstreamStream>> {
         loop {

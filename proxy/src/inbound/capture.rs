@@ -11,7 +11,7 @@
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::policy::MtlsMode;
 use crate::context::ProxyContext;
-use crate::inbound::http::InboundHttpPorts;
+use crate::inbound::http::HttpHandler;
 use crate::io::linger::reset_on_drop;
 use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
@@ -67,11 +67,9 @@ pub(crate) async fn serve(
     context: Arc<ProxyContext>,
     limiter: Arc<ConnectionLimiter>,
     listener: TcpListener,
-    http_ports: InboundHttpPorts,
 ) {
     accept(listener, context.drain.wait_draining(), |stream, from| {
-        let (limiter, http_ports) = (Arc::clone(&limiter), http_ports.clone());
-        context.drain.serve(handle_captured(Arc::clone(&context), limiter, stream, from, http_ports));
+        context.drain.serve(handle_captured(Arc::clone(&context), Arc::clone(&limiter), stream, from));
     })
     .await;
 }
@@ -81,7 +79,6 @@ async fn handle_captured(
     limiter: Arc<ConnectionLimiter>,
     stream: TcpStream,
     from: SocketAddr,
-    http_ports: InboundHttpPorts,
 ) {
     let permit = match limiter.acquire(from.ip()) {
         Ok(permit) => permit,
@@ -96,7 +93,7 @@ async fn handle_captured(
         context.metrics.rejected("made_to_the_capture_listener");
         return reset_on_drop(&stream);
     };
-    forward_or_reject(&context, stream, from, to, &http_ports).await;
+    forward_or_reject(&context, stream, from, to).await;
 }
 
 /// Forwards a plaintext connection to the application, or rejects it.
@@ -105,7 +102,6 @@ pub(crate) async fn forward_or_reject(
     stream: TcpStream,
     from: SocketAddr,
     to: SocketAddr,
-    http_ports: &InboundHttpPorts,
 ) {
     let connection = context.connections.begin(TrafficDirection::Plain, None, from);
     // Read the mTLS mode after the connection is recorded, so that a later change to strict mode finds and revokes the
@@ -121,7 +117,7 @@ pub(crate) async fn forward_or_reject(
         return connection
             .end(ConnectionResult::Refused, "the pod's policy requires mTLS, and the caller has no proxy");
     }
-    match http_ports.handler(context, to) {
+    match HttpHandler::of(context, to) {
         // Box the future, so that opaque connections do not need its memory.
         Some(http) => Box::pin(http.serve_plaintext(stream, connection)).await,
         None => forward_plain(context, stream, to, connection).await,
@@ -143,7 +139,7 @@ mod tests {
         let serving = Arc::clone(&context);
         tokio::spawn(async move {
             let (stream, from) = captured.accept().await.unwrap();
-            forward_or_reject(&serving, stream, from, app, &InboundHttpPorts::default()).await;
+            forward_or_reject(&serving, stream, from, app).await;
         });
         let responded = read_response(entry).await.is_ok_and(|responded| responded == "hello");
         let judged = &context.metrics.authz_audit;

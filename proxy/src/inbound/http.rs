@@ -1,7 +1,7 @@
 //! HTTP handling at the called sidecar, on the application ports that ask for it.
 //!
-//! Each caller connection has its own pool of connections to the application, so callers never share one. Meshed callers
-//! pool their tunnels, which keeps both ends of a tunnel in use. The connection log and the byte counts record the caller's
+//! Callers never share a connection to the application. An HTTP/1 caller has exactly one, and ends with it, so the calling
+//! proxy sees the application's close as on any other port. The connection log and the byte counts record the caller's
 //! connection, as on any other port.
 //!
 //! Invariant: on these ports the application gets only parsed requests, and the data that follows an upgrade that it accepted.
@@ -34,7 +34,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use upstream::AppConnector;
+use upstream::{AppConnector, AppStream};
 
 /// A draining proxy closes a connection that has been idle for this long. It exceeds the idle timeout of the callers' HTTP/1
 /// pools, so that the close meets no request.
@@ -43,29 +43,6 @@ const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The reason in the connection log for a caller that does not speak HTTP.
 const NOT_HTTP_MESSAGE: &str =
     "the port is in --identity-header-ports and accepts only HTTP, but the caller sent other bytes";
-
-/// The application ports on which the sidecar handles inbound HTTP.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct InboundHttpPorts {
-    identity_header: Arc<[u16]>,
-}
-
-impl InboundHttpPorts {
-    /// The ports whose requests get the identity header.
-    pub(crate) fn with_identity_header(ports: &[u16]) -> Self {
-        InboundHttpPorts { identity_header: ports.into() }
-    }
-
-    /// The handler for a connection to this application; `None` if its port is opaque TCP.
-    pub(super) fn handler(
-        &self,
-        context: &Arc<ProxyContext>,
-        application: SocketAddr,
-    ) -> Option<Box<HttpHandler>> {
-        let is_http = self.identity_header.contains(&application.port());
-        is_http.then(|| Box::new(HttpHandler { context: Arc::clone(context), application }))
-    }
-}
 
 /// Serves one caller connection as HTTP.
 pub(super) struct HttpHandler {
@@ -83,6 +60,12 @@ enum RequestsEnd {
 }
 
 impl HttpHandler {
+    /// The handler for a connection to this application; `None` if its port is opaque TCP.
+    pub(super) fn of(context: &Arc<ProxyContext>, application: SocketAddr) -> Option<Box<Self>> {
+        let is_http = context.identity_header_ports.contains(&application.port());
+        is_http.then(|| Box::new(HttpHandler { context: Arc::clone(context), application }))
+    }
+
     /// Serves a captured plaintext caller.
     pub(super) async fn serve_plaintext(&self, stream: TcpStream, connection: ConnectionGuard) {
         connection.update(|info| {
@@ -120,7 +103,6 @@ impl HttpHandler {
             let end = end.unwrap_or_else(|error| {
                 RequestsEnd::Reset(format!("the connection to the caller broke: {}", error_text(&error)))
             });
-            connector.close();
             let is_complete = matches!(end, RequestsEnd::Close);
             caller.close(if is_complete { CloseKind::Graceful } else { CloseKind::Aborted }).await;
             end
@@ -128,7 +110,6 @@ impl HttpHandler {
         let ended = until(serving, connection.wait_revoked(cluster_removed)).await;
         match (ended, connector.failure()) {
             (Err(RevocationReason { why, reason }), _) => {
-                connector.close();
                 stream.abort();
                 connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
             }
@@ -180,22 +161,20 @@ impl HttpHandler {
             // The application's timeout for a silent client applies to the caller too.
             Err(()) => return RequestsEnd::Close,
         };
-        client.connector.set_dialled(dialled);
-        let (limits, dispatch) = (client.limits(), || InboundDispatch::new(client, protocol));
+        let (limits, dispatch) = (client.limits(), || InboundDispatch::new(client));
         match protocol {
             ClientProtocol::Opaque if first_bytes.is_empty() => RequestsEnd::Close,
             ClientProtocol::Opaque => RequestsEnd::NotHttp,
             ClientProtocol::Http1 => {
-                let serving = http1::serve(&mut caller, first_bytes, limits, dispatch);
-                match until(serving, client.connector.wait_unreachable()).await {
-                    Ok(ConnectionEnd::Close) | Err(()) => RequestsEnd::Close,
-                    Ok(ConnectionEnd::Reset) => {
-                        RequestsEnd::Reset("an HTTP exchange was cut short".to_owned())
-                    }
-                    Ok(ConnectionEnd::Upgrade(upstream)) => RequestsEnd::Upgrade(upstream),
+                let application = Box::new(AppStream::new(dialled));
+                match http1::serve_pinned(&mut caller, first_bytes, limits, application, dispatch).await {
+                    ConnectionEnd::Close => RequestsEnd::Close,
+                    ConnectionEnd::Reset => RequestsEnd::Reset("an HTTP exchange was cut short".to_owned()),
+                    ConnectionEnd::Upgrade(upstream) => RequestsEnd::Upgrade(upstream),
                 }
             }
             ClientProtocol::Http2 => {
+                client.connector.set_dialled(dialled);
                 match Box::pin(http2::serve(&mut caller, first_bytes, limits, dispatch)).await {
                     Err(error) if error.is_io() => {
                         RequestsEnd::Reset(format!("the caller's HTTP/2 connection broke: {error}"))

@@ -13,7 +13,7 @@ use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
 use crate::inbound::connect_retry::BackendFallback;
 use crate::inbound::handshake_authz::HandshakeAuthorizer;
-use crate::inbound::http::{HttpHandler, InboundHttpPorts};
+use crate::inbound::http::HttpHandler;
 use crate::inbound::route::{InboundRoute, RouteError, route_in_sidecar};
 use crate::io::poll_on_wake::poll_on_wake;
 use crate::io::tcp_stream::ServerStream;
@@ -93,7 +93,6 @@ struct InboundSession {
     origin: SessionOrigin,
     /// The caller's SPIFFE ID, the key for memory accounting.
     caller_id: Arc<str>,
-    http_ports: InboundHttpPorts,
     transport_state: Arc<TransportState>,
     reset_guard: Mutex<RapidResetGuard>,
     /// Cancelled to stop accepting new streams.
@@ -109,7 +108,6 @@ pub(super) async fn serve(
     stream: ServerStream,
     (name, from, peer): (Option<String>, SocketAddr, Arc<PeerCluster>),
     first: FirstStream,
-    http_ports: &InboundHttpPorts,
 ) {
     let Some(caller) = tls::server::svid(&stream) else {
         return first.unused(ConnectionResult::Failed, "the caller's certificate cannot be read");
@@ -117,7 +115,7 @@ pub(super) async fn serve(
     let is_proxied = first.dialled.backend.inbound_port.is_some();
     let local = dialled_address(stream.get_ref().0.socket());
     let opened = SessionOrigin { name, from, local, caller, peer, is_proxied };
-    let session = Arc::new(InboundSession::new(opened, http_ports.clone()));
+    let session = Arc::new(InboundSession::new(opened));
     let transport =
         SessionTransport::new(stream, FrameScanner::for_client_bytes(), Arc::clone(&session.transport_state));
     // Box the future, so that an open session does not keep the memory of its HTTP/2 handshake.
@@ -228,11 +226,10 @@ impl FirstStream {
 }
 
 impl InboundSession {
-    fn new(origin: SessionOrigin, http_ports: InboundHttpPorts) -> Self {
+    fn new(origin: SessionOrigin) -> Self {
         InboundSession {
             caller_id: origin.caller.spiffe_id.to_string().into(),
             origin,
-            http_ports,
             transport_state: Arc::default(),
             reset_guard: Mutex::default(),
             goaway: CancellationToken::new(),
@@ -486,7 +483,7 @@ impl NewStream {
             open,
             own,
         );
-        let http = session.http_ports.handler(context, dialled.backend.application());
+        let http = HttpHandler::of(context, dialled.backend.application());
         Some(Box::new(AcceptedStream {
             stream,
             connection,

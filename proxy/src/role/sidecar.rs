@@ -3,7 +3,6 @@
 use crate::context::ProxyContext;
 use crate::inbound;
 use crate::inbound::connect_retry::BackendFallback;
-use crate::inbound::http::InboundHttpPorts;
 use crate::inbound::route::{InboundRoute, RouteError, route_in_sidecar};
 use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
@@ -16,47 +15,23 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
 /// Serves the mTLS port until the proxy drains.
-pub(crate) async fn serve_with_http(
+pub(crate) async fn serve(
     context: Arc<ProxyContext>,
     limiter: Arc<ConnectionLimiter>,
     listener: TcpListener,
-    http_ports: InboundHttpPorts,
 ) {
     accept(listener, context.drain.wait_draining(), |stream, from| {
-        let (limiter, http_ports) = (Arc::clone(&limiter), http_ports.clone());
-        context.drain.serve(handle_with_http(Arc::clone(&context), limiter, stream, from, http_ports));
+        context.drain.serve(handle_connection(Arc::clone(&context), Arc::clone(&limiter), stream, from));
     })
     .await;
 }
 
-/// [`serve_with_http`] without HTTP ports.
-#[cfg(test)]
-pub(crate) fn serve(
-    context: Arc<ProxyContext>,
-    limiter: Arc<ConnectionLimiter>,
-    listener: TcpListener,
-) -> impl Future<Output = ()> {
-    serve_with_http(context, limiter, listener, InboundHttpPorts::default())
-}
-
-/// [`handle_with_http`] without HTTP ports.
-#[cfg(test)]
-pub(crate) fn handle_connection(
-    context: Arc<ProxyContext>,
-    limiter: Arc<ConnectionLimiter>,
-    stream: TcpStream,
-    from: SocketAddr,
-) -> impl Future<Output = ()> {
-    handle_with_http(context, limiter, stream, from, InboundHttpPorts::default())
-}
-
 /// Handles an inbound connection: limits, ClientHello, route, application, handshake, relay.
-async fn handle_with_http(
+pub(crate) async fn handle_connection(
     context: Arc<ProxyContext>,
     limiter: Arc<ConnectionLimiter>,
     stream: TcpStream,
     from: SocketAddr,
-    http_ports: InboundHttpPorts,
 ) {
     let Some((permit, stream, hello)) = inbound::accept_hello(&context, &limiter, stream, from).await else {
         return;
@@ -65,13 +40,13 @@ async fn handle_with_http(
         Ok(InboundRoute::Service(service, backends, _)) => {
             let incoming = inbound::IncomingTls { stream, hello, from };
             // Box the future, so that a connection that sends nothing does not need its memory.
-            let unserved = Box::pin(inbound::terminate_with_http(
+            let unserved = Box::pin(inbound::terminate(
                 &context,
                 &permit,
                 incoming,
-                (&service, &backends),
+                &service,
+                &backends,
                 BackendFallback::None,
-                &http_ports,
             ))
             .await;
             if let Some(incoming) = unserved {

@@ -67,6 +67,7 @@ fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: D
         pending_migrations: Arc::default(),
         max_outbound: 1000,
         http_limits: sealane_http::Limits::default(),
+        identity_header_ports: Vec::new(),
     })
 }
 

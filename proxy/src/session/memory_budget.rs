@@ -165,6 +165,22 @@ impl Drop for SessionPermit {
 }
 
 impl MemoryBudget {
+    /// Counts the buffered bytes of an application's HTTP/2 stream while the future lives. It completes if the stream must end.
+    pub(crate) fn track_until_revoked(
+        self: &Arc<Self>,
+        peer: Arc<str>,
+        is_outbound: bool,
+        flow: FlowControl,
+    ) -> futures::future::BoxFuture<'static, ()> {
+        let account =
+            BufferAccount { budget: Arc::clone(self), peer, is_outbound, revocation: Arc::default() };
+        let tracked = account.track(flow);
+        Box::pin(async move {
+            account.revocation.wait().await;
+            drop(tracked);
+        })
+    }
+
     fn peers(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, PeerUsage>> {
         // Ignore lock poisoning: after a panic at most one count is wrong.
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,6 +1,7 @@
 //! The bytes that a client has sent, within the buffer budget.
 
-use crate::budget::{FREE_BYTES, PeerBucket, Purpose, Reservation};
+use crate::budget::{FREE_BYTES, Purpose, Reservation};
+use crate::limits::PeerBucket;
 use crate::read::{MAX_READ_BYTES, poll_append};
 use std::io;
 use std::task::{Context, Poll};

@@ -36,6 +36,7 @@ pub(super) struct ResponseForwarder {
     /// How many bytes at the front of the upstream's buffer were scanned, and are still to be written.
     scanned: usize,
     closes_client: bool,
+    is_pinned: bool,
     /// Whether the application sent `100 Continue`.
     has_continued: bool,
     declines_body: bool,
@@ -48,9 +49,9 @@ pub(super) struct ResponseForwarder {
 }
 
 impl ResponseForwarder {
-    /// With `closes_client`, the client's connection ends after the response.
-    pub(super) fn new(closes_client: bool) -> Self {
-        ResponseForwarder { closes_client, ..ResponseForwarder::default() }
+    /// With `closes_client`, the client's connection ends after the response. With `is_pinned`, it ends if the upstream's does.
+    pub(super) fn new(closes_client: bool, is_pinned: bool) -> Self {
+        ResponseForwarder { closes_client, is_pinned, ..ResponseForwarder::default() }
     }
 
     /// Ready when the whole response is written.
@@ -144,6 +145,9 @@ impl ResponseForwarder {
         self.declines_body = request.awaits_continue() && !self.has_continued;
         self.closes_client |= self.declines_body;
         self.is_early = !request.is_sent();
+        let keeps_upstream =
+            head.keep_alive && !head.is_ambiguous && !self.is_early && request.keeps_upstream();
+        self.closes_client |= self.is_pinned && !keeps_upstream;
         self.needs_half_close = request.head.close_header.is_some()
             && head.body == BodyFraming::UntilClose
             && !head.announces_close;

@@ -1,8 +1,9 @@
 //! A client's byte stream under the HTTP/2 library. It adds what the library lacks: a timeout for heads, and a memory limit
 //! for the unfinished heads of all connections.
 
-use crate::budget::{PeerBucket, Purpose, Reservation};
+use crate::budget::{Purpose, Reservation};
 use crate::codec::detect::HTTP2_PREFACE;
+use crate::limits::PeerBucket;
 use crate::read::HEAD_TIMEOUT;
 use bytes::{Buf, Bytes};
 use std::io::{self, IoSlice};

@@ -311,6 +311,9 @@ impl<D: Dispatch> Exchange<'_, D> {
         let error = match error {
             ExchangeError::Cancelled(_) => return,
             ExchangeError::OverBudget => return self.respond.send_reset(Reason::ENHANCE_YOUR_CALM),
+            ExchangeError::Reply(error) if error.kind == ProxyErrorKind::ConnectionRefused => {
+                return self.respond.send_reset(Reason::REFUSED_STREAM);
+            }
             ExchangeError::Reply(error) => error,
             // The request was not processed, but is too large for a retry here. The client may send it again.
             ExchangeError::Upstream(error) if error.is_go_away() && error.is_remote() => {

@@ -2,15 +2,13 @@
 
 use super::upstream::AppConnector;
 use crate::context::ProxyContext;
-use crate::session::memory_budget::BufferAccount;
-use crate::telemetry::connections::RevocationSignal;
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
 use sealane_core::identity::SpiffeId;
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_http::{
-    AttemptFailure, ClientProtocol, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, Limits,
-    PeerBucket, ProxyError, ProxyErrorKind,
+    AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, Limits, PeerBucket, ProxyError,
+    ProxyErrorKind,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -64,19 +62,24 @@ impl InboundClient {
     }
 }
 
+impl Drop for InboundClient {
+    fn drop(&mut self) {
+        self.pool.retire_http2();
+    }
+}
+
 /// The state of one request.
 pub(super) struct InboundDispatch<'a> {
     client: &'a InboundClient,
-    protocol: ClientProtocol,
     attempts: usize,
     /// Why the application refused the last attempt.
     refusal: Option<ProxyError>,
 }
 
 impl<'a> InboundDispatch<'a> {
-    pub(super) fn new(client: &'a InboundClient, protocol: ClientProtocol) -> Self {
+    pub(super) fn new(client: &'a InboundClient) -> Self {
         client.in_flight.fetch_add(1, Ordering::Relaxed);
-        InboundDispatch { client, protocol, attempts: 0, refusal: None }
+        InboundDispatch { client, attempts: 0, refusal: None }
     }
 }
 
@@ -100,16 +103,7 @@ impl Dispatch for InboundDispatch<'_> {
     }
 
     fn connect(&self, (): &()) -> ConnectFuture {
-        let (connector, protocol) = (Arc::clone(&self.client.connector), self.protocol);
-        Box::pin(async move {
-            let connected = connector.connect().await;
-            if connected.is_err() && protocol == ClientProtocol::Http1 {
-                // Send no error response. The handler closes the caller's connection, as the application closed its own, so
-                // that the caller can retry at another pod.
-                std::future::pending::<()>().await;
-            }
-            connected
-        })
+        Box::pin(Arc::clone(&self.client.connector).connect())
     }
 
     fn identity_header(&self) -> Option<&IdentityHeader> {
@@ -121,18 +115,7 @@ impl Dispatch for InboundDispatch<'_> {
     }
 
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {
-        let revocation = Arc::<RevocationSignal>::default();
-        let account = BufferAccount {
-            budget: Arc::clone(&self.client.context.memory_budget),
-            peer: Arc::clone(&self.client.peer),
-            is_outbound: false,
-            revocation: Arc::clone(&revocation),
-        };
-        let tracked = account.track(flow);
-        Box::pin(async move {
-            revocation.wait().await;
-            drop(tracked);
-        })
+        self.client.context.memory_budget.track_until_revoked(Arc::clone(&self.client.peer), false, flow)
     }
 
     fn on_sent(&mut self, _: Duration) {}

@@ -3,24 +3,21 @@
 use crate::inbound::connect_once;
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::plaintext::PlaintextStream;
-use crate::io::tcp_stream::poll_read_filled;
+use crate::io::tcp_stream::{PeerStream, poll_read_filled};
 use crate::telemetry::connection_stats::{ConnectFailure, TargetKind};
 use crate::timeouts::APP_CONNECT_TIMEOUT;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_http::{ProxyError, ProxyErrorKind, UpstreamStream};
-use socket2::SockRef;
 use std::io;
-use std::net::{Shutdown, SocketAddr};
-use std::os::fd::{AsFd, OwnedFd};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
 /// Connects to an application. It keeps trying while the listen queue is full, up to [`APP_CONNECT_TIMEOUT`].
 pub(super) async fn dial(application: SocketAddr, mark: Option<u32>) -> io::Result<TcpStream> {
@@ -38,41 +35,26 @@ pub(super) async fn dial(application: SocketAddr, mark: Option<u32>) -> io::Resu
 pub(super) struct AppConnector {
     application: SocketAddr,
     mark: Option<u32>,
-    sockets: Mutex<AppSockets>,
-    failure: OnceLock<ConnectFailure>,
-    /// Cancelled when a connect fails.
-    unreachable: CancellationToken,
-    is_closed: AtomicBool,
-}
-
-#[derive(Default)]
-struct AppSockets {
     /// The connection that was dialled when the caller arrived, until a request takes it.
-    dialled: Option<TcpStream>,
-    /// The newest connection. An HTTP/1 caller uses one at a time.
-    newest: Weak<OwnedFd>,
+    dialled: Mutex<Option<TcpStream>>,
+    failure: OnceLock<ConnectFailure>,
+    is_unreachable: AtomicBool,
 }
 
 impl AppConnector {
     pub(super) fn new(application: SocketAddr, mark: Option<u32>) -> Self {
-        AppConnector {
-            application,
-            mark,
-            sockets: Mutex::default(),
-            failure: OnceLock::new(),
-            unreachable: CancellationToken::new(),
-            is_closed: AtomicBool::new(false),
-        }
+        let (dialled, failure, is_unreachable) = Default::default();
+        AppConnector { application, mark, dialled, failure, is_unreachable }
     }
 
-    fn sockets(&self) -> MutexGuard<'_, AppSockets> {
+    fn dialled(&self) -> MutexGuard<'_, Option<TcpStream>> {
         // Ignore poisoning: no update under this lock can be left half done.
-        self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dialled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Provides the connection that the next [`AppConnector::connect`] returns.
     pub(super) fn set_dialled(&self, dialled: TcpStream) {
-        self.sockets().dialled = Some(dialled);
+        *self.dialled() = Some(dialled);
     }
 
     /// Opens a connection to the application.
@@ -80,24 +62,21 @@ impl AppConnector {
     /// # Errors
     /// Fails if the application does not accept it.
     pub(super) async fn connect(self: Arc<Self>) -> Result<Box<dyn UpstreamStream>, ProxyError> {
-        let dialled = self.sockets().dialled.take();
-        let connected = match dialled {
-            Some(dialled) => Ok(dialled),
-            None => dial(self.application, self.mark).await,
+        let dialled = self.dialled().take();
+        let stream = match dialled {
+            Some(dialled) => dialled,
+            None => {
+                dial(self.application, self.mark).await.map_err(|error| self.record_unreachable(&error))?
+            }
         };
-        let (socket, stream) = connected
-            .and_then(|stream| Ok((Arc::new(stream.as_fd().try_clone_to_owned()?), stream)))
-            .map_err(|error| self.record_unreachable(&error))?;
-        reset_on_drop(&stream);
-        self.sockets().newest = Arc::downgrade(&socket);
-        Ok(Box::new(AppStream { stream: PlaintextStream::new(stream), socket, connector: self }))
+        Ok(Box::new(AppStream::new(stream)))
     }
 
     fn record_unreachable(&self, error: &io::Error) -> ProxyError {
         let failure = ConnectFailure::from_connect_error(TargetKind::Application, self.application, error);
-        let error = ProxyError::new(ProxyErrorKind::Unavailable, &failure.message);
+        let error = ProxyError::new(ProxyErrorKind::ConnectionRefused, &failure.message);
         self.failure.get_or_init(|| failure);
-        self.unreachable.cancel();
+        self.is_unreachable.store(true, Ordering::Relaxed);
         error
     }
 
@@ -114,32 +93,20 @@ impl AppConnector {
 
     /// Whether a connect has failed.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.unreachable.is_cancelled()
-    }
-
-    /// Waits until a connect fails.
-    pub(super) async fn wait_unreachable(&self) {
-        self.unreachable.cancelled().await;
-    }
-
-    /// Ends the pooled connections after the caller's last request. The newest one closes at once: an idle connection may
-    /// occupy one of the application's workers. The pool closes any others within a second.
-    pub(super) fn close(&self) {
-        self.is_closed.store(true, Ordering::Relaxed);
-        if let Some(socket) = self.sockets().newest.upgrade() {
-            end_on_drop(&socket);
-            // The shutdown fails only if the connection has already ended.
-            let _ = SockRef::from(&socket).shutdown(Shutdown::Write);
-        }
+        self.is_unreachable.load(Ordering::Relaxed)
     }
 }
 
 /// A connection to the application. Dropping it before its shutdown resets it.
-struct AppStream {
+pub(super) struct AppStream {
     stream: PlaintextStream,
-    /// A second descriptor of the socket, with which the connector closes it while the pool owns the stream.
-    socket: Arc<OwnedFd>,
-    connector: Arc<AppConnector>,
+}
+
+impl AppStream {
+    pub(super) fn new(stream: TcpStream) -> Self {
+        reset_on_drop(&stream);
+        AppStream { stream: PlaintextStream::new(stream) }
+    }
 }
 
 impl UpstreamStream for AppStream {
@@ -152,7 +119,7 @@ impl UpstreamStream for AppStream {
     }
 
     fn is_reusable(&mut self) -> bool {
-        !self.connector.is_closed.load(Ordering::Relaxed)
+        true
     }
 
     fn round_trip(&self) -> Duration {
@@ -189,7 +156,7 @@ impl AsyncWrite for AppStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
-        end_on_drop(&self.socket);
+        self.stream.descriptor().inspect(end_on_drop);
         Poll::Ready(Ok(()))
     }
 }

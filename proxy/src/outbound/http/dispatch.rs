@@ -8,8 +8,6 @@ use crate::config::app_protocol::AppProtocol;
 use crate::config::snapshot::OutboundPort;
 use crate::outbound::call::{client_hash, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
-use crate::session::memory_budget::BufferAccount;
-use crate::telemetry::connections::RevocationSignal;
 use crate::telemetry::requests::RequestStatus;
 use futures::future::BoxFuture;
 use sealane_core::model::service::SessionAffinity;
@@ -183,18 +181,11 @@ impl Dispatch for RequestDispatch<'_> {
     }
 
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {
-        let revocation = Arc::<RevocationSignal>::default();
-        let account = BufferAccount {
-            budget: Arc::clone(&self.client.context.memory_budget),
-            peer: self.client.service.to_string().into(),
-            is_outbound: true,
-            revocation: Arc::clone(&revocation),
-        };
-        let tracked = account.track(flow);
-        Box::pin(async move {
-            revocation.wait().await;
-            drop(tracked);
-        })
+        self.client.context.memory_budget.track_until_revoked(
+            self.client.service.to_string().into(),
+            true,
+            flow,
+        )
     }
 
     fn on_sent(&mut self, round_trip: Duration) {

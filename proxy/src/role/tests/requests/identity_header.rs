@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::inbound::capture::forward_or_reject;
-use crate::inbound::http::InboundHttpPorts;
 use crate::inbound::revocation::run_revocation;
 use crate::telemetry::connections::EXPORT_REVOKED;
 use sealane_core::labels::IDENTITY_HEADER;
@@ -13,14 +12,15 @@ const FORGED: &str = "GET / HTTP/1.1|Host: cart|sealane-client-id: forged|Sealan
 const UPGRADE: &str = "GET /ws HTTP/1.1|Host: cart|Connection: Upgrade|Upgrade: websocket||";
 const SWITCHING: &str = "HTTP/1.1 101 Switching Protocols|Connection: Upgrade|Upgrade: websocket||";
 
-/// Gives the pod a sidecar listener that adds the identity header on `port`.
+/// Gives the pod a sidecar that adds the identity header on `port`.
 async fn enable_identity_header(mesh: &mut TestMesh, port: u16) {
-    let (listener, address) = listener().await;
-    let (context, limiter) =
-        (Arc::clone(&mesh.pods[0].proxy.context), ConnectionLimiter::new(ListenerLimits::default()));
-    let ports = InboundHttpPorts::with_identity_header(&[port]);
-    tokio::spawn(sidecar::serve_with_http(context, limiter, listener, ports));
-    mesh.pods[0].inbound = address;
+    let mut proxy = TestProxy::new(&mesh.chain.west, "ns/shop/sa/cart");
+    Arc::get_mut(&mut proxy.context).unwrap().identity_header_ports = vec![port];
+    proxy.apply(vec![
+        ConfigItem::Peer(mesh.chain.west.peer(true)),
+        ConfigItem::Peer(mesh.chain.east.peer(false)),
+    ]);
+    (mesh.pods[0].inbound, mesh.pods[0].proxy) = (proxy.sidecar().await, proxy);
     mesh.configure();
 }
 
@@ -44,8 +44,7 @@ async fn connect_plaintext(mesh: &TestMesh) -> RawConn {
     let client = TcpStream::connect(address).await.unwrap();
     let (stream, from) = listener.accept().await.unwrap();
     let (context, app) = (Arc::clone(&mesh.pods[0].proxy.context), mesh.pods[0].app);
-    let ports = InboundHttpPorts::with_identity_header(&[app.port()]);
-    tokio::spawn(async move { forward_or_reject(&context, stream, from, app, &ports).await });
+    tokio::spawn(async move { forward_or_reject(&context, stream, from, app).await });
     RawConn::new(client)
 }
 
@@ -282,18 +281,34 @@ async fn drain_finishes_requests_and_closes_idle_connections() {
 }
 
 #[tokio::test]
-async fn http1_caller_is_closed_without_a_response_if_the_application_has_stopped() {
+async fn http1_caller_connection_ends_with_that_of_the_application() {
+    let mut app = RawApp::start().await;
+    let mesh = unmeshed(app.address, MultiplexMode::Sessions).await;
+    let mut client = mesh.send(GET).await;
+    let closing = "HTTP/1.1 200 OK|Connection: close|Content-Length: 2||ok";
+    expect_head(&mut app, GET, Some(WEB)).await.send(closing).await;
+    client.expect(closing).await;
+    client.expect_eof().await;
+    // The application's idle timeout.
+    let mut client = mesh.connect().await;
+    drop(assert_identity(&mut client, &mut app, Some(WEB)).await);
+    client.expect_eof().await;
+}
+
+#[tokio::test]
+async fn http2_stream_is_refused_if_the_application_has_stopped() {
     let (listener, address) = listener().await;
     let mesh = unmeshed(address, MultiplexMode::Sessions).await;
-    let mut client = mesh.send(GET).await;
-    let mut server = RawConn::new(within("a connection", listener.accept()).await.unwrap().0);
-    within("a head", server.read_head()).await.unwrap();
+    let client = mesh.connect_h2().await;
+    let (response, _send) = client.open(grpc_request(), true).await;
+    let (stream, _) = within("a connection", listener.accept()).await.unwrap();
     // Stop listening, but keep the port, so that no other test can bind it.
     socket2::SockRef::from(&listener).shutdown(std::net::Shutdown::Read).unwrap();
-    server.send("HTTP/1.1 200 OK|Connection: close|Content-Length: 2||ok").await;
-    client.expect(OK).await;
-    client.send(GET).await;
-    client.expect_eof().await;
-    drop(client);
-    assert_eq!(mesh.pods[0].proxy.connections("inbound", 1).await[0]["result"], "failed");
+    let mut server = h2::server::handshake(stream).await.unwrap();
+    server.accept().await.unwrap().unwrap().1.send_response(grpc_response(), true).unwrap();
+    server.graceful_shutdown();
+    while within("the end of the connection", server.accept()).await.is_some() {}
+    assert_eq!(response_head(response).await.status(), 200);
+    let (response, _send) = client.open(grpc_request(), true).await;
+    assert_eq!(within("a reset", response).await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
 }
