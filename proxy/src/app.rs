@@ -267,13 +267,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         background.spawn(app_health::serve(args.app_probe.clone(), listener));
     }
 
-    let mark = (args.capture.is_some() && capture::may_mark()).then_some(capture::SOCKET_MARK);
-    if args.capture.is_some() && mark.is_none() {
-        tracing::warn!(
-            "the proxy cannot mark its sockets (CAP_NET_ADMIN is missing): the redirect rule must exclude \
-             the proxy's user"
-        );
-    }
+    let mark = socket_mark(&args);
     let (token, directory, agent) = (args.token_file.clone(), args.dir.clone(), args.agent.clone());
     let wait_reason = admin_state.wait_reason.clone();
     let (pod, wait) = (args.pod_files(), args.wait_for_token);
@@ -328,6 +322,18 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let _ = admin_state.context.set(context);
     tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
+}
+
+/// The mark for the proxy's own sockets, if it captures traffic and may set one.
+fn socket_mark(args: &Args) -> Option<u32> {
+    let mark = (args.capture.is_some() && capture::may_mark()).then_some(capture::SOCKET_MARK);
+    if args.capture.is_some() && mark.is_none() {
+        tracing::warn!(
+            "the proxy cannot mark its sockets (CAP_NET_ADMIN is missing): the redirect rule must exclude \
+             the proxy's user"
+        );
+    }
+    mark
 }
 
 /// Waits for the first configuration, saved or from the agent. The proxy accepts no connection before it.

@@ -1,4 +1,4 @@
-//! Tests a meshed caller of this version with gateways and sidecars of the released versions.
+//! Tests meshed pods of this version with gateways and sidecars of the released versions, in both directions.
 
 use super::fixture::{self, Connection};
 use anyhow::{Context, Result, ensure};
@@ -19,15 +19,17 @@ const RELEASES: [(ReleaseChoice, &str, u8, usize); 2] =
     [(ReleaseChoice::First, "first", 3, 1), (ReleaseChoice::Latest, "latest", 5, 2)];
 
 #[test]
-fn meshed_caller_balances_requests_through_released_proxies() {
+fn meshed_pods_work_with_released_proxies() {
     if let Some(reason) = RELEASES.iter().find_map(|(release, ..)| previous_release::missing(*release)) {
-        return skip("meshed_caller_balances_requests_through_released_proxies", &reason);
+        return skip("meshed_pods_work_with_released_proxies", &reason);
     }
     in_lab_alone(async |lab| {
         let federation = LocalFederation::of(lab, 1).await?;
-        let mut east =
-            LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1).without_gateway()).await?;
+        let mut east = LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)).await?;
         fixture::start_caller(lab, &mut east, &RELEASES.map(|(_, name, ..)| name)).await?;
+        let pod = fixture::server_pod(lab, &east, "meshed", 1).meshed();
+        let _meshed = fixture::start_echo_pod(&mut east, "meshed", pod).await?;
+        fixture::export(&east, "meshed")?;
         for (release, name, block, min_pods) in RELEASES {
             let binary = tokio::task::spawn_blocking(move || previous_release::find(release)).await??.binary;
             let mut site = enrol(&federation, lab, name, block).await?;
@@ -43,6 +45,13 @@ fn meshed_caller_balances_requests_through_released_proxies() {
             fixture::export(&site, name)?;
             let checked = check_balancing(east.pod("caller")?, name, min_pods).await;
             checked.with_context(|| format!("through the {name} release"))?;
+            let caller = LocalPodSpec::client("caller", "caller", lab.address(block, 110), 15_008);
+            site.start_pod(LocalPodSpec { binary: Some(binary), ..caller.calling("meshed", 80, 18_001) })
+                .await?;
+            let address = fixture::wait_until_callable(site.pod("caller")?, "meshed").await?;
+            for mut connection in Connection::open_both(address).await? {
+                ensure!(connection.request().await? == "meshed-1", "another pod answered the {name} release");
+            }
         }
         Ok(())
     });
