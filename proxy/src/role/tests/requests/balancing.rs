@@ -224,6 +224,8 @@ async fn undelivered_request_goes_to_another_endpoint() {
 async fn added_endpoint_gets_requests_of_an_open_connection() {
     for (version, topology) in SETUPS {
         let mut mesh = start_mesh(version, topology, &[HEALTHY; 2]).await;
+        let context = Arc::clone(&mesh.pods[0].proxy.context);
+        tokio::spawn(crate::inbound::revocation::run_revocation(context, WAIT_TIMEOUT));
         mesh.endpoints = vec![0];
         mesh.configure();
         let mut client = Client::connect(&mesh, version).await;
@@ -259,11 +261,6 @@ async fn replaced_pod_behind_a_gateway_gets_no_more_requests() {
         mesh.endpoints = vec![1];
         mesh.configure();
         let old = &mut mesh.pods[0];
-        tokio::spawn(crate::inbound::revocation::run_revocation(
-            Arc::clone(&old.proxy.context),
-            WAIT_TIMEOUT,
-        ));
-        tokio::task::yield_now().await;
         let terminating = TargetItem { ready: false, ..target(&old.endpoint, None, old.app) };
         old.proxy.apply(vec![with_sessions(inbound(vec![terminating], &["east"]))]);
         let mut pods = Vec::new();
