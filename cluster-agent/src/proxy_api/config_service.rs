@@ -209,7 +209,8 @@ impl ConfigService {
         let mut subscriber = None;
         if let ProxyConfigRole::Sidecar(Some(pod)) = &role {
             if supports_local_calls {
-                let registered = self.subscriptions.register(id, pod.clone(), self.refuse_unknown);
+                let registered =
+                    self.subscriptions.register(id, pod.clone(), &proxy_hello, self.refuse_unknown);
                 subscriber.insert(registered).update(&hello.local_subscriptions, &[])?;
             }
             self.announce_sidecar(pod, supports_local_calls);

@@ -10,6 +10,7 @@ use sealane_core::name::PodKey;
 use sealane_core::net::cidr::Cidr;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
+use sealane_proto::federation::v1::Hello;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -94,8 +95,8 @@ impl SubscriptionRegistry {
     }
 
     /// Registers the stream of a pod's sidecar until the result is dropped.
-    pub(super) fn register(&self, id: u64, pod: PodKey, refuse_unknown: bool) -> Subscriber {
-        let state = Mutex::new(LocalCallsState::new(pod.clone(), refuse_unknown));
+    pub(super) fn register(&self, id: u64, pod: PodKey, hello: &Hello, refuse_unknown: bool) -> Subscriber {
+        let state = Mutex::new(LocalCallsState::new(pod.clone(), refuse_unknown).with_hello(hello));
         let stream = Arc::new(StreamState { state, changed: Notify::new() });
         let mut registry = lock(&self.state);
         registry.streams.insert(id, stream.clone());

@@ -24,6 +24,7 @@ use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::{Wire, field};
 use sealane_proto::hello;
+use sealane_proto::mesh_features::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use sealane_runtime::backoff::{Backoff, Jitter};
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -225,7 +226,8 @@ impl DiscoveryClient {
     ) -> Result<Streaming<wire::ProxyReply>, ConfigStreamError> {
         let subscribed = self.current.subscriptions.begin_stream();
         let local_subscriptions = subscribed.into_iter().map(field::address_bytes).collect();
-        let hello = Request::Hello(wire::ProxyHello { local_subscriptions, ..self.hello.clone() });
+        let hello =
+            Request::Hello(wire::ProxyHello { local_subscriptions, ..self.hello_with_mesh_features() });
         let outgoing = tokio_stream::once(wire::ProxyRequest { kind: Some(hello) }).chain(requests);
         let mut client = ConfigClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE);
         let mut replies = client.watch(outgoing).await?.into_inner();
@@ -241,6 +243,17 @@ impl DiscoveryClient {
         self.metrics.agent_connected.set(1);
         self.welcomed.cancel();
         Ok(replies)
+    }
+
+    /// Tells the agent about `--mesh`, so that it keeps answering lookups after the pod leaves the mesh.
+    fn hello_with_mesh_features(&self) -> wire::ProxyHello {
+        let mut message = self.hello.clone();
+        if self.requires_mesh {
+            let features = &mut message.hello.get_or_insert_default().features;
+            features.push(FEATURE_REQUIRES_MESH.to_owned());
+            features.extend(self.mesh.is_some().then(|| FEATURE_HAS_MESH_CONFIG.to_owned()));
+        }
+        message
     }
 
     fn agent_has(&self, feature: &str) -> bool {
@@ -591,6 +604,20 @@ mod tests {
         assert!(discovery.items.keys().eq([&ConfigKey::Local(used)]), "the saved configuration keeps it too");
         assert!(!current.subscriptions.is_deleting(idle));
         assert_eq!(current.subscriptions.next_changes().await.add, [used].into());
+    }
+
+    #[tokio::test]
+    async fn hello_reports_the_mesh_flag_and_a_mesh_config() {
+        let mut discovery = discovery(&SharedConfig::new());
+        let features = |message: wire::ProxyHello| {
+            let sent = message.hello.unwrap_or_default();
+            [FEATURE_REQUIRES_MESH, FEATURE_HAS_MESH_CONFIG].map(|name| hello::has_feature(&sent, name))
+        };
+        assert_eq!(features(discovery.hello_with_mesh_features()), [false, false]);
+        discovery.set_requires_mesh(true);
+        assert_eq!(features(discovery.hello_with_mesh_features()), [true, false]);
+        discovery.apply(wire::ProxyDelta { mesh: Some(Default::default()), ..delta(1, true) }).unwrap();
+        assert_eq!(features(discovery.hello_with_mesh_features()), [true, true]);
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 
 use super::pod_config::{meshed_peer, service_ports};
 use crate::catalog::LocalCluster;
-use crate::index::{ClusterIndex, ServiceInfo, SliceEndpoint};
+use crate::index::{ClusterIndex, PodInfo, ServiceInfo, SliceEndpoint};
 use sealane_core::model::service::{InternalTrafficPolicy, Port, Protocol, SessionAffinity};
 use sealane_core::name::{PodKey, ServiceKey, TopologyName};
 use sealane_proto::Wire;
@@ -30,8 +30,13 @@ impl Caller {
     #[must_use]
     pub fn of(index: &ClusterIndex, own: &LocalCluster, key: &PodKey) -> Option<Self> {
         let pod = index.pods.get(key).filter(|pod| index.is_meshed(key, pod, own.on_kubernetes))?;
+        Some(Caller::new(index, own, key, pod))
+    }
+
+    /// The caller for a pod, meshed or not.
+    pub(super) fn new(index: &ClusterIndex, own: &LocalCluster, key: &PodKey, pod: &PodInfo) -> Self {
         let zone = node_zone(index, pod.node.as_deref()).or(own.locality.zone.as_ref()).cloned();
-        Some(Caller { pod: key.clone(), node: pod.node.clone(), zone })
+        Caller { pod: key.clone(), node: pod.node.clone(), zone }
     }
 }
 

@@ -25,17 +25,27 @@ pub fn mesh_config(
     refuse_unknown: bool,
 ) -> Option<wire::MeshConfig> {
     let pod = index.pods.get(key).filter(|pod| index.is_meshed(key, pod, own.on_kubernetes))?;
+    Some(config_of(index, key, pod, refuse_unknown))
+}
+
+/// The configuration that a pod's sidecar has if the pod is meshed.
+pub(super) fn config_of(
+    index: &ClusterIndex,
+    key: &PodKey,
+    pod: &PodInfo,
+    refuse_unknown: bool,
+) -> wire::MeshConfig {
     let ports = service_ports(index, key, pod).into_iter().map(|(app_port, (service, _))| wire::PodPort {
         app_port: app_port.into(),
         service: Some(service.to_wire()),
     });
-    Some(wire::MeshConfig {
+    wire::MeshConfig {
         addresses: pod.ips.iter().map(|ip| field::address_bytes(*ip)).collect(),
         access: index.access_to(&key.namespace, Some(pod)).iter().map(|rules| authz::policy(rules)).collect(),
         ports: ports.collect(),
         lookup_ranges: index.lookup_ranges().iter().map(ToString::to_string).collect(),
         refuse_unknown,
-    })
+    }
 }
 
 /// How to reach a pod's sidecar; `None` unless the pod is meshed.

@@ -1,5 +1,6 @@
 //! One sidecar's subscriptions, and the deltas that keep it up to date. Pure.
 
+use super::pod_config::config_of;
 use super::{Caller, local_destination, mesh_config};
 use crate::catalog::LocalCluster;
 use crate::index::ClusterIndex;
@@ -7,6 +8,9 @@ use prost::Message;
 use sealane_core::name::PodKey;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
+use sealane_proto::federation::v1::Hello;
+use sealane_proto::hello::has_feature;
+use sealane_proto::mesh_features::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -20,6 +24,7 @@ const MAX_DELTA_BYTES: usize = 1 << 20;
 pub struct LocalCallsState {
     pod: PodKey,
     refuse_unknown: bool,
+    mesh_flag: MeshFlag,
     caller: Option<Caller>,
     config: Option<wire::MeshConfig>,
     is_config_stale: bool,
@@ -28,6 +33,16 @@ pub struct LocalCallsState {
     stale: BTreeSet<IpAddr>,
     /// The answered addresses that are no longer subscribed.
     removed: BTreeSet<IpAddr>,
+}
+
+/// Whether the sidecar runs with `--mesh`. Such a sidecar never drops a mesh configuration or its cached destinations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum MeshFlag {
+    Unset,
+    /// The sidecar waits for its first mesh configuration.
+    Waiting,
+    /// The sidecar has a mesh configuration.
+    Configured,
 }
 
 #[derive(Debug, Default)]
@@ -63,6 +78,7 @@ impl LocalCallsState {
         LocalCallsState {
             pod,
             refuse_unknown,
+            mesh_flag: MeshFlag::Unset,
             caller: None,
             config: None,
             is_config_stale: true,
@@ -70,6 +86,18 @@ impl LocalCallsState {
             stale: BTreeSet::new(),
             removed: BTreeSet::new(),
         }
+    }
+
+    /// Records what the sidecar's hello says about its flag `--mesh`.
+    #[must_use]
+    pub fn with_hello(self, hello: &Hello) -> Self {
+        let mesh_flag =
+            match [FEATURE_REQUIRES_MESH, FEATURE_HAS_MESH_CONFIG].map(|name| has_feature(hello, name)) {
+                [false, _] => MeshFlag::Unset,
+                [true, false] => MeshFlag::Waiting,
+                [true, true] => MeshFlag::Configured,
+            };
+        LocalCallsState { mesh_flag, ..self }
     }
 
     /// Subscribes to an address. The next delta answers it, also if it was subscribed already. Returns `false` at the limit.
@@ -109,7 +137,7 @@ impl LocalCallsState {
         self.is_config_stale = true;
     }
 
-    /// The pod's configuration as of the last delta; `None` while the pod is not meshed.
+    /// The pod's configuration as of the last delta; `None` while the sidecar makes no local calls.
     #[must_use]
     pub fn config(&self) -> Option<&wire::MeshConfig> {
         self.config.as_ref()
@@ -121,8 +149,8 @@ impl LocalCallsState {
         !self.stale.is_empty()
     }
 
-    /// Recomputes what was invalidated, and returns what differs. `index` must have finished its initial sync. A pod that is
-    /// not meshed gets negative answers.
+    /// Recomputes what was invalidated, and returns what differs. `index` must have finished its initial sync. A sidecar
+    /// without a configuration gets negative answers.
     pub fn next_delta(&mut self, index: &ClusterIndex, own: &LocalCluster) -> LocalCallsDelta {
         let config_changed = std::mem::take(&mut self.is_config_stale) && self.refresh_config(index, own);
         let deletes = std::mem::take(&mut self.removed).into_iter().collect();
@@ -148,18 +176,29 @@ impl LocalCallsState {
 
     /// Recomputes the pod's configuration. Returns whether it changed.
     fn refresh_config(&mut self, index: &ClusterIndex, own: &LocalCluster) -> bool {
-        let config = if index.pods.contains_key(&self.pod) {
-            let caller = Caller::of(index, own, &self.pod);
+        let config = if let Some(pod) = index.pods.get(&self.pod) {
+            let mut caller = Caller::of(index, own, &self.pod);
+            let mut config = mesh_config(index, own, &self.pod, self.refuse_unknown);
+            // The pod has left the mesh, but its sidecar keeps using cached destinations, so they must stay current. It accepts
+            // no local calls. On Kubernetes, a running pod never leaves the mesh.
+            if config.is_none() && self.mesh_flag == MeshFlag::Configured && !own.on_kubernetes {
+                caller = Some(Caller::new(index, own, &self.pod, pod));
+                let meshed = config_of(index, &self.pod, pod, self.refuse_unknown);
+                config = Some(wire::MeshConfig { addresses: Vec::new(), ..meshed });
+            }
             if caller != self.caller {
                 self.caller = caller;
                 self.stale = self.addresses().collect();
             }
-            mesh_config(index, own, &self.pod, self.refuse_unknown)
+            config
         } else {
             // The application of a deleted pod may still run. Its calls stay encrypted. It accepts no local calls, because its
             // policies are no longer known.
             self.config.clone().map(|config| wire::MeshConfig { addresses: Vec::new(), ..config })
         };
+        if config.is_some() && self.mesh_flag == MeshFlag::Waiting {
+            self.mesh_flag = MeshFlag::Configured;
+        }
         std::mem::replace(&mut self.config, config) != self.config
     }
 }

@@ -12,6 +12,7 @@ use sealane_core::labels::{INJECT_LABEL, INJECTED_MESH, MESH_LABEL, OPAQUE_PORTS
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::local_destination::Kind;
 use sealane_proto::convert::field;
+use sealane_proto::mesh_features::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use serde_json::{Value, from_value, json};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -239,6 +240,43 @@ fn manifest_pod_needs_the_label_and_an_announcement() {
 
     index.announce_sidecar(&key, false, changes);
     assert!(!is_meshed(&index));
+}
+
+#[test]
+fn sidecar_with_the_mesh_flag_gets_answers_after_its_pod_leaves_the_mesh() {
+    let connect = |features: &[&str]| {
+        let mut hello = sealane_proto::hello::hello(None);
+        hello.features.extend(features.iter().copied().map(str::to_owned));
+        let mut state = LocalCallsState::new(pod_key("caller"), false).with_hello(&hello);
+        state.subscribe(ip(CLUSTER_IP));
+        state
+    };
+    // The number of addresses that accept local calls, and whether the Service's endpoint uses mTLS.
+    let next = |state: &mut LocalCallsState, index: &ClusterIndex| {
+        state.invalidate_config();
+        state.invalidate(ip(CLUSTER_IP));
+        let uses_mtls = match state.next_delta(index, &own()).upserts.remove(0).kind {
+            Some(Kind::Service(service)) => Some(service.ports[0].endpoints[0].meshed.is_some()),
+            _ => None,
+        };
+        (state.config().map(|config| config.addresses.len()), uses_mtls)
+    };
+    let listed = slice("web-1", "web", json!([endpoint_of("a", "10.1.0.1")]));
+    let mut index = cluster([namespace("sidecar"), service(|_| ()), listed, pod("a", "10.1.0.1", |_| ())]);
+    for name in ["caller", "a"] {
+        index.announce_sidecar(&pod_key(name), true, &mut MeshChanges::default());
+    }
+    let (mut with_flag, mut without_flag) = (connect(&[FEATURE_REQUIRES_MESH]), connect(&[]));
+    assert_eq!(next(&mut with_flag, &index), (Some(1), Some(true)));
+    assert_eq!(next(&mut without_flag, &index), (Some(1), Some(true)));
+
+    put(&mut index, namespace("disabled"));
+    assert_eq!(next(&mut with_flag, &index), (Some(0), Some(false)));
+    assert_eq!(next(&mut without_flag, &index), (None, None));
+    let restarted = [FEATURE_REQUIRES_MESH, FEATURE_HAS_MESH_CONFIG];
+    assert_eq!(next(&mut connect(&restarted), &index), (Some(0), Some(false)));
+    assert_eq!(next(&mut connect(&[FEATURE_REQUIRES_MESH]), &index), (None, None), "never meshed");
+    assert_eq!(next(&mut connect(&restarted), &ClusterIndex::default()), (None, None), "unknown pod");
 }
 
 #[test]
