@@ -12,6 +12,7 @@ mod encoding;
 mod field;
 mod files;
 mod last_good;
+mod mesh;
 mod policies;
 mod scan;
 mod split;

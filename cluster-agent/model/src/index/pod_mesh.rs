@@ -38,6 +38,12 @@ impl PodMeshSettings {
             excluded_inbound_ports: excluded_ports(excluded, field_errors),
         }
     }
+
+    /// The error to report for an unknown value of the mesh label.
+    #[must_use]
+    pub fn mesh_label_error(&self) -> Option<FieldError> {
+        self.requested.as_ref().err().map(mesh_label_error)
+    }
 }
 
 /// The field error for an unknown value of the mesh label.

@@ -2,14 +2,16 @@
 
 use super::MAX_DOCUMENTS;
 use super::encoding;
+use super::mesh::report_injection_annotations;
 use super::split::{ObjectText, entries, json_comment_line, scalar, split_objects, unique_entry};
 use super::yaml::{untyped, yaml};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{
     EndpointsPart, FieldError, FieldErrors, IndexedObject, IndexedObjectKey, IndexedPolicy,
-    LenientDeserialize, NamespacePart, NodeInfo, PodInfo, PodObject, PolicyKey, SERVICE_LABEL, ServiceExport,
-    ServiceExportObject, SliceInfo, SliceKey, describe_parse_error, invalid_field_path, non_empty, service,
+    LenientDeserialize, NamespaceObject, NamespacePart, NodeInfo, PodInfo, PodObject, PolicyKey,
+    SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, SliceKey, describe_parse_error,
+    invalid_field_path, non_empty, service,
 };
 use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
 use sealane_core::text::is_likely_typo;
@@ -220,10 +222,18 @@ fn parse_fast_path(text: &str, field_errors: &mut FieldErrors) -> Option<Indexed
     }
     if line("kind: Pod") && line("apiVersion: v1") {
         let pod = yaml::<PodObject>(text).ok().filter(|pod| pod.api_version == "v1" && pod.kind == "Pod")?;
-        let (key, pod) = PodInfo::reduce(pod, field_errors).ok()??;
+        let (key, pod) = reduce_pod(pod, field_errors).ok()??;
         return Some(IndexedObject::Pod(key, pod));
     }
     None
+}
+
+fn reduce_pod(
+    pod: PodObject,
+    field_errors: &mut FieldErrors,
+) -> Result<Option<(PodKey, PodInfo)>, FieldError> {
+    report_injection_annotations(&pod.metadata, field_errors);
+    PodInfo::reduce(pod, field_errors)
 }
 
 /// Parses and reduces an object, dropping wrongly typed items.
@@ -335,13 +345,17 @@ fn parse_object(
     Ok(match kind {
         ManifestKind::Service => Some(reduce_lenient(text, field_errors, service::reduce)?)
             .map(|(key, service)| IndexedObject::Service(key, service)),
-        ManifestKind::Pod => reduce_lenient(text, field_errors, PodInfo::reduce)?
-            .map(|(key, pod)| IndexedObject::Pod(key, pod)),
+        ManifestKind::Pod => {
+            reduce_lenient(text, field_errors, reduce_pod)?.map(|(key, pod)| IndexedObject::Pod(key, pod))
+        }
         ManifestKind::Node => Some(reduce_lenient(text, field_errors, NodeInfo::reduce)?)
             .map(|(name, node)| IndexedObject::Node(name, node)),
         ManifestKind::Namespace => {
             let (name, namespace) =
-                reduce_lenient(text, field_errors, |object, _| NamespacePart::reduce(object))?;
+                reduce_lenient(text, field_errors, |object: NamespaceObject, field_errors| {
+                    report_injection_annotations(&object.metadata, field_errors);
+                    NamespacePart::reduce(object)
+                })?;
             field_errors.extend(namespace.mesh_label_error());
             Some(IndexedObject::Namespace(name, namespace))
         }

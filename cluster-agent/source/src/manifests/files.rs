@@ -9,6 +9,7 @@ use super::documents::{
 };
 use super::encoding::decode;
 use super::last_good::{ManifestBackups, PendingBackups};
+use super::mesh;
 use super::policies::{check_truncation, has_policy, refuse_unsafe_updates};
 use super::scan::{DirectoryListing, list, manifest_name};
 use super::{MAX_DOCUMENTS, MAX_FILES, MAX_FOLDERS, MAX_MANIFEST_BYTES};
@@ -407,6 +408,10 @@ impl ManifestDirectory {
             if self.sent.get(&key) == now.as_ref() {
                 continue;
             }
+            let lacks_port = |part: &IndexedObject| mesh::missing_inbound_port(part, &self.sent).is_some();
+            let affects_problems = matches!(key, IndexedObjectKey::Namespace(_))
+                || self.sent.get(&key).into_iter().chain(&now).any(lacks_port);
+            self.problems_changed |= affects_problems;
             match now {
                 Some(part) => {
                     self.sent.insert(key, part.clone());
@@ -468,6 +473,7 @@ impl ManifestDirectory {
                 });
             }
         }
+        problems.extend(self.sent.values().filter_map(|object| self.inbound_port_problem(object)));
         problems.extend(self.unlisted.iter().map(|(path, reason)| file_problem(path, reason.clone())));
         if let Some(name) = &self.first_skipped {
             let reason = format!(
@@ -479,6 +485,20 @@ impl ManifestDirectory {
         }
         problems.sort();
         problems
+    }
+
+    /// The problem of a Pod that a label asks to mesh, but that has no inbound port. The label may be in another file.
+    fn inbound_port_problem(&self, object: &IndexedObject) -> Option<SourceProblem> {
+        let FieldError { field, reason } = mesh::missing_inbound_port(object, &self.sent)?;
+        let key = object.key();
+        let name = self.effective_owner(self.owners.get(&key)?)?;
+        Some(SourceProblem {
+            document: self.files.get(name)?.documents.get(&key).copied().unwrap_or_default(),
+            object: Some(key.to_string()),
+            field,
+            outcome: ProblemOutcome::LeftOut,
+            ..file_problem(name, reason)
+        })
     }
 }
 
@@ -530,7 +550,7 @@ fn parsed(
             let (file, field) = (name.to_owned(), format!("{within}{dot}{field}"));
             SourceProblem { file, document: at, object, service, field, reason, outcome }
         };
-        match document {
+        match refuse_unknown_mesh_label(document, &before) {
             ParsedDocument::Valid(part, field_errors) => {
                 let (object, service) = (part.key().to_string(), part.service());
                 let to_problem =
@@ -581,6 +601,26 @@ fn parsed(
         }
     }
     file
+}
+
+/// Rejects a Pod or a Namespace with an unknown value of the mesh label, if it has an earlier valid version. A typo must not
+/// take pods out of the mesh.
+fn refuse_unknown_mesh_label(
+    document: ParsedDocument,
+    before: &BTreeMap<IndexedObjectKey, IndexedObject>,
+) -> ParsedDocument {
+    if let ParsedDocument::Valid(part, _) = &document
+        && let Some(FieldError { field, reason }) = mesh::label_error(part)
+        && before.get(&part.key()).is_some_and(|earlier| mesh::label_error(earlier).is_none())
+    {
+        return ParsedDocument::Invalid {
+            about: DocumentSubject::Object(part.key()),
+            service: None,
+            field,
+            reason,
+        };
+    }
+    document
 }
 
 fn file_problem(file: &str, reason: String) -> SourceProblem {

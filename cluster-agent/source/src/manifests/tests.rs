@@ -987,3 +987,53 @@ fn policy_with_typo_is_read_and_denies_all() {
     let fields: Vec<&str> = field_errors.iter().map(|flaw| flaw.field.as_str()).collect();
     assert_eq!(fields, ["spec.rule"]);
 }
+
+const MESHED_NAMESPACE: &str =
+    "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: shop\n  labels: {sealane.dev/mesh: sidecar}\n";
+
+#[test]
+fn unknown_mesh_label_keeps_the_last_valid_version() {
+    let pod = POD.replace("  uid:", "  labels: {sealane.dev/mesh: sidecar}\n  uid:");
+    for valid in [MESHED_NAMESPACE, pod.as_str()] {
+        let (directory, mut files, _) = loaded(&[valid]);
+        files.read(&write(directory.path(), "a.yaml", &[&valid.replace("sidecar", "sidcar")]));
+        let (changes, problems) = summarize_events(files.take_events());
+        assert!(changes.is_empty(), "{changes:?}");
+        let problem = problems.unwrap().remove(0);
+        assert_eq!(problem.field, "metadata.labels[sealane.dev/mesh]");
+        assert_eq!(problem.outcome, ProblemOutcome::Refused);
+    }
+}
+
+#[test]
+fn annotations_that_need_injection_are_reported() {
+    for flag in ["identity-header-ports", "http-max-streams"] {
+        let annotations = format!("annotations: {{sealane.dev/{flag}: \"80\", ");
+        let namespace = format!("{MESHED_NAMESPACE}  {annotations}a: b}}\n");
+        let (directory, mut files, _) = loaded(&[POD]);
+        let pod = POD.replace("annotations: {", &annotations);
+        files.read(&write(directory.path(), "a.yaml", &[&namespace, &pod]));
+        let problems = summarize_events(files.take_events()).1.unwrap();
+        assert_eq!(problems.len(), 2, "{problems:?}");
+        assert!(
+            problems.iter().all(|problem| problem.reason.ends_with(&format!("--{flag}"))),
+            "{problems:?}"
+        );
+    }
+}
+
+#[test]
+fn pod_without_an_inbound_port_is_reported_only_if_a_label_asks_to_mesh_it() {
+    let bare = POD.replace("  annotations: {sealane.dev/inbound-port: \"15008\"}\n", "");
+    let disabled = bare.replace("  uid:", "  labels: {sealane.dev/mesh: disabled}\n  uid:");
+    let (directory, mut files, _) = loaded(&[&bare]);
+    let mut problems_after = |name: &str, text: &str| {
+        files.read(&write(directory.path(), name, &[text]));
+        problem_locations(&summarize_events(files.take_events()).1.unwrap())
+    };
+    let missing = [problem(1, Some("Pod shop/web-0"), "metadata.annotations[sealane.dev/inbound-port]")];
+    assert_eq!(problems_after("b.yaml", MESHED_NAMESPACE), missing);
+    assert!(problems_after("a.yaml", &disabled).is_empty());
+    assert_eq!(problems_after("a.yaml", &bare), missing);
+    assert!(problems_after("a.yaml", POD).is_empty());
+}
