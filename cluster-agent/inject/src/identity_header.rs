@@ -1,13 +1,28 @@
 //! The sidecar's argument for the identity header, and the warnings for a pod in which callers can forge that header. Pure.
 //!
-//! Such a pod still gets its sidecar and the argument: without them, every caller could forge the header.
+//! Such a pod still gets its sidecar and the argument: without them, every caller could forge the header. A pod that
+//! would get no sidecar is denied.
 
-use super::options::InjectOptions;
+use super::options::{InjectOptions, NamespaceMetadata, inherited_annotation};
 use sealane_agent_model::index::OPEN_PORTS;
-use sealane_core::labels::IDENTITY_HEADER;
+use sealane_core::labels::{IDENTITY_HEADER, IDENTITY_HEADER_PORTS};
+use serde_json::Value;
 use std::num::NonZeroU16;
 
 const IDENTITY_HEADER_FLAG: &str = "--identity-header-ports=";
+
+/// Whether the pod or its namespace asks for the header, even with an invalid list of ports.
+pub(super) fn is_requested(pod: &Value, namespace: &NamespaceMetadata) -> bool {
+    !inherited_annotation(pod, namespace, IDENTITY_HEADER_PORTS).trim().is_empty()
+}
+
+/// The message that denies a pod which asks for the header, but would get no sidecar for this reason.
+pub(super) fn denial(reason: &str) -> String {
+    format!(
+        "the pod would get no sidecar: {reason}. Without one, any caller can forge the header {IDENTITY_HEADER}. Fix the \
+         cause. If the application does not use the header, set the pod's annotation {IDENTITY_HEADER_PORTS} to \"\""
+    )
+}
 
 /// The sidecar's argument; `None` without ports.
 pub(super) fn proxy_arg(ports: &[NonZeroU16]) -> Option<String> {

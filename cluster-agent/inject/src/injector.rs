@@ -2,7 +2,7 @@
 //!
 //! The checks against the API server run in a task that outlives the review and fills a cache. If they fail or are late, the
 //! cached result is used. Without one, the pod is admitted without a sidecar and with the reason in its status annotation,
-//! or is refused if the `failurePolicy` is `Fail`.
+//! or is refused if the `failurePolicy` is `Fail` or the pod asks for the identity header.
 
 use super::dry_run::{self, DRY_RUN_ANNOTATION, DryRunError, NamespaceState};
 use super::options::InjectOptions;
@@ -126,7 +126,7 @@ impl SidecarInjector {
         {
             let (changes, warning) = reinvocation::reinvocation_patch(&pod);
             let changes = [mesh::reconcile_annotation(&pod), changes].concat();
-            return Ok(AdmissionOutcome { changes, warning });
+            return Ok(AdmissionOutcome { changes, warning, denial: None });
         }
         let (policy, settings) = (self.mtls_policy(&namespace, &pod), self.settings.clone());
         let review = PodReview { namespace, pod, removal: Vec::new(), ranges, policy, settings };
@@ -142,8 +142,12 @@ impl SidecarInjector {
         if !*self.fails_open.borrow() {
             return Err(error);
         }
-        tracing::warn!(namespace = %review.namespace, %error, "a pod starts without a sidecar");
-        Ok(review.refused(&format!("{error}; replace the pod")))
+        let state = self.cache().namespaces.get(&review.namespace).unwrap_or_default();
+        let outcome = review.refused(&format!("{error}; replace the pod"), &state.metadata);
+        if outcome.denial.is_none() {
+            tracing::warn!(namespace = %review.namespace, %error, "a pod starts without a sidecar");
+        }
+        Ok(outcome)
     }
 
     async fn check_in_background(

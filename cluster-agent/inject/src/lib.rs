@@ -6,7 +6,8 @@
 //! the HTTPS server, the reconciler for the webhook's CA bundle, and the list of namespaces that need the cluster's roots.
 //!
 //! Invariant: injection never makes a valid pod invalid. A pod that cannot get a sidecar is admitted unchanged, with the
-//! reason in an annotation. A pod is rejected only with the `failurePolicy` `Fail`, and only while the agent cannot decide.
+//! reason in an annotation, unless it asks for the identity header: then it is denied. Any other pod is rejected only with
+//! the `failurePolicy` `Fail`, and only while the agent cannot decide.
 
 mod dry_run;
 mod identity_header;

@@ -93,10 +93,7 @@ impl InjectOptions {
             MeshMode::ImportsOnly => false,
             MeshMode::Sidecar => true,
         };
-        let annotation = |name: &str| {
-            let own = pod["metadata"]["annotations"][name].as_str();
-            own.or(namespace.annotations.get(name).map(String::as_str)).unwrap_or_default()
-        };
+        let annotation = |name: &str| inherited_annotation(pod, namespace, name);
         check_supported(pod)?;
         let mode = match annotation(CAPTURE_MODE_ANNOTATION) {
             "" | "redirect" => SidecarCaptureMode::Redirect,
@@ -129,6 +126,16 @@ impl InjectOptions {
             uid: ProxyUid::choose(pod, namespace, annotation(PROXY_UID))?,
         }))
     }
+}
+
+/// A pod's annotation, or else its namespace's; empty if neither has it.
+pub(super) fn inherited_annotation<'a>(
+    pod: &'a Value,
+    namespace: &'a NamespaceMetadata,
+    name: &str,
+) -> &'a str {
+    let own = pod["metadata"]["annotations"][name].as_str();
+    own.or(namespace.annotations.get(name).map(String::as_str)).unwrap_or_default()
 }
 
 /// The mode that a pod's labels request, or else its namespace's.

@@ -2,7 +2,7 @@
 
 use super::dry_run::NamespaceState;
 use super::inbound::InboundCapturePlan;
-use super::options::{InjectOptions, SidecarCaptureMode};
+use super::options::{InjectOptions, NamespaceMetadata, SidecarCaptureMode};
 use super::patch::{self, CapturePlan};
 use super::uid::ProxyUid;
 use super::{INJECTED_BY, SidecarSettings, identity_header, sizing, strip};
@@ -69,12 +69,14 @@ fn is_same_cause(one: &str, other: &str) -> bool {
     cause(one) == cause(other)
 }
 
-/// The patch and warning of an admission response.
+/// The content of an admission response.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct AdmissionOutcome {
     pub(super) changes: Vec<Value>,
     /// A warning shown to the pod's creator.
     pub(super) warning: Option<String>,
+    /// Why the pod is denied; `None` if it is admitted.
+    pub(super) denial: Option<String>,
 }
 
 /// A pod under review, and the cluster's settings for it.
@@ -119,10 +121,10 @@ impl PodReview {
         namespace: &NamespaceState,
     ) -> Result<InjectOptions, AdmissionOutcome> {
         let options = InjectOptions::of(&self.pod, &namespace.metadata, &self.settings.resources);
-        let options =
-            options.map_err(|reason| self.refused(&reason))?.ok_or_else(AdmissionOutcome::default)?;
+        let refused = |reason: String| self.refused(&reason, &namespace.metadata);
+        let options = options.map_err(refused)?.ok_or_else(AdmissionOutcome::default)?;
         let resources = sizing::fit(&options.resources, &self.pod, &namespace.constraints);
-        Ok(InjectOptions { resources: resources.map_err(|reason| self.refused(&reason))?, ..options })
+        Ok(InjectOptions { resources: resources.map_err(refused)?, ..options })
     }
 
     /// Whether the requested sidecar captures connections.
@@ -132,17 +134,23 @@ impl PodReview {
 
     /// Builds the admission response's patch and warning for a verdict (the sidecar variant that the cluster admits).
     pub(super) fn outcome(&self, options: &InjectOptions, verdict: &InjectionVerdict) -> AdmissionOutcome {
-        let AdmissionOutcome { changes, warning } = self.patch(options, verdict);
-        AdmissionOutcome { changes: [self.removal.clone(), changes].concat(), warning }
+        let AdmissionOutcome { changes, warning, denial } = self.patch(options, verdict);
+        AdmissionOutcome { changes: [self.removal.clone(), changes].concat(), warning, denial }
     }
 
-    /// Admits the pod without a sidecar, and records why.
-    pub(super) fn refused(&self, reason: &str) -> AdmissionOutcome {
-        self.outcome(&InjectOptions::default(), &InjectionVerdict::NoSidecar(reason.to_owned()))
+    /// Admits the pod without a sidecar, and records why. Denies a pod that asks for the identity header.
+    pub(super) fn refused(&self, reason: &str, namespace: &NamespaceMetadata) -> AdmissionOutcome {
+        let verdict = InjectionVerdict::NoSidecar(reason.to_owned());
+        let denial =
+            identity_header::is_requested(&self.pod, namespace).then(|| identity_header::denial(reason));
+        AdmissionOutcome { denial, ..self.outcome(&InjectOptions::default(), &verdict) }
     }
 
     /// The JSON patch and warning for [`PodReview::pod`], given a verdict (the sidecar variant that the cluster admits).
     pub(super) fn patch(&self, options: &InjectOptions, verdict: &InjectionVerdict) -> AdmissionOutcome {
+        let denial = |reason: &str| {
+            (!options.identity_header_ports.is_empty()).then(|| identity_header::denial(reason))
+        };
         match verdict {
             InjectionVerdict::Requested => {
                 self.inject(options, is_fargate(&self.pod).then_some(FARGATE_REASON))
@@ -153,6 +161,7 @@ impl PodReview {
             InjectionVerdict::NoSidecar(reason) => AdmissionOutcome {
                 changes: patch::refuse(&self.pod, reason),
                 warning: Some(format!("the pod gets no sidecar: {reason}")),
+                denial: denial(reason),
             },
             // No warning is needed: the API server itself tells the pod's creator why it refuses the pod. The status
             // annotation matters only if the pod is admitted after all.
@@ -162,6 +171,7 @@ impl PodReview {
                     &format!("a dry run refused the pod even without a sidecar: {reason}"),
                 ),
                 warning: None,
+                denial: denial(reason),
             },
         }
     }
@@ -198,7 +208,7 @@ impl PodReview {
         let mut changes = patch::inject(&self.pod, options, (capture, note.as_deref()), &self.settings);
         let fingerprint = fingerprint(&self.settings, &self.namespace, &self.ranges);
         changes.push(json!({"op": "add", "path": patch::annotation_path(INJECTED_BY), "value": fingerprint}));
-        AdmissionOutcome { changes, warning: note }
+        AdmissionOutcome { changes, warning: note, denial: None }
     }
 }
 

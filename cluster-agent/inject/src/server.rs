@@ -92,14 +92,16 @@ async fn handle_review(injector: &Arc<SidecarInjector>, request: Request<Incomin
     }
 }
 
-/// The `AdmissionReview` response. Every pod is admitted.
+/// The `AdmissionReview` response.
 fn review(uid: &str, outcome: &AdmissionOutcome) -> Value {
-    let mut response = json!({"uid": uid, "allowed": true});
-    if !outcome.changes.is_empty() {
+    let mut response = json!({"uid": uid, "allowed": outcome.denial.is_none()});
+    if let Some(denial) = &outcome.denial {
+        response["status"] = json!({"code": 403, "message": denial});
+    } else if !outcome.changes.is_empty() {
         response["patchType"] = json!("JSONPatch");
         response["patch"] = json!(BASE64.encode(json!(outcome.changes).to_string().as_bytes()));
     }
-    if let Some(warning) = &outcome.warning {
+    if let Some(warning) = outcome.warning.as_ref().filter(|_| outcome.denial.is_none()) {
         let warning: String = format!("sealane: {warning}").chars().take(MAX_WARNING_CHARS).collect();
         response["warnings"] = json!([warning]);
     }
@@ -174,17 +176,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_pod_is_admitted_and_response_carries_the_patch() {
+    fn response_carries_the_patch_or_the_denial() {
         let outcome = AdmissionOutcome {
             changes: vec![json!({"op": "remove", "path": "/a"})],
             warning: Some("the pod gets no sidecar: so".to_owned()),
+            denial: None,
         };
         let answer = review("7", &outcome);
         let expected = json!({"uid": "7", "allowed": true, "patchType": "JSONPatch",
             "patch": BASE64.encode(json!(outcome.changes).to_string().as_bytes()),
             "warnings": ["sealane: the pod gets no sidecar: so"]});
         assert_eq!(answer["response"], expected);
-        let untouched = review("8", &AdmissionOutcome { changes: Vec::new(), warning: None });
+        let untouched = review("8", &AdmissionOutcome::default());
         assert_eq!(untouched["response"], json!({"uid": "8", "allowed": true}));
+        let denied = review("9", &AdmissionOutcome { denial: Some("why".to_owned()), ..outcome });
+        let expected = json!({"uid": "9", "allowed": false, "status": {"code": 403, "message": "why"}});
+        assert_eq!(denied["response"], expected);
     }
 }

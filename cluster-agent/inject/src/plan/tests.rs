@@ -1,7 +1,7 @@
 use super::*;
 use crate::resources::SidecarResources;
 use sealane_core::labels::{
-    CAPTURE_CONTAINER, INJECTED_MESH, MESH_LABEL, PROXY_CONTAINER, STATUS_ANNOTATION,
+    CAPTURE_CONTAINER, IDENTITY_HEADER_PORTS, INJECTED_MESH, MESH_LABEL, PROXY_CONTAINER, STATUS_ANNOTATION,
 };
 
 pub(crate) fn settings(cluster: &str) -> Arc<SidecarSettings> {
@@ -229,4 +229,33 @@ fn forgeable_identity_header_is_reported() {
     pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"httpGet": {"port": 80}}});
     let warning = crate::reinvocation::reinvocation_patch(&pod).1.unwrap();
     assert!(warning.starts_with(&format!("{forgeable} 8080,9090; ")), "{warning}");
+}
+
+#[test]
+fn pod_that_asks_for_the_identity_header_is_denied_without_a_sidecar() {
+    let denial = |annotations: Value, namespace: &NamespaceState, verdict: &InjectionVerdict| {
+        let review =
+            review(json!({"metadata": {"labels": {MESH_LABEL: "sidecar"}, "annotations": annotations},
+            "spec": {"containers": [{"name": "app"}]}}));
+        match review.inject_options(namespace) {
+            Ok(options) => review.outcome(&options, verdict).denial,
+            Err(outcome) => outcome.denial,
+        }
+    };
+    let (plain, mut asking) = (NamespaceState::default(), NamespaceState::default());
+    asking.metadata.annotations.insert(IDENTITY_HEADER_PORTS.to_owned(), "8080".to_owned());
+    let (requested, capture) = (InjectionVerdict::Requested, "sealane.dev/capture");
+    assert!(
+        denial(json!({IDENTITY_HEADER_PORTS: "http"}), &plain, &requested).unwrap().contains("is not a port")
+    );
+    assert!(denial(json!({capture: "yes"}), &asking, &requested).unwrap().contains(capture));
+    for verdict in
+        [InjectionVerdict::NoSidecar("quota".to_owned()), InjectionVerdict::PodRefused("quota".to_owned())]
+    {
+        assert!(denial(json!({}), &asking, &verdict).unwrap().contains("quota"));
+        assert_eq!(denial(json!({}), &plain, &verdict), None);
+    }
+    assert_eq!(denial(json!({}), &asking, &requested), None);
+    assert_eq!(denial(json!({capture: "yes"}), &plain, &requested), None);
+    assert_eq!(denial(json!({capture: "yes", IDENTITY_HEADER_PORTS: ""}), &asking, &requested), None);
 }
