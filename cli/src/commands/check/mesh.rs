@@ -9,7 +9,7 @@ mod tests;
 
 use super::report::{CheckGroup, CheckResult};
 use crate::k8s::KubeconfigArgs;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use sealane_agent::injection_preview::INBOUND_PORT;
 use sealane_core::labels::MESH_LABEL;
 use sealane_core::name::Namespace;
@@ -20,7 +20,8 @@ const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// Reads the cluster, and evaluates it.
 pub(super) async fn groups(access: &KubeconfigArgs, namespace: Namespace) -> Result<Vec<CheckGroup>> {
-    evaluate(&read::snapshot(&access.client().await?, namespace).await?)
+    let client = access.client().await.context("--mesh needs a Kubernetes cluster")?;
+    evaluate(&read::snapshot(&client, namespace).await?)
 }
 
 fn evaluate(cluster: &ClusterSnapshot) -> Result<Vec<CheckGroup>> {

@@ -101,20 +101,28 @@ fn cluster_ips(spec: &core_v1::ServiceSpec, field_errors: &mut FieldErrors) -> B
     ips.into()
 }
 
-/// Sets the `appProtocol` of each TCP port in `list` to `tcp`. Reports the first entry that names no port.
+/// Sets the `appProtocol` of each TCP port in `list` to `tcp`. Reports the entries that name no port.
 fn mark_opaque_ports(list: &str, ports: &mut [Port], field_errors: &mut FieldErrors) {
-    let mut invalid = None;
+    let mut invalid = Vec::new();
     for entry in list.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
         let is_named = |port: &Port| port.name.as_str() == entry || entry.parse() == Ok(port.port);
         match ports.iter_mut().find(|port| port.protocol == Protocol::Tcp && is_named(port)) {
             Some(port) => port.app_protocol = Some("tcp".to_owned()),
-            None => invalid = invalid.or(Some(entry)),
+            None => invalid.push(format!("{entry:?}")),
         }
     }
-    field_errors.extend(invalid.map(|entry| {
-        let field = format!("metadata.annotations[{OPAQUE_PORTS}]");
-        unknown(&field, entry, "the number or name of a TCP port of this Service")
-    }));
+    if invalid.is_empty() {
+        return;
+    }
+    let describe = |port: &Port| match port.name.as_str() {
+        "" => port.port.to_string(),
+        name => format!("{} ({name})", port.port),
+    };
+    let valid: Vec<String> =
+        ports.iter().filter(|port| port.protocol == Protocol::Tcp).map(describe).collect();
+    let valid = if valid.is_empty() { "none".to_owned() } else { valid.join(", ") };
+    let reason = format!("the Service has no TCP port {}; its TCP ports: {valid}", invalid.join(", "));
+    field_errors.push(FieldError::new(format!("metadata.annotations[{OPAQUE_PORTS}]"), reason));
 }
 
 fn ports(raw: Vec<core_v1::ServicePort>, field_errors: &mut FieldErrors) -> Result<Vec<Port>, FieldError> {
@@ -214,6 +222,19 @@ mod tests {
         let (key, service) = read(json!(""));
         assert_eq!((key.namespace.as_str(), service.facts.kind), ("default", ServiceKind::ClusterIp));
         assert_eq!((key, service), read(json!(null)));
+    }
+
+    #[test]
+    fn opaque_ports_error_lists_all_invalid_entries_and_the_valid_ports() {
+        let ports = json!([{ "name": "http", "port": 80 }, { "name": "dns", "port": 53, "protocol": "UDP" }]);
+        let metadata = json!({ "name": "web", "annotations": { OPAQUE_PORTS: "81, http, dns" } });
+        let service = json!({ "metadata": metadata, "spec": { "ports": ports } });
+        let mut field_errors = FieldErrors::new();
+        reduce(serde_json::from_value(service).unwrap(), &mut field_errors).unwrap();
+        assert_eq!(
+            field_errors[0].reason,
+            r#"the Service has no TCP port "81", "dns"; its TCP ports: 80 (http)"#
+        );
     }
 
     #[test]

@@ -166,3 +166,11 @@ fn egress_must_allow_the_agent_and_the_sidecar() {
     ];
     assert_group(&cluster, "network policies", &expected);
 }
+
+#[tokio::test]
+async fn missing_kubeconfig_says_that_mesh_needs_kubernetes() {
+    let directory = tempfile::tempdir().unwrap();
+    let access = KubeconfigArgs { kubeconfig: Some(directory.path().join("missing")), kube_context: None };
+    let Err(error) = groups(&access, Namespace::parse("shop").unwrap()).await else { panic!("no error") };
+    assert!(format!("{error:#}").starts_with("--mesh needs a Kubernetes cluster: "), "{error:#}");
+}
