@@ -4,7 +4,7 @@ use crate::codec::is_same_name;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// A request header that the proxy owns. Headers and trailers that a client sends under its name are removed, in any case
-/// and with `_` for `-`.
+/// and with any punctuation for `-`.
 ///
 /// The proxy cannot see requests inside a tunnel. So it also removes offers to upgrade to HTTP/2 or TLS, and denies CONNECT
 /// in HTTP/1.

@@ -6,9 +6,9 @@ use http::{HeaderName, HeaderValue};
 
 const HTTP2_SETTINGS: &[u8] = b"http2-settings";
 
-/// Whether some server reads both names as one. Servers that follow CGI ignore case, and read `-` as `_`.
+/// Whether some server reads both names as one. CGI servers and PHP ignore case, and read punctuation as `_`.
 pub(crate) fn is_same_name(one: &[u8], other: &[u8]) -> bool {
-    let fold = |byte: &u8| if *byte == b'_' { b'-' } else { byte.to_ascii_lowercase() };
+    let fold = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'_' };
     one.len() == other.len() && one.iter().map(fold).eq(other.iter().map(fold))
 }
 
@@ -133,7 +133,10 @@ impl TrailerFilter {
             let rest = &buffer[read..];
             if body.is_at_trailer_start() {
                 self.is_removing = match rest.get(name.len()) {
-                    Some(next) => *next == b':' && is_same_name(&rest[..name.len()], name),
+                    Some(next) => {
+                        let start = &rest[..name.len()];
+                        *next == b':' && !start.contains(&b':') && is_same_name(start, name)
+                    }
                     None if rest.contains(&b'\n') => false,
                     None => break,
                 };

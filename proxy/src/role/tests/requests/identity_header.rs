@@ -8,7 +8,8 @@ use sealane_core::labels::IDENTITY_HEADER;
 
 const WEB: &str = "spiffe://east.test/ns/shop/sa/web";
 const FORGED: &str = "GET / HTTP/1.1|Host: cart|sealane-client-id: forged|Sealane-Client-ID: forged|\
-                      SEALANE_CLIENT_ID: forged|sealane_client-id: forged|trace_id: 1||";
+                      SEALANE_CLIENT_ID: forged|sealane_client-id: forged|sealane.client.id: forged|\
+                      Sealane~Client+Id: forged|trace_id: 1||";
 const UPGRADE: &str = "GET /ws HTTP/1.1|Host: cart|Connection: Upgrade|Upgrade: websocket||";
 const SWITCHING: &str = "HTTP/1.1 101 Switching Protocols|Connection: Upgrade|Upgrade: websocket||";
 
@@ -85,8 +86,8 @@ async fn every_http1_request_gets_the_identity_and_loses_all_forged_spellings() 
 async fn http1_trailers_lose_the_forged_header() {
     let (mesh, mut app) = meshed(MultiplexMode::Sessions).await;
     let head = "POST / HTTP/1.1|Host: cart|Transfer-Encoding: chunked||";
-    let _client = mesh.send(&format!("{head}3|pay|0|Sealane_Client_Id: forged|X-Sum: 1||")).await;
-    expect_head(&mut app, head, Some(WEB)).await.expect("3|pay|0|X-Sum: 1||").await;
+    let _client = mesh.send(&format!("{head}3|pay|0|Sealane_Client.Id: forged|sealane:client-id: 1||")).await;
+    expect_head(&mut app, head, Some(WEB)).await.expect("3|pay|0|sealane:client-id: 1||").await;
 }
 
 #[tokio::test]
@@ -95,7 +96,7 @@ async fn http2_requests_get_the_identity_and_lose_forged_headers_and_trailers() 
         let (mut mesh, mut app, _) = H2App::meshed(mode).await;
         let port = mesh.pods[0].app.port();
         enable_identity_header(&mut mesh, port).await;
-        let forged = headers(&[(IDENTITY_HEADER, "forged"), ("sealane_client_id", "forged"), ("x-sum", "1")]);
+        let forged = headers(&[(IDENTITY_HEADER, "forged"), ("sealane_client.id", "forged"), ("x-sum", "1")]);
         let mut request = h2_request(Method::POST, "/");
         request.headers_mut().clone_from(&forged);
         let client = mesh.connect_h2().await;
