@@ -5,6 +5,7 @@
 
 use super::replay::ReplayCopy;
 use crate::dispatch::Dispatch;
+use crate::limits::PeerBucket;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use h2::{RecvStream, SendStream};
@@ -56,8 +57,12 @@ pub(super) struct BodyForwarder {
 }
 
 impl BodyForwarder {
-    /// With `is_request`, keeps the sent data for a retry, and removes the identity header from the trailers.
-    pub(super) fn new(receive: RecvStream, is_request: bool) -> Self {
+    /// Keeps the sent data for a retry, and removes the identity header from the trailers.
+    pub(super) fn request(receive: RecvStream, peer: Option<PeerBucket>) -> Self {
+        BodyForwarder { is_request: true, replay: Some(ReplayCopy::new(peer)), ..Self::response(receive) }
+    }
+
+    pub(super) fn response(receive: RecvStream) -> Self {
         let is_empty = receive.is_end_stream();
         BodyForwarder {
             budget: None,
@@ -66,10 +71,10 @@ impl BodyForwarder {
             is_received: is_empty,
             trailers: None,
             grpc_status: None,
-            is_request,
+            is_request: false,
             is_sent: is_empty,
             allowance: INITIAL_ALLOWANCE_BYTES,
-            replay: is_request.then(ReplayCopy::default),
+            replay: None,
             credited: 0,
         }
     }

@@ -72,7 +72,7 @@ pub(super) fn forward<'a>(
     }
     let is_grpc =
         head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let (head, request_body) = (Request::from_parts(head, ()), BodyForwarder::new(body, true));
+    let (head, request_body) = (Request::from_parts(head, ()), BodyForwarder::request(body, limits.peer));
     let mut exchange = Exchange { limits, cancellations, head, dispatch, respond, request_body, is_grpc };
     async move {
         let mut response = match exchange.send_request().await {
@@ -240,7 +240,7 @@ impl<D: Dispatch> Exchange<'_, D> {
         let (head, body) = response.into_parts();
         self.dispatch.on_response(head.status.as_u16());
         self.record_grpc_status(grpc_status(&head.headers));
-        let body = BodyForwarder::new(body, false);
+        let body = BodyForwarder::response(body);
         let send = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()).ok()?;
         Some(OpenResponse { body, send, upstream })
     }

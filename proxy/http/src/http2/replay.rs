@@ -1,13 +1,13 @@
 //! The copy of a request's body that a retry sends again.
 
 use crate::budget::{Purpose, Reservation};
+use crate::limits::PeerBucket;
 use bytes::{Bytes, BytesMut};
 
 /// The most request data that is kept for a retry.
 const MAX_REPLAY_BYTES: usize = 64 * 1024;
 
 /// The data sent so far.
-#[derive(Default)]
 pub(super) struct ReplayCopy {
     /// The first frame is shared, so a unary call copies nothing. Later frames are copied, because each handle would keep a
     /// whole read buffer alive.
@@ -17,6 +17,11 @@ pub(super) struct ReplayCopy {
 }
 
 impl ReplayCopy {
+    /// An empty copy that counts against `peer`'s share of the buffer budget.
+    pub(super) fn new(peer: Option<PeerBucket>) -> Self {
+        ReplayCopy { first: Bytes::new(), rest: Vec::new(), reservation: Reservation::new(peer) }
+    }
+
     /// Appends data; false if the copy would exceed its limit or the buffer budget.
     pub(super) fn try_append(&mut self, data: &Bytes) -> bool {
         let length = self.first.len() + self.rest.len() + data.len();

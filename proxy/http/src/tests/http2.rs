@@ -1,9 +1,9 @@
 //! HTTP/2: the identity header, slow heads, floods, cancellations, the buffer budget and refusals.
 
 use super::*;
-use crate::budget::exhaust;
+use crate::budget::{Purpose, Reservation, exhaust};
 use crate::read::HEAD_TIMEOUT;
-use crate::{ProxyErrorKind, refuse};
+use crate::{PeerBucket, ProxyErrorKind, refuse};
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::server::SendResponse;
@@ -318,4 +318,20 @@ async fn refusal_is_a_goaway_with_the_cause() {
     let (response, _send) = Client::new(client).await.post(HeaderMap::new());
     let error = within(response).await.unwrap_err();
     assert!(error.is_go_away() && error.to_string().contains("connection_limit_reached"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn replay_copy_counts_against_the_share_of_its_peer() {
+    let (mut proxy, app) = TestProxy::new();
+    proxy.limits.peer = Some(PeerBucket(1));
+    let mut share = Reservation::new(proxy.limits.peer);
+    assert!(share.try_cover(16 * 1024 * KIB, Purpose::Head));
+    let (client, mut app) = (Client::new(proxy.connect_http2()).await, serve_app(app));
+    let (response, mut send) = client.post(HeaderMap::new());
+    send.send_data(vec![0; 40 * KIB].into(), true).unwrap();
+    let (_, _request, mut respond) = within(app.recv()).await.unwrap();
+    settle().await;
+    respond.send_reset(Reason::REFUSED_STREAM);
+    assert_eq!(within(response).await.unwrap_err().reason(), Some(Reason::REFUSED_STREAM));
+    assert!(app.try_recv().is_err(), "the request was replayed");
 }
