@@ -21,6 +21,14 @@ pub trait Dispatch: Send {
     /// What [`Self::connect`] needs to know about a picked endpoint.
     type Endpoint: Send + Sync;
 
+    /// Checks whether the request may begin.
+    ///
+    /// # Errors
+    /// Fails if too many requests are in flight. An HTTP/2 client gets `REFUSED_STREAM` instead of the error.
+    fn admit(&self) -> Result<(), ProxyError> {
+        Ok(())
+    }
+
     /// Picks the endpoint for the next attempt, and returns it with its pool.
     ///
     /// # Errors

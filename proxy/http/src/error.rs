@@ -23,7 +23,7 @@ pub enum ProxyErrorKind {
     Unavailable,
     /// The only endpoint accepts no connection. An HTTP/2 client gets `REFUSED_STREAM`, so that it may retry elsewhere.
     ConnectionRefused,
-    /// A connection limit is reached.
+    /// A limit on connections, or on requests in flight, is reached.
     ConnectionLimit,
     /// The buffer budget has no room for a large head.
     MemoryLimit,

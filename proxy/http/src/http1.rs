@@ -187,6 +187,9 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
 
     /// Forwards one request and its response, with retries.
     async fn forward(&mut self, head: RequestHead, dispatch: &mut impl Dispatch) -> AfterRequest {
+        if let Err(error) = dispatch.admit() {
+            return AfterRequest::Reply(error);
+        }
         let must_close = dispatch.closes_connection();
         let mut request =
             match RequestForwarder::new(head, &mut self.buffer, &self.limits, dispatch.identity_header()) {

@@ -55,10 +55,14 @@ where
             }
             let Some(mut cx) = connection_waker.take_wake() else { continue };
             while let Poll::Ready(accepted) = connection.poll_accept(&mut cx) {
-                let Some((request, respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
+                let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
                 let dispatch = dispatch();
                 if dispatch.closes_connection() {
                     connection.graceful_shutdown();
+                }
+                if dispatch.admit().is_err() {
+                    respond.send_reset(h2::Reason::REFUSED_STREAM);
+                    continue;
                 }
                 exchanges.push(exchange::forward(request, respond, &limits, &cancellations, dispatch));
                 exchanges_waker.wake();

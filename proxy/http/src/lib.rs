@@ -17,6 +17,7 @@ mod limits;
 mod pool;
 mod read;
 mod refuse;
+mod request_limiter;
 mod settings;
 mod stream;
 
@@ -27,6 +28,7 @@ pub use limits::{Limits, PeerBucket};
 pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
 pub use refuse::refuse;
+pub use request_limiter::{RequestLimiter, RequestPermit};
 pub use stream::{ConnectFuture, UpstreamStream};
 
 #[cfg(test)]

@@ -46,6 +46,8 @@ impl UpstreamStream for BufReader<DuplexStream> {
 struct TestProxy {
     limits: Limits,
     identity: Option<IdentityHeader>,
+    /// The error for each request, if the proxy admits none.
+    overload: Option<ProxyError>,
     pool: Arc<ConnectionPool>,
     connections: mpsc::UnboundedSender<DuplexStream>,
     /// How many streams were counted in the memory budget.
@@ -65,7 +67,10 @@ impl TestProxy {
     fn new() -> (TestProxy, TestApp) {
         let (connections, accepted) = mpsc::unbounded_channel();
         let (pool, tracked) = Default::default();
-        (TestProxy { limits: Limits::DEFAULT, identity: None, pool, connections, tracked }, TestApp(accepted))
+        (
+            TestProxy { limits: Limits::DEFAULT, identity: None, overload: None, pool, connections, tracked },
+            TestApp(accepted),
+        )
     }
 
     /// A proxy that owns the header `x-caller`.
@@ -94,6 +99,10 @@ impl TestProxy {
 
 impl Dispatch for TestProxy {
     type Endpoint = ();
+
+    fn admit(&self) -> Result<(), ProxyError> {
+        self.overload.clone().map_or(Ok(()), Err)
+    }
 
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, ()), ProxyError> {
         Ok((Arc::clone(&self.pool), ()))

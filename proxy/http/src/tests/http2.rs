@@ -335,3 +335,18 @@ async fn replay_copy_counts_against_the_share_of_its_peer() {
     assert_eq!(within(response).await.unwrap_err().reason(), Some(Reason::REFUSED_STREAM));
     assert!(app.try_recv().is_err(), "the request was replayed");
 }
+
+#[tokio::test(start_paused = true)]
+async fn request_that_is_not_admitted_gets_refused_stream_or_503() {
+    let (mut proxy, app) = TestProxy::new();
+    proxy.overload = Some(ProxyError::new(ProxyErrorKind::ConnectionLimit, "full"));
+    let client = Client::new(proxy.connect_http2()).await;
+    for _ in 0..2 {
+        let (response, _send) = client.post(HeaderMap::new());
+        assert_eq!(within(response).await.unwrap_err().reason(), Some(Reason::REFUSED_STREAM));
+    }
+    let mut http1_client = proxy.connect_http1();
+    send(&mut http1_client, "GET / HTTP/1.1|Host: a||").await;
+    assert!(read_to_close(&mut http1_client).await.starts_with(b"HTTP/1.1 503 "));
+    assert!(app.0.is_empty());
+}

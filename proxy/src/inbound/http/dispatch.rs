@@ -8,7 +8,7 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_http::{
     AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, Limits, PeerBucket, ProxyError,
-    ProxyErrorKind,
+    ProxyErrorKind, RequestLimiter, RequestPermit,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,14 @@ use std::time::Duration;
 /// The most attempts of a request. There is only one endpoint, so a retry helps only if a pooled connection was closing.
 const MAX_ATTEMPTS: usize = 3;
 
-/// The name under which all plaintext callers count in the memory budget.
+/// The most inbound requests in flight. Each holds some memory outside the budgets, and may need an application connection.
+const MAX_REQUESTS: usize = 16_384;
+/// The most requests in flight from one [`PeerBucket`], across its connections.
+const MAX_PEER_REQUESTS: usize = 4096;
+
+static REQUEST_LIMITER: RequestLimiter = RequestLimiter::new(MAX_REQUESTS, MAX_PEER_REQUESTS);
+
+/// The name under which all plaintext callers count in the budgets and the request limit.
 const PLAINTEXT_PEER: &str = "plaintext";
 
 /// What the requests of one caller connection share.
@@ -27,6 +34,8 @@ pub(super) struct InboundClient {
     pool: Arc<ConnectionPool>,
     /// The caller's name in the memory budget.
     peer: Arc<str>,
+    bucket: PeerBucket,
+    limiter: &'static RequestLimiter,
     identity_header: IdentityHeader,
     in_flight: AtomicUsize,
 }
@@ -41,11 +50,14 @@ impl InboundClient {
         let identity = identity.map(ToString::to_string);
         // A SPIFFE ID is printable ASCII, and so always a valid header value.
         let value = identity.as_deref().and_then(|identity| HeaderValue::from_str(identity).ok());
+        let peer: Arc<str> = identity.as_deref().unwrap_or(PLAINTEXT_PEER).into();
         InboundClient {
             context: Arc::clone(context),
             connector,
             pool: Arc::default(),
-            peer: identity.as_deref().unwrap_or(PLAINTEXT_PEER).into(),
+            bucket: PeerBucket::of(&peer),
+            peer,
+            limiter: &REQUEST_LIMITER,
             identity_header: IdentityHeader { name: HeaderName::from_static(IDENTITY_HEADER), value },
             in_flight: AtomicUsize::new(0),
         }
@@ -53,7 +65,7 @@ impl InboundClient {
 
     /// The proxy's limits, with this caller's share of the buffer budget.
     pub(super) fn limits(&self) -> Limits {
-        Limits { peer: Some(PeerBucket::of(&self.peer)), ..self.context.http_limits }
+        Limits { peer: Some(self.bucket), ..self.context.http_limits }
     }
 
     /// Whether no request is in flight.
@@ -71,6 +83,7 @@ impl Drop for InboundClient {
 /// The state of one request.
 pub(super) struct InboundDispatch<'a> {
     client: &'a InboundClient,
+    permit: Result<RequestPermit<'static>, ProxyError>,
     attempts: usize,
     /// Why the application refused the last attempt.
     refusal: Option<ProxyError>,
@@ -79,7 +92,12 @@ pub(super) struct InboundDispatch<'a> {
 impl<'a> InboundDispatch<'a> {
     pub(super) fn new(client: &'a InboundClient) -> Self {
         client.in_flight.fetch_add(1, Ordering::Relaxed);
-        InboundDispatch { client, attempts: 0, refusal: None }
+        InboundDispatch {
+            client,
+            permit: client.limiter.try_acquire(client.bucket),
+            attempts: 0,
+            refusal: None,
+        }
     }
 }
 
@@ -91,6 +109,10 @@ impl Drop for InboundDispatch<'_> {
 
 impl Dispatch for InboundDispatch<'_> {
     type Endpoint = ();
+
+    fn admit(&self) -> Result<(), ProxyError> {
+        self.permit.as_ref().map(|_| ()).map_err(ProxyError::clone)
+    }
 
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, ()), ProxyError> {
         self.attempts += 1;
@@ -132,4 +154,28 @@ impl Dispatch for InboundDispatch<'_> {
     fn on_grpc_status(&mut self, _: u8) {}
 
     fn on_proxy_error(&mut self, _: u16, _: Option<u8>) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::role::tests::{LOCALHOST, context};
+
+    #[tokio::test]
+    async fn request_limit_spans_the_connections_of_a_caller() {
+        static LIMITER: RequestLimiter = RequestLimiter::new(10, 1);
+        let context = context(Vec::new());
+        let connect = || {
+            let connector = Arc::new(AppConnector::new((LOCALHOST, 1).into(), None));
+            let mut client = InboundClient::new(&context, connector, None);
+            client.limiter = &LIMITER;
+            client
+        };
+        let (one, other) = (connect(), connect());
+        let request = InboundDispatch::new(&one);
+        assert!(request.admit().is_ok());
+        assert!(InboundDispatch::new(&other).admit().is_err());
+        drop(request);
+        assert!(InboundDispatch::new(&other).admit().is_ok());
+    }
 }
