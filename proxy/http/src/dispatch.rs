@@ -44,6 +44,11 @@ pub trait Dispatch: Send {
         None
     }
 
+    /// Whether an idempotent HTTP/2 request is repeated after its reused connection broke. Only one proxy on a path may do so.
+    fn repeats_idempotent_http2(&self) -> bool {
+        true
+    }
+
     /// Whether the client's connection should end after this request, because its port is no longer handled as HTTP.
     fn closes_connection(&self) -> bool;
 

@@ -148,7 +148,11 @@ impl<D: Dispatch> Exchange<'_, D> {
             upstream.permit.record_end();
             let is_refused = reset_reason(&error) == Some(Reason::REFUSED_STREAM);
             let is_unprocessed = is_refused || error.is_go_away() && error.is_remote();
-            let may_repeat = error.is_io() && is_reused && self.head.method().is_idempotent() && !is_repeated;
+            let may_repeat = error.is_io()
+                && is_reused
+                && self.head.method().is_idempotent()
+                && !is_repeated
+                && self.dispatch.repeats_idempotent_http2();
             if !error.is_reset() {
                 upstream.permit.retire_connection();
             }

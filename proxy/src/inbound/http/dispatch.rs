@@ -132,6 +132,10 @@ impl Dispatch for InboundDispatch<'_> {
         Some(&self.client.identity_header)
     }
 
+    fn repeats_idempotent_http2(&self) -> bool {
+        false
+    }
+
     fn closes_connection(&self) -> bool {
         self.client.context.drain.draining() || self.client.connector.is_unreachable()
     }

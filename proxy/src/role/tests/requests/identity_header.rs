@@ -313,3 +313,20 @@ async fn http2_stream_is_refused_if_the_application_has_stopped() {
     let (response, _send) = client.open(grpc_request(), true).await;
     assert_eq!(within("a reset", response).await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
 }
+
+#[tokio::test]
+async fn called_sidecar_does_not_repeat_an_http2_request() {
+    let (listener, address) = listener().await;
+    let mesh = unmeshed(address, MultiplexMode::Sessions).await;
+    let client = mesh.connect_h2().await;
+    let _first = client.open(h2_request(Method::GET, "/"), true).await;
+    let (stream, _) = within("a connection", listener.accept()).await.unwrap();
+    // Stop listening, so that a repeated request would end with REFUSED_STREAM.
+    socket2::SockRef::from(&listener).shutdown(std::net::Shutdown::Read).unwrap();
+    let mut server = h2::server::handshake(stream).await.unwrap();
+    let _first_stream = within("a stream", server.accept()).await.unwrap().unwrap();
+    let (response, _send) = client.open(h2_request(Method::GET, "/"), true).await;
+    let _second_stream = within("a stream on the reused connection", server.accept()).await.unwrap().unwrap();
+    drop(server);
+    assert_eq!(response_head(response).await.status(), 502);
+}
