@@ -5,6 +5,8 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 
 /// The most characters of an error's details that go into a response.
 const MAX_DETAILS_LENGTH: usize = 512;
+/// Ends details that were shortened.
+const ELLIPSIS: &str = "...";
 
 /// Why the proxy answers a request itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +63,7 @@ pub struct ProxyError {
 }
 
 impl ProxyError {
-    /// Creates an error. `details` is shortened, and characters that headers would have to escape are replaced.
+    /// Creates an error. `details` is shortened at a word, and characters that headers would have to escape are replaced.
     #[must_use]
     pub fn new(kind: ProxyErrorKind, details: &str) -> Self {
         let printable = |c| match c {
@@ -70,7 +72,14 @@ impl ProxyError {
             ' '..='~' => c,
             _ => '?',
         };
-        ProxyError { kind, details: details.trim().chars().take(MAX_DETAILS_LENGTH).map(printable).collect() }
+        let mut details: String =
+            details.trim().chars().take(MAX_DETAILS_LENGTH + 1).map(printable).collect();
+        if details.len() > MAX_DETAILS_LENGTH {
+            let room = MAX_DETAILS_LENGTH - ELLIPSIS.len();
+            let end = details[..=room].rfind(' ').unwrap_or(room);
+            details.replace_range(end.., ELLIPSIS);
+        }
+        ProxyError { kind, details }
     }
 
     pub(crate) fn invalid_request(error: ParseError) -> Self {
@@ -138,6 +147,14 @@ fn insert(headers: &mut HeaderMap, name: &'static str, printable: String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_details_are_cut_at_a_word() {
+        let details = |text: &str| ProxyError::new(ProxyErrorKind::Unavailable, text).details;
+        assert_eq!(details(&"refused ".repeat(100)), format!("{}refused...", "refused ".repeat(62)));
+        assert_eq!(details(&"a".repeat(512)), "a".repeat(512));
+        assert_eq!(details(&"a".repeat(513)), format!("{}...", "a".repeat(509)));
+    }
 
     #[test]
     fn details_cannot_break_out_of_their_header() {

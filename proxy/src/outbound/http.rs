@@ -5,6 +5,7 @@
 //! these upstream connections, not the client's.
 
 mod dispatch;
+mod failure_summary;
 mod upstream;
 
 use super::CONNECTION_LIMIT_MESSAGE;

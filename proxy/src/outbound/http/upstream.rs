@@ -2,6 +2,7 @@
 //! the connection log, and watches for revocation, migration and a dead peer itself.
 
 use super::DelegatedClient;
+use super::failure_summary::summarize;
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::request_balancer::endpoint_count;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice};
@@ -136,7 +137,8 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         Some((opened, port.choices.iter().position(|other| std::ptr::eq(&**other, choice))?))
     });
     let Some((mut opened, index)) = connected else {
-        let error = ProxyError::new(ProxyErrorKind::Unavailable, &format!("{service}: {}", attempts.reasons));
+        let why = summarize(&attempts.failures).unwrap_or_else(|| attempts.reasons.clone());
+        let error = ProxyError::new(ProxyErrorKind::Unavailable, &format!("{service}: {why}"));
         connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
         return Err(error);
     };

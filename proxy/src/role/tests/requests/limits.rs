@@ -189,6 +189,16 @@ async fn stopped_application_is_unavailable() {
     .await;
 }
 
+#[tokio::test]
+async fn error_explains_stopped_applications_once() {
+    let (_socket, app) = refusing_address();
+    let mesh = TestMesh::new(&[app; 3], Topology::Direct, MultiplexMode::Dedicated).await;
+    let mut client = mesh.send(GET).await;
+    let head = within("a response", client.read_head()).await.unwrap();
+    assert_eq!(head.matches("the application refuses connections").count(), 1, "{head}");
+    assert!(head.contains(" attempts)"), "{head}");
+}
+
 /// Case 33: an AccessPolicy that denies the caller gives 403, or PERMISSION_DENIED.
 #[tokio::test]
 async fn denied_caller_gets_403() {
