@@ -95,7 +95,7 @@ pub struct Args {
     /// Add the header sealane-client-id, with the caller's SPIFFE ID, to HTTP requests to these ports of the application,
     /// and remove what callers send under that name. These ports then accept only HTTP. A caller that bypasses the proxy can
     /// forge the header, so use --capture-inbound too.
-    #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = parse_listed_port)]
     pub(crate) identity_header_ports: Vec<u16>,
     /// Listen on this port, at the IP address of --inbound, for HTTP requests to /app-health/CONTAINER/KIND, and answer them
     /// by probing the application (--app-probe). The kubelet uses this port in pods that reject callers without a proxy.
@@ -338,6 +338,12 @@ impl FromStr for OutboundListenerArg {
     }
 }
 
+/// Parses one element of a list of ports.
+fn parse_listed_port(text: &str) -> Result<u16, &'static str> {
+    let port = text.parse::<u16>().ok().filter(|port| *port > 0);
+    port.ok_or("expected port numbers from 1 to 65535, separated by commas")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -378,7 +384,11 @@ mod tests {
         let limits = ["--http-max-head-bytes=8192", "--http-max-headers=50", "--http-max-streams=100"];
         let expected = Limits { max_head_bytes: 8192, max_headers: 50, max_streams: 100, peer: None };
         assert_eq!(parse("gateway", &limits).unwrap().http_limits(), expected);
-        for invalid in ["--identity-header-ports=0", "--http-max-head-bytes=8191", "--http-max-streams=0"] {
+        for invalid in ["http", "0", "80,65536"] {
+            let error = parse("sidecar", &[ports[0], invalid]).map(drop).unwrap_err().to_string();
+            assert!(error.contains("expected port numbers from 1 to 65535, separated by commas"), "{error}");
+        }
+        for invalid in ["--http-max-head-bytes=8191", "--http-max-streams=0"] {
             assert!(parse("sidecar", &[invalid]).is_err(), "{invalid}");
         }
     }
