@@ -3,6 +3,7 @@
 use super::*;
 
 mod gateway;
+mod shutdown;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum HttpVersion {
@@ -162,6 +163,19 @@ async fn unmeshed_caller_balances_by_connection() {
         let counts = Client::connect(&mesh, version).await.distribution(30).await;
         assert!(counts.contains(&30), "{version:?}: {counts:?}");
         assert!(!mesh.chain.client.context.metrics.text().contains("sealane_proxy_requests_total{"));
+    }
+}
+
+/// Opaque TCP: a caller that is not meshed reaches a meshed pod, and its bytes pass unchanged.
+#[tokio::test]
+async fn unmeshed_caller_reaches_a_meshed_pod() {
+    for mode in MODES {
+        for topology in [Topology::Gateway, Topology::Direct] {
+            let mut app = RawApp::start().await;
+            let mut mesh = TestMesh::unmeshed(&[app.address], topology, mode).await;
+            mesh.pods[0].proxy.enable_mesh();
+            app.exchange(&mut mesh.connect().await, "GET / HTTP/1.1|Connection: close||", OK).await;
+        }
     }
 }
 

@@ -13,15 +13,20 @@ const FORGED: &str = "GET / HTTP/1.1|Host: cart|sealane-client-id: forged|Sealan
 const UPGRADE: &str = "GET /ws HTTP/1.1|Host: cart|Connection: Upgrade|Upgrade: websocket||";
 const SWITCHING: &str = "HTTP/1.1 101 Switching Protocols|Connection: Upgrade|Upgrade: websocket||";
 
-/// Gives the pod a sidecar that adds the identity header on `port`.
+/// Gives the first pod a sidecar that adds the identity header on `port`.
 async fn enable_identity_header(mesh: &mut TestMesh, port: u16) {
+    enable_identity_header_of(mesh, 0, port).await;
+}
+
+/// The same for the pod with this index.
+pub(super) async fn enable_identity_header_of(mesh: &mut TestMesh, pod: usize, port: u16) {
     let mut proxy = TestProxy::new(&mesh.chain.west, "ns/shop/sa/cart");
     Arc::get_mut(&mut proxy.context).unwrap().identity_header_ports = vec![port];
     proxy.apply(vec![
         ConfigItem::Peer(mesh.chain.west.peer(true)),
         ConfigItem::Peer(mesh.chain.east.peer(false)),
     ]);
-    (mesh.pods[0].inbound, mesh.pods[0].proxy) = (proxy.sidecar().await, proxy);
+    (mesh.pods[pod].inbound, mesh.pods[pod].proxy) = (proxy.sidecar().await, proxy);
     mesh.configure();
 }
 

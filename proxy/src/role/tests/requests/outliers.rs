@@ -79,3 +79,21 @@ async fn pod_that_denies_the_caller_does_not_eject_its_gateway() {
     within("a denial", until_denied).await;
     assert_eq!(ejections(&mesh), 0);
 }
+
+/// Case 40: the caller's own limit on upstream connections.
+#[tokio::test]
+async fn own_connection_limit_ejects_no_pod() {
+    let apps = [serve_h2(usize::MAX, answer_ok).await, serve_h2(usize::MAX, answer_ok).await];
+    let mesh = TestMesh::new(&apps, Topology::Direct, MultiplexMode::Sessions).await;
+    let (context, client) = (&mesh.chain.client.context, mesh.connect_h2().await);
+    let active = context.metrics.active(TrafficDirection::Outbound);
+    active.set(context.max_outbound.try_into().unwrap());
+    for _ in 0..10 {
+        mesh.send(GET).await.expect_proxy_error(503, "connection_limit_reached").await;
+        assert_eq!(client.call(h2_request(Method::GET, "/")).await.status(), 503);
+    }
+    mesh.expect_requests(503, "", 20).await;
+    assert_eq!((failures(&mesh), ejections(&mesh)), (0, 0));
+    active.set(0);
+    assert_eq!(client.call(h2_request(Method::GET, "/")).await.status(), 200);
+}
