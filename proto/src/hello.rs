@@ -27,6 +27,10 @@ pub const FEATURE_SERVER_LIST: &str = "server-list";
 pub const FEATURE_DRAINING_GATEWAYS: &str = "draining-gateways";
 /// A sidecar accepts and makes mTLS calls inside its own cluster. An agent answers the lookups for them.
 pub const FEATURE_LOCAL_CALLS: &str = "local-calls";
+/// The sidecar runs with `--mesh`, so it never drops a mesh configuration.
+pub const FEATURE_REQUIRES_MESH: &str = "requires-mesh";
+/// The sidecar has a mesh configuration from an earlier stream.
+pub const FEATURE_HAS_MESH_CONFIG: &str = "has-mesh-config";
 
 /// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -44,7 +44,6 @@ pub mod compat;
 pub mod convert;
 pub mod digest;
 pub mod hello;
-pub mod mesh_features;
 pub mod record_key;
 pub mod service_errors;
 #[cfg(any(test, feature = "strategies"))]

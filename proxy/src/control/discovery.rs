@@ -24,7 +24,7 @@ use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::{Wire, field};
 use sealane_proto::hello;
-use sealane_proto::mesh_features::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
+use sealane_proto::hello::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use sealane_runtime::backoff::{Backoff, Jitter};
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -10,7 +10,7 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::has_feature;
-use sealane_proto::mesh_features::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
+use sealane_proto::hello::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

@@ -12,7 +12,7 @@ use sealane_core::labels::{INJECT_LABEL, INJECTED_MESH, MESH_LABEL, OPAQUE_PORTS
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::local_destination::Kind;
 use sealane_proto::convert::field;
-use sealane_proto::mesh_features::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
+use sealane_proto::hello::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use serde_json::{Value, from_value, json};
 use std::collections::BTreeMap;
 use std::net::IpAddr;

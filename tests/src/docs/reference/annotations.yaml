@@ -9,7 +9,7 @@ sections:
     introduction: |
       Set these on a pod, or on its namespace. The pod's value wins. A change applies to new pods, so restart the workload.
       A list is comma-separated and has at most 64 entries. A pod with an invalid value starts without a sidecar, and its
-      annotation `sealane.dev/inject-status` gives the reason. See [Encrypt and authorize every call](../guides/mesh.md) and
+      annotation `sealane.dev/inject-status` gives the reason. A pod that asks for the identity header is denied instead. See [Encrypt and authorize every call](../guides/mesh.md) and
       [Sidecars](../guides/sidecars.md).
     keys:
       - name: mesh
