@@ -108,11 +108,7 @@ impl Default for AgentMetrics {
         };
         let r = &mut metrics.registry;
         r.register("certificates_issued", "Certificates issued to proxies", metrics.issued.clone());
-        r.register(
-            "lane_transitions",
-            "Changes between up and down of the paths to other clusters",
-            metrics.lane_transitions.clone(),
-        );
+        r.register("lane_transitions", "Lanes that went up or down", metrics.lane_transitions.clone());
         r.register(
             "lanes_down",
             "Other clusters that fail this cluster's probes",
