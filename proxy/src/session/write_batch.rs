@@ -1,24 +1,17 @@
 //! Write batching for a session's small frames: one TLS record and one system call for many streams.
 //!
-//! The HTTP/2 library writes and flushes each frame of 256 bytes or more separately. To batch them, a flush on a busy session
-//! only wakes the session's task once more, and the bytes are sent when that task next reads. They wait for no timer and for
-//! no further frame. A quiet session writes at once: the extra wakeup would gather nothing, and would wake an idle worker.
+//! The HTTP/2 library writes and flushes each frame of 256 bytes or more separately. To batch them, a flush here only wakes
+//! the session's task once more, and the bytes are sent when that task next reads. They wait for no timer and for no further
+//! frame.
 
 use crate::io::tcp_stream::PooledBuffer;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::io::AsyncWrite;
-use tokio::time::Instant;
 
 /// The batch size limit: the payload of one TLS record. Larger writes are not copied.
 const MAX_BATCH_SIZE: usize = 16 * 1024;
-
-/// A session is busy if a flush follows the last write within this time.
-const BUSY_INTERVAL: Duration = Duration::from_micros(50);
-/// A busy session is quiet again after this many batches that gathered nothing.
-const MAX_WASTED_DEFERRALS: u8 = 8;
 
 /// Bytes that were written but not yet passed to the stream. An empty batch holds no buffer.
 #[derive(Debug, Default)]
@@ -28,12 +21,6 @@ pub(super) struct WriteBatch {
     end: usize,
     /// Whether the underlying stream did not accept all batched bytes. It wakes the task when it has room.
     is_blocked: bool,
-    /// Whether a flush of this batch was deferred.
-    is_deferred: bool,
-    /// For how many more batches a flush is deferred; 0 while the session is quiet.
-    deferrals_left: u8,
-    /// The end of the last write, while the session is quiet.
-    last_write: Option<Instant>,
 }
 
 impl WriteBatch {
@@ -51,9 +38,6 @@ impl WriteBatch {
         if length > MAX_BATCH_SIZE {
             return Pin::new(stream).poll_write_vectored(cx, parts);
         }
-        if self.is_deferred {
-            self.deferrals_left = MAX_WASTED_DEFERRALS;
-        }
         let buffer = self.buffer.get_or_insert_with(PooledBuffer::take);
         for part in parts {
             buffer[self.end..][..part.len()].copy_from_slice(part);
@@ -68,21 +52,12 @@ impl WriteBatch {
         stream: &mut (impl AsyncWrite + Unpin),
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.buffer.is_some() && !self.is_blocked && self.defer_flush() {
+        if self.buffer.is_some() && !self.is_blocked {
             cx.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }
         ready!(self.poll_drain(stream, cx))?;
         Pin::new(stream).poll_flush(cx)
-    }
-
-    /// Decides whether a flush waits for the task's next run.
-    fn defer_flush(&mut self) -> bool {
-        if self.last_write.is_some_and(|at| at.elapsed() < BUSY_INTERVAL) {
-            self.deferrals_left = MAX_WASTED_DEFERRALS;
-        }
-        self.is_deferred = self.deferrals_left > 0;
-        self.is_deferred
     }
 
     /// Writes the batch to the stream.
@@ -99,9 +74,7 @@ impl WriteBatch {
                 written => self.at += written,
             }
         }
-        let deferrals_left = self.deferrals_left.saturating_sub(1);
-        let last_write = (deferrals_left == 0).then(Instant::now);
-        *self = WriteBatch { deferrals_left, last_write, ..WriteBatch::default() };
+        *self = WriteBatch::default();
         Poll::Ready(Ok(()))
     }
 }
@@ -160,7 +133,6 @@ mod tests {
         let waker = Waker::from(Arc::clone(&wakes));
         let (cx, mut batch, mut stream) =
             (&mut Context::from_waker(&waker), WriteBatch::default(), LimitedWriter::default());
-        batch.deferrals_left = 1;
         for frame in [b"one", b"two"] {
             assert!(batch.poll_write(&mut stream, &[IoSlice::new(frame)], cx).is_ready());
             assert!(batch.poll_flush(&mut stream, cx).is_ready());
@@ -173,29 +145,6 @@ mod tests {
         assert!(batch.poll_flush(&mut stream, cx).is_ready());
         assert_eq!(stream.writes, [b"onetwo"]);
         assert!(batch.buffer.is_none() && wakes.0.load(Ordering::Relaxed) == 0);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_busy_session_defers_its_flushes() {
-        let (mut batch, mut stream) =
-            (WriteBatch::default(), LimitedWriter { room: usize::MAX, writes: vec![] });
-        // Flushes frames in one run of the task, and returns how many writes the flushes themselves made.
-        let mut run = |frames: usize| {
-            let (cx, before) = (&mut Context::from_waker(Waker::noop()), stream.writes.len());
-            for _ in 0..frames {
-                assert!(batch.poll_write(&mut stream, &[IoSlice::new(b"frame")], cx).is_ready());
-                assert!(batch.poll_flush(&mut stream, cx).is_ready());
-            }
-            let immediate = stream.writes.len() - before;
-            assert!(batch.poll_drain(&mut stream, cx).is_ready());
-            immediate
-        };
-        let mut immediate = Vec::new();
-        for frames in [1, 1, 5, 5, 1, 1, 1, 1, 1, 1, 1, 1] {
-            tokio::time::advance(Duration::from_millis(1)).await;
-            immediate.push(run(frames));
-        }
-        assert_eq!(immediate, [1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     }
 
     proptest! {
