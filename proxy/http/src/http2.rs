@@ -13,6 +13,7 @@ mod wake;
 use crate::dispatch::Dispatch;
 use crate::limits::Limits;
 use crate::settings;
+use crate::write_batch::BatchedStream;
 use bytes::Bytes;
 use cancellations::CancellationScore;
 use client_stream::ClientStream;
@@ -40,7 +41,7 @@ where
     C: AsyncRead + AsyncWrite + Unpin,
     D: Dispatch,
 {
-    let client = ClientStream::new(first_bytes, client, limits.peer);
+    let client = BatchedStream::new(ClientStream::new(first_bytes, client, limits.peer));
     let cancellations = CancellationScore::default();
     let mut connection = settings::server(&limits).handshake::<_, Bytes>(client).await?;
     let mut exchanges = FuturesUnordered::new();

@@ -20,6 +20,7 @@ mod refuse;
 mod request_limiter;
 mod settings;
 mod stream;
+mod write_batch;
 
 pub use dispatch::{AttemptFailure, Dispatch};
 pub use error::{ProxyError, ProxyErrorKind};

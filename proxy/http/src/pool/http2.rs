@@ -7,6 +7,7 @@ use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
 use crate::settings::{self, MAX_UPSTREAM_STREAMS};
 use crate::stream::UpstreamStream;
+use crate::write_batch::BatchedStream;
 use bytes::Bytes;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
@@ -93,7 +94,7 @@ pub(crate) struct Http2Connection {
 
 /// Reads and writes the frames of a connection.
 pub(super) struct ConnectionDriver {
-    connection: h2::client::Connection<SharedStream, Bytes>,
+    connection: h2::client::Connection<BatchedStream<SharedStream>, Bytes>,
     stream: SharedStream,
 }
 
@@ -104,7 +105,8 @@ pub(super) async fn handshake(
 ) -> Result<(Arc<Http2Connection>, ConnectionDriver), CheckoutError> {
     let stream = SharedStream(Arc::new(Mutex::new(stream)));
     let handshake = async {
-        let (requests, mut connection) = settings::client(limits).handshake(stream.clone()).await.ok()?;
+        let (requests, mut connection) =
+            settings::client(limits).handshake(BatchedStream::new(stream.clone())).await.ok()?;
         let max_streams = poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
             Poll::Ready(_) => Poll::Ready(None),
             Poll::Pending if connection.max_concurrent_send_streams() == 0 => Poll::Pending,
