@@ -30,7 +30,7 @@ pub(crate) async fn lost_volume(environment: &Environment) -> Result<()> {
     }
     for recording in &mut recordings {
         let removals: Vec<WatchChange> =
-            recording.changes()?.into_iter().filter(WatchChange::is_removal).collect();
+            recording.changes().await?.into_iter().filter(WatchChange::is_removal).collect();
         ensure!(removals.is_empty(), "{removals:#?}");
     }
     // Control: the same change recorders do detect a real removal.
@@ -61,7 +61,10 @@ async fn withdrawn(environment: &Environment) -> Result<()> {
         Ok(true)
     })
     .await?;
-    ensure!(!recording.changes()?.iter().any(WatchChange::is_removal), "something is gone before west hangs");
+    ensure!(
+        !recording.changes().await?.iter().any(WatchChange::is_removal),
+        "something is gone before west hangs"
+    );
     environment.signal("west", Signal::STOP)?;
     let shown = recording.wait_for_change("that they are withdrawn", WatchChange::is_removal).await;
     environment.signal("west", Signal::CONT)?;

@@ -1,7 +1,8 @@
 //! Background watches that record every change to the objects that agents write into a cluster.
 
-use crate::history::{KINDS, WatchChange};
+use crate::history::{KINDS, SERVICE_IMPORTS, WatchChange};
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::WAIT_TIMEOUT;
 use sealane_tests::clusters::Environment;
@@ -14,28 +15,63 @@ use tokio::process::{Child, Command};
 const WATCH_TIMEOUT_SECONDS: u32 = 3600;
 
 /// Records a cluster's changes from the moment of its creation.
-pub(crate) struct ChangeRecorder {
+pub(crate) struct ChangeRecorder<'a> {
+    environment: &'a Environment,
     cluster: String,
-    watches: Vec<(Child, NamedTempFile)>,
+    watches: Vec<Watch>,
+    /// The changes from watches that have ended.
+    earlier: Vec<WatchChange>,
 }
 
-impl ChangeRecorder {
+/// A `kubectl` process that watches one kind.
+struct Watch {
+    kind: &'static str,
+    /// The objects that existed when the watch began.
+    listed: Vec<Value>,
+    kubectl: Child,
+    output: NamedTempFile,
+}
+
+impl Watch {
+    async fn begin(environment: &Environment, cluster: &str, kind: &'static str) -> Result<Self> {
+        let list = environment.kubectl(cluster, &["get", "--raw", &format!("/{kind}")]).await?;
+        let list: Value = serde_json::from_str(&list)?;
+        let version = list["metadata"]["resourceVersion"].as_str().context("a list has a version")?;
+        let listed = list["items"].as_array().context("a list has items")?.clone();
+        let watch =
+            format!("/{kind}?watch=1&resourceVersion={version}&timeoutSeconds={WATCH_TIMEOUT_SECONDS}");
+        let output = NamedTempFile::new()?;
+        let mut kubectl = Command::from(environment.command("kubectl")?);
+        kubectl.args(["--context", cluster, "get", "--raw", &watch]);
+        kubectl.stdin(Stdio::null()).stdout(output.reopen()?).kill_on_drop(true);
+        Ok(Watch { kind, listed, kubectl: kubectl.spawn().context("can not watch")?, output })
+    }
+
+    fn changes(&self) -> Result<Vec<WatchChange>> {
+        let text = std::fs::read_to_string(self.output.path())?;
+        // Drop the last line of the watch output if it is not complete yet.
+        let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
+        whole.lines().map(WatchChange::read).collect()
+    }
+
+    /// This watch's changes, and a deletion for each object that it knew and that `next` did not list.
+    fn changes_until(&self, next: &Watch) -> Result<Vec<WatchChange>> {
+        let changes = self.changes()?;
+        let uid = |object: &Value| object["metadata"]["uid"].clone();
+        let known = self.listed.iter().chain(changes.iter().map(|change| &change.object));
+        let deletions: Vec<_> = known
+            .filter(|object| !next.listed.iter().any(|listed| uid(listed) == uid(object)))
+            .map(|object| WatchChange { kind: "DELETED".to_owned(), object: object.clone() })
+            .collect();
+        Ok([changes, deletions].concat())
+    }
+}
+
+impl<'a> ChangeRecorder<'a> {
     /// Starts recording.
-    pub(crate) async fn begin(environment: &Environment, cluster: &str) -> Result<Self> {
-        let mut watches = Vec::new();
-        for kind in KINDS {
-            let list = environment.kubectl(cluster, &["get", "--raw", &format!("/{kind}")]).await?;
-            let list: Value = serde_json::from_str(&list)?;
-            let version = list["metadata"]["resourceVersion"].as_str().context("a list has a version")?;
-            let watch =
-                format!("/{kind}?watch=1&resourceVersion={version}&timeoutSeconds={WATCH_TIMEOUT_SECONDS}");
-            let file = NamedTempFile::new()?;
-            let mut kubectl = Command::from(environment.command("kubectl")?);
-            kubectl.args(["--context", cluster, "get", "--raw", &watch]);
-            kubectl.stdin(Stdio::null()).stdout(file.reopen()?).kill_on_drop(true);
-            watches.push((kubectl.spawn().context("can not watch")?, file));
-        }
-        Ok(ChangeRecorder { cluster: cluster.to_owned(), watches })
+    pub(crate) async fn begin(environment: &'a Environment, cluster: &str) -> Result<Self> {
+        let watches = try_join_all(KINDS.map(|kind| Watch::begin(environment, cluster, kind))).await?;
+        Ok(ChangeRecorder { environment, cluster: cluster.to_owned(), watches, earlier: Vec::new() })
     }
 
     /// Waits until a matching change is recorded.
@@ -45,22 +81,26 @@ impl ChangeRecorder {
         predicate: impl Fn(&WatchChange) -> bool,
     ) -> Result<()> {
         let what = format!("{} shows {what}", self.cluster);
-        until_true(&what, WAIT_TIMEOUT, async || Ok(self.changes()?.iter().any(&predicate))).await.map(drop)
+        let is_recorded = async || Ok(self.changes().await?.iter().any(&predicate));
+        until_true(&what, WAIT_TIMEOUT, is_recorded).await.map(drop)
     }
 
     /// The changes recorded so far.
-    pub(crate) fn changes(&mut self) -> Result<Vec<WatchChange>> {
+    ///
+    /// The API server ends the watches of a custom resource when its CRD changes, and cannot replay the time since. A new
+    /// watch then begins, and the objects' UIDs show what was deleted in between.
+    pub(crate) async fn changes(&mut self) -> Result<Vec<WatchChange>> {
         let mut changes = Vec::new();
-        for (kubectl, file) in &mut self.watches {
-            let ended = kubectl.try_wait()?;
-            ensure!(ended.is_none(), "a watch of {} ended: {ended:?}", self.cluster);
-            let text = std::fs::read_to_string(file.path())?;
-            // Drop the last line of the watch output if it is not complete yet.
-            let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
-            for line in whole.lines() {
-                changes.push(WatchChange::read(line)?);
+        for watch in &mut self.watches {
+            if let Some(status) = watch.kubectl.try_wait()? {
+                let is_expected = status.success() && watch.kind == SERVICE_IMPORTS;
+                ensure!(is_expected, "the watch of {} in {} ended: {status}", watch.kind, self.cluster);
+                let next = Watch::begin(self.environment, &self.cluster, watch.kind).await?;
+                self.earlier.extend(watch.changes_until(&next)?);
+                *watch = next;
             }
+            changes.extend(watch.changes()?);
         }
-        Ok(changes)
+        Ok([self.earlier.clone(), changes].concat())
     }
 }

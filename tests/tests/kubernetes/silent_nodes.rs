@@ -40,7 +40,7 @@ pub(crate) async fn scenario(losing: &ClusterLossFixture) -> Result<()> {
     wait_for_field(environment, &slices, ENDPOINT, "true").await?;
     losing.stays_unchanged().await?;
     let removals: Vec<WatchChange> =
-        recording.changes()?.into_iter().filter(WatchChange::is_removal).collect();
+        recording.changes().await?.into_iter().filter(WatchChange::is_removal).collect();
     ensure!(removals.is_empty(), "{removals:#?}");
     Ok(())
 }

@@ -82,7 +82,7 @@ fn upgrade_and_roll_back(name: &str, release: ReleaseChoice) {
         traffic.check_progress("after a pod less").await?;
 
         for recording in &mut recordings {
-            let changes = recording.changes()?;
+            let changes = recording.changes().await?;
             let removals: Vec<_> = changes.iter().filter(|change| change.is_removal()).collect();
             ensure!(removals.is_empty(), "something was taken away: {removals:#?}");
             ensure!(!changes.is_empty(), "the pods that came and went are changes");
@@ -325,7 +325,7 @@ pub(crate) fn client(name: &str, args: &[&str]) -> Value {
 async fn check_failures_are_detected(
     environment: &Environment,
     traffic: &ClientTraffic<'_>,
-    recordings: &mut [ChangeRecorder],
+    recordings: &mut [ChangeRecorder<'_>],
 ) -> Result<()> {
     environment.kubectl("east", &["delete", "serviceexport/echo", "--namespace=shop"]).await?;
     until_true("requests fail without the export", PROPAGATION_TIMEOUT, async || {
@@ -333,7 +333,7 @@ async fn check_failures_are_detected(
     })
     .await?;
     for recording in recordings {
-        let removed = recording.changes()?.iter().any(crate::history::WatchChange::is_removal);
+        let removed = recording.changes().await?.iter().any(crate::history::WatchChange::is_removal);
         ensure!(removed, "the import's end is not recorded");
     }
     Ok(())
