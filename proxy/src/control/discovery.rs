@@ -467,7 +467,9 @@ impl DiscoveryClient {
         let full = crate::config::persist::full(self.applied.0, self.applied.1, &self.items);
         let delta = wire::ProxyDelta { mtls, gateway_drain_s, mesh: self.mesh.clone(), ..full };
         let welcome = self.welcome.clone();
-        if tokio::task::spawn_blocking(move || store.save(&welcome, &delta)).await.is_err() {
+        let saved = tokio::task::spawn_blocking(move || store.save(&welcome, &delta)).await;
+        // The task is cancelled if the runtime shuts down first.
+        if saved.is_err_and(|error| error.is_panic()) {
             tracing::error!("the thread that saves the configuration failed");
         }
     }
