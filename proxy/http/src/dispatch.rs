@@ -14,6 +14,8 @@ pub enum AttemptFailure {
     Refused(ProxyError),
     /// The connection broke, or the response was invalid.
     Broken,
+    /// A pooled connection ended before any response byte. Idle timeouts cause that too, so the endpoint may be healthy.
+    Stale,
 }
 
 /// The proxy's side of one request. Dropping it ends the request.

@@ -1,8 +1,8 @@
 //! Serves an HTTP/1 client connection, one request after the other. Each request may go to another endpoint.
 //!
 //! Messages are forwarded as their own bytes. There are two retries. A request that reached no application goes to another
-//! endpoint, whatever its method. An idempotent request is repeated once if a reused connection ends before any response
-//! byte. Both need the request's bytes, which are kept up to a limit.
+//! endpoint, whatever its method. An idempotent request is repeated once if the upstream connection ends before any response
+//! byte, and that connection or the client's is a reused one. Both need the request's bytes, which are kept up to a limit.
 
 mod buffer;
 mod request;
@@ -64,6 +64,8 @@ struct ClientConnection<'a, C> {
     /// The upstream connection that only this client may use, for example because NTLM or Negotiate authenticates
     /// connections. The client's connection ends with it.
     pinned: Option<Box<dyn UpstreamStream>>,
+    /// Whether a request has completed on this connection.
+    is_reused: bool,
 }
 
 /// Serves a connection whose first bytes were already read. `dispatch` is called for each request.
@@ -74,7 +76,7 @@ pub fn serve<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
     dispatch: impl Fn() -> D,
 ) -> impl Future<Output = ConnectionEnd> {
     let buffer = RequestBuffer::new(first_bytes, limits.peer);
-    serve_requests(ClientConnection { client, limits, buffer, pinned: None }, dispatch)
+    serve_requests(ClientConnection { client, limits, buffer, pinned: None, is_reused: false }, dispatch)
 }
 
 /// Like [`serve`], but all requests use `upstream`, and the client's connection ends with it.
@@ -86,7 +88,10 @@ pub fn serve_pinned<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
     dispatch: impl Fn() -> D,
 ) -> impl Future<Output = ConnectionEnd> {
     let buffer = RequestBuffer::new(first_bytes, limits.peer);
-    serve_requests(ClientConnection { client, limits, buffer, pinned: Some(upstream) }, dispatch)
+    serve_requests(
+        ClientConnection { client, limits, buffer, pinned: Some(upstream), is_reused: false },
+        dispatch,
+    )
 }
 
 async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
@@ -102,7 +107,10 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
             Err(error) => AfterRequest::Reply(error),
         };
         let reply = match after {
-            AfterRequest::KeepAlive => continue,
+            AfterRequest::KeepAlive => {
+                connection.is_reused = true;
+                continue;
+            }
             AfterRequest::End(end) => break end,
             AfterRequest::Linger => String::new(),
             AfterRequest::Reply(error) => {
@@ -232,16 +240,22 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                 matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
                     && !response.has_received_bytes()
                     && request.rewind();
+            let is_stale = is_reused || !upstream.is_accepted();
             match upstream.refusal() {
                 Some(refusal) if may_retry => dispatch.on_failure(AttemptFailure::Refused(refusal)),
                 Some(refusal) => return AfterRequest::Reply(refusal),
                 None if may_retry
                     && request.head.is_idempotent
-                    && (is_reused || !upstream.is_accepted())
+                    && (is_stale || self.is_reused && pool.is_some())
                     && !request.has_client_closed()
                     && !is_repeated =>
                 {
                     is_repeated = true;
+                    dispatch.on_failure(if is_stale {
+                        AttemptFailure::Stale
+                    } else {
+                        AttemptFailure::Broken
+                    });
                 }
                 None => {
                     if error.is_upstream_fault() && !request.has_client_closed() {

@@ -163,6 +163,8 @@ impl<D: Dispatch> Exchange<'_, D> {
                 let refusal =
                     ProxyError::new(ProxyErrorKind::Unavailable, "the application refused the stream");
                 self.dispatch.on_failure(AttemptFailure::Refused(refusal));
+            } else if may_repeat {
+                self.dispatch.on_failure(AttemptFailure::Stale);
             }
             is_repeated |= may_repeat;
         }

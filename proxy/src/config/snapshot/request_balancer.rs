@@ -169,6 +169,11 @@ impl RequestBalancer {
         self.targets.iter().position(|target| target.choice == choice && is_own(target))
     }
 
+    /// The targets that lead to the same pod as the target `at`, including itself.
+    pub(crate) fn same_pod(&self, at: usize) -> impl Iterator<Item = usize> {
+        (0..self.targets.len()).filter(move |other| self.targets[*other].pod == self.targets[at].pod)
+    }
+
     /// Whether one more endpoint may be ejected for failed requests. At most half are, so a service whose pods all fail
     /// keeps its capacity.
     pub(crate) fn may_eject(&self, now: u64) -> bool {

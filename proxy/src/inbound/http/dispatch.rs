@@ -150,6 +150,7 @@ impl Dispatch for InboundDispatch<'_> {
         match failure {
             AttemptFailure::Refused(error) => self.refusal = Some(error),
             AttemptFailure::Broken => self.client.connector.record_broken(),
+            AttemptFailure::Stale => {}
         }
     }
 

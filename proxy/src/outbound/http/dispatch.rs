@@ -34,6 +34,8 @@ pub(super) struct RequestDispatch<'a> {
     /// The targets that refused the request, and the last reason.
     refused_by: Vec<usize>,
     refusal: Option<ProxyError>,
+    /// The target whose connection ended without a response. Its pod may be terminating.
+    closed_by: Option<usize>,
     status: RequestStatus,
 }
 
@@ -115,6 +117,7 @@ impl<'a> RequestDispatch<'a> {
             attempts: 0,
             refused_by: Vec::new(),
             refusal: None,
+            closed_by: None,
             status: RequestStatus::default(),
         }
     }
@@ -124,6 +127,12 @@ impl<'a> RequestDispatch<'a> {
             Some(client) => port.balancer().pick_for_client(&port.choices, tried, now, client),
             None => port.balancer().pick(&port.choices, tried, now, &mut rand::rng()),
         };
+        if let Some(closed_by) = self.closed_by.filter(|_| self.affinity_hash.is_none()) {
+            let avoided = port.balancer().same_pod(closed_by).chain(self.refused_by.iter().copied());
+            if let Some(other) = among(&avoided.collect::<Vec<_>>()) {
+                return Some(other);
+            }
+        }
         // A refusal may only mean that a pooled session was closing. So the first target to refuse gets a second attempt if
         // no other is left.
         among(&self.refused_by).or_else(|| among(self.refused_by.get(1..)?))
@@ -198,9 +207,17 @@ impl Dispatch for RequestDispatch<'_> {
 
     fn on_failure(&mut self, failure: AttemptFailure) {
         let attempt = self.attempt.take();
-        if let AttemptFailure::Refused(error) = failure {
-            self.refused_by.extend(attempt.as_ref().map(|attempt| attempt.target));
-            self.refusal = Some(error);
+        let target = attempt.as_ref().map(|attempt| attempt.target);
+        match failure {
+            AttemptFailure::Refused(error) => {
+                self.refused_by.extend(target);
+                self.refusal = Some(error);
+            }
+            AttemptFailure::Broken => self.closed_by = target,
+            AttemptFailure::Stale => {
+                self.closed_by = target;
+                return;
+            }
         }
         attempt.into_iter().for_each(|attempt| attempt.record_failure(self.client));
     }

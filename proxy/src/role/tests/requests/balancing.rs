@@ -233,13 +233,47 @@ async fn undelivered_request_goes_to_another_endpoint() {
     }
 }
 
+/// A terminating application closes connections that it has just accepted. The client's connection is a reused one, so its
+/// idempotent request is repeated, at another pod.
+#[tokio::test]
+async fn repeated_request_goes_to_another_pod() {
+    for topology in [Topology::Direct, Topology::Gateway] {
+        let mut closing = RawApp::start().await;
+        let apps = [closing.address, HEALTHY.start(HttpVersion::Http1, 1).await];
+        let mut mesh = TestMesh::new(&apps, topology, MultiplexMode::Sessions).await;
+        mesh.endpoints = vec![0];
+        mesh.configure();
+        let mut client = mesh.connect().await;
+        client.send(GET).await;
+        closing.expect(GET).await.send("HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").await;
+        client.expect("HTTP/1.1 204 No Content\r\n\r\n").await;
+        mesh.endpoints = vec![0, 1];
+        mesh.configure();
+        let closed = std::cell::Cell::new(0);
+        let close_all = async {
+            loop {
+                drop(closing.expect(GET).await);
+                closed.set(closed.get() + 1);
+            }
+        };
+        let requests = async {
+            while closed.get() == 0 {
+                client.send(GET).await;
+                assert!(client.read_head().await.expect("a response").contains("x-pod: 1"));
+            }
+        };
+        tokio::select! {
+            () = close_all => {}
+            () = requests => assert_eq!(closed.get(), 1),
+        }
+    }
+}
+
 /// Configuration: an added endpoint gets requests of an open connection.
 #[tokio::test]
 async fn added_endpoint_gets_requests_of_an_open_connection() {
     for (version, topology) in SETUPS {
         let mut mesh = start_mesh(version, topology, &[HEALTHY; 2]).await;
-        let context = Arc::clone(&mesh.pods[0].proxy.context);
-        tokio::spawn(crate::inbound::revocation::run_revocation(context, WAIT_TIMEOUT));
         mesh.endpoints = vec![0];
         mesh.configure();
         let mut client = Client::connect(&mesh, version).await;
@@ -268,6 +302,8 @@ async fn removed_endpoint_gets_no_more_requests() {
 async fn replaced_pod_behind_a_gateway_gets_no_more_requests() {
     for version in VERSIONS {
         let mut mesh = start_mesh(version, Topology::Gateway, &[HEALTHY; 2]).await;
+        let context = Arc::clone(&mesh.pods[0].proxy.context);
+        tokio::spawn(crate::inbound::revocation::run_revocation(context, WAIT_TIMEOUT));
         mesh.endpoints = vec![0];
         mesh.configure();
         let mut client = Client::connect(&mesh, version).await;
@@ -277,11 +313,8 @@ async fn replaced_pod_behind_a_gateway_gets_no_more_requests() {
         let old = &mut mesh.pods[0];
         let terminating = TargetItem { ready: false, ..target(&old.endpoint, None, old.app) };
         old.proxy.apply(vec![with_sessions(inbound(vec![terminating], &["east"]))]);
-        let mut pods = Vec::new();
-        for _ in 0..50 {
-            pods.push(client.call().await.1);
-        }
-        assert_eq!(pods.last(), Some(&1), "{version:?}: {pods:?}");
+        within("a request to the new pod", async { while client.call().await.1 != 1 {} }).await;
+        assert_eq!(client.distribution(10).await, [0, 10, 0], "{version:?}");
     }
 }
 
