@@ -1,0 +1,20 @@
+//! Gateway API routes and TrafficPolicies, from the user's object to the decision for one request.
+//!
+//! [`object`] parses each object. [`compile`] merges the objects of one Service or import into a [`table::Routing`].
+//! [`matcher`] finds the rule for a request. No program uses this crate yet.
+//!
+//! Invariant: no I/O, clock or randomness.
+
+pub mod compile;
+pub mod duration;
+pub mod filter;
+pub mod limits;
+pub mod matcher;
+pub mod matches;
+pub mod object;
+pub mod policy;
+pub mod priority;
+pub mod table;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,294 @@
+//! The conditions of a rule, and their precedence.
+
+use crate::limits::{MAX_REGEX_BYTES, MAX_REGEX_LENGTH};
+use regex::bytes::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::fmt;
+
+/// A request, as far as routes depend on it.
+pub trait RouteRequest {
+    /// The method.
+    fn method(&self) -> &[u8];
+    /// The path with the query, as the client wrote them.
+    fn target(&self) -> &[u8];
+    /// The value of a header, whose name is in lower case. Several lines are joined. `host` includes HTTP/2's `:authority`.
+    fn header(&self, name: &str) -> Option<Cow<'_, [u8]>>;
+
+    /// The path without the query.
+    fn path(&self) -> &[u8] {
+        self.target().split(|byte| *byte == b'?').next().unwrap_or_default()
+    }
+
+    /// The query, with its `?`.
+    fn query(&self) -> &[u8] {
+        &self.target()[self.path().len()..]
+    }
+}
+
+/// A request that a person describes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DescribedRequest {
+    /// The method.
+    pub method: String,
+    /// The path with the query.
+    pub target: String,
+    /// The headers' names and values.
+    pub headers: Vec<(String, String)>,
+}
+
+impl RouteRequest for DescribedRequest {
+    fn method(&self) -> &[u8] {
+        self.method.as_bytes()
+    }
+
+    fn target(&self) -> &[u8] {
+        self.target.as_bytes()
+    }
+
+    fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        let lines = self.headers.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name));
+        let values: Vec<&str> = lines.map(|(_, value)| value.as_str()).collect();
+        let separator = if name == "cookie" { "; " } else { "," };
+        (!values.is_empty()).then(|| values.join(separator).into_bytes().into())
+    }
+}
+
+/// A regular expression that must match a whole value. It runs in linear time.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Pattern {
+    text: String,
+    regex: Regex,
+}
+
+impl Pattern {
+    /// The expression with its anchors.
+    pub(crate) fn anchored(&self) -> &str {
+        self.regex.as_str()
+    }
+}
+
+impl TryFrom<String> for Pattern {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        if text.len() > MAX_REGEX_LENGTH {
+            return Err(format!("a regular expression may have at most {MAX_REGEX_LENGTH} bytes"));
+        }
+        let build = |text: &str| RegexBuilder::new(text).unicode(false).size_limit(MAX_REGEX_BYTES).build();
+        // Check the bare expression too: `a)|(b` is valid only between the anchors, and would escape them.
+        match build(&text).and_then(|_| build(&format!("^(?:{text})$"))) {
+            Ok(regex) => Ok(Pattern { text, regex }),
+            Err(regex::Error::CompiledTooBig(_)) => {
+                Err(format!("the regular expression needs more than {} KiB", MAX_REGEX_BYTES / 1024))
+            }
+            Err(error) => {
+                let error = error.to_string();
+                let cause = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
+                Err(format!("{text:?} is not a regular expression: {cause}"))
+            }
+        }
+    }
+}
+
+impl From<Pattern> for String {
+    fn from(pattern: Pattern) -> String {
+        pattern.text
+    }
+}
+
+impl PartialEq for Pattern {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for Pattern {}
+
+/// A condition on one value.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueMatch {
+    /// The value equals this text.
+    Exact(String),
+    /// The whole value matches this expression.
+    Regex(Pattern),
+}
+
+impl ValueMatch {
+    fn matches(&self, value: &[u8]) -> bool {
+        match self {
+            ValueMatch::Exact(text) => text.as_bytes() == value,
+            ValueMatch::Regex(pattern) => pattern.regex.is_match(value),
+        }
+    }
+
+    fn text(&self) -> &str {
+        match self {
+            ValueMatch::Exact(text) | ValueMatch::Regex(Pattern { text, .. }) => text,
+        }
+    }
+}
+
+impl fmt::Display for ValueMatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if matches!(self, ValueMatch::Regex(_)) { "the expression " } else { "" };
+        write!(f, "{kind}{:?}", self.text())
+    }
+}
+
+/// A condition on the path. Paths are compared as the client wrote them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PathMatch {
+    /// The whole path.
+    Value(ValueMatch),
+    /// Whole leading segments. The text has no trailing slash, so `/` is the empty text.
+    Prefix(String),
+    /// A gRPC method. An absent part matches everything.
+    Grpc {
+        /// The service, such as `shop.Cart`.
+        service: Option<ValueMatch>,
+        /// The method, such as `Add`.
+        method: Option<ValueMatch>,
+    },
+}
+
+impl Default for PathMatch {
+    fn default() -> Self {
+        PathMatch::Prefix(String::new())
+    }
+}
+
+impl PathMatch {
+    fn matches(&self, path: &[u8]) -> bool {
+        match self {
+            PathMatch::Value(value) => value.matches(path),
+            PathMatch::Prefix(prefix) => path
+                .strip_prefix(prefix.as_bytes())
+                .is_some_and(|rest| prefix.is_empty() || rest.first().is_none_or(|byte| *byte == b'/')),
+            PathMatch::Grpc { service, method } => {
+                let mut segments = path.splitn(3, |byte| *byte == b'/').skip(1);
+                [service, method].into_iter().all(|part| {
+                    let segment = segments.next();
+                    part.as_ref().is_none_or(|part| segment.is_some_and(|segment| part.matches(segment)))
+                })
+            }
+        }
+    }
+}
+
+impl fmt::Display for PathMatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let part = |part: &Option<ValueMatch>| part.as_ref().map_or("any".to_owned(), ToString::to_string);
+        match self {
+            PathMatch::Value(value) => value.fmt(f),
+            PathMatch::Prefix(prefix) => write!(f, "the prefix {:?}", format!("{prefix}/")),
+            PathMatch::Grpc { service, method } => {
+                write!(f, "service {}, method {}", part(service), part(method))
+            }
+        }
+    }
+}
+
+/// One alternative of a rule. All its conditions must hold.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RequestMatch {
+    /// The condition on the path.
+    pub path: PathMatch,
+    /// The method, if it matters.
+    pub method: Option<String>,
+    /// The conditions on headers, by their names in lower case.
+    pub headers: Vec<(String, ValueMatch)>,
+    /// The conditions on the first value of query parameters, after percent-decoding.
+    pub query: Vec<(String, ValueMatch)>,
+}
+
+/// The first condition that a request does not meet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Mismatch<'a> {
+    /// The path differs.
+    #[error("the path does not match {0}")]
+    Path(&'a PathMatch),
+    /// The method differs.
+    #[error("the method is not {0}")]
+    Method(&'a str),
+    /// A header is missing or differs.
+    #[error("the header {0} does not match {1}")]
+    Header(&'a str, &'a ValueMatch),
+    /// A query parameter is missing or differs.
+    #[error("the query parameter {0} does not match {1}")]
+    Query(&'a str, &'a ValueMatch),
+}
+
+impl RequestMatch {
+    /// Checks a request.
+    ///
+    /// # Errors
+    /// Returns the first condition that the request does not meet.
+    pub fn check(&self, request: &impl RouteRequest) -> Result<(), Mismatch<'_>> {
+        if !self.path.matches(request.path()) {
+            return Err(Mismatch::Path(&self.path));
+        }
+        if let Some(method) = self.method.as_ref().filter(|method| method.as_bytes() != request.method()) {
+            return Err(Mismatch::Method(method));
+        }
+        for (name, expected) in &self.headers {
+            if !request.header(name).is_some_and(|value| expected.matches(&value)) {
+                return Err(Mismatch::Header(name, expected));
+            }
+        }
+        for (name, expected) in &self.query {
+            if !query_value(request.query(), name).is_some_and(|value| expected.matches(&value)) {
+                return Err(Mismatch::Query(name, expected));
+            }
+        }
+        Ok(())
+    }
+
+    /// The sort key: the lowest wins. An expression ranks between an exact path and a prefix, or else `/` would hide it.
+    pub(crate) fn precedence(&self) -> impl Ord + use<> {
+        let length = |part: &Option<ValueMatch>| part.as_ref().map_or(0, |part| part.text().len());
+        let path = match &self.path {
+            PathMatch::Value(ValueMatch::Exact(_)) => (2, 0),
+            PathMatch::Value(ValueMatch::Regex(_)) => (1, 0),
+            PathMatch::Prefix(prefix) => (0, prefix.len()),
+            PathMatch::Grpc { service, method } => (length(service), length(method)),
+        };
+        Reverse((path, self.method.is_some(), self.headers.len(), self.query.len()))
+    }
+
+    /// The number of regular expressions.
+    pub(crate) fn regex_count(&self) -> usize {
+        let path = match &self.path {
+            PathMatch::Value(value) => [Some(value), None],
+            PathMatch::Prefix(_) => [None, None],
+            PathMatch::Grpc { service, method } => [service.as_ref(), method.as_ref()],
+        };
+        let named = self.headers.iter().chain(&self.query).map(|(_, value)| value);
+        path.into_iter().flatten().chain(named).filter(|value| matches!(value, ValueMatch::Regex(_))).count()
+    }
+}
+
+/// The first value of a query parameter.
+pub(crate) fn query_value<'a>(query: &'a [u8], name: &str) -> Option<Cow<'a, [u8]>> {
+    query.get(1..)?.split(|byte| *byte == b'&').find_map(|pair| {
+        let mut parts = pair.splitn(2, |byte| *byte == b'=');
+        (*decode(parts.next()?) == *name.as_bytes()).then(|| decode(parts.next().unwrap_or_default()))
+    })
+}
+
+fn decode(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.contains(&b'%') {
+        return text.into();
+    }
+    let (mut decoded, mut at) = (Vec::new(), 0);
+    let digit = |at: usize| char::from(*text.get(at)?).to_digit(16);
+    while let Some(byte) = text.get(at) {
+        let escaped = digit(at + 1).zip(digit(at + 2)).filter(|_| *byte == b'%');
+        decoded.push(escaped.map_or(*byte, |(high, low)| (high * 16 + low) as u8));
+        at += if escaped.is_some() { 3 } else { 1 };
+    }
+    decoded.into()
+}

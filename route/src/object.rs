@@ -1,0 +1,353 @@
+//! Parses one route or TrafficPolicy. Parsing never fails: what is invalid is recorded, so that the object gets its condition.
+
+mod filters;
+mod rules;
+
+use crate::limits::MAX_RULES_PER_ROUTE;
+use crate::policy::TrafficPolicySpec;
+use crate::table::Rule;
+use sealane_core::name::{Namespace, ServiceKey};
+use sealane_core::time::Millis;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::fmt;
+
+/// The API group of ServiceImports.
+const IMPORT_GROUP: &str = "multicluster.x-k8s.io";
+/// The API group of routes.
+pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+
+/// A kind of object. If routes of several kinds name one port, the first kind in this order wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum ObjectKind {
+    /// A GRPCRoute.
+    GrpcRoute,
+    /// An HTTPRoute.
+    HttpRoute,
+    /// A TLSRoute.
+    TlsRoute,
+    /// A TCPRoute.
+    TcpRoute,
+    /// A TrafficPolicy.
+    TrafficPolicy,
+}
+
+impl ObjectKind {
+    /// All kinds.
+    pub const ALL: [Self; 5] =
+        [Self::GrpcRoute, Self::HttpRoute, Self::TlsRoute, Self::TcpRoute, Self::TrafficPolicy];
+
+    /// The kind's name in the Kubernetes API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::GrpcRoute => "GRPCRoute",
+            Self::HttpRoute => "HTTPRoute",
+            Self::TlsRoute => "TLSRoute",
+            Self::TcpRoute => "TCPRoute",
+            Self::TrafficPolicy => "TrafficPolicy",
+        }
+    }
+
+    /// The kind with this name in the Kubernetes API.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
+    /// Whether routes of this kind match requests, not connections.
+    #[must_use]
+    pub fn is_http(self) -> bool {
+        matches!(self, Self::GrpcRoute | Self::HttpRoute)
+    }
+}
+
+/// The kind and name of an object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObjectKey {
+    /// The kind.
+    pub kind: ObjectKind,
+    /// The namespace.
+    pub namespace: Namespace,
+    /// The name.
+    pub name: String,
+}
+
+impl fmt::Display for ObjectKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}/{}", self.kind.as_str(), self.namespace, self.name)
+    }
+}
+
+/// What matters of an object's metadata.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObjectMetadata {
+    /// The kind and name.
+    pub key: ObjectKey,
+    /// `metadata.generation`.
+    pub generation: u64,
+    /// `metadata.creationTimestamp`. The oldest object wins a tie.
+    pub created: Millis,
+}
+
+/// An invalid field.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {reason}")]
+pub struct SpecError {
+    /// The field, as a path from the object's root.
+    pub field: String,
+    /// Why it is invalid.
+    pub reason: String,
+    /// Whether the cause is a combination of filters, for which the standard has a reason of its own.
+    pub is_incompatible: bool,
+}
+
+impl SpecError {
+    pub(crate) fn new(field: impl Into<String>, reason: impl fmt::Display) -> Self {
+        SpecError { field: field.into(), reason: reason.to_string(), is_incompatible: false }
+    }
+}
+
+pub(crate) fn ensure(holds: bool, field: &str, reason: impl fmt::Display) -> Result<(), SpecError> {
+    if holds { Ok(()) } else { Err(SpecError::new(field, reason)) }
+}
+
+pub(crate) fn is_token(text: &str) -> bool {
+    !text.is_empty()
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+}
+
+/// Deserializes the value at `field`. An error names the field inside it.
+fn read<T: DeserializeOwned>(value: &Value, field: &str) -> Result<T, SpecError> {
+    serde_path_to_error::deserialize(value).map_err(|error| {
+        let path = if error.path().iter().len() == 0 {
+            field.to_owned()
+        } else {
+            format!("{field}.{}", error.path())
+        };
+        SpecError::new(path, error.into_inner())
+    })
+}
+
+/// Whether a name means a Service or a ServiceImport.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum TargetKind {
+    /// A Service of the object's own cluster.
+    Service,
+    /// A ServiceImport.
+    Import,
+}
+
+/// A Service or a ServiceImport.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Target {
+    /// The kind.
+    pub kind: TargetKind,
+    /// The namespace and name.
+    pub service: ServiceKey,
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} {}",
+            if self.kind == TargetKind::Service { "Service" } else { "ServiceImport" },
+            self.service
+        )
+    }
+}
+
+/// A parent of a route, or the target of a policy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ParentRef {
+    /// The parent.
+    pub target: Target,
+    /// The port's number.
+    pub port: Option<u16>,
+    /// The port's name.
+    pub section_name: Option<String>,
+    /// The reference as its author wrote it, for `status.parents`.
+    pub written: Value,
+}
+
+/// A port of a Service or a ServiceImport that a rule sends traffic to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackendRef {
+    /// The backend, or why the reference names none.
+    pub target: Result<Target, String>,
+    /// The Service port.
+    pub port: u16,
+}
+
+/// What a valid object says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ObjectContent {
+    /// The valid rules of a route; at least one.
+    Rules(Vec<Rule<BackendRef>>),
+    /// The settings of a TrafficPolicy.
+    Policy(Box<TrafficPolicySpec>),
+}
+
+/// A parsed route or TrafficPolicy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RoutingObject {
+    /// The metadata.
+    pub meta: ObjectMetadata,
+    /// The parents that are Services or ServiceImports. Other parents belong to other controllers.
+    pub parents: Vec<ParentRef>,
+    /// The content, or why the object as a whole has no effect.
+    pub content: Result<ObjectContent, SpecError>,
+    /// Why rules were dropped.
+    pub dropped: Vec<SpecError>,
+    /// Parents that were probably meant as ours, but are not.
+    pub ignored_parents: Vec<SpecError>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct RawParent {
+    group: Option<String>,
+    kind: Option<String>,
+    namespace: Option<String>,
+    name: String,
+    section_name: Option<String>,
+    port: Option<u16>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct RawRoute {
+    #[serde(default, rename = "parentRefs")]
+    _parent_refs: Vec<Value>,
+    #[serde(default, rename = "useDefaultGateways")]
+    _use_default_gateways: Value,
+    #[serde(default)]
+    hostnames: Vec<String>,
+    rules: Option<Vec<Value>>,
+}
+
+/// The target that a reference names. `group` is empty for the core group.
+fn target(group: &str, kind: &str, namespace: &str, name: &str) -> Result<Target, String> {
+    let kind = match (group, kind) {
+        ("" | "core", "Service") => TargetKind::Service,
+        (IMPORT_GROUP, "ServiceImport") => TargetKind::Import,
+        (_, "Service") => return Err("a Service needs group: \"\"".to_owned()),
+        (_, "ServiceImport") => return Err(format!("a ServiceImport needs group: {IMPORT_GROUP}")),
+        _ => return Err(format!("the kind {kind:?} is neither Service nor ServiceImport")),
+    };
+    Ok(Target {
+        kind,
+        service: ServiceKey::parse(&format!("{namespace}/{name}")).map_err(|e| e.to_string())?,
+    })
+}
+
+fn parent(written: &Value, field: &str, key: &ObjectKey) -> Result<ParentRef, SpecError> {
+    let raw: RawParent = read(written, field)?;
+    let is_policy = key.kind == ObjectKind::TrafficPolicy;
+    let namespace = raw.namespace.as_deref().unwrap_or(key.namespace.as_str());
+    ensure(
+        !is_policy || namespace == key.namespace.as_str(),
+        field,
+        "must be in the policy's own namespace",
+    )?;
+    let group = raw.group.as_deref().unwrap_or(if is_policy { "" } else { GATEWAY_GROUP });
+    let target = target(group, raw.kind.as_deref().unwrap_or_default(), namespace, &raw.name);
+    let target = target.map_err(|reason| SpecError::new(field, reason))?;
+    Ok(ParentRef { target, port: raw.port, section_name: raw.section_name, written: written.clone() })
+}
+
+/// Removes the fields that are `null`, as an API server does. In YAML, a key without a value is `null`.
+fn without_nulls(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let fields = fields.iter().filter(|(_, value)| !value.is_null());
+            fields.map(|(name, value)| (name.clone(), without_nulls(value))).collect()
+        }
+        Value::Array(items) => items.iter().map(without_nulls).collect(),
+        other => other.clone(),
+    }
+}
+
+impl RoutingObject {
+    /// Parses an object's `spec`.
+    #[must_use]
+    pub fn parse(meta: ObjectMetadata, spec: &Value) -> Self {
+        let (spec, key) = (without_nulls(spec), &meta.key);
+        let (mut parents, mut dropped, mut ignored_parents) = (Vec::new(), Vec::new(), Vec::new());
+        let content = if key.kind == ObjectKind::TrafficPolicy {
+            parent(&spec["targetRef"], "spec.targetRef", key).and_then(|target| {
+                parents.push(target);
+                parse_policy(spec.clone(), &parents[0])
+            })
+        } else {
+            for (at, written) in spec["parentRefs"].as_array().into_iter().flatten().enumerate() {
+                if matches!(written["kind"].as_str(), Some("Service" | "ServiceImport")) {
+                    match parent(written, &format!("spec.parentRefs[{at}]"), key) {
+                        Ok(parent) => parents.push(parent),
+                        Err(error) => ignored_parents.push(error),
+                    }
+                }
+            }
+            parse_route(&spec, key, &mut dropped)
+        };
+        RoutingObject { meta, parents, content, dropped, ignored_parents }
+    }
+
+    /// The valid rules; none for a policy.
+    #[must_use]
+    pub fn rules(&self) -> &[Rule<BackendRef>] {
+        if let Ok(ObjectContent::Rules(rules)) = &self.content { rules } else { &[] }
+    }
+
+    /// The backends and mirrors that the rules name.
+    pub fn backends(&self) -> impl Iterator<Item = &Target> {
+        self.rules().iter().flat_map(Rule::all_backends).filter_map(|backend| backend.target.as_ref().ok())
+    }
+
+    /// All invalid fields.
+    pub fn errors(&self) -> impl Iterator<Item = &SpecError> {
+        self.ignored_parents.iter().chain(self.content.as_ref().err()).chain(&self.dropped)
+    }
+}
+
+fn parse_policy(mut spec: Value, parent: &ParentRef) -> Result<ObjectContent, SpecError> {
+    spec.as_object_mut().map(|fields| fields.remove("targetRef"));
+    let policy: TrafficPolicySpec = read(&spec, "spec")?;
+    policy.validate()?;
+    let has_clusters = parent.target.kind == TargetKind::Import || !policy.orders_clusters();
+    ensure(has_clusters, "spec.targetRef", "clusters and spillBelowHealthyPercent need a ServiceImport")?;
+    Ok(ObjectContent::Policy(Box::new(policy)))
+}
+
+fn parse_route(
+    spec: &Value,
+    key: &ObjectKey,
+    dropped: &mut Vec<SpecError>,
+) -> Result<ObjectContent, SpecError> {
+    let raw: RawRoute = read(spec, "spec")?;
+    // The standard's default is one rule without backends.
+    let written = raw.rules.unwrap_or_else(|| vec![serde_json::json!({})]);
+    ensure(
+        written.len() <= MAX_RULES_PER_ROUTE,
+        "spec.rules",
+        format!("may have at most {MAX_RULES_PER_ROUTE} rules"),
+    )?;
+    let mut rules = Vec::new();
+    for (index, rule) in written.iter().enumerate() {
+        match rules::parse(rule, index, key) {
+            Ok(rule) if key.kind == ObjectKind::TlsRoute => {
+                rules.push(Rule { server_names: raw.hostnames.clone(), ..rule })
+            }
+            Ok(rule) => rules.push(rule),
+            Err(error) if error.is_incompatible => return Err(error),
+            Err(error) => dropped.push(error),
+        }
+    }
+    match (rules.is_empty(), dropped.is_empty()) {
+        (true, true) => Err(SpecError::new("spec.rules", "must have at least one rule")),
+        (true, false) => Err(dropped.remove(0)),
+        (false, _) => Ok(ObjectContent::Rules(rules)),
+    }
+}

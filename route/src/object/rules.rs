@@ -1,0 +1,255 @@
+//! Parses one rule of a route. An unknown field drops the rule: ignoring a misspelt condition would widen the match.
+
+use super::filters::{self, check_path};
+use super::{BackendRef, ObjectKey, ObjectKind, SpecError, ensure, is_token, read, target};
+use crate::filter::{Filters, PathModifier};
+use crate::limits::{MAX_BACKENDS, MAX_RETRIES};
+use crate::matches::{PathMatch, Pattern, RequestMatch, ValueMatch};
+use crate::table::{Retry, Rule, Timeouts, WeightedBackend};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// The highest weight that the standard allows.
+const MAX_WEIGHT: u32 = 1_000_000;
+const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct RawRule {
+    name: Option<String>,
+    matches: Vec<Value>,
+    filters: Vec<Value>,
+    backend_refs: Vec<RawBackend>,
+    timeouts: Timeouts,
+    retry: Option<Retry>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawBackend {
+    #[serde(default)]
+    group: String,
+    kind: Option<String>,
+    namespace: Option<String>,
+    name: String,
+    port: Option<u16>,
+    weight: Option<u32>,
+    #[serde(default)]
+    filters: Vec<Value>,
+}
+
+#[derive(Default, Clone, Copy, Deserialize)]
+enum ValueType {
+    #[default]
+    Exact,
+    RegularExpression,
+}
+
+#[derive(Default, Deserialize)]
+enum PathType {
+    Exact,
+    #[default]
+    PathPrefix,
+    RegularExpression,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RawPath {
+    r#type: PathType,
+    value: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawNamedMatch {
+    #[serde(default)]
+    r#type: ValueType,
+    name: String,
+    value: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct RawHttpMatch {
+    path: RawPath,
+    method: Option<String>,
+    headers: Vec<RawNamedMatch>,
+    query_params: Vec<RawNamedMatch>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RawGrpcMethod {
+    r#type: ValueType,
+    service: Option<String>,
+    method: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RawGrpcMatch {
+    method: RawGrpcMethod,
+    headers: Vec<RawNamedMatch>,
+}
+
+pub(super) fn parse(written: &Value, index: usize, key: &ObjectKey) -> Result<Rule<BackendRef>, SpecError> {
+    let field = format!("spec.rules[{index}]");
+    let raw: RawRule = read(written, &field)?;
+    let unsupported: &[&str] = match key.kind {
+        ObjectKind::HttpRoute => &[],
+        ObjectKind::GrpcRoute => &["timeouts", "retry"],
+        _ => &["timeouts", "retry", "matches", "filters"],
+    };
+    if let Some(name) = unsupported.iter().find(|name| written.get(name).is_some()) {
+        return Err(SpecError::new(
+            format!("{field}.{name}"),
+            format!("is not a field of {}", key.kind.as_str()),
+        ));
+    }
+    let parse_match = if key.kind == ObjectKind::GrpcRoute { grpc_match } else { http_match };
+    let written = if raw.matches.is_empty() { vec![serde_json::json!({})] } else { raw.matches };
+    let matches =
+        written.iter().enumerate().map(|(at, value)| parse_match(value, &format!("{field}.matches[{at}]")));
+    let limit = format!("may have at most {MAX_BACKENDS} backends");
+    ensure(raw.backend_refs.len() <= MAX_BACKENDS, &format!("{field}.backendRefs"), limit)?;
+    let backends = raw.backend_refs.iter().enumerate();
+    let backends =
+        backends.map(|(at, raw)| weighted_backend(raw, &format!("{field}.backendRefs[{at}]"), key));
+    let rule = Rule {
+        route: format!("{}/{}", key.namespace, key.name),
+        index,
+        name: raw.name,
+        matches: matches.collect::<Result<_, _>>()?,
+        server_names: Vec::new(),
+        filters: filters::parse(&raw.filters, &field, key)?,
+        backends: backends.collect::<Result<_, _>>()?,
+        timeouts: raw.timeouts,
+        retry: raw.retry,
+    };
+    check(&rule, &field)?;
+    Ok(rule)
+}
+
+/// Checks the rules that span several fields.
+fn check(rule: &Rule<BackendRef>, field: &str) -> Result<(), SpecError> {
+    let replaces_prefix = |filters: &Filters<BackendRef>| {
+        let paths = filters.redirect.iter().map(|r| &r.path).chain(filters.rewrite.iter().map(|r| &r.path));
+        paths.flatten().any(|path| matches!(path, PathModifier::ReplacePrefixMatch { .. }))
+    };
+    let needs_prefix =
+        replaces_prefix(&rule.filters) || rule.backends.iter().any(|b| replaces_prefix(&b.filters));
+    let has_prefixes = rule.matches.iter().all(|m| matches!(m.path, PathMatch::Prefix(_)));
+    ensure(
+        !needs_prefix || has_prefixes,
+        &format!("{field}.matches"),
+        "ReplacePrefixMatch needs PathPrefix matches",
+    )?;
+    let is_plain_redirect = rule.filters.redirect.is_none() || rule.backends.is_empty();
+    ensure(
+        is_plain_redirect,
+        &format!("{field}.backendRefs"),
+        "a rule with RequestRedirect takes no backends",
+    )?;
+    let Timeouts { request, backend_request } = &rule.timeouts;
+    let [request, attempt] = [request, backend_request].map(|timeout| timeout.as_ref()?.non_zero());
+    let is_ordered = request.zip(attempt).is_none_or(|(request, attempt)| attempt <= request);
+    ensure(is_ordered, &format!("{field}.timeouts.backendRequest"), "must not be longer than request")?;
+    let Some(retry) = &rule.retry else { return Ok(()) };
+    let are_errors = retry.codes.iter().all(|code| (400..600).contains(code));
+    ensure(are_errors, &format!("{field}.retry.codes"), "must be from 400 to 599")?;
+    let limit = format!("must be at most {MAX_RETRIES}");
+    ensure(retry.attempts.unwrap_or(1) <= MAX_RETRIES, &format!("{field}.retry.attempts"), limit)
+}
+
+pub(super) fn backend_ref(raw: &RawBackend, field: &str, key: &ObjectKey) -> Result<BackendRef, SpecError> {
+    let namespace = raw.namespace.as_deref().unwrap_or(key.namespace.as_str());
+    let target = target(&raw.group, raw.kind.as_deref().unwrap_or("Service"), namespace, &raw.name);
+    ensure(target.is_err() || raw.port.is_some(), &format!("{field}.port"), "is required")?;
+    Ok(BackendRef { target, port: raw.port.unwrap_or_default() })
+}
+
+fn weighted_backend(
+    raw: &RawBackend,
+    field: &str,
+    key: &ObjectKey,
+) -> Result<WeightedBackend<BackendRef>, SpecError> {
+    let weight = raw.weight.unwrap_or(1);
+    ensure(weight <= MAX_WEIGHT, &format!("{field}.weight"), format!("must be at most {MAX_WEIGHT}"))?;
+    Ok(WeightedBackend {
+        backend: backend_ref(raw, field, key)?,
+        weight,
+        filters: filters::parse(&raw.filters, field, key)?,
+    })
+}
+
+fn value_match(kind: ValueType, text: String, field: &str) -> Result<ValueMatch, SpecError> {
+    match kind {
+        ValueType::Exact => Ok(ValueMatch::Exact(text)),
+        ValueType::RegularExpression => {
+            Pattern::try_from(text).map(ValueMatch::Regex).map_err(|e| SpecError::new(field, e))
+        }
+    }
+}
+
+/// Parses conditions on headers or query parameters. Of several for one name, the standard counts the first.
+fn named_matches(
+    raw: Vec<RawNamedMatch>,
+    field: &str,
+    normalize: fn(&str) -> String,
+) -> Result<Vec<(String, ValueMatch)>, SpecError> {
+    let mut matches: Vec<(String, ValueMatch)> = Vec::new();
+    for (at, raw) in raw.into_iter().enumerate() {
+        ensure(
+            is_token(&raw.name),
+            &format!("{field}[{at}].name"),
+            format!("{:?} is not a valid name", raw.name),
+        )?;
+        let (name, value) =
+            (normalize(&raw.name), value_match(raw.r#type, raw.value, &format!("{field}[{at}].value"))?);
+        if matches.iter().all(|(earlier, _)| *earlier != name) {
+            matches.push((name, value));
+        }
+    }
+    Ok(matches)
+}
+
+fn http_match(written: &Value, field: &str) -> Result<RequestMatch, SpecError> {
+    let raw: RawHttpMatch = read(written, field)?;
+    let (value, value_field) =
+        (raw.path.value.unwrap_or_else(|| "/".to_owned()), format!("{field}.path.value"));
+    if !matches!(raw.path.r#type, PathType::RegularExpression) {
+        check_path(&value, &value_field)?;
+    }
+    let path = match raw.path.r#type {
+        PathType::Exact => PathMatch::Value(ValueMatch::Exact(value)),
+        PathType::PathPrefix => PathMatch::Prefix(value.trim_end_matches('/').to_owned()),
+        PathType::RegularExpression => {
+            PathMatch::Value(value_match(ValueType::RegularExpression, value, &value_field)?)
+        }
+    };
+    let is_method = raw.method.as_deref().is_none_or(|method| METHODS.contains(&method));
+    ensure(is_method, &format!("{field}.method"), format!("must be one of {}", METHODS.join(", ")))?;
+    Ok(RequestMatch {
+        path,
+        method: raw.method,
+        headers: named_matches(raw.headers, &format!("{field}.headers"), str::to_ascii_lowercase)?,
+        query: named_matches(raw.query_params, &format!("{field}.queryParams"), str::to_owned)?,
+    })
+}
+
+fn grpc_match(written: &Value, field: &str) -> Result<RequestMatch, SpecError> {
+    let RawGrpcMatch { method, headers } = read(written, field)?;
+    let part = |text: Option<String>, name| {
+        let text = text.filter(|text| !text.is_empty());
+        text.map(|text| value_match(method.r#type, text, &format!("{field}.method.{name}"))).transpose()
+    };
+    Ok(RequestMatch {
+        path: PathMatch::Grpc {
+            service: part(method.service, "service")?,
+            method: part(method.method, "method")?,
+        },
+        headers: named_matches(headers, &format!("{field}.headers"), str::to_ascii_lowercase)?,
+        ..RequestMatch::default()
+    })
+}

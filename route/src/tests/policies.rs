@@ -1,0 +1,70 @@
+//! TrafficPolicies: their validation, and the shares of clusters.
+
+use super::*;
+use crate::policy::TrafficPolicySpec;
+use crate::priority::{EndpointPlace, GroupHealth};
+
+fn policy(name: &str, created: u64, settings: &str) -> RoutingObject {
+    object(ObjectKind::TrafficPolicy, name, created, &format!("{{targetRef: {PARENT}, {settings}}}"))
+}
+
+/// The percentages of `east` (local), `west` and `north`, when so many of their ten endpoints are healthy.
+fn percentages(spec: &str, healthy: [u8; 3]) -> Vec<f64> {
+    let spec: TrafficPolicySpec = serde_saphyr::from_str(spec).unwrap();
+    let group = |(cluster, healthy): (&str, u8)| {
+        let place = EndpointPlace {
+            cluster,
+            region: (cluster == "north").then_some("eu"),
+            is_local: cluster == "east",
+        };
+        (spec.group_of(place), GroupHealth { healthy: healthy.into(), total: 10.0 })
+    };
+    let groups: Vec<_> = ["east", "west", "north"].into_iter().zip(healthy).map(group).collect();
+    spec.shares(&groups).iter().map(|share| (share * 100.0).round()).collect()
+}
+
+#[test]
+fn traffic_spills_in_proportion() {
+    let spec = "{spillBelowHealthyPercent: 80, clusters: [{name: local},
+        {name: west, priority: 1, weight: 80}, {region: eu, priority: 1, weight: 20}]}";
+    assert_eq!(percentages(spec, [8, 10, 10]), [100.0, 0.0, 0.0]);
+    assert_eq!(percentages(spec, [4, 10, 10]), [50.0, 40.0, 10.0]);
+    assert_eq!(percentages(spec, [0, 0, 10]), [0.0, 0.0, 100.0]);
+    assert_eq!(percentages(spec, [0, 0, 0]), [0.0, 0.0, 0.0]);
+}
+
+#[test]
+fn without_settings_the_local_cluster_keeps_all_while_it_has_an_endpoint() {
+    assert_eq!(percentages("{}", [1, 10, 10]), [100.0, 0.0, 0.0]);
+    assert_eq!(percentages("{}", [0, 6, 2]), [0.0, 75.0, 25.0]);
+}
+
+#[test]
+fn invalid_policy_has_no_effect() {
+    let cases = [
+        ("rateLimit: {}", "spec.rateLimit: needs"),
+        ("affinity: {cookie: a, header: b}", "spec.affinity: must have exactly one"),
+        ("retries: {grpcCodes: [OK]}", "spec.retries.grpcCodes"),
+        ("faults: {abort: {percent: 1, status: 200}}", "spec.faults.abort.status"),
+        ("clusters: [{name: a}, {name: b, weight: 1}]", "spec.clusters[1]: within one priority"),
+        ("clusters: [{name: a}]", "spec.targetRef: clusters and"),
+        ("ratelimit: {}", "spec.ratelimit: unknown field"),
+    ];
+    for (settings, expected) in cases {
+        let policy = [policy("a", 0, settings)];
+        let problem = &problems(&policy)[0];
+        assert!(problem.starts_with(&format!("a Accepted UnsupportedValue: {expected}")), "{problem}");
+        assert!(compiled(&policy).routing.is_empty());
+    }
+}
+
+#[test]
+fn oldest_policy_wins_and_declares_its_http_ports() {
+    let policies = [policy("a", 2, "faults: {}"), policy("b", 1, "rateLimit: {perCaller: 5}")];
+    assert_eq!(
+        problems(&policies),
+        ["a Accepted Conflicted: The older TrafficPolicy shop/b takes precedence"]
+    );
+    let routing = compiled(&policies).routing;
+    assert_eq!([80, 5432].map(|port| routing.declares_http(port)), [true, false]);
+}
