@@ -1,8 +1,9 @@
 //! Merges the objects of one Service or import into a [`Routing`], and says what became of each (GEP-1294).
 
+use crate::kind::ObjectKind;
 use crate::limits::{MAX_BYTES_PER_PARENT, MAX_MATCHES_PER_PORT, MAX_REGEXES_PER_PORT};
 use crate::matches::RequestMatch;
-use crate::object::{BackendRef, ObjectContent, ObjectKey, ObjectKind, ParentRef, RoutingObject, Target};
+use crate::object::{BackendRef, ObjectContent, ObjectKey, ParentRef, RoutingObject, Target};
 use crate::policy::TrafficPolicySpec;
 use crate::table::{ActivePolicy, Backend, PortRoutes, Routing, Rule};
 use sealane_core::model::service::{Port, Protocol};
@@ -109,8 +110,7 @@ fn resolve_rules(
     object: &RoutingObject,
     resolve: &impl Fn(&RoutingObject, &Target, u16) -> Result<Backend, RouteCondition>,
 ) -> (Vec<Rule<Backend>>, Option<RouteCondition>) {
-    let filters =
-        object.rules().iter().flat_map(|r| r.backends.iter().map(|b| &b.filters).chain([&r.filters]));
+    let filters = object.rules().iter().flat_map(Rule::all_filters);
     let unsupported = filters.filter_map(|filters| filters.error.as_ref()).next();
     let mut failure = unsupported.map(|error| RouteCondition::unresolved("InvalidKind", error));
     let mut backend = |backend: &BackendRef| {

@@ -8,6 +8,7 @@
 pub mod compile;
 pub mod duration;
 pub mod filter;
+pub mod kind;
 pub mod limits;
 pub mod matcher;
 pub mod matches;
@@ -15,6 +16,7 @@ pub mod object;
 pub mod policy;
 pub mod priority;
 pub mod table;
+pub mod validation;
 
 #[cfg(test)]
 mod tests;

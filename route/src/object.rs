@@ -3,13 +3,15 @@
 mod filters;
 mod rules;
 
+use crate::kind::ObjectKind;
 use crate::limits::MAX_RULES_PER_ROUTE;
 use crate::policy::TrafficPolicySpec;
 use crate::table::Rule;
+use crate::validation::{SpecError, ensure};
 use sealane_core::name::{Namespace, ServiceKey};
 use sealane_core::time::Millis;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::fmt;
 
@@ -17,51 +19,6 @@ use std::fmt;
 const IMPORT_GROUP: &str = "multicluster.x-k8s.io";
 /// The API group of routes.
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
-
-/// A kind of object. If routes of several kinds name one port, the first kind in this order wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum ObjectKind {
-    /// A GRPCRoute.
-    GrpcRoute,
-    /// An HTTPRoute.
-    HttpRoute,
-    /// A TLSRoute.
-    TlsRoute,
-    /// A TCPRoute.
-    TcpRoute,
-    /// A TrafficPolicy.
-    TrafficPolicy,
-}
-
-impl ObjectKind {
-    /// All kinds.
-    pub const ALL: [Self; 5] =
-        [Self::GrpcRoute, Self::HttpRoute, Self::TlsRoute, Self::TcpRoute, Self::TrafficPolicy];
-
-    /// The kind's name in the Kubernetes API.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::GrpcRoute => "GRPCRoute",
-            Self::HttpRoute => "HTTPRoute",
-            Self::TlsRoute => "TLSRoute",
-            Self::TcpRoute => "TCPRoute",
-            Self::TrafficPolicy => "TrafficPolicy",
-        }
-    }
-
-    /// The kind with this name in the Kubernetes API.
-    #[must_use]
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
-    }
-
-    /// Whether routes of this kind match requests, not connections.
-    #[must_use]
-    pub fn is_http(self) -> bool {
-        matches!(self, Self::GrpcRoute | Self::HttpRoute)
-    }
-}
 
 /// The kind and name of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -89,33 +46,6 @@ pub struct ObjectMetadata {
     pub generation: u64,
     /// `metadata.creationTimestamp`. The oldest object wins a tie.
     pub created: Millis,
-}
-
-/// An invalid field.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {reason}")]
-pub struct SpecError {
-    /// The field, as a path from the object's root.
-    pub field: String,
-    /// Why it is invalid.
-    pub reason: String,
-    /// Whether the cause is a combination of filters, for which the standard has a reason of its own.
-    pub is_incompatible: bool,
-}
-
-impl SpecError {
-    pub(crate) fn new(field: impl Into<String>, reason: impl fmt::Display) -> Self {
-        SpecError { field: field.into(), reason: reason.to_string(), is_incompatible: false }
-    }
-}
-
-pub(crate) fn ensure(holds: bool, field: &str, reason: impl fmt::Display) -> Result<(), SpecError> {
-    if holds { Ok(()) } else { Err(SpecError::new(field, reason)) }
-}
-
-pub(crate) fn is_token(text: &str) -> bool {
-    !text.is_empty()
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
 }
 
 /// Deserializes the value at `field`. An error names the field inside it.
@@ -299,11 +229,6 @@ impl RoutingObject {
     #[must_use]
     pub fn rules(&self) -> &[Rule<BackendRef>] {
         if let Ok(ObjectContent::Rules(rules)) = &self.content { rules } else { &[] }
-    }
-
-    /// The backends and mirrors that the rules name.
-    pub fn backends(&self) -> impl Iterator<Item = &Target> {
-        self.rules().iter().flat_map(Rule::all_backends).filter_map(|backend| backend.target.as_ref().ok())
     }
 
     /// All invalid fields.

@@ -2,7 +2,7 @@
 
 use crate::duration::RouteDuration;
 use crate::limits::{MAX_CLUSTER_ENTRIES, MAX_RETRIES};
-use crate::object::{SpecError, ensure, is_token};
+use crate::validation::{SpecError, ensure, is_token};
 use sealane_core::name::ClusterName;
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@
 
 use crate::duration::RouteDuration;
 use crate::filter::Filters;
+use crate::kind::ObjectKind;
 use crate::matches::RequestMatch;
-use crate::object::ObjectKind;
 use crate::policy::TrafficPolicySpec;
 use sealane_core::name::{ClusterName, ServiceKey};
 use serde::{Deserialize, Serialize};
@@ -108,10 +108,14 @@ pub struct Rule<B> {
 }
 
 impl<B> Rule<B> {
+    /// The filters of each backend, and then the rule's own.
+    pub(crate) fn all_filters(&self) -> impl Iterator<Item = &Filters<B>> {
+        self.backends.iter().map(|backend| &backend.filters).chain([&self.filters])
+    }
+
     /// The backends and mirrors.
     pub fn all_backends(&self) -> impl Iterator<Item = &B> {
-        let filters = self.backends.iter().map(|backend| &backend.filters).chain([&self.filters]);
-        let mirrors = filters.flat_map(|filters| &filters.mirrors).map(|mirror| &mirror.backend);
+        let mirrors = self.all_filters().flat_map(|filters| &filters.mirrors).map(|mirror| &mirror.backend);
         self.backends.iter().map(|backend| &backend.backend).chain(mirrors)
     }
 

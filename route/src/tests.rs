@@ -6,9 +6,10 @@ mod matching;
 mod policies;
 
 use crate::compile::{CompiledRouting, RouteCondition, compile};
+use crate::kind::ObjectKind;
 use crate::matcher::RouteMatcher;
 use crate::matches::DescribedRequest;
-use crate::object::{ObjectKey, ObjectKind, ObjectMetadata, RoutingObject, Target, TargetKind};
+use crate::object::{ObjectKey, ObjectMetadata, RoutingObject, Target, TargetKind};
 use crate::table::{Backend, Routing};
 use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::{Namespace, PortName, ServiceKey};

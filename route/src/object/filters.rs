@@ -1,9 +1,11 @@
 //! Parses and checks filters. Every text that reaches a message is checked here, so a route cannot forge framing or lines.
 
 use super::rules::{RawBackend, backend_ref};
-use super::{BackendRef, ObjectKey, ObjectKind, SpecError, ensure, is_token, read};
+use super::{BackendRef, ObjectKey, read};
 use crate::filter::{Cors, Filters, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, split_origin};
+use crate::kind::ObjectKind;
 use crate::limits::MAX_MIRRORS;
+use crate::validation::{SpecError, ensure, is_token};
 use serde::Deserialize;
 use serde_json::Value;
 

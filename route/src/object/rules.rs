@@ -1,11 +1,13 @@
 //! Parses one rule of a route. An unknown field drops the rule: ignoring a misspelt condition would widen the match.
 
 use super::filters::{self, check_path};
-use super::{BackendRef, ObjectKey, ObjectKind, SpecError, ensure, is_token, read, target};
+use super::{BackendRef, ObjectKey, read, target};
 use crate::filter::{Filters, PathModifier};
+use crate::kind::ObjectKind;
 use crate::limits::{MAX_BACKENDS, MAX_RETRIES};
 use crate::matches::{PathMatch, Pattern, RequestMatch, ValueMatch};
 use crate::table::{Retry, Rule, Timeouts, WeightedBackend};
+use crate::validation::{SpecError, ensure, is_token};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -137,8 +139,7 @@ fn check(rule: &Rule<BackendRef>, field: &str) -> Result<(), SpecError> {
         let paths = filters.redirect.iter().map(|r| &r.path).chain(filters.rewrite.iter().map(|r| &r.path));
         paths.flatten().any(|path| matches!(path, PathModifier::ReplacePrefixMatch { .. }))
     };
-    let needs_prefix =
-        replaces_prefix(&rule.filters) || rule.backends.iter().any(|b| replaces_prefix(&b.filters));
+    let needs_prefix = rule.all_filters().any(replaces_prefix);
     let has_prefixes = rule.matches.iter().all(|m| matches!(m.path, PathMatch::Prefix(_)));
     ensure(
         !needs_prefix || has_prefixes,

@@ -1,0 +1,38 @@
+//! The kinds of routes and policies.
+
+use serde::{Deserialize, Serialize};
+
+/// A kind of object. If routes of several kinds name one port, the first kind in this order wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum ObjectKind {
+    /// A GRPCRoute.
+    GrpcRoute,
+    /// An HTTPRoute.
+    HttpRoute,
+    /// A TLSRoute.
+    TlsRoute,
+    /// A TCPRoute.
+    TcpRoute,
+    /// A TrafficPolicy.
+    TrafficPolicy,
+}
+
+impl ObjectKind {
+    /// The kind's name in the Kubernetes API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::GrpcRoute => "GRPCRoute",
+            Self::HttpRoute => "HTTPRoute",
+            Self::TlsRoute => "TLSRoute",
+            Self::TcpRoute => "TCPRoute",
+            Self::TrafficPolicy => "TrafficPolicy",
+        }
+    }
+
+    /// Whether routes of this kind match requests, not connections.
+    #[must_use]
+    pub fn is_http(self) -> bool {
+        matches!(self, Self::GrpcRoute | Self::HttpRoute)
+    }
+}

@@ -1,0 +1,30 @@
+//! The error for an invalid field, and the checks that routes and policies share.
+
+use std::fmt;
+
+/// An invalid field.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {reason}")]
+pub struct SpecError {
+    /// The field, as a path from the object's root.
+    pub field: String,
+    /// Why it is invalid.
+    pub reason: String,
+    /// Whether the cause is a combination of filters, for which the standard has a reason of its own.
+    pub is_incompatible: bool,
+}
+
+impl SpecError {
+    pub(crate) fn new(field: impl Into<String>, reason: impl fmt::Display) -> Self {
+        SpecError { field: field.into(), reason: reason.to_string(), is_incompatible: false }
+    }
+}
+
+pub(crate) fn ensure(holds: bool, field: &str, reason: impl fmt::Display) -> Result<(), SpecError> {
+    if holds { Ok(()) } else { Err(SpecError::new(field, reason)) }
+}
+
+pub(crate) fn is_token(text: &str) -> bool {
+    !text.is_empty()
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+}
