@@ -1,5 +1,6 @@
 //! The data that clusters publish: services, endpoints, gateways and trust bundles.
 
 pub mod endpoint;
+pub mod routing;
 pub mod service;
 pub mod trust_bundle;

@@ -72,6 +72,7 @@ pub(crate) fn spec(ports: Vec<Port>) -> ExportSpec {
         ip_families: vec![IpFamily::V4],
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
+        routing: Vec::new(),
     }
 }
 

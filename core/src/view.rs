@@ -9,6 +9,7 @@ pub use unreached::UnreachableReason;
 
 use crate::identity::{ClusterId, SpiffeId};
 use crate::model::endpoint::{Gateway, GatewayAddress, Locality};
+use crate::model::routing::FederatedRouting;
 use crate::model::service::{InternalTrafficPolicy, IpFamily, Port, ServiceType, SessionAffinity, Tier};
 use crate::model::trust_bundle::Bundle;
 use crate::name::{ClusterName, EndpointId, Hostname, NetworkName, PortName, ServiceKey, TrustDomain};
@@ -76,6 +77,8 @@ pub struct Import {
     /// The exporting clusters that contribute no candidate although their endpoints are, or may be, ready, each with the
     /// reason.
     pub unreached: BTreeMap<ClusterName, UnreachableReason>,
+    /// The routes and the TrafficPolicy of the oldest export.
+    pub routing: Option<Arc<FederatedRouting>>,
 }
 
 impl Import {
@@ -172,6 +175,9 @@ pub struct ExportStatus {
     /// Whether proxies skip the export's stray endpoints (addresses that belong to no pod): see
     /// [`crate::state::Shard::strict`].
     pub strict: bool,
+    /// For an export with routes or a TrafficPolicy: the cluster whose objects the importers get. `None` if the servers have
+    /// stored none for this export.
+    pub routing_owner: Option<ClusterName>,
 }
 
 /// A property in which the exports of one service disagree (KEP-1645, conflict resolution).

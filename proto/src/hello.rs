@@ -31,6 +31,10 @@ pub const FEATURE_LOCAL_CALLS: &str = "local-calls";
 pub const FEATURE_REQUIRES_MESH: &str = "requires-mesh";
 /// The sidecar has a mesh configuration from an earlier stream.
 pub const FEATURE_HAS_MESH_CONFIG: &str = "has-mesh-config";
+/// The proxy or the agent applies routes and TrafficPolicies, or the server stores those that travel.
+pub const FEATURE_ROUTES: &str = "routes";
+/// The proxy enforces access rules with methods and paths, and rate limits.
+pub const FEATURE_REQUEST_POLICIES: &str = "request-policies";
 
 /// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

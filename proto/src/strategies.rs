@@ -194,6 +194,7 @@ pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
                     ip_families,
                     labels,
                     annotations,
+                    routing: Vec::new(),
                 }
             },
         )
@@ -636,6 +637,7 @@ pub fn import() -> impl Strategy<Value = Import> {
             clusters,
             candidates,
             unreached,
+            routing: None,
         },
     )
 }
@@ -665,6 +667,7 @@ fn export_status() -> impl Strategy<Value = ExportStatus> {
             conflicts,
             importers,
             strict,
+            routing_owner: None,
         },
     )
 }

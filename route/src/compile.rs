@@ -9,6 +9,9 @@ use crate::table::{ActivePolicy, Backend, PortRoutes, Routing, Rule};
 use sealane_core::model::service::{Port, Protocol};
 use std::collections::BTreeMap;
 
+/// The `controllerName` in the status of routes.
+pub const CONTROLLER_NAME: &str = "sealane.dev/mesh";
+
 /// A status condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteCondition {

@@ -18,6 +18,16 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
+    /// All kinds.
+    pub const ALL: [Self; 5] =
+        [Self::GrpcRoute, Self::HttpRoute, Self::TlsRoute, Self::TcpRoute, Self::TrafficPolicy];
+
+    /// The kind with this name in the Kubernetes API.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
     /// The kind's name in the Kubernetes API.
     #[must_use]
     pub fn as_str(self) -> &'static str {

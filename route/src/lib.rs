@@ -1,7 +1,7 @@
 //! Gateway API routes and TrafficPolicies, from the user's object to the decision for one request.
 //!
 //! [`object`] parses each object. [`compile`] merges the objects of one Service or import into a [`table::Routing`].
-//! [`matcher`] finds the rule for a request. No program uses this crate yet.
+//! [`matcher`] finds the rule for a request. The agent compiles, and the proxy matches.
 //!
 //! Invariant: no I/O, clock or randomness.
 

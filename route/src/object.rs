@@ -14,7 +14,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::fmt;
+use std::sync::Arc;
 
+/// The annotation that makes an object travel to all importing clusters.
+pub const SCOPE_ANNOTATION: &str = "sealane.dev/scope";
 /// The API group of ServiceImports.
 const IMPORT_GROUP: &str = "multicluster.x-k8s.io";
 /// The API group of routes.
@@ -46,6 +49,8 @@ pub struct ObjectMetadata {
     pub generation: u64,
     /// `metadata.creationTimestamp`. The oldest object wins a tie.
     pub created: Millis,
+    /// The value of [`SCOPE_ANNOTATION`].
+    pub scope: Option<String>,
 }
 
 /// Deserializes the value at `field`. An error names the field inside it.
@@ -125,6 +130,8 @@ pub enum ObjectContent {
 pub struct RoutingObject {
     /// The metadata.
     pub meta: ObjectMetadata,
+    /// The `spec` as JSON. This is what travels: each importing cluster parses it again.
+    pub spec: Arc<str>,
     /// The parents that are Services or ServiceImports. Other parents belong to other controllers.
     pub parents: Vec<ParentRef>,
     /// The content, or why the object as a whole has no effect.
@@ -222,7 +229,21 @@ impl RoutingObject {
             }
             parse_route(&spec, key, &mut dropped)
         };
-        RoutingObject { meta, parents, content, dropped, ignored_parents }
+        let is_scope = matches!(meta.scope.as_deref(), None | Some("cluster" | "federation"));
+        let field = format!("metadata.annotations[{SCOPE_ANNOTATION}]");
+        let content = ensure(is_scope, &field, "must be cluster or federation").and(content);
+        RoutingObject { meta, spec: spec.to_string().into(), parents, content, dropped, ignored_parents }
+    }
+
+    /// Whether the object asks to travel to all importing clusters.
+    #[must_use]
+    pub fn is_federated(&self) -> bool {
+        self.meta.scope.as_deref() == Some("federation")
+    }
+
+    /// The backends and mirrors that the rules name.
+    pub fn backends(&self) -> impl Iterator<Item = &Target> {
+        self.rules().iter().flat_map(Rule::all_backends).filter_map(|backend| backend.target.as_ref().ok())
     }
 
     /// The valid rules; none for a policy.

@@ -19,7 +19,7 @@ const PARENT: &str = "{group: '', kind: Service, name: cart}";
 
 fn object(kind: ObjectKind, name: &str, created: u64, spec: &str) -> RoutingObject {
     let key = ObjectKey { kind, namespace: Namespace::parse("shop").unwrap(), name: name.to_owned() };
-    let meta = ObjectMetadata { key, generation: 1, created: Millis(created) };
+    let meta = ObjectMetadata { key, generation: 1, created: Millis(created), scope: None };
     RoutingObject::parse(meta, &serde_saphyr::from_str(spec).unwrap())
 }
 

@@ -57,6 +57,7 @@ pub(super) fn import(
         clusters: merged.clusters,
         candidates,
         unreached,
+        routing: None,
     })
 }
 

@@ -23,7 +23,14 @@ pub(super) fn status(
     };
     let importers = state.clusters.values().filter(|other| admits(shard, own, other, service));
     let importers = importers.map(|other| other.name.clone()).collect();
-    Some(ExportStatus { service: service.clone(), ready, conflicts, importers, strict: shard.strict })
+    Some(ExportStatus {
+        service: service.clone(),
+        ready,
+        conflicts,
+        importers,
+        strict: shard.strict,
+        routing_owner: None,
+    })
 }
 
 fn admits(shard: &Shard, own: &Cluster, other: &Cluster, service: &ServiceKey) -> bool {

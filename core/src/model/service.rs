@@ -1,5 +1,6 @@
 //! Services and their exports, as the MCS API (KEP-1645) describes them.
 
+use super::routing::FederatedObject;
 use crate::name::{ClusterName, PortName};
 use crate::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
@@ -203,6 +204,8 @@ pub struct ExportSpec {
     pub labels: BTreeMap<String, String>,
     /// The exported annotations. They come from the ServiceExport's spec, never from its metadata.
     pub annotations: BTreeMap<String, String>,
+    /// The routes and the TrafficPolicy that travel with the export.
+    pub routing: Vec<FederatedObject>,
 }
 
 /// One ServiceExport of one cluster.

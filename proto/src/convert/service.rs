@@ -83,6 +83,7 @@ impl Wire for ExportSpec {
             ip_families: self.ip_families.iter().map(|f| f.to_number()).collect(),
             labels: self.labels.clone(),
             annotations: self.annotations.clone(),
+            routing: to_list(&self.routing),
         }
     }
 
@@ -100,6 +101,7 @@ impl Wire for ExportSpec {
             ip_families: families(&m.ip_families, "ip_families")?,
             labels: m.labels,
             annotations: m.annotations,
+            routing: field::list(m.routing, "routing")?,
         })
     }
 }

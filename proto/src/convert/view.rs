@@ -121,6 +121,7 @@ impl Wire for Import {
             candidates: candidates(false),
             unreached: self.unreached.iter().map(to_unreached).collect(),
             draining: candidates(true),
+            routing: self.routing.as_deref().map(Wire::to_wire),
         }
     }
 
@@ -145,6 +146,7 @@ impl Wire for Import {
             clusters: names(&m.clusters, "clusters")?,
             candidates,
             unreached: map(m.unreached.iter().map(unreached), "unreached")?,
+            routing: super::field::optional(m.routing, "routing")?.map(Arc::new),
         })
     }
 }
@@ -298,6 +300,7 @@ impl Wire for ExportStatus {
             conflicts: to_list(&self.conflicts),
             importers: texts(&self.importers),
             strict: self.strict,
+            routing_owner: self.routing_owner.as_ref().map(ToString::to_string),
         }
     }
 
@@ -308,6 +311,7 @@ impl Wire for ExportStatus {
             conflicts: list(m.conflicts, "conflicts")?,
             importers: names(&m.importers, "importers")?,
             strict: m.strict,
+            routing_owner: super::field::optional_name(m.routing_owner.as_deref(), "routing_owner")?,
         })
     }
 }

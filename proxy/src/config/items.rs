@@ -343,7 +343,7 @@ fn policy(message: wire::AccessPolicy) -> Result<Arc<AccessPolicy>, InvalidMessa
         }
     };
     let rule = |rule: wire::AccessRule| {
-        let wire::AccessRule { identities, clusters, namespaces, ports } = rule;
+        let wire::AccessRule { identities, clusters, namespaces, ports, .. } = rule;
         AccessRule { identities, clusters, namespaces, ports }
     };
     Ok(Arc::new(AccessPolicy {
@@ -405,7 +405,12 @@ mod tests {
         let service = sealane_proto::types::v1::ServiceKey { namespace: "shop".into(), name: "cart".into() };
         let inbound = wire::Inbound {
             service: Some(service),
-            ports: vec![wire::InboundPort { port: 80, name: "http".to_owned(), targets: vec![target] }],
+            ports: vec![wire::InboundPort {
+                port: 80,
+                name: "http".to_owned(),
+                targets: vec![target],
+                rate_limit: None,
+            }],
             access: vec![policy],
             ..Default::default()
         };

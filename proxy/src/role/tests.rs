@@ -354,6 +354,7 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> ConfigItem {
         clusters: candidates.iter().map(|c| c.cluster.clone()).collect(),
         candidates,
         unreached: BTreeMap::new(),
+        routing: None,
     };
     let gateway_ports = BTreeMap::new();
     ConfigItem::Outbound(OutboundItem {

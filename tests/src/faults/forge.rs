@@ -82,6 +82,7 @@ pub fn export() -> Result<Export> {
         ip_families: vec![IpFamily::V4],
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
+        routing: Vec::new(),
     };
     Ok(Export { spec: Ok(spec), importers: None, created: Millis(0) })
 }

@@ -255,6 +255,7 @@ fn import(name: &str, addresses: &[&str]) -> Import {
         clusters: BTreeSet::from(["west".parse().unwrap()]),
         candidates: addresses.iter().map(candidate).collect(),
         unreached: BTreeMap::new(),
+        routing: None,
     }
 }
 

@@ -113,6 +113,7 @@ impl ServiceLookup<'_> {
             service: Some(self.key.to_wire()),
             ports: ports.collect(),
             client_ip_affinity: facts.session_affinity == SessionAffinity::ClientIp,
+            routing: None,
         }
     }
 

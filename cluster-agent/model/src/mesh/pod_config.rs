@@ -38,6 +38,7 @@ pub(super) fn config_of(
     let ports = service_ports(index, key, pod).into_iter().map(|(app_port, (service, _))| wire::PodPort {
         app_port: app_port.into(),
         service: Some(service.to_wire()),
+        rate_limit: None,
     });
     wire::MeshConfig {
         addresses: pod.ips.iter().map(|ip| field::address_bytes(*ip)).collect(),

@@ -53,6 +53,8 @@ pub fn policy(access: &PolicyRules) -> wire::AccessPolicy {
         clusters: rule.clusters.clone(),
         namespaces: rule.namespaces.clone(),
         ports: rule.ports.iter().map(|port| u32::from(*port)).collect(),
+        methods: Vec::new(),
+        paths: Vec::new(),
     };
     wire::AccessPolicy {
         name: access.name.clone(),

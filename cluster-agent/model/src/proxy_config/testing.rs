@@ -85,6 +85,7 @@ pub fn import(service: &str, candidates: Vec<Candidate>) -> Arc<Import> {
         clusters: candidates.iter().map(|c| c.cluster.clone()).collect(),
         candidates,
         unreached: BTreeMap::new(),
+        routing: None,
     })
 }
 
@@ -99,6 +100,7 @@ pub fn spec() -> ExportSpec {
         ip_families: vec![],
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
+        routing: Vec::new(),
     }
 }
 
@@ -179,6 +181,7 @@ pub fn exported(service: &str, importers: &[&str]) -> ViewItem {
         conflicts: vec![],
         importers,
         strict: true,
+        routing_owner: None,
     }))
 }
 

@@ -55,6 +55,7 @@ fn gateway_import(value: &GatewayImport) -> wire::Outbound {
         traffic: value.traffic.to_number(),
         gateway_ports: value.gateway_ports.iter().map(port).collect(),
         by_request: false,
+        routing: None,
     }
 }
 
@@ -64,6 +65,7 @@ fn inbound(value: &InboundService) -> wire::Inbound {
         port: u32::from(port.port),
         name: port.name.to_string(),
         targets: port.targets.iter().map(|value| target(value, &policies)).collect(),
+        rate_limit: None,
     });
     wire::Inbound {
         service: Some(value.service.to_wire()),

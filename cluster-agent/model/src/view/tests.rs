@@ -7,7 +7,14 @@ const FEDERATION: FederationId = FederationId([7; 16]);
 fn export(name: &str, importer: &str) -> ViewItem {
     let importers = BTreeSet::from([ClusterName::parse(importer).unwrap()]);
     let service = ServiceKey::parse(name).unwrap();
-    let status = ExportStatus { service, ready: Ok(()), conflicts: vec![], importers, strict: true };
+    let status = ExportStatus {
+        service,
+        ready: Ok(()),
+        conflicts: vec![],
+        importers,
+        strict: true,
+        routing_owner: None,
+    };
     ViewItem::Export(Arc::new(status))
 }
 

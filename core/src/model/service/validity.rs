@@ -81,6 +81,7 @@ pub fn export_of(
         ip_families: service.ip_families.clone(),
         labels,
         annotations,
+        routing: Vec::new(),
     })
 }
 

@@ -416,6 +416,7 @@ pub(super) fn spec() -> ExportSpec {
         ip_families: vec![sealane_core::model::service::IpFamily::V4],
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
+        routing: Vec::new(),
     }
 }
 

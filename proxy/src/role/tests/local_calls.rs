@@ -112,7 +112,7 @@ fn plaintext(app: SocketAddr) -> wire::LocalEndpoint {
 
 fn local_service(port: u16, endpoints: Vec<wire::LocalEndpoint>) -> wire::LocalService {
     let ports = vec![wire::LocalServicePort { port: port.into(), endpoints, ..Default::default() }];
-    wire::LocalService { service: Some(service().to_wire()), ports, client_ip_affinity: false }
+    wire::LocalService { service: Some(service().to_wire()), ports, client_ip_affinity: false, routing: None }
 }
 
 /// A cluster with its agent and a meshed caller.

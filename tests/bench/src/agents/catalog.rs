@@ -85,5 +85,6 @@ fn spec() -> Result<ExportSpec> {
         ip_families: vec![IpFamily::V4],
         labels: BTreeMap::new(),
         annotations: BTreeMap::new(),
+        routing: Vec::new(),
     })
 }

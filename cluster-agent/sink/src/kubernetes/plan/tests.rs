@@ -819,6 +819,7 @@ fn export_conditions_are_updated_and_changes_record_events() {
         conflicts: vec![conflict(ConflictField::Port), conflict(ConflictField::Type)],
         importers: [name("west")].into(),
         strict: true,
+        routing_owner: None,
     };
     disputed
         .exports
