@@ -179,6 +179,20 @@ rules:
   - apiGroups: [sealane.dev]
     resources: [accesspolicies/status]
     verbs: [patch]
+  # Source: routes, the grants for their backends, and traffic policies. Sink: reads one before it writes its status.
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [httproutes, grpcroutes, tcproutes, tlsroutes, referencegrants]
+    verbs: [get, list, watch]
+  - apiGroups: [sealane.dev]
+    resources: [trafficpolicies]
+    verbs: [get, list, watch]
+  # Sink: the conditions of routes and traffic policies.
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [httproutes/status, grpcroutes/status, tcproutes/status, tlsroutes/status]
+    verbs: [patch]
+  - apiGroups: [sealane.dev]
+    resources: [trafficpolicies/status]
+    verbs: [patch]
   # Sink: the cluster's name and federation; a different value is never overwritten. The pre-delete Job deletes them.
   # resourceNames cannot restrict create.
   - apiGroups: [about.k8s.io]
@@ -201,7 +215,7 @@ rules:
 
 ---
 # Source: sealane-cluster/templates/rbac.yaml
-# Tenants: users who can view a namespace can read its exports, imports and access policies.
+# Tenants: users who can view a namespace can read its exports, imports and policies.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -220,7 +234,7 @@ rules:
     resources: [serviceexports, serviceimports]
     verbs: [get, list, watch]
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies]
+    resources: [accesspolicies, trafficpolicies]
     verbs: [get, list, watch]
 
 ---

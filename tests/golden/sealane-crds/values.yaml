@@ -1300,6 +1300,431 @@ data:
         storage: false
         subresources:
           status: {}
+  trafficpolicies.yaml: |-
+    apiVersion: apiextensions.k8s.io/v1
+    kind: CustomResourceDefinition
+    metadata:
+      annotations:
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        helm.sh/resource-policy: keep
+        kustomize.toolkit.fluxcd.io/prune: disabled
+      labels:
+        app.kubernetes.io/instance: sealane
+        app.kubernetes.io/managed-by: Helm
+        app.kubernetes.io/name: sealane-crds
+        app.kubernetes.io/part-of: sealane
+        app.kubernetes.io/version: 0.1.0
+        helm.sh/chart: sealane-crds-0.1.0
+      name: trafficpolicies.sealane.dev
+    spec:
+      group: sealane.dev
+      names:
+        kind: TrafficPolicy
+        listKind: TrafficPolicyList
+        plural: trafficpolicies
+        singular: trafficpolicy
+      scope: Namespaced
+      versions:
+      - additionalPrinterColumns:
+        - description: The kind of the target.
+          jsonPath: .spec.targetRef.kind
+          name: Kind
+          type: string
+        - description: The name of the target.
+          jsonPath: .spec.targetRef.name
+          name: Target
+          type: string
+        - description: Whether the policy is valid and applies to its target.
+          jsonPath: .status.conditions[?(@.type=="Accepted")].status
+          name: Accepted
+          type: string
+        - jsonPath: .metadata.creationTimestamp
+          name: Age
+          type: date
+        name: v1alpha1
+        schema:
+          openAPIV3Schema:
+            description: Defines how calls to one Service or ServiceImport are balanced,
+              retried and limited. An invalid policy has no effect.
+            properties:
+              apiVersion:
+                type: string
+              kind:
+                type: string
+              metadata:
+                type: object
+              spec:
+                description: The policy.
+                properties:
+                  affinity:
+                    description: What sends a client to the same endpoint each time. Set
+                      exactly one field.
+                    properties:
+                      clientAddress:
+                        description: Whether the client's address chooses the endpoint.
+                        type: boolean
+                      cookie:
+                        description: The name of a cookie.
+                        pattern: ^[-A-Za-z0-9!#$%&'*+.^_`|~]+$
+                        type: string
+                      header:
+                        description: The name of a header.
+                        pattern: ^[-A-Za-z0-9!#$%&'*+.^_`|~]+$
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field; its fields are cookie, header, clientAddress
+                      rule: 'size(dyn(self)) == (has(self.cookie) ? 1 : 0) + (has(self.header)
+                        ? 1 : 0) + (has(self.clientAddress) ? 1 : 0)'
+                    - message: must have exactly one of cookie, header and clientAddress
+                      rule: '(has(self.cookie) ? 1 : 0) + (has(self.header) ? 1 : 0) +
+                        (has(self.clientAddress) && self.clientAddress ? 1 : 0) == 1'
+                  circuitBreaker:
+                    description: The limits of each calling proxy.
+                    properties:
+                      consecutiveErrors:
+                        description: An endpoint is ejected after this many failed requests
+                          in a row.
+                        maximum: 4294967295
+                        minimum: 1
+                        type: integer
+                      maxPending:
+                        description: The most requests that wait because maxRequests is
+                          reached. The default is 0.
+                        maximum: 65535
+                        minimum: 0
+                        type: integer
+                      maxRequests:
+                        description: The most requests in flight.
+                        maximum: 65535
+                        minimum: 1
+                        type: integer
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field; its fields are maxRequests, maxPending,
+                        consecutiveErrors
+                      rule: 'size(dyn(self)) == (has(self.maxRequests) ? 1 : 0) + (has(self.maxPending)
+                        ? 1 : 0) + (has(self.consecutiveErrors) ? 1 : 0)'
+                    - message: maxPending needs maxRequests
+                      rule: has(self.maxRequests) || !has(self.maxPending) || self.maxPending
+                        == 0
+                  clusters:
+                    description: The order and the weights of clusters. Clusters that
+                      no entry names come last.
+                    items:
+                      properties:
+                        name:
+                          description: A cluster's name, or local for the caller's cluster.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                        priority:
+                          description: The priority. The default is 0, which is used first.
+                          maximum: 255
+                          minimum: 0
+                          type: integer
+                        region:
+                          description: A region. The entry stands for all its clusters.
+                          type: string
+                        weight:
+                          description: The weight within the priority. Either all entries
+                            of a priority have one, or none has. Without weights, each
+                            endpoint gets the same share.
+                          maximum: 4294967295
+                          minimum: 0
+                          type: integer
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                      x-kubernetes-validations:
+                      - message: has an unknown field; its fields are name, region, priority,
+                          weight
+                        rule: 'size(dyn(self)) == (has(self.name) ? 1 : 0) + (has(self.region)
+                          ? 1 : 0) + (has(self.priority) ? 1 : 0) + (has(self.weight)
+                          ? 1 : 0)'
+                      - message: must have either name or region
+                        rule: has(self.name) != has(self.region)
+                    maxItems: 32
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  faults:
+                    description: Injected delays and errors.
+                    properties:
+                      abort:
+                        description: An error response instead of the request.
+                        properties:
+                          grpcCode:
+                            description: The status for gRPC calls. The default is UNAVAILABLE.
+                            enum:
+                            - CANCELLED
+                            - UNKNOWN
+                            - INVALID_ARGUMENT
+                            - DEADLINE_EXCEEDED
+                            - NOT_FOUND
+                            - ALREADY_EXISTS
+                            - PERMISSION_DENIED
+                            - RESOURCE_EXHAUSTED
+                            - FAILED_PRECONDITION
+                            - ABORTED
+                            - OUT_OF_RANGE
+                            - UNIMPLEMENTED
+                            - INTERNAL
+                            - UNAVAILABLE
+                            - DATA_LOSS
+                            - UNAUTHENTICATED
+                            type: string
+                          percent:
+                            description: The share of the requests.
+                            maximum: 100
+                            minimum: 0
+                            type: integer
+                          status:
+                            description: The HTTP status.
+                            maximum: 599
+                            minimum: 400
+                            type: integer
+                        required:
+                        - percent
+                        - status
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                        x-kubernetes-validations:
+                        - message: has an unknown field; its fields are percent, status,
+                            grpcCode
+                          rule: 'size(dyn(self)) == (has(self.percent) ? 1 : 0) + (has(self.status)
+                            ? 1 : 0) + (has(self.grpcCode) ? 1 : 0)'
+                      delay:
+                        description: A delay before the request is sent.
+                        properties:
+                          duration:
+                            description: The delay, such as 500ms or 1m30s.
+                            pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                            type: string
+                          percent:
+                            description: The share of the requests.
+                            maximum: 100
+                            minimum: 0
+                            type: integer
+                        required:
+                        - percent
+                        - duration
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                        x-kubernetes-validations:
+                        - message: has an unknown field; its fields are percent, duration
+                          rule: 'size(dyn(self)) == (has(self.percent) ? 1 : 0) + (has(self.duration)
+                            ? 1 : 0)'
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field; its fields are delay, abort
+                      rule: 'size(dyn(self)) == (has(self.delay) ? 1 : 0) + (has(self.abort)
+                        ? 1 : 0)'
+                  rateLimit:
+                    description: The limits of each called pod, in requests a second.
+                    properties:
+                      perCaller:
+                        description: The limit for each caller's identity.
+                        maximum: 4294967295
+                        minimum: 1
+                        type: integer
+                      requestsPerSecond:
+                        description: The limit for all callers together.
+                        maximum: 4294967295
+                        minimum: 1
+                        type: integer
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field; its fields are requestsPerSecond,
+                        perCaller
+                      rule: 'size(dyn(self)) == (has(self.requestsPerSecond) ? 1 : 0)
+                        + (has(self.perCaller) ? 1 : 0)'
+                    - message: needs requestsPerSecond or perCaller
+                      rule: has(self.requestsPerSecond) || has(self.perCaller)
+                  retries:
+                    description: The retry budget, and retries of gRPC calls.
+                    properties:
+                      budgetPercent:
+                        description: The most retries for 100 requests, over ten seconds.
+                          The default is 20.
+                        maximum: 100
+                        minimum: 0
+                        type: integer
+                      grpcAttempts:
+                        description: How many further attempts a gRPC call may get. The
+                          default is 1.
+                        maximum: 10
+                        minimum: 0
+                        type: integer
+                      grpcCodes:
+                        description: The gRPC statuses that are retried.
+                        items:
+                          enum:
+                          - CANCELLED
+                          - UNKNOWN
+                          - INVALID_ARGUMENT
+                          - DEADLINE_EXCEEDED
+                          - NOT_FOUND
+                          - ALREADY_EXISTS
+                          - PERMISSION_DENIED
+                          - RESOURCE_EXHAUSTED
+                          - FAILED_PRECONDITION
+                          - ABORTED
+                          - OUT_OF_RANGE
+                          - UNIMPLEMENTED
+                          - INTERNAL
+                          - UNAVAILABLE
+                          - DATA_LOSS
+                          - UNAUTHENTICATED
+                          type: string
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      minPerSecond:
+                        description: The retries a second that are allowed beyond that
+                          share. The default is 10.
+                        maximum: 4294967295
+                        minimum: 0
+                        type: integer
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field; its fields are budgetPercent, minPerSecond,
+                        grpcCodes, grpcAttempts
+                      rule: 'size(dyn(self)) == (has(self.budgetPercent) ? 1 : 0) + (has(self.minPerSecond)
+                        ? 1 : 0) + (has(self.grpcCodes) ? 1 : 0) + (has(self.grpcAttempts)
+                        ? 1 : 0)'
+                  spillBelowHealthyPercent:
+                    description: Below this share of healthy endpoints, the next priority
+                      takes a growing share of the traffic.
+                    maximum: 100
+                    minimum: 0
+                    type: integer
+                  targetRef:
+                    description: The called Service or ServiceImport, in the policy's
+                      namespace.
+                    properties:
+                      group:
+                        description: The API group. It is empty for a Service, and multicluster.x-k8s.io
+                          for a ServiceImport.
+                        maxLength: 32
+                        pattern: ^(core|multicluster\.x-k8s\.io)?$
+                        type: string
+                      kind:
+                        description: The kind of the target.
+                        enum:
+                        - Service
+                        - ServiceImport
+                        type: string
+                      name:
+                        description: The name of the target.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                      namespace:
+                        description: The policy's own namespace, if it is given.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                      port:
+                        description: The number of one port of the target.
+                        maximum: 65535
+                        minimum: 1
+                        type: integer
+                      sectionName:
+                        description: The name of one port of the target.
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                    required:
+                    - kind
+                    - name
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: has an unknown field; its fields are group, kind, name,
+                        namespace, port, sectionName
+                      rule: 'size(dyn(self)) == (has(self.group) ? 1 : 0) + (has(self.kind)
+                        ? 1 : 0) + (has(self.name) ? 1 : 0) + (has(self.__namespace__)
+                        ? 1 : 0) + (has(self.port) ? 1 : 0) + (has(self.sectionName) ?
+                        1 : 0)'
+                    - message: a ServiceImport needs the group multicluster.x-k8s.io,
+                        and a Service an empty group
+                      rule: (self.kind == 'ServiceImport') == (has(self.group) && self.group
+                        == 'multicluster.x-k8s.io')
+                required:
+                - targetRef
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+                x-kubernetes-validations:
+                - message: has an unknown field; its fields are targetRef, clusters, spillBelowHealthyPercent,
+                    affinity, retries, circuitBreaker, rateLimit, faults
+                  rule: 'size(dyn(self)) == (has(self.targetRef) ? 1 : 0) + (has(self.clusters)
+                    ? 1 : 0) + (has(self.spillBelowHealthyPercent) ? 1 : 0) + (has(self.affinity)
+                    ? 1 : 0) + (has(self.retries) ? 1 : 0) + (has(self.circuitBreaker)
+                    ? 1 : 0) + (has(self.rateLimit) ? 1 : 0) + (has(self.faults) ? 1 :
+                    0)'
+                - message: clusters and spillBelowHealthyPercent need a ServiceImport
+                  rule: self.targetRef.kind == 'ServiceImport' || !(has(self.spillBelowHealthyPercent)
+                    || has(self.clusters) && size(self.clusters) > 0)
+              status:
+                description: The policy's status. The agent writes it.
+                properties:
+                  conditions:
+                    description: The current conditions, one per type.
+                    items:
+                      properties:
+                        lastTransitionTime:
+                          description: When the status last changed.
+                          format: date-time
+                          type: string
+                        message:
+                          description: A human-readable message.
+                          maxLength: 32768
+                          type: string
+                        observedGeneration:
+                          description: The object's generation that the condition refers
+                            to.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        reason:
+                          description: A machine-readable reason, or several separated
+                            by commas.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        status:
+                          description: The condition's status.
+                          enum:
+                          - "True"
+                          - "False"
+                          - Unknown
+                          type: string
+                        type:
+                          description: The condition type, such as Accepted.
+                          maxLength: 316
+                          type: string
+                      required:
+                      - lastTransitionTime
+                      - message
+                      - reason
+                      - status
+                      - type
+                      type: object
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - type
+                    x-kubernetes-list-type: map
+                type: object
+            required:
+            - spec
+            type: object
+        served: true
+        storage: true
+        subresources:
+          status: {}
 
 ---
 # Source: sealane-crds/templates/job.yaml
@@ -1331,6 +1756,7 @@ rules:
       - clusterproperties.about.k8s.io
       - serviceexports.multicluster.x-k8s.io
       - serviceimports.multicluster.x-k8s.io
+      - trafficpolicies.sealane.dev
     verbs: [get, patch]
 
 ---
@@ -1360,7 +1786,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-a14fc9fe9b
+  name: sealane-crds-0b15dbe5ad
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
@@ -1410,6 +1836,7 @@ spec:
             - --auto=/etc/sealane/crds/clusterproperties.yaml
             - --auto=/etc/sealane/crds/serviceexports.yaml
             - --auto=/etc/sealane/crds/serviceimports.yaml
+            - --auto=/etc/sealane/crds/trafficpolicies.yaml
           resources:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 256Mi}
