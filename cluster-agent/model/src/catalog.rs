@@ -13,6 +13,7 @@ pub use labels::{annotation_error, label_error};
 
 use crate::gateway_state::{GatewayLiveness, GatewayState};
 use crate::index::{AffectedKeys, ClusterIndex, IndexedPolicy, NamespaceSelector, PolicyKey, ServiceExport};
+use crate::routing::RoutingObjects;
 use crate::shared_map::{self, SharedMap};
 use labels::MetadataField;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
@@ -152,6 +153,8 @@ pub struct LocalCatalog {
     pub zones: Arc<BTreeSet<Locality>>,
     /// The cluster's AccessPolicies. Each backend lists those that apply to it.
     pub policies: Arc<BTreeMap<PolicyKey, IndexedPolicy>>,
+    /// The cluster's routes and TrafficPolicies.
+    pub routing: RoutingObjects,
 }
 
 impl LocalCatalog {
@@ -190,6 +193,10 @@ impl LocalCatalog {
         }
         if touched.policies {
             self.policies = Arc::new(index.policies.clone());
+            changed = true;
+        }
+        if self.routing != index.routing {
+            self.routing = index.routing.clone();
             changed = true;
         }
         changed
@@ -241,6 +248,8 @@ fn build_shard(
         let limit = CatalogLimits::default();
         report_over_limit("ports", spec.ports.len(), limit.ports, &mut diagnostics);
         spec.ports.truncate(limit.ports as usize);
+        // The objects' conditions say so if they are too large.
+        spec.routing = index.routing.federated(key).unwrap_or_default();
         backends = endpoints::join(index, own, key, spec, &mut diagnostics);
         report_over_limit("endpoints", backends.len(), limit.endpoints, &mut diagnostics);
         endpoints::truncate_backends(&mut backends, limit.endpoints as usize);

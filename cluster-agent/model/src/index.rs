@@ -23,6 +23,7 @@ mod pod_mesh;
 pub mod policy;
 mod raw;
 mod reverse_index;
+mod route;
 pub mod service;
 
 pub use endpoint_slice::{PodRef, SERVICE_LABEL, SliceEndpoint, SliceInfo, SliceKey, SlicePort};
@@ -44,17 +45,21 @@ pub use policy::{IndexedPolicy, PolicyKey};
 pub use raw::{
     ContainerStatus, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus,
 };
+pub(crate) use route::is_object_name;
+pub use route::{GrantKey, IndexedRoute, ReferenceGrant, StoredStatus};
 pub use service::ServiceInfo;
 
 pub use lenient::invalid_field_path;
 pub use parse_error::{describe_expected, describe_parse_error, type_mismatch};
 
+use crate::routing::RoutingObjects;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use node_outage::OutageSnapshot;
 use policy::SystemNamespace;
 use reverse_index::ServiceReverseIndex;
 use sealane_core::name::{Namespace, PodKey, PodUid, ServiceKey};
 use sealane_core::time::Millis;
+use sealane_route::object::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -120,6 +125,10 @@ pub enum IndexedObject {
     Node(String, NodeInfo),
     /// An indexed AccessPolicy with its key.
     Policy(PolicyKey, IndexedPolicy),
+    /// An indexed route or TrafficPolicy.
+    Route(IndexedRoute),
+    /// An indexed ReferenceGrant with its key.
+    Grant(GrantKey, ReferenceGrant),
 }
 
 /// The kind and key of an indexed object.
@@ -141,6 +150,10 @@ pub enum IndexedObjectKey {
     Node(String),
     /// The key of an AccessPolicy.
     Policy(PolicyKey),
+    /// The key of a route or a TrafficPolicy.
+    Route(ObjectKey),
+    /// The key of a ReferenceGrant.
+    Grant(GrantKey),
 }
 
 impl IndexedObjectKey {
@@ -155,6 +168,8 @@ impl IndexedObjectKey {
             | IndexedObjectKey::Pod(_)
             | IndexedObjectKey::Namespace(_)
             | IndexedObjectKey::Node(_)
+            | IndexedObjectKey::Route(_)
+            | IndexedObjectKey::Grant(_)
             | IndexedObjectKey::Policy(_) => None,
         }
     }
@@ -171,6 +186,8 @@ impl fmt::Display for IndexedObjectKey {
             IndexedObjectKey::Namespace(name) => write!(f, "Namespace {name}"),
             IndexedObjectKey::Node(name) => write!(f, "Node {name}"),
             IndexedObjectKey::Policy(key) => write!(f, "AccessPolicy {key}"),
+            IndexedObjectKey::Route(key) => key.fmt(f),
+            IndexedObjectKey::Grant(key) => write!(f, "ReferenceGrant {}/{}", key.namespace, key.name),
         }
     }
 }
@@ -188,6 +205,8 @@ impl IndexedObject {
             IndexedObject::Namespace(key, _) => IndexedObjectKey::Namespace(key.clone()),
             IndexedObject::Node(key, _) => IndexedObjectKey::Node(key.clone()),
             IndexedObject::Policy(key, _) => IndexedObjectKey::Policy(key.clone()),
+            IndexedObject::Route(route) => IndexedObjectKey::Route(route.object.meta.key.clone()),
+            IndexedObject::Grant(key, _) => IndexedObjectKey::Grant(key.clone()),
         }
     }
 
@@ -257,6 +276,8 @@ pub struct ClusterIndex {
     pub namespaces: BTreeMap<Namespace, NamespacePart>,
     /// The cluster's AccessPolicies, by key.
     pub policies: BTreeMap<PolicyKey, IndexedPolicy>,
+    /// The cluster's routes, TrafficPolicies and ReferenceGrants.
+    pub routing: RoutingObjects,
     system: SystemNamespace,
     slices_of: BTreeMap<ServiceKey, BTreeSet<SliceKey>>,
     /// Pods by IP. An address has several pods only until the agent learns that the old ones ended.
@@ -304,6 +325,7 @@ impl ClusterIndex {
                 affected_service(put(&mut self.exports, key.clone(), value), key)
             }
             IndexedObject::Namespace(key, value) => {
+                self.routing.set_refuses_federated(&key, value.refuses_federated_routes());
                 AffectedKeys { namespaces: put(&mut self.namespaces, key, value), ..AffectedKeys::default() }
             }
             IndexedObject::Node(name, value) => {
@@ -317,16 +339,25 @@ impl ClusterIndex {
             IndexedObject::Endpoints(key, value) => self.put_endpoints(&key, value.slices),
             IndexedObject::Pod(key, value) => self.put_pod(key, value),
             IndexedObject::Policy(key, value) => self.put_policy(key, value),
+            IndexedObject::Route(route) => self.set_route(&route.object.meta.key.clone(), Some(route)),
+            IndexedObject::Grant(key, grant) => {
+                self.routing.set_grant(&key, Some(grant));
+                AffectedKeys::default()
+            }
         }
     }
 
     fn remove(&mut self, key: &IndexedObjectKey) -> AffectedKeys {
         match key {
-            IndexedObjectKey::Service(key) => affected_service(self.remove_service(key), key.clone()),
+            IndexedObjectKey::Service(key) => {
+                self.routing.set_service(key, None);
+                affected_service(self.remove_service(key), key.clone())
+            }
             IndexedObjectKey::Export(key) => {
                 affected_service(self.exports.remove(key).is_some(), key.clone())
             }
             IndexedObjectKey::Namespace(key) => {
+                self.routing.set_refuses_federated(key, false);
                 AffectedKeys { namespaces: self.namespaces.remove(key).is_some(), ..AffectedKeys::default() }
             }
             IndexedObjectKey::Node(name) => {
@@ -339,6 +370,11 @@ impl ClusterIndex {
             IndexedObjectKey::Slice(key) => self.remove_slice(key),
             IndexedObjectKey::Endpoints(key) => self.put_endpoints(key, Vec::new()),
             IndexedObjectKey::Policy(key) => self.remove_policy(key),
+            IndexedObjectKey::Route(key) => self.set_route(key, None),
+            IndexedObjectKey::Grant(key) => {
+                self.routing.set_grant(key, None);
+                AffectedKeys::default()
+            }
             IndexedObjectKey::Pod(key) => {
                 let mut touched = self.affected_by_pod(key);
                 touched.merge(self.forget_pod(key));
@@ -360,6 +396,7 @@ impl ClusterIndex {
         if !service.has_selector && !service.cluster_ips.is_empty() {
             self.selectorless.insert(key.clone());
         }
+        self.routing.set_service(&key, Some(&service));
         self.services.insert(key.clone(), service);
         affected_service(true, key)
     }

@@ -12,6 +12,7 @@ pub mod ip_allocator;
 pub mod lanes;
 pub mod mesh;
 pub mod proxy_config;
+pub mod routing;
 pub mod shared_map;
 pub mod timestamp;
 pub mod truncated_list;

@@ -21,6 +21,7 @@ use crate::gateway_ports::GatewayPortMap;
 use crate::index::policy::PolicyRules;
 use crate::index::service::AFFINITY_TIMEOUT_RANGE_S;
 use crate::lanes::LaneVerdicts;
+use crate::routing::RouteTables;
 use crate::shared_map::{self, SharedMap};
 use crate::view::CachedView;
 use imbl::OrdMap;
@@ -82,7 +83,11 @@ impl OutboundService {
             (false, families) => families.to_vec(),
         };
         let traffic = TrafficPolicy::from_annotations(&import.annotations).unwrap_or(traffic);
-        let import = sanitize_import(import);
+        let mut import = sanitize_import(import);
+        // Proxies get only routes that this agent has checked and compiled.
+        if import.routing.is_some() {
+            Arc::make_mut(&mut import).routing = None;
+        }
         OutboundService {
             import,
             addresses: assigned.addresses,
@@ -172,6 +177,8 @@ pub struct SharedProxyConfig {
     pub gateway_imports: GatewayImports,
     /// The catalog of exports that this configuration was built from, kept for incremental updates.
     pub catalog: Arc<LocalCatalog>,
+    /// The routes and TrafficPolicies of all Services and imports.
+    pub routes: Arc<RouteTables>,
     items: OrdMap<ViewKey, ViewItem>,
     verdicts: Arc<LaneVerdicts>,
 }
@@ -302,6 +309,9 @@ impl SharedProxyConfig {
                 cached_view.peer(cluster).map(peer)
             };
             differs |= shared_map::set(&mut next.peers, cluster, made);
+        }
+        if let Some(routes) = self.routes.next(inputs, &changed.outbound, &changed.peers) {
+            (next.routes, differs) = (Arc::new(routes), true);
         }
         differs.then_some(next)
     }

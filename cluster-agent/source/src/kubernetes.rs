@@ -9,6 +9,7 @@ mod cache;
 mod kind;
 mod list_watch;
 mod partial_object;
+mod routing;
 
 pub use kind::PODS_RESOURCE;
 
@@ -18,6 +19,7 @@ use futures::stream::{BoxStream, StreamExt, select_all};
 use kind::WatchedKind;
 use kube::Client;
 use list_watch::{ListWatchEvent, follow};
+use routing::{SlimReferenceGrant, SlimRoute};
 use tokio::sync::{mpsc, watch};
 
 /// The maximum number of watch events applied in one batch. Lists have thousands of objects, and each batch locks the index
@@ -60,5 +62,11 @@ fn streams(
         follow::<partial_object::SlimEndpointSlice>(client.clone(), restored.clone()).boxed(),
         follow::<partial_object::SlimPod>(client.clone(), restored.clone()).boxed(),
         follow::<partial_object::SlimAccessPolicy>(client.clone(), restored.clone()).boxed(),
+        follow::<SlimRoute<0>>(client.clone(), restored.clone()).boxed(),
+        follow::<SlimRoute<1>>(client.clone(), restored.clone()).boxed(),
+        follow::<SlimRoute<2>>(client.clone(), restored.clone()).boxed(),
+        follow::<SlimRoute<3>>(client.clone(), restored.clone()).boxed(),
+        follow::<SlimRoute<4>>(client.clone(), restored.clone()).boxed(),
+        follow::<SlimReferenceGrant>(client.clone(), restored.clone()).boxed(),
     ]
 }

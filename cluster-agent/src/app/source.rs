@@ -78,6 +78,7 @@ pub(super) async fn run_catalog_builder(
             if !own.on_kubernetes {
                 subscriptions.announce_created_pods(&mut index, &mut mesh_changes);
             }
+            index.track_route_backends(&mesh_changes);
             subscriptions.publish(&index, mesh_changes);
         }
         let changed = catalog.update(&index, &own, &touched);

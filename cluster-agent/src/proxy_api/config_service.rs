@@ -12,9 +12,9 @@ use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, MeshChanges, Policy
 use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeReporterId};
 use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::proxy_config::{
-    OriginsSyncState, ProxyConfigRole, ProxyStatus, SentProxyConfig, SharedProxyConfig, WorkloadOrigins,
-    authz, wire as convert,
+    OriginsSyncState, ProxyConfigRole, ProxyStatus, SharedProxyConfig, WorkloadOrigins, authz,
 };
+use sealane_agent_model::routing::SentRoutes;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
 use sealane_core::name::{ClusterName, Namespace, PodKey};
@@ -98,11 +98,18 @@ struct ConnectedProxy {
     supports_policies: bool,
     /// Whether the proxy supports diagnostic queries.
     supports_queries: bool,
+    /// The proxy's features.
+    hello: sealane_proto::federation::v1::Hello,
     /// The proxy's subscriptions, if it is a pod's sidecar that supports local calls.
     subscriber: Option<Subscriber>,
 }
 
 impl ConnectedProxy {
+    /// The namespace of a sidecar's identity.
+    fn namespace(&self) -> Option<Namespace> {
+        Namespace::parse(self.spiffe_id.path().strip_prefix("ns/")?.split('/').next()?).ok()
+    }
+
     /// Removes from a delta what the proxy does not support.
     fn downgrade(&self, delta: &mut wire::ProxyDelta) {
         if !self.supports_policies {
@@ -224,6 +231,7 @@ impl ConfigService {
             supports_gateway_ports,
             supports_policies,
             supports_queries,
+            hello: proxy_hello,
             subscriber,
         })
     }
@@ -240,9 +248,22 @@ impl ConfigService {
     }
 
     /// The changes for local calls that a proxy has not received yet.
-    fn local_calls_delta(&self, proxy: &ConnectedProxy) -> LocalCallsDelta {
+    fn local_calls_delta(&self, proxy: &ConnectedProxy, now: &SharedProxyConfig) -> LocalCallsDelta {
         let Some(subscriber) = &proxy.subscriber else { return LocalCallsDelta::default() };
-        subscriber.next_delta(&self.index.read().unwrap_or_else(PoisonError::into_inner), &self.own)
+        subscriber.next_delta(
+            &self.index.read().unwrap_or_else(PoisonError::into_inner),
+            &self.own,
+            &now.routes,
+        )
+    }
+
+    /// The changes to imports, exports and peers that a proxy has not received yet.
+    fn items_delta(
+        &self,
+        sent: &mut SentRoutes,
+        now: &Arc<SharedProxyConfig>,
+    ) -> (Vec<wire::ProxyItem>, Vec<wire::ProxyItemKey>) {
+        sent.next_delta(&self.index.read().unwrap_or_else(PoisonError::into_inner), &self.own, now)
     }
 
     /// The pod of a gateway, found by the pod UID in its certificate. Gateways do not report their pod.
@@ -348,11 +369,7 @@ impl ConfigService {
             // Enable diagnostic queries only now: `Welcome` must be the first message on the proxy's stream.
             self.proxies.enable_queries(proxy.id, sender);
         }
-        let mut last_sent = if proxy.supports_gateway_ports {
-            SentProxyConfig::with_gateway_ports()
-        } else {
-            SentProxyConfig::default()
-        };
+        let mut last_sent = SentRoutes::new(proxy.role.clone(), proxy.namespace(), &proxy.hello);
         let (mut origins, mut origins_sync) = (self.origins.clone(), OriginsSyncState::default());
         let (mut sent, mut unreached): (Option<Revision>, _) = (None, None);
         let (mut drain, mut stated) = (self.drain.clone(), (wire::Mtls::Unspecified, None));
@@ -367,7 +384,7 @@ impl ConfigService {
                 return Err(Refusal::aborted("the zone of the proxy's node changed: reconnect"));
             }
             self.report_unreachable(proxy, &mut unreached);
-            let (upserts, deletes) = last_sent.next_delta(&proxy.role, &now);
+            let (upserts, deletes) = self.items_delta(&mut last_sent, &now);
             let callers = if proxy.supports_gateway_ports {
                 origins_sync.next_delta(&origins.borrow_and_update())
             } else {
@@ -376,7 +393,7 @@ impl ConfigService {
             let (mtls, gateway_drain_s) = (self.mtls_mode(&proxy.role, stated.0), *drain.borrow_and_update());
             let before = std::mem::replace(&mut stated, (mtls, gateway_drain_s));
             // `common` is set only after the initial sync, so no lookup is answered from an incomplete index.
-            let local = self.local_calls_delta(proxy);
+            let local = self.local_calls_delta(proxy, &now);
             let settings_changed = before != stated || callers.is_some() || !local.is_empty();
             // Send a new revision even if the configuration is unchanged, so that the proxy reports an accurate revision.
             // These deltas are rate limited.
@@ -389,8 +406,8 @@ impl ConfigService {
                     version,
                     revision: Some(now.revision.to_wire()),
                     full: sent.is_none(),
-                    upserts: upserts.iter().map(convert::item).collect(),
-                    deletes: deletes.iter().map(convert::key).collect(),
+                    upserts,
+                    deletes,
                     origins: callers,
                     mtls: mtls.into(),
                     gateway_drain_s,
@@ -481,7 +498,12 @@ impl ConfigService {
 
     fn welcome(&self, locality: &Locality) -> wire::ProxyWelcome {
         let mut hello = hello::hello(None);
-        let features = [hello::FEATURE_GATEWAY_PORTS, hello::FEATURE_SUMMARIES, hello::FEATURE_LOCAL_CALLS];
+        let features = [
+            hello::FEATURE_GATEWAY_PORTS,
+            hello::FEATURE_SUMMARIES,
+            hello::FEATURE_LOCAL_CALLS,
+            hello::FEATURE_ROUTES,
+        ];
         hello.features.extend(features.map(str::to_owned));
         wire::ProxyWelcome {
             hello: Some(hello),

@@ -6,6 +6,7 @@
 use sealane_agent_model::catalog::LocalCluster;
 use sealane_agent_model::index::{ClusterIndex, MeshChanges};
 use sealane_agent_model::mesh::{LocalCallsDelta, LocalCallsState, MAX_SUBSCRIPTIONS};
+use sealane_agent_model::routing::RouteTables;
 use sealane_core::name::PodKey;
 use sealane_core::net::cidr::Cidr;
 use sealane_proto::agent::v1 as wire;
@@ -145,8 +146,14 @@ impl Subscriber {
     }
 
     /// Computes the next delta. If it cannot hold everything, [`Subscriber::changed`] returns at once.
-    pub(super) fn next_delta(&self, index: &ClusterIndex, own: &LocalCluster) -> LocalCallsDelta {
+    pub(super) fn next_delta(
+        &self,
+        index: &ClusterIndex,
+        own: &LocalCluster,
+        routes: &Arc<RouteTables>,
+    ) -> LocalCallsDelta {
         let mut state = lock(&self.stream.state);
+        state.set_routes(index, routes);
         let delta = state.next_delta(index, own);
         if state.is_behind() {
             self.stream.changed.notify_one();

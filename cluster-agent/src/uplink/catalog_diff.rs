@@ -7,6 +7,7 @@ use sealane_agent_model::shared_map;
 use sealane_core::apply::MAX_PROBES;
 use sealane_core::command::CatalogChange;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress};
+use sealane_core::model::service::Export;
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::reply::{Refusal, RefusalCode};
 use sealane_core::state::LaneVerdict;
@@ -29,15 +30,26 @@ pub struct CatalogUpload {
     pub lanes: Arc<LaneVerdicts>,
     /// The cluster's gateways.
     pub gateways: Vec<Gateway>,
+    /// Whether the servers store the routes that travel with exports.
+    pub with_routes: bool,
 }
 
 impl CatalogUpload {
+    /// An export as the servers store it.
+    fn export(&self, shard: &ExportShard) -> Export {
+        let mut export = shard.export.clone();
+        if let (Ok(spec), false) = (&mut export.spec, self.with_routes) {
+            spec.routing.clear();
+        }
+        export
+    }
+
     /// The digest of each part of the catalog, which the server compares with its own copy.
     #[must_use]
     pub fn digests(&self) -> wire::Digests {
         let shard = |(service, shard): (&ServiceKey, &Arc<ExportShard>)| wire::ShardDigest {
             service: Some(service.to_wire()),
-            digest: digest::shard(&shard.export, shard.endpoints()).to_vec(),
+            digest: digest::shard(&self.export(shard), shard.endpoints()).to_vec(),
         };
         let own = &self.own;
         wire::Digests {
@@ -73,7 +85,7 @@ impl CatalogUpload {
         }
         for service in sealane_proto::convert::field::list::<ServiceKey>(want.shards, "want.shards")? {
             if let Some(shard) = self.catalog.shards.get(&service) {
-                whole_shard(&service, shard, &mut out);
+                whole_shard(&service, self.export(shard), shard, &mut out);
             }
         }
         out.push(CatalogChange::Synced { services: self.catalog.shards.keys().cloned().collect() });
@@ -121,9 +133,15 @@ impl CatalogUpload {
         }
         for service in changed {
             match new.shards.get(service) {
-                Some(shard) if refused.remove(service).is_some() => whole_shard(service, shard, &mut out),
+                Some(shard) if refused.remove(service).is_some() => {
+                    whole_shard(service, self.export(shard), shard, &mut out)
+                }
                 Some(shard) => {
-                    shard_diff(service, old.shards.get(service).map(AsRef::as_ref), shard, &mut out)
+                    let (previous, export) = (old.shards.get(service).map(AsRef::as_ref), self.export(shard));
+                    if previous.is_none_or(|previous| before.export(previous) != export) {
+                        out.push(CatalogChange::PutExport { service: service.clone(), export });
+                    }
+                    endpoints_diff(service, previous, shard, &mut out);
                 }
                 None => {}
             }
@@ -151,7 +169,7 @@ impl CatalogUpload {
         let mut out = Vec::new();
         for (service, _) in refused.extract_if(.., |_, refusal| is_retryable(refusal)) {
             if let Some(shard) = self.catalog.shards.get(&service) {
-                whole_shard(&service, shard, &mut out);
+                whole_shard(&service, self.export(shard), shard, &mut out);
             }
         }
         out
@@ -169,8 +187,8 @@ fn put_lanes<'a>(
     CatalogChange::PutLanes { lanes: lanes.map(|(c, (verdict, rtt))| (c.clone(), *verdict, *rtt)).collect() }
 }
 
-fn whole_shard(service: &ServiceKey, shard: &ExportShard, out: &mut Vec<CatalogChange>) {
-    out.push(CatalogChange::PutExport { service: service.clone(), export: shard.export.clone() });
+fn whole_shard(service: &ServiceKey, export: Export, shard: &ExportShard, out: &mut Vec<CatalogChange>) {
+    out.push(CatalogChange::PutExport { service: service.clone(), export });
     // Remove stale endpoints before adding new ones, so that the service stays within its endpoint limit.
     out.push(CatalogChange::RetainEndpoints {
         service: service.clone(),
@@ -179,15 +197,12 @@ fn whole_shard(service: &ServiceKey, shard: &ExportShard, out: &mut Vec<CatalogC
     put_endpoints(service, shard.endpoints(), out);
 }
 
-fn shard_diff(
+fn endpoints_diff(
     service: &ServiceKey,
     old: Option<&ExportShard>,
     new: &ExportShard,
     out: &mut Vec<CatalogChange>,
 ) {
-    if old.is_none_or(|o| o.export != new.export) {
-        out.push(CatalogChange::PutExport { service: service.clone(), export: new.export.clone() });
-    }
     let previous = |id: &EndpointId| old.and_then(|o| o.backends.get(id)).map(|b| &b.endpoint);
     let gone = old.into_iter().flat_map(|o| o.backends.keys()).filter(|id| !new.backends.contains_key(*id));
     let ids: BTreeSet<EndpointId> = gone.cloned().collect();

@@ -200,7 +200,8 @@ impl ExportLoop {
             liveness = liveness.with_draining_as_ready();
         }
         let gateways = self.own.gateway_records(&liveness);
-        CatalogUpload { own: self.own.clone(), catalog, lanes, gateways }
+        let with_routes = hello::has_feature(server, hello::FEATURE_ROUTES);
+        CatalogUpload { own: self.own.clone(), catalog, lanes, gateways, with_routes }
     }
 
     async fn session(&mut self) -> Result<std::convert::Infallible, UplinkError> {

@@ -71,7 +71,7 @@ impl ClusterIndex {
                 self.nodes.get(name).and_then(|old| old.zone.as_ref()) != node.zone.as_ref()
             }
             IndexedObject::Endpoints(..) => true,
-            IndexedObject::Export(..) => false,
+            IndexedObject::Export(..) | IndexedObject::Route(_) | IndexedObject::Grant(..) => false,
         }
     }
 
@@ -107,7 +107,7 @@ impl ClusterIndex {
             IndexedObjectKey::Policy(key) => {
                 changes.pods.extend(self.pods_in(&key.namespace).map(|(key, _)| key.clone()));
             }
-            IndexedObjectKey::Export(_) => {}
+            IndexedObjectKey::Export(_) | IndexedObjectKey::Route(_) | IndexedObjectKey::Grant(_) => {}
         }
     }
 

@@ -10,6 +10,9 @@ use std::str::FromStr;
 /// The label that opts a namespace out of imports: `sealane.dev/import: disabled`.
 const IMPORT_LABEL: &str = "sealane.dev/import";
 
+/// The label with which a namespace refuses the routes and TrafficPolicies of other clusters (`disabled`).
+const FEDERATED_ROUTES_LABEL: &str = "sealane.dev/federated-routes";
+
 /// The fields of a Namespace that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NamespacePart {
@@ -43,6 +46,11 @@ impl NamespacePart {
     #[must_use]
     pub fn mesh_label_error(&self) -> Option<FieldError> {
         self.mesh_mode().as_ref().err().map(mesh_label_error)
+    }
+
+    /// Whether the namespace refuses the routes and TrafficPolicies of other clusters.
+    pub(super) fn refuses_federated_routes(&self) -> bool {
+        self.labels.get(FEDERATED_ROUTES_LABEL).is_some_and(|value| value == "disabled")
     }
 
     /// Whether the namespace accepts imports: it is not terminating and has not opted out.

@@ -4,7 +4,7 @@ use super::pod_config::{meshed_peer, service_ports};
 use crate::catalog::LocalCluster;
 use crate::index::{ClusterIndex, PodInfo, ServiceInfo, SliceEndpoint};
 use sealane_core::model::service::{InternalTrafficPolicy, Port, Protocol, SessionAffinity};
-use sealane_core::name::{PodKey, ServiceKey, TopologyName};
+use sealane_core::name::{Namespace, PodKey, ServiceKey, TopologyName};
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::local_destination::Kind;
@@ -38,6 +38,18 @@ impl Caller {
         let zone = node_zone(index, pod.node.as_deref()).or(own.locality.zone.as_ref()).cloned();
         Caller { pod: key.clone(), node: pod.node.clone(), zone }
     }
+
+    /// The caller for any sidecar. If the index lacks its pod, it is on no node.
+    pub(crate) fn of_sidecar(index: &ClusterIndex, own: &LocalCluster, key: &PodKey) -> Self {
+        match index.pods.get(key) {
+            Some(pod) => Caller::new(index, own, key, pod),
+            None => Caller { pod: key.clone(), node: None, zone: own.locality.zone.clone() },
+        }
+    }
+
+    pub(crate) fn namespace(&self) -> &Namespace {
+        &self.pod.namespace
+    }
 }
 
 fn node_zone<'a>(index: &'a ClusterIndex, node: Option<&str>) -> Option<&'a TopologyName> {
@@ -54,12 +66,29 @@ pub fn local_destination(
 ) -> wire::LocalDestination {
     let kind = match index.service_at(address) {
         Some((key, _)) if key.namespace.as_str() == "default" && key.name.as_str() == "kubernetes" => None,
-        Some((key, service)) => {
-            Some(Kind::Service(ServiceLookup { index, own, caller, key, service, address }.to_wire()))
-        }
+        Some((key, service)) => Some(Kind::Service(
+            ServiceLookup { index, own, caller, key, service, address }.to_wire(MAX_ENDPOINTS),
+        )),
         None => local_pod(index, own, address).map(Kind::Pod),
     };
     wire::LocalDestination { address: field::address_bytes(address), kind }
+}
+
+/// The destinations of the Services that routes name as backends, by cluster IP. They share the limit on endpoints. An address
+/// that now belongs to another Service gets a negative answer.
+pub(crate) fn backend_destinations(
+    index: &ClusterIndex,
+    own: &LocalCluster,
+    caller: &Caller,
+    backends: &BTreeMap<IpAddr, &ServiceKey>,
+) -> Vec<wire::LocalDestination> {
+    let destination = |(&address, &key): (&IpAddr, &&ServiceKey)| {
+        let service = index.services.get(key).filter(|service| service.cluster_ips.contains(&address));
+        let lookup = service.map(|service| ServiceLookup { index, own, caller, key, service, address });
+        let kind = lookup.map(|lookup| Kind::Service(lookup.to_wire(MAX_ENDPOINTS / backends.len())));
+        wire::LocalDestination { address: field::address_bytes(address), kind }
+    };
+    backends.iter().map(destination).collect()
 }
 
 fn local_pod(index: &ClusterIndex, own: &LocalCluster, address: IpAddr) -> Option<wire::LocalPod> {
@@ -99,10 +128,10 @@ struct Candidate {
 }
 
 impl ServiceLookup<'_> {
-    fn to_wire(&self) -> wire::LocalService {
+    fn to_wire(&self, max_endpoints: usize) -> wire::LocalService {
         let facts = &self.service.facts;
         let tcp_ports = || facts.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
-        let limit = (MAX_ENDPOINTS / tcp_ports().count().max(1)).max(1);
+        let limit = (max_endpoints / tcp_ports().count().max(1)).max(1);
         let ports = tcp_ports().map(|port| wire::LocalServicePort {
             port: port.port.into(),
             name: port.name.to_string(),

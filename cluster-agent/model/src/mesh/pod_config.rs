@@ -3,12 +3,14 @@
 use crate::catalog::LocalCluster;
 use crate::index::{ClusterIndex, PodInfo, SidecarBypass, SliceEndpoint};
 use crate::proxy_config::authz;
+use crate::routing::RouteTables;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::{PodKey, ServiceKey};
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
+use sealane_route::object::TargetKind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The admin port of an injected sidecar.
@@ -77,17 +79,46 @@ pub(super) fn service_ports<'a>(
     key: &PodKey,
     pod: &PodInfo,
 ) -> BTreeMap<u16, (&'a ServiceKey, &'a Port)> {
+    let mut ports = BTreeMap::new();
+    for (app_port, service, port) in all_service_ports(index, key, pod) {
+        ports.entry(app_port).or_insert((service, port));
+    }
+    ports
+}
+
+/// Adds the rate limits to a pod's configuration. If several Services with a limit lead to one port, the first by name counts.
+pub(super) fn add_rate_limits(
+    config: &mut wire::MeshConfig,
+    index: &ClusterIndex,
+    routes: &RouteTables,
+    key: &PodKey,
+) {
+    let Some(pod) = index.pods.get(key) else { return };
+    let all = all_service_ports(index, key, pod);
+    for pod_port in &mut config.ports {
+        let mut leading = all.iter().filter(|(app_port, ..)| u32::from(*app_port) == pod_port.app_port);
+        pod_port.rate_limit =
+            leading.find_map(|(_, service, port)| routes.rate_limit(service, port.port, TargetKind::Service));
+    }
+}
+
+/// Each Service port that leads to a TCP port of a pod, in the order of the Services' names.
+fn all_service_ports<'a>(
+    index: &'a ClusterIndex,
+    key: &PodKey,
+    pod: &PodInfo,
+) -> Vec<(u16, &'a ServiceKey, &'a Port)> {
     let is_this_pod = |endpoint: &SliceEndpoint| match &endpoint.pod {
         Some(named) => named.key == *key && index.pod_of(&key.namespace, endpoint).is_some(),
         None => pod.ips.contains(&endpoint.address),
     };
-    let mut ports = BTreeMap::new();
+    let mut ports = Vec::new();
     for service_key in index.services_of(key).iter().filter(|service| service.namespace == key.namespace) {
         let Some((service_key, service)) = index.services.get_key_value(service_key) else { continue };
         for (_, slice) in index.slices_of(service_key).filter(|(_, s)| s.endpoints.iter().any(is_this_pod)) {
             for port in service.facts.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
                 if let Some(app_port) = slice.target_port(port) {
-                    ports.entry(app_port).or_insert((service_key, port));
+                    ports.push((app_port, service_key, port));
                 }
             }
         }

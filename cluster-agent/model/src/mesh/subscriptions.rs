@@ -1,18 +1,23 @@
 //! One sidecar's subscriptions, and the deltas that keep it up to date. Pure.
 
-use super::pod_config::config_of;
+use super::pod_config::{add_rate_limits, config_of};
 use super::{Caller, local_destination, mesh_config};
 use crate::catalog::LocalCluster;
 use crate::index::ClusterIndex;
+use crate::routing::RouteTables;
 use prost::Message;
 use sealane_core::name::PodKey;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::has_feature;
-use sealane_proto::hello::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
+use sealane_proto::hello::{
+    FEATURE_HAS_MESH_CONFIG, FEATURE_REQUEST_POLICIES, FEATURE_REQUIRES_MESH, FEATURE_ROUTES,
+};
+use sealane_route::object::{Target, TargetKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The maximum number of addresses that one sidecar subscribes to.
 pub const MAX_SUBSCRIPTIONS: usize = 4_096;
@@ -25,6 +30,9 @@ pub struct LocalCallsState {
     pod: PodKey,
     refuse_unknown: bool,
     mesh_flag: MeshFlag,
+    supports_routes: bool,
+    supports_rate_limits: bool,
+    routes: Arc<RouteTables>,
     caller: Option<Caller>,
     config: Option<wire::MeshConfig>,
     is_config_stale: bool,
@@ -79,6 +87,9 @@ impl LocalCallsState {
             pod,
             refuse_unknown,
             mesh_flag: MeshFlag::Unset,
+            supports_routes: false,
+            supports_rate_limits: false,
+            routes: Arc::default(),
             caller: None,
             config: None,
             is_config_stale: true,
@@ -88,7 +99,7 @@ impl LocalCallsState {
         }
     }
 
-    /// Records what the sidecar's hello says about its flag `--mesh`.
+    /// Records what the sidecar's hello says about its features and its flag `--mesh`.
     #[must_use]
     pub fn with_hello(self, hello: &Hello) -> Self {
         let mesh_flag =
@@ -97,7 +108,26 @@ impl LocalCallsState {
                 [true, false] => MeshFlag::Waiting,
                 [true, true] => MeshFlag::Configured,
             };
-        LocalCallsState { mesh_flag, ..self }
+        let [supports_routes, supports_rate_limits] =
+            [FEATURE_ROUTES, FEATURE_REQUEST_POLICIES].map(|name| has_feature(hello, name));
+        LocalCallsState { mesh_flag, supports_routes, supports_rate_limits, ..self }
+    }
+
+    /// Takes the current routes, and invalidates what they change.
+    pub fn set_routes(&mut self, index: &ClusterIndex, routes: &Arc<RouteTables>) {
+        if Arc::ptr_eq(&self.routes, routes) {
+            return;
+        }
+        let before = std::mem::replace(&mut self.routes, routes.clone());
+        for parent in routes.changed_parents(&before) {
+            self.is_config_stale |= parent.service.namespace == self.pod.namespace
+                && before.rate_limit_policy(&parent) != routes.rate_limit_policy(&parent);
+            if self.supports_routes && parent.kind == TargetKind::Service {
+                let addresses =
+                    index.services.get(&parent.service).into_iter().flat_map(|service| &service.cluster_ips);
+                addresses.for_each(|address| self.invalidate(*address));
+            }
+        }
     }
 
     /// Subscribes to an address. The next delta answers it, also if it was subscribed already. Returns `false` at the limit.
@@ -158,11 +188,8 @@ impl LocalCallsState {
         while bytes < MAX_DELTA_BYTES
             && let Some(address) = self.stale.pop_first()
         {
+            let destination = self.destination(index, own, address);
             let Some(subscription) = self.subscriptions.get_mut(&address) else { continue };
-            let destination = match &self.caller {
-                Some(caller) => local_destination(index, own, caller, address),
-                None => wire::LocalDestination { address: field::address_bytes(address), kind: None },
-            };
             let encoded = destination.encode_to_vec();
             let digest = Some(sealane_trust::sha256(&encoded));
             if subscription.digest != digest {
@@ -172,6 +199,26 @@ impl LocalCallsState {
             }
         }
         LocalCallsDelta { config_changed, upserts, deletes }
+    }
+
+    fn destination(
+        &self,
+        index: &ClusterIndex,
+        own: &LocalCluster,
+        address: IpAddr,
+    ) -> wire::LocalDestination {
+        let Some(caller) = &self.caller else {
+            return wire::LocalDestination { address: field::address_bytes(address), kind: None };
+        };
+        let mut destination = local_destination(index, own, caller, address);
+        if self.supports_routes
+            && let Some(wire::local_destination::Kind::Service(service)) = &mut destination.kind
+            && let Some((key, _)) = index.service_at(address)
+        {
+            let parent = Target { kind: TargetKind::Service, service: key.clone() };
+            service.routing = self.routes.sidecar_message(index, own, caller, &parent);
+        }
+        destination
     }
 
     /// Recomputes the pod's configuration. Returns whether it changed.
@@ -185,6 +232,9 @@ impl LocalCallsState {
                 caller = Some(Caller::new(index, own, &self.pod, pod));
                 let meshed = config_of(index, &self.pod, pod, self.refuse_unknown);
                 config = Some(wire::MeshConfig { addresses: Vec::new(), ..meshed });
+            }
+            if let Some(config) = config.as_mut().filter(|_| self.supports_rate_limits) {
+                add_rate_limits(config, index, &self.routes, &self.pod);
             }
             if caller != self.caller {
                 self.caller = caller;

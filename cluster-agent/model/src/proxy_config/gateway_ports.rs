@@ -40,9 +40,16 @@ impl GatewayImport {
         let its = gateway_ports.range(first..).take_while(|(key, _)| key.service == import.service);
         let gateway_ports: Vec<(GatewayPortKey, u16)> =
             its.map(|(key, listen)| (key.clone(), *listen)).collect();
-        if gateway_ports.is_empty() {
-            return None;
-        }
+        (!gateway_ports.is_empty()).then(|| GatewayImport::new(outbound, own, gateway_ports))
+    }
+
+    /// Builds the entry for an import with these gateway ports. An import that is only a backend of routes has none.
+    pub(crate) fn new(
+        outbound: &OutboundService,
+        own: &ClusterName,
+        gateway_ports: Vec<(GatewayPortKey, u16)>,
+    ) -> Self {
+        let import = &outbound.import;
         let via_remote_gateway =
             |c: &Candidate| c.cluster != *own && matches!(c.path, CandidateRoute::Gateway { .. });
         let import = if import.candidates.iter().all(via_remote_gateway) {
@@ -51,7 +58,7 @@ impl GatewayImport {
             let candidates = import.candidates.iter().filter(|c| via_remote_gateway(c)).cloned().collect();
             Arc::new(Import { candidates, ..Import::clone(import) })
         };
-        Some(GatewayImport { import, traffic: outbound.traffic, gateway_ports })
+        GatewayImport { import, traffic: outbound.traffic, gateway_ports }
     }
 }
 

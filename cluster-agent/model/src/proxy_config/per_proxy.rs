@@ -34,6 +34,23 @@ pub enum ProxyConfigItem {
     Peer(Arc<TrustedPeer>),
 }
 
+impl ProxyConfigItem {
+    /// The item's key.
+    #[must_use]
+    pub fn key(&self) -> ProxyConfigItemKey {
+        match self {
+            ProxyConfigItem::Outbound(outbound) => {
+                ProxyConfigItemKey::Outbound(outbound.import.service.clone())
+            }
+            ProxyConfigItem::GatewayImport(gateway) => {
+                ProxyConfigItemKey::Outbound(gateway.import.service.clone())
+            }
+            ProxyConfigItem::Inbound(inbound) => ProxyConfigItemKey::Inbound(inbound.service.clone()),
+            ProxyConfigItem::Peer(peer) => ProxyConfigItemKey::Peer(peer.name.clone()),
+        }
+    }
+}
+
 /// A proxy's role, which selects its part of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProxyConfigRole {
@@ -102,6 +119,28 @@ impl SentProxyConfig {
         }
         delta.diff_shared(&before.peers, &now.peers, ProxyConfigItemKey::Peer, ProxyConfigItem::Peer);
         (delta.upserts, delta.deletes)
+    }
+
+    /// The item that the proxy has for an import.
+    pub(crate) fn outbound(&self, role: &ProxyConfigRole, service: &ServiceKey) -> Option<ProxyConfigItem> {
+        match role {
+            ProxyConfigRole::Gateway if !self.supports_gateway_ports => None,
+            ProxyConfigRole::Gateway => {
+                self.common.gateway_imports.all().get(service).cloned().map(ProxyConfigItem::GatewayImport)
+            }
+            ProxyConfigRole::Sidecar(_) => {
+                self.common.outbound.get(service).cloned().map(ProxyConfigItem::Outbound)
+            }
+        }
+    }
+
+    /// The item that the proxy has for an export.
+    pub(crate) fn inbound(&self, role: &ProxyConfigRole, service: &ServiceKey) -> Option<ProxyConfigItem> {
+        let inbound = match role {
+            ProxyConfigRole::Gateway => self.common.inbound.get(service).cloned(),
+            ProxyConfigRole::Sidecar(_) => self.pod_services.get(service).cloned().map(Arc::new),
+        };
+        inbound.map(ProxyConfigItem::Inbound)
     }
 
     fn diff_pod_services(

@@ -1,7 +1,9 @@
 //! The kinds that the source watches, and their API paths.
 
-use sealane_agent_model::index::{IndexedObjectKey, PolicyKey, SliceKey};
+use sealane_agent_model::index::{GrantKey, IndexedObjectKey, PolicyKey, SliceKey};
 use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::ObjectKey;
 use std::fmt;
 
 /// The resource name of pods in failure reports.
@@ -17,10 +19,12 @@ pub(super) enum WatchedKind {
     Slice,
     Pod,
     Policy,
+    Route(ObjectKind),
+    Grant,
 }
 
 impl WatchedKind {
-    pub(super) const ALL: [WatchedKind; 7] = [
+    pub(super) const ALL: [WatchedKind; 13] = [
         WatchedKind::Namespace,
         WatchedKind::Node,
         WatchedKind::Export,
@@ -28,6 +32,12 @@ impl WatchedKind {
         WatchedKind::Slice,
         WatchedKind::Pod,
         WatchedKind::Policy,
+        WatchedKind::Route(ObjectKind::GrpcRoute),
+        WatchedKind::Route(ObjectKind::HttpRoute),
+        WatchedKind::Route(ObjectKind::TlsRoute),
+        WatchedKind::Route(ObjectKind::TcpRoute),
+        WatchedKind::Route(ObjectKind::TrafficPolicy),
+        WatchedKind::Grant,
     ];
 
     /// The resource name, as used in RBAC and messages.
@@ -40,6 +50,12 @@ impl WatchedKind {
             WatchedKind::Slice => "endpointslices.discovery.k8s.io",
             WatchedKind::Pod => PODS_RESOURCE,
             WatchedKind::Policy => "accesspolicies.sealane.dev",
+            WatchedKind::Route(ObjectKind::GrpcRoute) => "grpcroutes.gateway.networking.k8s.io",
+            WatchedKind::Route(ObjectKind::HttpRoute) => "httproutes.gateway.networking.k8s.io",
+            WatchedKind::Route(ObjectKind::TlsRoute) => "tlsroutes.gateway.networking.k8s.io",
+            WatchedKind::Route(ObjectKind::TcpRoute) => "tcproutes.gateway.networking.k8s.io",
+            WatchedKind::Route(ObjectKind::TrafficPolicy) => "trafficpolicies.sealane.dev",
+            WatchedKind::Grant => "referencegrants.gateway.networking.k8s.io",
         }
     }
 
@@ -47,6 +63,11 @@ impl WatchedKind {
     /// its CRD.
     pub(super) fn optional(self) -> Option<&'static str> {
         (self == WatchedKind::Policy).then_some("sealane.dev/v1alpha1")
+    }
+
+    /// Whether the kind concerns routing. The agent runs without such a kind also if it may not read it.
+    pub(super) fn is_routing(self) -> bool {
+        matches!(self, WatchedKind::Route(_) | WatchedKind::Grant)
     }
 
     /// The kind's collection paths, in order of preference.
@@ -62,6 +83,22 @@ impl WatchedKind {
             WatchedKind::Slice => &["/apis/discovery.k8s.io/v1/endpointslices"],
             WatchedKind::Pod => &["/api/v1/pods"],
             WatchedKind::Policy => &["/apis/sealane.dev/v1alpha1/accesspolicies"],
+            WatchedKind::Route(ObjectKind::GrpcRoute) => &["/apis/gateway.networking.k8s.io/v1/grpcroutes"],
+            WatchedKind::Route(ObjectKind::HttpRoute) => &["/apis/gateway.networking.k8s.io/v1/httproutes"],
+            WatchedKind::Route(ObjectKind::TlsRoute) => &[
+                "/apis/gateway.networking.k8s.io/v1/tlsroutes",
+                "/apis/gateway.networking.k8s.io/v1alpha3/tlsroutes",
+                "/apis/gateway.networking.k8s.io/v1alpha2/tlsroutes",
+            ],
+            WatchedKind::Route(ObjectKind::TcpRoute) => &[
+                "/apis/gateway.networking.k8s.io/v1/tcproutes",
+                "/apis/gateway.networking.k8s.io/v1alpha2/tcproutes",
+            ],
+            WatchedKind::Grant => &[
+                "/apis/gateway.networking.k8s.io/v1/referencegrants",
+                "/apis/gateway.networking.k8s.io/v1beta1/referencegrants",
+            ],
+            WatchedKind::Route(ObjectKind::TrafficPolicy) => &["/apis/sealane.dev/v1alpha1/trafficpolicies"],
         }
     }
 
@@ -88,6 +125,10 @@ impl WatchedKind {
             WatchedKind::Service => IndexedObjectKey::Service(service()?),
             WatchedKind::Slice => IndexedObjectKey::Slice(SliceKey { namespace: namespace()?, name: own() }),
             WatchedKind::Pod => IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name: own() }),
+            WatchedKind::Route(kind) => {
+                IndexedObjectKey::Route(ObjectKey { kind, namespace: namespace()?, name: own() })
+            }
+            WatchedKind::Grant => IndexedObjectKey::Grant(GrantKey { namespace: namespace()?, name: own() }),
             WatchedKind::Policy => {
                 IndexedObjectKey::Policy(PolicyKey { namespace: namespace()?, name: own() })
             }

@@ -6,6 +6,7 @@
 
 use super::kind::{ObjectName, WatchedKind};
 use super::partial_object::SlimObject;
+use super::routing::{self, Availability};
 use crate::SourceProblem;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
@@ -28,6 +29,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The maximum backoff while the API server is unreachable. It is short, because such retries put no load on the server and
 /// changes are waiting.
 const MAX_UNREACHABLE_BACKOFF: Duration = Duration::from_secs(1);
+/// The range of the interval at which the agent looks for a routing kind that it cannot read.
+const INITIAL_PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(15);
+/// After this many error responses, the initial sync no longer waits for a routing kind.
+const MAX_ROUTING_LIST_ERRORS: u32 = 8;
 const LIST_PAGE_SIZE: u32 = 500;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A watch that ends sooner than this is restarted with backoff.
@@ -197,6 +203,8 @@ pub(super) fn follow<T: SlimObject>(
         use_streaming_list: true,
         streaming_unsupported: false,
         pause: Duration::ZERO,
+        was_listed: false,
+        error_responses: 0,
         backoffs: ListWatchBackoffs::default(),
     };
     stream::unfold((begin, restored), |(mut watcher, mut restored)| async move {
@@ -223,6 +231,10 @@ struct ListWatcher<T> {
     /// Whether the server rejected streaming lists.
     streaming_unsupported: bool,
     pause: Duration,
+    /// Whether a list of the kind has ever completed.
+    was_listed: bool,
+    /// The error responses so far, for a routing kind.
+    error_responses: u32,
     backoffs: ListWatchBackoffs,
 }
 
@@ -230,6 +242,7 @@ struct ListWatcher<T> {
 struct ListWatchBackoffs {
     refused: Backoff,
     unreachable: Backoff,
+    absent: Backoff,
 }
 
 impl Default for ListWatchBackoffs {
@@ -237,6 +250,7 @@ impl Default for ListWatchBackoffs {
         ListWatchBackoffs {
             refused: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
             unreachable: Backoff::new(INITIAL_BACKOFF, MAX_UNREACHABLE_BACKOFF),
+            absent: Backoff::new(INITIAL_PROBE_INTERVAL, MAX_PROBE_INTERVAL),
         }
     }
 }
@@ -286,12 +300,39 @@ impl<T: SlimObject> ListWatcher<T> {
                 tokio::time::sleep(std::mem::take(&mut self.pause)).await;
             }
             let state = std::mem::replace(&mut self.state, ListWatchState::Begin);
+            if T::KIND.is_routing()
+                && matches!(state, ListWatchState::Begin)
+                && !self.find_routing_kind().await
+            {
+                return ListWatchEvent::NotServed;
+            }
             let (event, state) = self.advance(state).await;
             self.state = state;
+            self.was_listed |= matches!(event, Some(ListWatchEvent::Listed));
             if let Some(event) = event {
                 return event;
             }
         }
+    }
+
+    /// Selects the API version of a routing kind. Returns `false` if the agent must run without the kind for now.
+    async fn find_routing_kind(&mut self) -> bool {
+        if self.error_responses >= MAX_ROUTING_LIST_ERRORS && !self.was_listed {
+            // A broken CRD must not keep the agent from starting. The next failure is reported again.
+            self.was_listed = true;
+            return false;
+        }
+        match routing::probe(&self.client, T::KIND.paths()).await {
+            Availability::At(path) => self.path = path,
+            Availability::Unknown => {}
+            // The agent has objects that it can no longer follow. The list reports that.
+            Availability::Forbidden if self.was_listed => {}
+            Availability::Forbidden | Availability::NotServed => {
+                self.pause = self.backoffs.absent.next_delay();
+                return false;
+            }
+        }
+        true
     }
 
     async fn advance(&mut self, state: ListWatchState<T>) -> (Option<ListWatchEvent>, ListWatchState<T>) {
@@ -453,7 +494,9 @@ impl<T: SlimObject> ListWatcher<T> {
         self.pause = self.backoffs.after(&trouble);
         // Report the kind as missing only after the API paths of all its versions failed.
         let paths = T::KIND.paths().len();
-        let suppressed = next_path && !self.path.is_multiple_of(paths);
+        let suppressed = next_path && (T::KIND.is_routing() || !self.path.is_multiple_of(paths));
+        self.error_responses =
+            self.error_responses.saturating_add(matches!(trouble, ListWatchError::Other(_)).into());
         let report = (report && !suppressed).then(|| ListWatchEvent::Failed(trouble.message(T::KIND, at)));
         let state = match (next, version) {
             (RecoveryAction::Resume, Some(version)) => ListWatchState::Resume(version),

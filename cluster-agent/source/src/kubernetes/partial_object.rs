@@ -64,7 +64,7 @@ impl SlimMetadata {
         self.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|by| by == MANAGER_NAME)
     }
 
-    fn into_object_meta(self) -> ObjectMeta {
+    pub(super) fn into_object_meta(self) -> ObjectMeta {
         ObjectMeta {
             name: Some(self.name),
             namespace: self.namespace,

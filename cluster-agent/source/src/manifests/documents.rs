@@ -6,15 +6,18 @@ use super::mesh::report_injection_annotations;
 use super::split::{ObjectText, entries, json_comment_line, scalar, split_objects, unique_entry};
 use super::yaml::{untyped, yaml};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{
-    EndpointsPart, FieldError, FieldErrors, IndexedObject, IndexedObjectKey, IndexedPolicy,
-    LenientDeserialize, NamespaceObject, NamespacePart, NodeInfo, PodInfo, PodObject, PolicyKey,
-    SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, SliceKey, describe_parse_error,
-    invalid_field_path, non_empty, service,
+    EndpointsPart, FieldError, FieldErrors, GrantKey, IndexedObject, IndexedObjectKey, IndexedPolicy,
+    IndexedRoute, LenientDeserialize, NamespaceObject, NamespacePart, NodeInfo, PodInfo, PodObject,
+    PolicyKey, ReferenceGrant, SERVICE_LABEL, ServiceExport, ServiceExportObject, SliceInfo, SliceKey,
+    describe_parse_error, invalid_field_path, non_empty, service,
 };
 use sealane_core::name::{Namespace, PodKey, ServiceKey, ServiceName};
 use sealane_core::text::is_likely_typo;
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::{GATEWAY_GROUP, ObjectKey};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};
@@ -380,7 +383,30 @@ fn parse_object(
                 })?;
             Some(IndexedObject::Policy(key, policy))
         }
+        ManifestKind::Route(kind) => {
+            let (metadata, spec) = metadata_and_spec(text)?;
+            IndexedRoute::reduce(kind, &metadata, &spec, None)?.map(IndexedObject::Route)
+        }
+        ManifestKind::Grant => {
+            let (metadata, spec) = metadata_and_spec(text)?;
+            let (key, grant) = ReferenceGrant::reduce(&metadata, &spec, field_errors)?;
+            Some(IndexedObject::Grant(key, grant))
+        }
     })
+}
+
+/// Parses the metadata of an object, and its `spec` without a type.
+fn metadata_and_spec(text: &str) -> Result<(ObjectMeta, serde_json::Value), FieldError> {
+    #[derive(Deserialize)]
+    struct Metadata {
+        #[serde(default)]
+        metadata: ObjectMeta,
+    }
+    let mut whole: serde_json::Value =
+        untyped(text).map_err(|error| template_error(text).unwrap_or(error))?;
+    let spec = whole.get_mut("spec").map(serde_json::Value::take).filter(serde_json::Value::is_object);
+    let spec = spec.ok_or_else(|| FieldError::new("spec", "must be an object with fields"))?;
+    Ok((yaml::<Metadata>(text)?.metadata, spec))
 }
 
 /// The object kinds that the agent reads from manifests.
@@ -394,6 +420,8 @@ enum ManifestKind {
     Endpoints,
     Export,
     Policy,
+    Route(ObjectKind),
+    Grant,
 }
 
 /// The core kinds that the agent ignores. Any other unknown core kind is treated as a typo.
@@ -416,6 +444,9 @@ impl DocumentHeader {
     /// The document's kind; `None` if the agent ignores it. Likely typos are errors, because ignoring them would silently
     /// remove an object.
     fn kind(&self) -> Result<Option<ManifestKind>, FieldError> {
+        if let Some(kind) = self.routing_kind() {
+            return Ok(Some(kind));
+        }
         Ok(Some(match (self.api_version.as_str(), self.kind.as_str()) {
             ("", _) => return Err(FieldError::new("apiVersion", "is missing")),
             (_, "") => return Err(FieldError::new("kind", "is missing")),
@@ -434,6 +465,15 @@ impl DocumentHeader {
                     "apiVersion",
                     "must be sealane.dev/v1alpha1 for an AccessPolicy",
                 ));
+            }
+            (_, "TrafficPolicy") if self.is_sealane_group() => {
+                return Err(FieldError::new(
+                    "apiVersion",
+                    "must be sealane.dev/v1alpha1 for a TrafficPolicy",
+                ));
+            }
+            (version, kind) if version.starts_with(GATEWAY_GROUP) && self.resembles_route() => {
+                return Err(FieldError::new("kind", format!("{version} has no {kind:?}")));
             }
             (_, kind) if self.resembles_policy() => {
                 let reason = format!(
@@ -470,10 +510,34 @@ impl DocumentHeader {
         }))
     }
 
-    /// Whether the document is an AccessPolicy, perhaps misspelled. The only other kind in Sealane's API group is Admission.
+    /// The kind of a route, a TrafficPolicy or a ReferenceGrant. Other API groups have kinds with the same names.
+    fn routing_kind(&self) -> Option<ManifestKind> {
+        let (group, version) = self.api_version.split_once('/')?;
+        let is_gateway_api =
+            group == GATEWAY_GROUP && ["v1", "v1beta1", "v1alpha3", "v1alpha2"].contains(&version);
+        match ObjectKind::parse(&self.kind) {
+            Some(kind @ ObjectKind::TrafficPolicy) => {
+                (self.api_version == "sealane.dev/v1alpha1").then_some(ManifestKind::Route(kind))
+            }
+            Some(kind) => is_gateway_api.then_some(ManifestKind::Route(kind)),
+            None => (is_gateway_api && self.kind == "ReferenceGrant").then_some(ManifestKind::Grant),
+        }
+    }
+
+    /// Whether the kind is that of a route, in any letter case.
+    fn resembles_route(&self) -> bool {
+        ObjectKind::ALL.iter().any(|kind| kind.as_str().eq_ignore_ascii_case(&self.kind))
+    }
+
+    fn is_sealane_group(&self) -> bool {
+        self.api_version.to_lowercase().starts_with("sealane.")
+    }
+
+    /// Whether the document is an AccessPolicy, perhaps misspelled. The other kinds in Sealane's API group are Admission and
+    /// TrafficPolicy.
     fn resembles_policy(&self) -> bool {
-        let is_sealane_group = self.api_version.to_lowercase().starts_with("sealane.");
-        (is_sealane_group && !["Admission", "AdmissionList"].contains(&self.kind.as_str()))
+        (self.is_sealane_group()
+            && !["Admission", "AdmissionList", "TrafficPolicy"].contains(&self.kind.as_str()))
             || ["accesspolicy", "accesspolicies"]
                 .iter()
                 .any(|kind| is_likely_typo(&self.kind.to_lowercase(), kind))
@@ -528,6 +592,7 @@ impl DocumentHeader {
             _ if self.resembles_policy() => {
                 Some(IndexedObjectKey::Policy(PolicyKey { namespace: namespace()?, name }))
             }
+            "ReferenceGrant" => Some(IndexedObjectKey::Grant(GrantKey { namespace: namespace()?, name })),
             "Service" => service().map(IndexedObjectKey::Service),
             "ServiceExport" => service().map(IndexedObjectKey::Export),
             "Endpoints" => service().map(IndexedObjectKey::Endpoints),
@@ -535,7 +600,11 @@ impl DocumentHeader {
             "Pod" => Some(IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name })),
             "Node" => Some(IndexedObjectKey::Node(name)),
             "Namespace" => Namespace::parse(&name).ok().map(IndexedObjectKey::Namespace),
-            _ => None,
+            kind => Some(IndexedObjectKey::Route(ObjectKey {
+                kind: ObjectKind::parse(kind)?,
+                namespace: namespace()?,
+                name,
+            })),
         }
     }
 }

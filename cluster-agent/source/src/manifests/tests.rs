@@ -1037,3 +1037,33 @@ fn pod_without_an_inbound_port_is_reported_only_if_a_label_asks_to_mesh_it() {
     assert_eq!(problems_after("a.yaml", &bare), missing);
     assert!(problems_after("a.yaml", POD).is_empty());
 }
+
+#[test]
+fn routes_with_a_service_as_parent_are_read() {
+    let read = |api_version: &str, kind: &str, spec: &str| {
+        let text = format!(
+            "apiVersion: {api_version}\nkind: {kind}\nmetadata: {{name: r, namespace: shop}}\nspec: {spec}\n"
+        );
+        match documents::parse("r.yaml", &text, 1).unwrap().remove(0).2 {
+            documents::ParsedDocument::Valid(object, _) => object.key().to_string(),
+            documents::ParsedDocument::Ignored { .. } => "ignored".to_owned(),
+            documents::ParsedDocument::Invalid { field, .. } => format!("invalid {field}"),
+        }
+    };
+    let (v1, ours) =
+        ("gateway.networking.k8s.io/v1", "{parentRefs: [{group: '', kind: Service, name: cart}]}");
+    for (api_version, kind, spec, expected) in [
+        (v1, "HTTPRoute", ours, "HTTPRoute shop/r"),
+        ("gateway.networking.k8s.io/v1alpha2", "TCPRoute", ours, "TCPRoute shop/r"),
+        (v1, "ReferenceGrant", "{from: [], to: []}", "ReferenceGrant shop/r"),
+        ("sealane.dev/v1alpha1", "TrafficPolicy", "{}", "TrafficPolicy shop/r"),
+        (v1, "HTTPRoute", "{parentRefs: [{name: edge}]}", "ignored"),
+        (v1, "Gateway", "{}", "ignored"),
+        ("example.org/v1", "TrafficPolicy", "{}", "ignored"),
+        (v1, "HttpRoute", ours, "invalid kind"),
+        (v1, "HTTPRoute", "", "invalid spec"),
+        ("sealane.dev/v1", "TrafficPolicy", "{}", "invalid apiVersion"),
+    ] {
+        assert_eq!(read(api_version, kind, spec), expected, "{api_version} {kind} {spec}");
+    }
+}

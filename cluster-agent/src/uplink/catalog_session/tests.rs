@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 fn upload(shards: &[(&str, sealane_agent_model::catalog::ExportShard)]) -> CatalogUpload {
     CatalogUpload {
+        with_routes: true,
         own: Arc::new(own()),
         catalog: catalog(shards),
         lanes: Arc::default(),
@@ -358,4 +359,31 @@ fn acknowledged_catalog_is_reported_once_and_noop_change_immediately() {
     assert!(session.next_write(&more).is_some() && session.take_acknowledged().is_none());
     session.on_written(written(2, vec![])).unwrap();
     assert_eq!(session.take_acknowledged(), Some((more.catalog.clone(), at(2))));
+}
+
+#[test]
+fn servers_without_routes_get_the_export_without_them() {
+    let mut routed = shard(&["a-0"]);
+    routed.export.spec.as_mut().unwrap().routing.push(sealane_core::model::routing::FederatedObject {
+        kind: "HTTPRoute".to_owned(),
+        name: "canary".to_owned(),
+        generation: 1,
+        created: sealane_core::time::Millis(0),
+        spec: "{}".into(),
+        summary: String::new(),
+    });
+    for with_routes in [false, true] {
+        let [plain, routed] = [shard(&["a-0"]), routed.clone()]
+            .map(|shard| CatalogUpload { with_routes, ..upload(&[("shop/a", shard)]) });
+        let all = || wire::Want {
+            shards: vec![ServiceKey::parse("shop/a").unwrap().to_wire()],
+            ..Default::default()
+        };
+        assert_eq!(routed.changes_since(&plain, &mut BTreeMap::new()).len(), usize::from(with_routes));
+        assert_eq!(routed.digests() != plain.digests(), with_routes);
+        assert_eq!(
+            routed.initial_changes(all()).unwrap() != plain.initial_changes(all()).unwrap(),
+            with_routes
+        );
+    }
 }

@@ -1,0 +1,161 @@
+//! Routes and TrafficPolicies in this cluster: what each caller gets, and the conditions of each object. Pure.
+//!
+//! [`RoutingObjects`] holds the cluster's own objects. [`RouteTables`] joins them with the imports and exports, and compiles
+//! only the parents that a change affects. [`SentRoutes`] adds the result to one proxy's configuration.
+
+mod facts;
+mod federated;
+mod multimap;
+mod objects;
+mod parent;
+mod sent;
+mod wire;
+
+pub use federated::FEDERATED_CONDITION;
+pub use objects::RoutingObjects;
+pub use sent::SentRoutes;
+
+use crate::index::{ClusterIndex, IndexedRoute};
+use crate::proxy_config::ProxyConfigInputs;
+use crate::shared_map::{self, SharedMap};
+use facts::{ExportFacts, ImportFacts};
+use multimap::MultiMap;
+use parent::ParentRoutes;
+use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_route::compile::ParentStatus;
+use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
+use sealane_route::table::Routing;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Everything that the routes of a parent depend on.
+#[derive(Debug, Clone, Default)]
+struct RoutingInputs {
+    objects: RoutingObjects,
+    imports: SharedMap<ServiceKey, ImportFacts>,
+    exports: SharedMap<ServiceKey, ExportFacts>,
+}
+
+/// The compiled routes and policies of all Services and imports. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct RouteTables {
+    inputs: RoutingInputs,
+    parents: SharedMap<Target, ParentRoutes>,
+    /// The parents whose routes name a Service or an import as a backend.
+    dependents: MultiMap<ServiceKey, Target>,
+}
+
+fn import_target(service: &ServiceKey) -> Target {
+    Target { kind: TargetKind::Import, service: service.clone() }
+}
+
+fn service_target(service: &ServiceKey) -> Target {
+    Target { kind: TargetKind::Service, service: service.clone() }
+}
+
+impl RouteTables {
+    /// What steers the calls of a sidecar in `caller` to `parent`. Without a namespace, consumer routes are left out.
+    #[must_use]
+    pub fn routing_for(&self, parent: &Target, caller: Option<&Namespace>) -> Option<&Routing> {
+        Some(&self.parents.get(parent)?.table_for(caller)?.routing)
+    }
+
+    /// What steers the calls to an import that cross this cluster's gateways.
+    #[must_use]
+    pub fn gateway_routing(&self, import: &ServiceKey) -> Option<&Routing> {
+        Some(&self.parents.get(&import_target(import))?.gateway.as_ref()?.routing)
+    }
+
+    /// The cluster's own objects that these tables were compiled from.
+    #[must_use]
+    pub fn objects(&self) -> &RoutingObjects {
+        &self.inputs.objects
+    }
+
+    /// The conditions of one of the cluster's own objects, in the order of its parents.
+    #[must_use]
+    pub fn statuses(&self, key: &ObjectKey) -> Vec<ParentStatus> {
+        let parents =
+            self.inputs.objects.get(key).into_iter().flat_map(|object| object.parents.iter().enumerate());
+        let status = |(index, target): (usize, &Target)| {
+            self.parents.get(target)?.statuses.iter().find(|s| s.parent == index && s.object == *key).cloned()
+        };
+        parents.map(|(index, parent)| (index, &parent.target)).filter_map(status).collect()
+    }
+
+    /// The tables as they would be with `object` added, or in place of the object with its key.
+    #[must_use]
+    pub fn with_object(&self, object: RoutingObject, index: &ClusterIndex) -> RouteTables {
+        let (mut inputs, key) = (self.inputs.clone(), object.meta.key.clone());
+        let route = IndexedRoute { object: Arc::new(object), stored: None };
+        inputs.objects.set_route(&key, Some(route), &index.services);
+        self.recompile(inputs)
+    }
+
+    /// The next version; `None` if no input changed. `services` and `peers` are those that may have changed.
+    pub(crate) fn next(
+        &self,
+        config: &ProxyConfigInputs<'_>,
+        services: &BTreeSet<ServiceKey>,
+        peers: &BTreeSet<ClusterName>,
+    ) -> Option<RouteTables> {
+        let mut inputs = RoutingInputs { objects: config.catalog.routing.clone(), ..self.inputs.clone() };
+        let mut differs = inputs.objects != self.inputs.objects;
+        let has_other_peers = peers.iter().any(|peer| *peer != config.own.cluster);
+        let all_imports = has_other_peers.then_some(&self.inputs.imports).into_iter().flatten();
+        let from_peers = all_imports.filter(|(_, facts)| facts.sender().is_some_and(|s| peers.contains(s)));
+        for service in services.iter().chain(from_peers.map(|(service, _)| service)) {
+            let import =
+                ImportFacts::of(config, service, self.inputs.imports.get(service).map(AsRef::as_ref));
+            differs |= shared_map::set(&mut inputs.imports, service, import);
+            differs |= shared_map::set(&mut inputs.exports, service, ExportFacts::of(config, service));
+        }
+        differs.then(|| self.recompile(inputs))
+    }
+
+    fn recompile(&self, inputs: RoutingInputs) -> RouteTables {
+        let affected = self.affected_parents(&inputs);
+        let mut next = RouteTables { inputs, ..self.clone() };
+        for target in affected {
+            let routes = ParentRoutes::compile(&next.inputs, &target);
+            for backend in self.parents.get(&target).iter().flat_map(|old| &old.backends) {
+                next.dependents.remove(backend, &target);
+            }
+            for backend in routes.iter().flat_map(|new| &new.backends) {
+                next.dependents.insert(backend.clone(), target.clone());
+            }
+            shared_map::set(&mut next.parents, &target, routes);
+        }
+        next
+    }
+
+    /// The parents whose routes may differ with the inputs `new`.
+    fn affected_parents(&self, new: &RoutingInputs) -> BTreeSet<Target> {
+        let old = &self.inputs;
+        let changes = new.objects.changes_since(&old.objects);
+        let mut affected = changes.parents;
+        let imports = shared_map::changed(&old.imports, &new.imports);
+        let exports = shared_map::changed(&old.exports, &new.exports);
+        for service in imports.chain(exports).chain(&changes.services) {
+            affected.extend([import_target(service), service_target(service)]);
+            affected.extend(self.dependents.get(service).cloned());
+        }
+        for namespace in &changes.namespaces {
+            let in_namespace = |service: &&ServiceKey| service.namespace == *namespace;
+            affected.extend(new.imports.keys().filter(in_namespace).map(import_target));
+            let backends = self.dependents.keys().filter(in_namespace);
+            affected.extend(backends.flat_map(|backend| self.dependents.get(backend)).cloned());
+        }
+        affected
+    }
+
+    /// The parents whose tables, or whose local backends' endpoints, may differ from those in `before`.
+    pub(crate) fn changed_parents(&self, before: &RouteTables) -> BTreeSet<Target> {
+        let backends = self.inputs.objects.changed_endpoints(&before.inputs.objects);
+        let of_backends = backends.flat_map(|backend| self.dependents.get(backend));
+        shared_map::changed(&before.parents, &self.parents).chain(of_backends).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,202 @@
+//! Routes and TrafficPolicies that travel with an export: which are sent, and which an importer accepts.
+//!
+//! Invariant: a received object has only the import that carried it as a parent, and only backends in that import's namespace.
+
+use super::{RoutingInputs, RoutingObjects, import_target};
+use crate::index::is_object_name;
+use sealane_core::model::routing::{FederatedObject, FederatedRouting, MAX_FEDERATED_BYTES};
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_route::compile::RouteCondition;
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::{
+    BackendRef, ObjectContent, ObjectKey, ObjectMetadata, RoutingObject, Target, TargetKind,
+};
+use sealane_route::table::{Rule, WeightedBackend};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The type of the condition that says whether an object travels.
+pub const FEDERATED_CONDITION: &str = "sealane.dev/Federated";
+/// The longest summary of an object, in bytes.
+const MAX_SUMMARY_BYTES: usize = 200;
+/// The most clusters that a condition names.
+const MAX_NAMED_CLUSTERS: usize = 10;
+
+/// Whether an object asks to travel with the export of `parent`, and may do so.
+pub(super) fn travels_with(object: &RoutingObject, parent: &Target) -> bool {
+    object.is_federated()
+        && parent.kind == TargetKind::Import
+        && object.meta.key.namespace == parent.service.namespace
+}
+
+impl RoutingObjects {
+    /// The objects that travel with the export of `service`.
+    ///
+    /// # Errors
+    /// Fails with their size if it exceeds [`MAX_FEDERATED_BYTES`]. Then none travels, because a part of the routes would
+    /// answer the other requests with 404.
+    pub fn federated(&self, service: &ServiceKey) -> Result<Vec<FederatedObject>, usize> {
+        let parent = import_target(service);
+        let objects = self.of_parent(&parent).filter(|o| travels_with(o, &parent) && o.content.is_ok());
+        let encode = |object: &RoutingObject| FederatedObject {
+            kind: object.meta.key.kind.as_str().to_owned(),
+            name: object.meta.key.name.clone(),
+            generation: object.meta.generation,
+            created: object.meta.created,
+            spec: object.spec.clone(),
+            summary: summary(object),
+        };
+        let mut objects: Vec<FederatedObject> = objects.map(encode).collect();
+        objects.sort();
+        let bytes = objects.iter().map(FederatedObject::size).sum();
+        if bytes > MAX_FEDERATED_BYTES { Err(bytes) } else { Ok(objects) }
+    }
+}
+
+/// The backends and weights of each rule, or the settings of a policy.
+fn summary(object: &RoutingObject) -> String {
+    let backend = |backend: &WeightedBackend<BackendRef>| {
+        let name = backend.backend.target.as_ref().map_or("invalid", |target| target.service.name.as_str());
+        format!("{name} {}", backend.weight)
+    };
+    let rule = |rule: &Rule<BackendRef>| match rule.backends.as_slice() {
+        [] => "no backend".to_owned(),
+        backends => backends.iter().map(backend).collect::<Vec<_>>().join(", "),
+    };
+    let mut text = match &object.content {
+        Ok(ObjectContent::Policy(spec)) => {
+            let settings = [
+                (!spec.clusters.is_empty(), "clusters"),
+                (spec.spill_below_healthy_percent.is_some(), "spillBelowHealthyPercent"),
+                (spec.affinity.is_some(), "affinity"),
+                (spec.retries.is_some(), "retries"),
+                (spec.circuit_breaker.is_some(), "circuitBreaker"),
+                (spec.rate_limit.is_some(), "rateLimit"),
+                (spec.faults.is_some(), "faults"),
+            ];
+            settings
+                .iter()
+                .filter_map(|(is_set, name)| is_set.then_some(*name))
+                .collect::<Vec<_>>()
+                .join(", ")
+        }
+        _ => object.rules().iter().map(rule).collect::<Vec<_>>().join("; "),
+    };
+    if text.len() > MAX_SUMMARY_BYTES {
+        text.truncate(text.floor_char_boundary(MAX_SUMMARY_BYTES - 3));
+        text.push_str("...");
+    }
+    text
+}
+
+/// The objects that another cluster sent with an import.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ReceivedObjects {
+    sent: Arc<FederatedRouting>,
+    pub(super) objects: Vec<RoutingObject>,
+}
+
+impl ReceivedObjects {
+    /// Parses untrusted objects in the namespace of `import`.
+    pub(super) fn parse(import: &ServiceKey, sent: Arc<FederatedRouting>) -> Self {
+        let parent = import_target(import);
+        let parse = |sent: &FederatedObject| {
+            let kind = ObjectKind::parse(&sent.kind).filter(|_| is_object_name(&sent.name))?;
+            let meta = ObjectMetadata {
+                key: ObjectKey { kind, namespace: import.namespace.clone(), name: sent.name.clone() },
+                generation: sent.generation,
+                created: sent.created,
+                scope: Some("federation".to_owned()),
+            };
+            let mut object = RoutingObject::parse(meta, &serde_json::from_str(&sent.spec).ok()?);
+            object.parents.retain(|reference| reference.target == parent);
+            (!object.parents.is_empty()).then_some(object)
+        };
+        let fits = sent.objects.iter().map(FederatedObject::size).sum::<usize>() <= MAX_FEDERATED_BYTES;
+        let objects = sent.objects.iter().filter(|_| fits).filter_map(parse).collect();
+        ReceivedObjects { sent, objects }
+    }
+
+    pub(super) fn is_parsed_from(&self, sent: &FederatedRouting) -> bool {
+        self.sent.cluster == sent.cluster && self.sent.objects == sent.objects
+    }
+
+    pub(super) fn sender(&self) -> &ClusterName {
+        &self.sent.cluster
+    }
+}
+
+/// The backends of a travelling object that are in its own namespace. The others are invalid everywhere.
+pub(super) fn own_backends(object: &RoutingObject) -> impl Iterator<Item = &Target> {
+    object.backends().filter(|backend| backend.service.namespace == object.meta.key.namespace)
+}
+
+fn federated(is_true: bool, reason: &'static str, message: String) -> RouteCondition {
+    RouteCondition { kind: FEDERATED_CONDITION, is_true, reason, message }
+}
+
+/// The condition of an object that asks to travel, but whose parent is not an import of its own namespace.
+pub(super) fn wrong_parent_condition() -> RouteCondition {
+    let message =
+        "Holds only in this cluster: to travel, its parent must be a ServiceImport in its own namespace";
+    federated(false, "UnsupportedParent", message.to_owned())
+}
+
+/// The condition of the objects that ask to travel with the export of `parent`.
+pub(super) fn export_condition(inputs: &RoutingInputs, parent: &Target) -> RouteCondition {
+    let local = |reason, why: String| federated(false, reason, format!("Holds only in this cluster: {why}"));
+    let service = &parent.service;
+    let Some(export) = inputs.exports.get(service) else {
+        return local("NotExported", format!("this cluster does not export {service}"));
+    };
+    if let Some(owner) = export.other_owner() {
+        return federated(false, "Conflicted", conflict_message(service, owner));
+    }
+    if let Err(bytes) = inputs.objects.federated(service) {
+        let why = format!(
+            "the objects for {service} have {bytes} bytes, and at most {MAX_FEDERATED_BYTES} can travel"
+        );
+        return local("TooLarge", why);
+    }
+    if let Some(Err(refusal)) = export.status.as_ref().map(|status| &status.ready) {
+        return local("NotExported", format!("the export of {service} is not ready: {}", refusal.message));
+    }
+    match export.status.as_ref().filter(|status| status.routing_owner.is_some()) {
+        Some(_) => federated(true, "Federated", format!("Travels to the clusters that import {service}")),
+        None => local("Pending", "the servers have not stored it".to_owned()),
+    }
+}
+
+/// Why the routes that travel with the export of `parent` do not hold in every importer; `None` if they do.
+pub(super) fn backend_condition(inputs: &RoutingInputs, parent: &Target) -> Option<RouteCondition> {
+    let export = inputs.exports.get(&parent.service)?;
+    let routes = inputs.objects.of_parent(parent).filter(|object| travels_with(object, parent));
+    let backends: BTreeSet<&Target> = routes.flat_map(own_backends).collect();
+    let importers = &export.status.as_ref()?.importers;
+    backends.into_iter().find_map(|backend| {
+        let status = inputs.exports.get(&backend.service).and_then(|export| export.status.as_ref());
+        let is_shared = backend.kind == TargetKind::Import
+            && inputs
+                .imports
+                .get(&backend.service)
+                .is_some_and(|i| i.clusters.iter().any(|c| *c != export.cluster));
+        let Some(status) = status.filter(|status| status.ready.is_ok()) else {
+            let message =
+                format!("Holds in no other cluster: this cluster does not export the backend {backend}");
+            return (!is_shared).then(|| federated(false, "BackendNotExported", message));
+        };
+        let missing = importers.difference(&status.importers).filter(|cluster| **cluster != export.cluster);
+        let missing: Vec<&str> = missing.map(ClusterName::as_str).collect();
+        let mut names = missing[..missing.len().min(MAX_NAMED_CLUSTERS)].join(", ");
+        if missing.len() > MAX_NAMED_CLUSTERS {
+            names += &format!(" and {} more", missing.len() - MAX_NAMED_CLUSTERS);
+        }
+        let message =
+            format!("May not hold in {names}: the export of the backend {backend} does not admit them");
+        (!missing.is_empty()).then(|| federated(false, "BackendNotImported", message))
+    })
+}
+
+pub(super) fn conflict_message(service: &ServiceKey, owner: &ClusterName) -> String {
+    format!("Only {owner}, which has the oldest export of {service}, may send its routes and policies")
+}

@@ -1,0 +1,163 @@
+//! The cluster's own routes, TrafficPolicies and ReferenceGrants, with the Services that they name.
+
+use super::multimap::MultiMap;
+use crate::index::{GrantKey, IndexedRoute, ReferenceGrant, ServiceInfo, StoredStatus};
+use crate::shared_map::{self, SharedMap};
+use imbl::OrdMap;
+use sealane_core::name::{Namespace, ServiceKey};
+use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The objects of the cluster that routing depends on. Cloning is cheap, and a comparison costs as much as the difference.
+#[derive(Debug, Clone, Default)]
+pub struct RoutingObjects {
+    objects: SharedMap<ObjectKey, RoutingObject>,
+    stored: SharedMap<ObjectKey, StoredStatus>,
+    grants: SharedMap<GrantKey, ReferenceGrant>,
+    /// The namespaces that refuse routes from other clusters.
+    refusing: SharedMap<Namespace, ()>,
+    /// The Services that an object names.
+    services: SharedMap<ServiceKey, ServiceInfo>,
+    /// For each of those Services, a counter that grows when its endpoints may have changed.
+    endpoint_versions: OrdMap<ServiceKey, u64>,
+    by_parent: MultiMap<Target, ObjectKey>,
+    by_service: MultiMap<ServiceKey, ObjectKey>,
+}
+
+/// The difference between two versions of [`RoutingObjects`].
+pub(super) struct ObjectChanges {
+    /// The old and new parents of the changed objects.
+    pub(super) parents: BTreeSet<Target>,
+    pub(super) services: BTreeSet<ServiceKey>,
+    /// The namespaces whose ReferenceGrants or labels changed.
+    pub(super) namespaces: BTreeSet<Namespace>,
+}
+
+fn is_same<K: Ord, V: PartialEq>(one: &OrdMap<K, V>, other: &OrdMap<K, V>) -> bool {
+    shared_map::changed(one, other).next().is_none()
+}
+
+impl PartialEq for RoutingObjects {
+    fn eq(&self, other: &Self) -> bool {
+        is_same(&self.objects, &other.objects)
+            && is_same(&self.stored, &other.stored)
+            && is_same(&self.grants, &other.grants)
+            && is_same(&self.refusing, &other.refusing)
+            && is_same(&self.services, &other.services)
+            && is_same(&self.endpoint_versions, &other.endpoint_versions)
+    }
+}
+
+fn named_services(object: &RoutingObject) -> impl Iterator<Item = &ServiceKey> {
+    let targets = object.parents.iter().map(|parent| &parent.target).chain(object.backends());
+    targets.filter(|target| target.kind == TargetKind::Service).map(|target| &target.service)
+}
+
+impl RoutingObjects {
+    /// The route or TrafficPolicy with this key.
+    #[must_use]
+    pub fn get(&self, key: &ObjectKey) -> Option<&Arc<RoutingObject>> {
+        self.objects.get(key)
+    }
+
+    /// All routes and TrafficPolicies.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<RoutingObject>> {
+        self.objects.values()
+    }
+
+    /// An object's status in the API server.
+    #[must_use]
+    pub fn stored_status(&self, key: &ObjectKey) -> Option<&Arc<StoredStatus>> {
+        self.stored.get(key)
+    }
+
+    /// The objects that have `parent` as a parent.
+    pub fn of_parent<'a>(&'a self, parent: &Target) -> impl Iterator<Item = &'a RoutingObject> + use<'a> {
+        self.by_parent.get(parent).filter_map(|key| self.objects.get(key)).map(AsRef::as_ref)
+    }
+
+    /// Adds, replaces or removes a route or a TrafficPolicy. `services` are all Services of the cluster.
+    pub(crate) fn set_route(
+        &mut self,
+        key: &ObjectKey,
+        route: Option<IndexedRoute>,
+        services: &BTreeMap<ServiceKey, ServiceInfo>,
+    ) {
+        let (new, stored) = route.map(|route| (route.object, route.stored)).unzip();
+        shared_map::set(&mut self.stored, key, stored.flatten());
+        if self.objects.get(key) == new.as_ref() {
+            return;
+        }
+        let old = self.objects.remove(key);
+        if let Some(old) = &old {
+            old.parents.iter().for_each(|parent| self.by_parent.remove(&parent.target, key));
+            named_services(old).for_each(|service| self.by_service.remove(service, key));
+        }
+        if let Some(new) = &new {
+            new.parents.iter().for_each(|parent| self.by_parent.insert(parent.target.clone(), key.clone()));
+            named_services(new).for_each(|service| self.by_service.insert(service.clone(), key.clone()));
+            self.objects.insert(key.clone(), new.clone());
+        }
+        for service in old.iter().chain(&new).flat_map(|object| named_services(object)) {
+            self.set_service(service, services.get(service));
+        }
+    }
+
+    /// Records the current version of a Service, if an object names it.
+    pub(crate) fn set_service(&mut self, key: &ServiceKey, service: Option<&ServiceInfo>) {
+        if self.by_service.contains_key(key) {
+            shared_map::set(&mut self.services, key, service.cloned());
+        } else if self.services.contains_key(key) || self.endpoint_versions.contains_key(key) {
+            self.services.remove(key);
+            self.endpoint_versions.remove(key);
+        }
+    }
+
+    pub(crate) fn mark_endpoints_changed(&mut self, service: &ServiceKey) {
+        if self.services.contains_key(service) {
+            *self.endpoint_versions.entry(service.clone()).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn set_grant(&mut self, key: &GrantKey, grant: Option<ReferenceGrant>) {
+        shared_map::set(&mut self.grants, key, grant);
+    }
+
+    pub(crate) fn set_refuses_federated(&mut self, namespace: &Namespace, refuses: bool) {
+        shared_map::set(&mut self.refusing, namespace, refuses.then_some(()));
+    }
+
+    pub(super) fn refuses_federated(&self, namespace: &Namespace) -> bool {
+        self.refusing.contains_key(namespace)
+    }
+
+    pub(super) fn service(&self, key: &ServiceKey) -> Option<&ServiceInfo> {
+        self.services.get(key).map(AsRef::as_ref)
+    }
+
+    /// Whether a ReferenceGrant lets `route` name `backend`.
+    pub(super) fn is_granted(&self, route: &ObjectKey, backend: &Target) -> bool {
+        let namespace = &backend.service.namespace;
+        let grants = self.grants.range(GrantKey { namespace: namespace.clone(), name: String::new() }..);
+        grants
+            .take_while(|(key, _)| key.namespace == *namespace)
+            .any(|(_, grant)| grant.permits(route, backend))
+    }
+
+    pub(super) fn changes_since(&self, old: &Self) -> ObjectChanges {
+        let keys = shared_map::changed(&old.objects, &self.objects);
+        let objects = keys.flat_map(|key| old.objects.get(key).into_iter().chain(self.objects.get(key)));
+        let grants = shared_map::changed(&old.grants, &self.grants).map(|key| &key.namespace);
+        ObjectChanges {
+            parents: objects.flat_map(|object| &object.parents).map(|parent| parent.target.clone()).collect(),
+            services: shared_map::changed(&old.services, &self.services).cloned().collect(),
+            namespaces: grants.chain(shared_map::changed(&old.refusing, &self.refusing)).cloned().collect(),
+        }
+    }
+
+    /// The Services whose endpoints may differ from those at `old`.
+    pub(super) fn changed_endpoints<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a ServiceKey> {
+        shared_map::changed(&old.endpoint_versions, &self.endpoint_versions)
+    }
+}

@@ -1,0 +1,294 @@
+//! Compiles the routes and the policy of one Service or import, for each group of callers.
+
+use super::RoutingInputs;
+use super::federated::{self, own_backends, travels_with};
+use sealane_core::model::service::{Port, Protocol, ServiceKind};
+use sealane_core::name::{ClusterName, Namespace, ServiceKey};
+use sealane_route::compile::{CompiledRouting, ParentStatus, RouteCondition, compile};
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::{RoutingObject, Target, TargetKind};
+use sealane_route::table::{ActivePolicy, Backend, Routing};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// What one group of callers gets.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Table {
+    pub(super) routing: Routing,
+    pub(super) encoded: Vec<u8>,
+}
+
+impl Table {
+    fn of(routing: Routing) -> Option<Arc<Table>> {
+        (!routing.is_empty()).then(|| Arc::new(Table { encoded: routing.encode(), routing }))
+    }
+}
+
+/// The compiled objects of one parent.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ParentRoutes {
+    /// The table of sidecars whose namespace has no consumer route.
+    producer: Option<Arc<Table>>,
+    consumers: BTreeMap<Namespace, Arc<Table>>,
+    pub(super) gateway: Option<Arc<Table>>,
+    /// The policy, if it has a rate limit and the parent has pods in this cluster.
+    pub(super) rate_limit_policy: Option<ActivePolicy>,
+    /// The conditions of the cluster's own objects.
+    pub(super) statuses: Vec<ParentStatus>,
+    /// The Services and imports that the objects name as backends.
+    pub(super) backends: BTreeSet<ServiceKey>,
+}
+
+impl ParentRoutes {
+    /// Compiles a parent; `None` if no object names it.
+    pub(super) fn compile(inputs: &RoutingInputs, parent: &Target) -> Option<Self> {
+        let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import);
+        let received = import.iter().flat_map(|import| &import.received).flat_map(|sent| &sent.objects);
+        let all: Vec<&RoutingObject> = inputs.objects.of_parent(parent).chain(received).collect();
+        if all.is_empty() {
+            return None;
+        }
+        let compiler = ParentCompiler { inputs, parent };
+        let mut groups: BTreeMap<&Namespace, Vec<&RoutingObject>> = BTreeMap::new();
+        for object in inputs.objects.of_parent(parent) {
+            groups.entry(&object.meta.key.namespace).or_default().push(object);
+        }
+        let CompiledRouting { routing, mut statuses } =
+            compiler.producer(groups.remove(&parent.service.namespace).unwrap_or_default());
+        let mut consumers = BTreeMap::new();
+        for (namespace, objects) in groups {
+            let compiled = compiler.compile_own(objects);
+            statuses.extend(compiled.statuses);
+            if !compiled.routing.ports.is_empty() {
+                let table = Table::of(Routing { policy: routing.policy.clone(), ..compiled.routing });
+                consumers.extend(table.map(|table| (namespace.clone(), table)));
+            }
+        }
+        compiler.add_federated_conditions(&mut statuses);
+        let has_pods = parent.kind == TargetKind::Service || inputs.exports.contains_key(&parent.service);
+        let rate_limit_policy =
+            routing.policy.clone().filter(|policy| has_pods && policy.spec.rate_limit.is_some());
+        let producer = Table::of(routing);
+        let gateway =
+            producer.as_ref().filter(|_| import.is_some()).and_then(|table| compiler.for_gateways(table));
+        let backends = all.iter().flat_map(|object| object.backends()).map(|b| b.service.clone()).collect();
+        Some(ParentRoutes { producer, consumers, gateway, rate_limit_policy, statuses, backends })
+    }
+
+    pub(super) fn table_for(&self, caller: Option<&Namespace>) -> Option<&Arc<Table>> {
+        caller.and_then(|namespace| self.consumers.get(namespace)).or(self.producer.as_ref())
+    }
+}
+
+struct ParentCompiler<'a> {
+    inputs: &'a RoutingInputs,
+    parent: &'a Target,
+}
+
+fn check_port(backend: &Target, ports: &[Port], number: u16) -> Result<(), RouteCondition> {
+    match ports.iter().any(|port| port.port == number && port.protocol == Protocol::Tcp) {
+        true => Ok(()),
+        false => {
+            Err(RouteCondition::unresolved("BackendNotFound", format!("{backend} has no TCP port {number}")))
+        }
+    }
+}
+
+impl<'a> ParentCompiler<'a> {
+    /// The parent's ports, or why it cannot be a parent.
+    fn ports(&self) -> Result<&'a [Port], RouteCondition> {
+        let ParentCompiler { inputs, parent } = *self;
+        let found = match parent.kind {
+            TargetKind::Service => inputs.objects.service(&parent.service).map(|service| {
+                (
+                    service.facts.kind == ServiceKind::ClusterIp && !service.cluster_ips.is_empty(),
+                    &service.facts.ports,
+                )
+            }),
+            TargetKind::Import => {
+                inputs.imports.get(&parent.service).map(|i| (!i.is_headless, &i.ports)).or_else(|| {
+                    // Objects travel also from a cluster that does not import the service itself.
+                    let travels = inputs.objects.of_parent(parent).any(|object| travels_with(object, parent));
+                    inputs
+                        .exports
+                        .get(&parent.service)
+                        .filter(|_| travels)
+                        .map(|e| (!e.is_headless, &e.ports))
+                })
+            }
+        };
+        match found {
+            Some((true, ports)) => Ok(ports),
+            Some((false, _)) => {
+                Err(RouteCondition::rejected("UnsupportedValue", format!("{parent} has no cluster IP")))
+            }
+            None => Err(RouteCondition::rejected("NoMatchingParent", format!("{parent} does not exist"))),
+        }
+    }
+
+    /// Compiles the objects of the parent's own namespace. Where they have no route or no policy, those of another cluster apply.
+    fn producer(&self, objects: Vec<&RoutingObject>) -> CompiledRouting {
+        let ParentCompiler { inputs, parent } = *self;
+        let export = inputs.exports.get(&parent.service);
+        let owner = export.and_then(|export| export.other_owner());
+        let (conflicted, objects): (Vec<_>, Vec<_>) =
+            objects.into_iter().partition(|object| owner.is_some() && travels_with(object, parent));
+        let mut compiled = self.compile_own(objects);
+        if let Some(owner) = owner {
+            let conflict =
+                RouteCondition::rejected("Conflicted", federated::conflict_message(&parent.service, owner));
+            let resolve =
+                |object: &RoutingObject, backend: &Target, port| self.resolve(object, backend, port);
+            compiled.statuses.extend(compile(parent, Err(&conflict), conflicted, resolve).statuses);
+        }
+        let routing = &mut compiled.routing;
+        if let Some(received) = self.compile_received() {
+            if routing.ports.is_empty() {
+                routing.ports = received.ports;
+            }
+            routing.policy = routing.policy.take().or(received.policy);
+        }
+        if let Some(policy) = routing.policy.as_mut().filter(|p| p.spec.spill_below_healthy_percent.is_some())
+        {
+            let others = inputs.imports.get(&parent.service).into_iter().flat_map(|import| &import.unready);
+            let counts = others.chain(export.map(|export| (&export.cluster, &export.unready)));
+            policy.unready = counts.map(|(cluster, count)| (cluster.to_string(), *count)).collect();
+            policy.unready.retain(|_, count| *count > 0);
+        }
+        compiled
+    }
+
+    fn compile_own(&self, objects: Vec<&RoutingObject>) -> CompiledRouting {
+        let ports = self.ports();
+        compile(self.parent, ports.as_deref(), objects, |object, backend, port| {
+            self.resolve(object, backend, port)
+        })
+    }
+
+    /// Compiles the objects that another cluster sent; `None` if they do not hold here.
+    fn compile_received(&self) -> Option<Routing> {
+        let ParentCompiler { inputs, parent } = *self;
+        let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import)?;
+        let received = import.received.as_ref()?;
+        if import.is_sender_down || inputs.objects.refuses_federated(&parent.service.namespace) {
+            return None;
+        }
+        let exporter = |backend: &Target| (backend.kind == TargetKind::Service).then(|| received.sender());
+        // If one route cannot hold, none does: the others would answer its requests with 404.
+        let mut backends = received.objects.iter().flat_map(own_backends);
+        let routes_hold = backends.all(|backend| self.is_imported(&backend.service, exporter(backend)));
+        let holds =
+            |object: &&RoutingObject| routes_hold || object.meta.key.kind == ObjectKind::TrafficPolicy;
+        let resolve = |object: &RoutingObject, backend: &Target, port| {
+            check_own_namespace(object, backend)?;
+            self.resolve_import(backend, port, exporter(backend))
+        };
+        Some(compile(parent, self.ports().as_deref(), received.objects.iter().filter(holds), resolve).routing)
+    }
+
+    fn is_imported(&self, service: &ServiceKey, from: Option<&ClusterName>) -> bool {
+        let import = self.inputs.imports.get(service);
+        import.is_some_and(|import| from.is_none_or(|cluster| import.clusters.contains(cluster)))
+    }
+
+    /// Resolves a backend of one of the cluster's own routes.
+    fn resolve(&self, route: &RoutingObject, backend: &Target, port: u16) -> Result<Backend, RouteCondition> {
+        let ParentCompiler { inputs, parent } = *self;
+        let key = &route.meta.key;
+        if let Some(export) = inputs.exports.get(&parent.service).filter(|_| travels_with(route, parent)) {
+            check_own_namespace(route, backend)?;
+            // Callers in this cluster reach the backend in the same way as those in others.
+            if backend.kind == TargetKind::Service
+                && self.is_imported(&backend.service, Some(&export.cluster))
+            {
+                return self.resolve_import(backend, port, Some(&export.cluster));
+            }
+        }
+        let needs_grant =
+            key.namespace == parent.service.namespace && backend.service.namespace != key.namespace;
+        if needs_grant && !inputs.objects.is_granted(key, backend) {
+            let message =
+                format!("{backend} is in another namespace, and no ReferenceGrant there permits it");
+            return Err(RouteCondition::unresolved("RefNotPermitted", message));
+        }
+        if backend.kind == TargetKind::Import {
+            return self.resolve_import(backend, port, None);
+        }
+        let service = inputs.objects.service(&backend.service).ok_or_else(|| not_found(backend))?;
+        let ip = service.cluster_ips.first().filter(|_| service.facts.kind == ServiceKind::ClusterIp);
+        let address = SocketAddr::new(*ip.ok_or_else(|| no_cluster_ip(backend))?, port);
+        check_port(backend, &service.facts.ports, port)?;
+        Ok(Backend::Local { service: backend.service.clone(), address })
+    }
+
+    fn resolve_import(
+        &self,
+        backend: &Target,
+        port: u16,
+        from: Option<&ClusterName>,
+    ) -> Result<Backend, RouteCondition> {
+        let import = self.inputs.imports.get(&backend.service).ok_or_else(|| not_found(backend))?;
+        if import.is_headless {
+            return Err(no_cluster_ip(backend));
+        }
+        check_port(backend, &import.ports, port)?;
+        Ok(Backend::Import { service: backend.service.clone(), port, cluster: from.cloned() })
+    }
+
+    /// The table for gateways. They forward only to other clusters' gateways, so they get no routes if a backend is elsewhere.
+    fn for_gateways(&self, table: &Arc<Table>) -> Option<Arc<Table>> {
+        let is_direct = |backend: &Backend| match backend {
+            Backend::Local { .. } => true,
+            Backend::Invalid(_) => false,
+            Backend::Import { service, cluster, .. } => {
+                self.inputs.imports.get(service).is_some_and(|import| {
+                    let direct = &import.direct_clusters;
+                    cluster.as_ref().map_or(import.clusters == *direct, |cluster| direct.contains(cluster))
+                })
+            }
+        };
+        match table.routing.backends().any(is_direct) {
+            true => Table::of(Routing { ports: BTreeMap::new(), policy: table.routing.policy.clone() }),
+            false => Some(table.clone()),
+        }
+    }
+
+    /// Adds [`federated::FEDERATED_CONDITION`] to the valid objects that ask to travel.
+    fn add_federated_conditions(&self, statuses: &mut [ParentStatus]) {
+        let ParentCompiler { inputs, parent } = *self;
+        let (mut of_export, mut of_backends) = (None, None);
+        for status in statuses {
+            let object = inputs.objects.get(&status.object);
+            let Some(object) = object.filter(|o| o.is_federated() && o.content.is_ok()) else { continue };
+            if travels_with(object, parent) {
+                let mut condition =
+                    &*of_export.get_or_insert_with(|| federated::export_condition(inputs, parent));
+                if condition.is_true && status.object.kind != ObjectKind::TrafficPolicy {
+                    let problem =
+                        of_backends.get_or_insert_with(|| federated::backend_condition(inputs, parent));
+                    condition = problem.as_ref().unwrap_or(condition);
+                }
+                status.conditions.push(condition.clone());
+            } else if !object.parents.iter().any(|other| travels_with(object, &other.target)) {
+                status.conditions.push(federated::wrong_parent_condition());
+            }
+        }
+    }
+}
+
+fn check_own_namespace(route: &RoutingObject, backend: &Target) -> Result<(), RouteCondition> {
+    if backend.service.namespace == route.meta.key.namespace {
+        return Ok(());
+    }
+    let message = format!("{backend} is in another namespace, which a route that travels may not name");
+    Err(RouteCondition::unresolved("RefNotPermitted", message))
+}
+
+fn not_found(backend: &Target) -> RouteCondition {
+    RouteCondition::unresolved("BackendNotFound", format!("{backend} does not exist"))
+}
+
+fn no_cluster_ip(backend: &Target) -> RouteCondition {
+    RouteCondition::unresolved("InvalidKind", format!("{backend} has no cluster IP"))
+}

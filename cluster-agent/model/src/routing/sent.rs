@@ -1,0 +1,217 @@
+//! Adds routes and rate limits to the imports and exports that one proxy receives.
+
+use super::import_target;
+use super::multimap::MultiMap;
+use crate::catalog::LocalCluster;
+use crate::index::ClusterIndex;
+use crate::mesh::Caller;
+use crate::proxy_config::{
+    GatewayImport, ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig, SharedProxyConfig,
+    wire as convert,
+};
+use crate::shared_map;
+use prost::Message;
+use sealane_core::name::{Namespace, PodKey, ServiceKey};
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::agent::v1::proxy_item::Kind;
+use sealane_proto::federation::v1::Hello;
+use sealane_proto::hello::{FEATURE_GATEWAY_PORTS, FEATURE_REQUEST_POLICIES, FEATURE_ROUTES, has_feature};
+use sealane_route::object::{Target, TargetKind};
+use sealane_route::table::Backend;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Whose routes a proxy gets.
+#[derive(Debug, Clone)]
+enum RouteReceiver {
+    /// The proxy does not support routes.
+    Unsupported,
+    /// A sidecar. One without a pod has an empty name.
+    Sidecar(PodKey),
+    Gateway,
+}
+
+/// What one proxy has received, with its routes and rate limits.
+#[derive(Debug, Clone)]
+pub struct SentRoutes {
+    role: ProxyConfigRole,
+    receiver: RouteReceiver,
+    supports_rate_limits: bool,
+    config: SentProxyConfig,
+    common: Arc<SharedProxyConfig>,
+    /// The SHA-256 of the routes that each import was last sent with.
+    digests: BTreeMap<ServiceKey, [u8; 32]>,
+    /// For a gateway: the imports with gateway ports whose routes name an import as a backend.
+    backend_users: MultiMap<ServiceKey, ServiceKey>,
+    /// For a gateway: the imports without gateway ports that it has as backends.
+    backend_imports: BTreeMap<ServiceKey, Arc<GatewayImport>>,
+}
+
+impl SentRoutes {
+    /// The state of a proxy that has received nothing. `namespace` is that of a sidecar's identity.
+    #[must_use]
+    pub fn new(role: ProxyConfigRole, namespace: Option<Namespace>, hello: &Hello) -> Self {
+        let has_gateway_ports = role == ProxyConfigRole::Gateway && has_feature(hello, FEATURE_GATEWAY_PORTS);
+        let receiver = match (&role, namespace) {
+            _ if !has_feature(hello, FEATURE_ROUTES) => RouteReceiver::Unsupported,
+            _ if has_gateway_ports => RouteReceiver::Gateway,
+            (ProxyConfigRole::Sidecar(Some(pod)), _) => RouteReceiver::Sidecar(pod.clone()),
+            (ProxyConfigRole::Sidecar(None), Some(namespace)) => {
+                RouteReceiver::Sidecar(PodKey { namespace, name: String::new() })
+            }
+            _ => RouteReceiver::Unsupported,
+        };
+        SentRoutes {
+            role,
+            receiver,
+            supports_rate_limits: has_feature(hello, FEATURE_REQUEST_POLICIES),
+            config: if has_gateway_ports {
+                SentProxyConfig::with_gateway_ports()
+            } else {
+                SentProxyConfig::default()
+            },
+            common: Arc::default(),
+            digests: BTreeMap::new(),
+            backend_users: MultiMap::default(),
+            backend_imports: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the upserts and deletes that bring the proxy up to date.
+    pub fn next_delta(
+        &mut self,
+        index: &ClusterIndex,
+        own: &LocalCluster,
+        now: &Arc<SharedProxyConfig>,
+    ) -> (Vec<wire::ProxyItem>, Vec<wire::ProxyItemKey>) {
+        let before = std::mem::replace(&mut self.common, now.clone());
+        let (upserts, mut deletes) = self.config.next_delta(&self.role, now);
+        let mut upserts: BTreeMap<_, _> = upserts.into_iter().map(|item| (item.key(), item)).collect();
+        let parents = match Arc::ptr_eq(&before.routes, &now.routes) {
+            true => BTreeSet::new(),
+            false => now.routes.changed_parents(&before.routes),
+        };
+        for parent in &parents {
+            let limit = |config: &'_ SharedProxyConfig| config.routes.rate_limit_policy(parent).cloned();
+            if self.supports_rate_limits && limit(&before) != limit(now) {
+                let inbound = self.config.inbound(&self.role, &parent.service);
+                upserts.extend(inbound.map(|item| (item.key(), item)));
+            }
+        }
+        let imports = parents.into_iter().filter(|parent| parent.kind == TargetKind::Import);
+        let mut imports: BTreeSet<ServiceKey> = imports.map(|parent| parent.service).collect();
+        imports.extend(upserts.keys().chain(&deletes).filter_map(|key| match key {
+            ProxyConfigItemKey::Outbound(service) => Some(service.clone()),
+            ProxyConfigItemKey::Inbound(_) | ProxyConfigItemKey::Peer(_) => None,
+        }));
+        let mut routes = BTreeMap::new();
+        for service in &imports {
+            let item = self.config.outbound(&self.role, service);
+            let routing = item.as_ref().and_then(|_| self.routing(index, own, &import_target(service)));
+            let digest = routing.as_ref().map(|routing| sealane_trust::sha256(&routing.encode_to_vec()));
+            let sent = match digest {
+                Some(digest) => self.digests.insert(service.clone(), digest),
+                None => self.digests.remove(service),
+            };
+            upserts.extend(item.filter(|_| sent != digest).map(|item| (item.key(), item)));
+            routes.extend(routing.map(|routing| (ProxyConfigItemKey::Outbound(service.clone()), routing)));
+        }
+        if matches!(self.receiver, RouteReceiver::Gateway) {
+            for (service, import) in self.update_backend_imports(own, &before, imports) {
+                let key = ProxyConfigItemKey::Outbound(service);
+                deletes.retain(|deleted| *deleted != key);
+                match import {
+                    Some(import) => drop(upserts.insert(key, ProxyConfigItem::GatewayImport(import))),
+                    None => deletes.push(key),
+                }
+            }
+        }
+        let upserts = upserts.iter().map(|(key, item)| self.encode(item, routes.remove(key)));
+        (upserts.collect(), deletes.iter().map(convert::key).collect())
+    }
+
+    fn routing(&self, index: &ClusterIndex, own: &LocalCluster, parent: &Target) -> Option<wire::Routing> {
+        let routes = &self.common.routes;
+        match &self.receiver {
+            RouteReceiver::Unsupported => None,
+            RouteReceiver::Gateway => routes.gateway_message(parent),
+            RouteReceiver::Sidecar(pod) => {
+                routes.sidecar_message(index, own, &Caller::of_sidecar(index, own, pod), parent)
+            }
+        }
+    }
+
+    fn encode(&self, item: &ProxyConfigItem, routing: Option<wire::Routing>) -> wire::ProxyItem {
+        let mut message = convert::item(item);
+        match (&mut message.kind, item) {
+            (Some(Kind::Outbound(outbound)), ProxyConfigItem::GatewayImport(gateway)) => {
+                // An import without gateway ports is only a backend of routes.
+                outbound.by_request = routing.is_some() || gateway.gateway_ports.is_empty();
+                outbound.routing = routing;
+            }
+            (Some(Kind::Outbound(outbound)), _) => outbound.routing = routing,
+            (Some(Kind::Inbound(inbound)), ProxyConfigItem::Inbound(service))
+                if self.supports_rate_limits =>
+            {
+                for (message, port) in inbound.ports.iter_mut().zip(&service.ports) {
+                    message.rate_limit =
+                        self.common.routes.rate_limit(&service.service, port.port, TargetKind::Import);
+                }
+            }
+            _ => {}
+        }
+        message
+    }
+
+    /// Returns the changes to the imports that a gateway has only as backends. `imports` are those whose gateway ports or
+    /// routes may have changed.
+    fn update_backend_imports(
+        &mut self,
+        own: &LocalCluster,
+        before: &SharedProxyConfig,
+        imports: BTreeSet<ServiceKey>,
+    ) -> Vec<(ServiceKey, Option<Arc<GatewayImport>>)> {
+        let now = self.common.clone();
+        let mut affected: BTreeSet<&ServiceKey> =
+            shared_map::changed(&before.outbound, &now.outbound).collect();
+        for parent in &imports {
+            affected.insert(parent);
+            for backend in gateway_backends(before, parent) {
+                self.backend_users.remove(backend, parent);
+                affected.insert(backend);
+            }
+            for backend in gateway_backends(&now, parent) {
+                self.backend_users.insert(backend.clone(), parent.clone());
+                affected.insert(backend);
+            }
+        }
+        let mut changes = Vec::new();
+        for service in affected {
+            let has_ports = now.gateway_imports.all().contains_key(service);
+            let outbound =
+                now.outbound.get(service).filter(|_| !has_ports && self.backend_users.contains_key(service));
+            let import =
+                outbound.map(|outbound| Arc::new(GatewayImport::new(outbound, &own.cluster, Vec::new())));
+            let sent = match &import {
+                Some(import) => self.backend_imports.insert(service.clone(), import.clone()),
+                None => self.backend_imports.remove(service),
+            };
+            if sent != import && !has_ports {
+                changes.push((service.clone(), import));
+            }
+        }
+        changes
+    }
+}
+
+/// The imports that the gateways' routes for `parent` name; none if it has no gateway port.
+fn gateway_backends<'a>(config: &'a SharedProxyConfig, parent: &ServiceKey) -> Vec<&'a ServiceKey> {
+    let routing =
+        config.routes.gateway_routing(parent).filter(|_| config.gateway_imports.all().contains_key(parent));
+    let backends = routing.into_iter().flat_map(|routing| routing.backends());
+    let imports = backends.filter_map(|backend| match backend {
+        Backend::Import { service, .. } => Some(service),
+        Backend::Local { .. } | Backend::Invalid(_) => None,
+    });
+    imports.collect()
+}

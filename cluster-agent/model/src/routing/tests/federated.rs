@@ -1,0 +1,158 @@
+use super::*;
+use crate::index::NamespacePart;
+use crate::proxy_config::testing::exported;
+use sealane_core::model::routing::MAX_FEDERATED_BYTES;
+use sealane_core::state::LaneVerdict;
+use sealane_core::view::{ExportStatus, Peer, Standing};
+
+const CART: &str = "ServiceImport shop/cart";
+const V1_IN_WEST: &str = "Service shop/v1:80 in west";
+
+/// A cluster that has received a route and a policy from `west`.
+fn importer() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.import("shop/cart", &["west", "north"]);
+    cluster.import("shop/v1", &["west", "north"]);
+    let policy = policy_spec(CART, json!({"spillBelowHealthyPercent": 70}));
+    cluster.receive("shop/cart", &[route_spec(CART, &["Service shop/v1"]), policy]);
+    assert_eq!(cluster.backends(CART, "web"), V1_IN_WEST);
+    cluster
+}
+
+fn policy_name(cluster: &Cluster) -> Option<&str> {
+    Some(&cluster.routing(CART, "web")?.policy.as_ref()?.name)
+}
+
+#[test]
+fn a_member_steers_only_the_import_that_it_owns() {
+    let mut cluster = importer();
+    cluster.import("bank/vault", &["west"]);
+    cluster.service("shop/cart", "10.96.0.1");
+    let others = ["Service shop/cart", "ServiceImport shop/v1", "ServiceImport bank/vault"];
+    let mut route = route_spec(CART, &["ServiceImport bank/vault"]);
+    route["parentRefs"].as_array_mut().unwrap().extend(others.map(reference));
+    let mirror = json!({"backendRef": reference("Service bank/vault")});
+    route["rules"][0]["filters"] = json!([{"type": "RequestMirror", "requestMirror": mirror}]);
+    let policy = policy_spec("ServiceImport shop/v1", json!({"retries": {}}));
+    cluster.receive("shop/cart", &[route, policy, json!("no object")]);
+    assert_eq!(cluster.backends(CART, "web").matches("invalid backend").count(), 2);
+    assert_eq!(others.map(|parent| cluster.routing(parent, "shop")), [None; 3]);
+    assert_eq!(policy_name(&cluster), None);
+    assert_eq!(cluster.common.outbound[&name::<ServiceKey>("shop/cart")].import.routing, None);
+
+    // A Service backend never means a Service of this cluster, or one that only a third cluster exports.
+    cluster.service("shop/db", "10.96.0.2");
+    cluster.import("shop/db", &["north"]);
+    cluster.receive("shop/cart", &[route_spec(CART, &["Service shop/db"])]);
+    assert_eq!(cluster.routing(CART, "web"), None);
+
+    cluster.import("shop/cart", &["north"]);
+    cluster.receive("shop/cart", &[route_spec(CART, &["Service shop/v1"])]);
+    assert_eq!(cluster.routing(CART, "web"), None, "the sender does not export the service");
+}
+
+#[test]
+fn local_objects_replace_received_ones_of_their_kind() {
+    let mut cluster = importer();
+    let route = cluster.route("shop/r", CART, &["ServiceImport shop/v1"]);
+    assert_eq!(cluster.backends(CART, "web"), "ServiceImport shop/v1:80");
+    assert_eq!(policy_name(&cluster), Some("shop/sent-1"));
+    cluster.remove(&route);
+    cluster.put_object("shop/p", &policy_spec(CART, json!({"retries": {}})), "cluster");
+    assert_eq!((cluster.backends(CART, "web").as_str(), policy_name(&cluster)), (V1_IN_WEST, Some("shop/p")));
+}
+
+#[test]
+fn received_objects_lapse_and_return() {
+    let label = |cluster: &mut Cluster, lapses: bool| {
+        let labels = lapses.then(|| ("sealane.dev/federated-routes".to_owned(), "disabled".to_owned()));
+        let namespace = NamespacePart { labels: labels.into_iter().collect(), terminating: false };
+        cluster.put(IndexedObject::Namespace(name("shop"), namespace));
+    };
+    let withdraw = |cluster: &mut Cluster, lapses: bool| {
+        let ViewItem::Peer(west) = peer("west") else { unreachable!() };
+        let standing = if lapses { Standing::Withdrawn } else { Standing::Suspect };
+        cluster.view(ViewItem::Peer(Arc::new(Peer { standing, ..Peer::clone(&west) })));
+    };
+    let probe = |cluster: &mut Cluster, lapses: bool| {
+        cluster
+            .state
+            .verdicts
+            .insert(name("west"), (if lapses { LaneVerdict::Down } else { LaneVerdict::Up }, None));
+        cluster.build();
+    };
+    for cause in [label, withdraw, probe] {
+        let mut cluster = importer();
+        cause(&mut cluster, true);
+        assert_eq!(cluster.routing(CART, "web"), None);
+        cause(&mut cluster, false);
+        assert_eq!(cluster.backends(CART, "web"), V1_IN_WEST);
+    }
+}
+
+#[test]
+fn no_received_route_holds_while_one_backend_is_not_imported() {
+    let mut cluster = importer();
+    let policy = policy_spec(CART, json!({"retries": {}}));
+    cluster
+        .receive("shop/cart", &[route_spec(CART, &["Service shop/v1"]), route_spec(CART, &[CART]), policy]);
+    cluster.remove_import("shop/v1");
+    assert!(cluster.routing(CART, "web").unwrap().ports.is_empty());
+    assert_eq!(policy_name(&cluster), Some("shop/sent-2"));
+}
+
+#[test]
+fn a_policy_that_spills_counts_unready_endpoints() {
+    let mut cluster = importer();
+    cluster.service("shop/cart", "10.96.0.1");
+    cluster.export("shop/cart");
+    let endpoint =
+        |address: &str, ready: bool| json!({"addresses": [address], "conditions": {"ready": ready}});
+    cluster.endpoints("shop/cart", json!([endpoint("10.1.0.1", true), endpoint("10.1.0.2", false)]));
+    let policy = cluster.routing(CART, "web").unwrap().policy.as_ref().unwrap();
+    assert_eq!(policy.unready, [("east".to_owned(), 1), ("west".to_owned(), 3)].into());
+}
+
+#[test]
+fn the_condition_says_why_a_route_does_not_travel() {
+    let mut cluster = Cluster::new();
+    let status = |cluster: &mut Cluster, service: &str, importers: &[&str], owner: Option<&str>| {
+        let ViewItem::Export(status) = exported(service, importers) else { unreachable!() };
+        let status = ExportStatus { routing_owner: owner.map(name), ..ExportStatus::clone(&status) };
+        cluster.view(ViewItem::Export(Arc::new(status)));
+    };
+    let sent = |cluster: &Cluster| -> Vec<String> {
+        let spec = cluster.catalog.shards[&name::<ServiceKey>("shop/cart")].export.spec.as_ref().unwrap();
+        spec.routing.iter().map(|object| format!("{}: {}", object.name, object.summary)).collect()
+    };
+    cluster.service("shop/cart", "10.96.0.1");
+    cluster.service("shop/v1", "10.96.0.2");
+    cluster.import("shop/cart", &["east"]);
+    let mut spec = route_spec(CART, &["Service shop/v1"]);
+    let route = cluster.put_object("shop/r", &spec, "federation");
+    assert_eq!(cluster.problems(&route), ["NotExported"]);
+    cluster.export("shop/cart");
+    cluster.put_object("evil/r", &spec, "federation");
+    cluster.put_object("shop/local", &route_spec(CART, &[]), "cluster");
+    assert_eq!((cluster.problems(&route), sent(&cluster)), (vec!["Pending"], vec!["r: v1 1".to_owned()]));
+    status(&mut cluster, "shop/cart", &["north", "west"], Some("east"));
+    assert_eq!(cluster.problems(&route), ["BackendNotExported"]);
+    cluster.export("shop/v1");
+    cluster.import("shop/v1", &["east", "west"]);
+    status(&mut cluster, "shop/v1", &["west"], None);
+    let condition = cluster.common.routes.statuses(&route).remove(0).conditions.pop().unwrap();
+    assert!(
+        condition.is_problem() && condition.message.starts_with("May not hold in north:"),
+        "{condition:?}"
+    );
+    status(&mut cluster, "shop/v1", &["north", "west"], None);
+    assert!(cluster.problems(&route).is_empty());
+    assert_eq!(cluster.backends(CART, "web"), "Service shop/v1:80 in east");
+
+    spec["hostnames"] = json!(["x".repeat(MAX_FEDERATED_BYTES)]);
+    cluster.put_object("shop/r", &spec, "federation");
+    assert_eq!((cluster.problems(&route), sent(&cluster)), (vec!["TooLarge"], vec![]));
+    status(&mut cluster, "shop/cart", &["west"], Some("west"));
+    assert_eq!(cluster.problems(&route), ["Conflicted", "Conflicted"]);
+    assert_eq!(cluster.backends(CART, "web"), "");
+}

@@ -1,0 +1,172 @@
+use super::*;
+use crate::gateway_ports::GatewayPortKey;
+use crate::index::{INBOUND_PORT, PodInfo};
+use crate::mesh::LocalCallsState;
+use crate::proxy_config::ProxyConfigRole;
+use crate::proxy_config::testing::pod;
+use sealane_core::labels::INJECTED_MESH;
+use sealane_proto::agent::v1 as proto;
+use sealane_proto::agent::v1::{local_destination, proxy_item, proxy_item_key};
+use sealane_proto::federation::v1::Hello;
+use sealane_proto::hello::{FEATURE_GATEWAY_PORTS, FEATURE_REQUEST_POLICIES, FEATURE_ROUTES};
+
+const CART: &str = "ServiceImport shop/cart";
+
+fn hello(is_new: bool) -> Hello {
+    let features = [FEATURE_GATEWAY_PORTS, FEATURE_ROUTES, FEATURE_REQUEST_POLICIES].map(str::to_owned);
+    Hello { features: features[..if is_new { 3 } else { 1 }].to_vec(), ..Hello::default() }
+}
+
+fn sidecar(namespace: &str, is_new: bool) -> SentRoutes {
+    SentRoutes::new(ProxyConfigRole::Sidecar(None), Some(name(namespace)), &hello(is_new))
+}
+
+/// The backends of a message, and the number of endpoints of each local one.
+fn describe(routing: Option<&proto::Routing>) -> String {
+    let Some(routing) = routing else { return String::new() };
+    let count = |destination: &proto::LocalDestination| match &destination.kind {
+        Some(local_destination::Kind::Service(service)) => format!(" ({})", service.ports[0].endpoints.len()),
+        other => panic!("{other:?}"),
+    };
+    let counts: String = routing.backends.iter().map(count).collect();
+    format!(" -> {}{counts}", backends(Some(&Routing::decode(&routing.table).unwrap())))
+}
+
+/// The imports and exports in a proxy's next delta.
+fn delta(cluster: &Cluster, sent: &mut SentRoutes) -> Vec<String> {
+    let (upserts, deletes) = sent.next_delta(&cluster.index, &own(), &cluster.common);
+    let upserts = upserts.into_iter().filter_map(|item| match item.kind? {
+        proxy_item::Kind::Outbound(o) => {
+            Some(format!("{}{}", o.import?.service?.name, describe(o.routing.as_ref())))
+        }
+        proxy_item::Kind::Inbound(i) => {
+            Some(format!("inbound {:?}", i.ports[0].rate_limit.as_ref().map(|l| l.per_caller)))
+        }
+        _ => None,
+    });
+    let deletes = deletes.into_iter().filter_map(|key| match key.kind? {
+        proxy_item_key::Kind::Outbound(service) => Some(format!("delete {}", service.name)),
+        _ => None,
+    });
+    upserts.chain(deletes).collect()
+}
+
+#[test]
+fn a_sidecar_gets_only_the_imports_whose_routes_changed_for_it() {
+    let mut cluster = Cluster::new();
+    cluster.import("shop/cart", &["west"]);
+    cluster.import("shop/v2", &["west"]);
+    cluster.service("shop/v1", "10.96.0.2");
+    let mut sidecars = [sidecar("web", true), sidecar("test", true), sidecar("web", false)];
+    let mut deltas = |cluster: &Cluster| sidecars.each_mut().map(|sent| delta(cluster, sent).join("; "));
+    assert_eq!(deltas(&cluster), ["cart; v2"; 3]);
+    cluster.route("test/r", CART, &["ServiceImport shop/v2"]);
+    assert_eq!(deltas(&cluster), ["", "cart -> ServiceImport shop/v2:80", ""]);
+    let route = cluster.route("shop/r", CART, &["Service shop/v1"]);
+    assert_eq!(deltas(&cluster), ["cart -> Service shop/v1:80 (0)", "", ""]);
+    cluster.endpoints("shop/v1", json!([{"addresses": ["10.1.0.1"]}]));
+    assert_eq!(deltas(&cluster), ["cart -> Service shop/v1:80 (1)", "", ""]);
+    cluster.import("shop/cart", &["west", "north"]);
+    assert_eq!(
+        deltas(&cluster),
+        ["cart -> Service shop/v1:80 (1)", "cart -> ServiceImport shop/v2:80", "cart"]
+    );
+    cluster.remove(&route);
+    assert_eq!(deltas(&cluster), ["cart", "", ""]);
+}
+
+#[test]
+fn a_gateway_gets_producer_routes_with_their_backend_imports() {
+    let mut cluster = Cluster::new();
+    let set_ports = |cluster: &mut Cluster, services: &[&str]| {
+        let port =
+            |service: &&str| (GatewayPortKey { service: name(service), endpoint: None, port: 80 }, 20_000);
+        Arc::make_mut(&mut cluster.common)
+            .update_gateway_ports(&own(), &Arc::new(services.iter().map(port).collect()));
+    };
+    cluster.import("shop/cart", &["west"]);
+    cluster.import("shop/v2", &["west"]);
+    cluster.service("shop/v1", "10.96.0.2");
+    cluster.route("test/r", CART, &[CART]);
+    cluster.route("shop/r", CART, &["ServiceImport shop/v2"]);
+    let mut gateways =
+        [true, false].map(|is_new| SentRoutes::new(ProxyConfigRole::Gateway, None, &hello(is_new)));
+    let mut deltas = |cluster: &Cluster| gateways.each_mut().map(|sent| delta(cluster, sent).join("; "));
+    assert_eq!(deltas(&cluster), ["", ""]);
+    set_ports(&mut cluster, &["shop/cart"]);
+    assert_eq!(deltas(&cluster), ["cart -> ServiceImport shop/v2:80; v2", "cart"]);
+    cluster.import("shop/v2", &["west", "north"]);
+    assert_eq!(deltas(&cluster), ["v2", ""]);
+    set_ports(&mut cluster, &["shop/cart", "shop/v2"]);
+    assert_eq!(deltas(&cluster), ["v2", "v2"]);
+    set_ports(&mut cluster, &["shop/cart"]);
+    assert_eq!(deltas(&cluster), ["v2", "delete v2"]);
+    cluster.route("shop/r", CART, &["ServiceImport shop/v2", "Service shop/v1"]);
+    assert_eq!(deltas(&cluster), ["cart; delete v2", ""]);
+}
+
+/// A cluster whose meshed pod `shop/cart-0` backs the Service `shop/cart`, and that pod's subscription to the Service.
+fn meshed(is_new: bool) -> (Cluster, LocalCallsState) {
+    let mut cluster = Cluster::new();
+    let annotations = json!({INBOUND_PORT: "15008", INJECTED_MESH: "sidecar"});
+    let object = json!({"metadata": {"name": "cart-0", "namespace": "shop", "annotations": annotations}, "status": {"podIP": "10.1.0.1"}});
+    let (key, info) = PodInfo::reduce(from_value(object).unwrap(), &mut FieldErrors::new()).unwrap().unwrap();
+    cluster.put(IndexedObject::Pod(key, info));
+    cluster.service("shop/cart", "10.96.0.1");
+    cluster.endpoints(
+        "shop/cart",
+        json!([{"addresses": ["10.1.0.1"], "targetRef": {"kind": "Pod", "name": "cart-0"}}]),
+    );
+    let mut state = LocalCallsState::new(pod("cart-0"), false).with_hello(&hello(is_new));
+    state.subscribe("10.96.0.1".parse().unwrap());
+    assert_eq!(local_delta(&cluster, &mut state), [""]);
+    (cluster, state)
+}
+
+fn local_delta(cluster: &Cluster, state: &mut LocalCallsState) -> Vec<String> {
+    state.set_routes(&cluster.index, &cluster.common.routes);
+    let delta =
+        state.next_delta(&cluster.index, &crate::catalog::LocalCluster { on_kubernetes: true, ..own() });
+    let routes = |destination: proto::LocalDestination| match destination.kind {
+        Some(local_destination::Kind::Service(service)) => describe(service.routing.as_ref()),
+        other => panic!("{other:?}"),
+    };
+    delta.upserts.into_iter().map(routes).collect()
+}
+
+#[test]
+fn a_subscribed_service_follows_its_routes_and_their_endpoints() {
+    for is_new in [true, false] {
+        let (mut cluster, mut state) = meshed(is_new);
+        let expected = |text: &'static str| Vec::from_iter(is_new.then_some(text));
+        cluster.service("shop/v1", "10.96.0.2");
+        cluster.route("shop/r", "Service shop/cart", &["Service shop/v1"]);
+        assert_eq!(local_delta(&cluster, &mut state), expected(" -> Service shop/v1:80 (0)"));
+        cluster.endpoints("shop/v1", json!([{"addresses": ["10.1.0.2"]}]));
+        assert_eq!(local_delta(&cluster, &mut state), expected(" -> Service shop/v1:80 (1)"));
+    }
+}
+
+#[test]
+fn a_received_rate_limit_reaches_the_pods_of_the_export() {
+    let (mut cluster, mut state) = meshed(true);
+    let mut sent = SentRoutes::new(ProxyConfigRole::Sidecar(Some(pod("cart-0"))), None, &hello(true));
+    let mut limits = |cluster: &Cluster| {
+        local_delta(cluster, &mut state);
+        let inbound = delta(cluster, &mut sent).into_iter().find(|item| item.starts_with("inbound"));
+        (
+            state.config().unwrap().ports[0].rate_limit.as_ref().map(|l| l.per_caller),
+            inbound.unwrap_or_default(),
+        )
+    };
+    let limit = |target: &str, rate: u32| policy_spec(target, json!({"rateLimit": {"perCaller": rate}}));
+    cluster.import("shop/cart", &["west"]);
+    cluster.receive("shop/cart", &[limit(CART, 5)]);
+    assert_eq!(limits(&cluster), (None, String::new()), "the Service is not exported");
+    cluster.export("shop/cart");
+    assert_eq!(limits(&cluster), (Some(5), "inbound Some(5)".to_owned()));
+    cluster.receive("shop/cart", &[]);
+    assert_eq!(limits(&cluster), (None, "inbound None".to_owned()));
+    cluster.put_object("shop/p", &limit("Service shop/cart", 7), "cluster");
+    assert_eq!(limits(&cluster), (Some(7), "inbound Some(7)".to_owned()));
+}

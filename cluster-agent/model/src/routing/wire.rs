@@ -1,0 +1,58 @@
+//! Converts routes and rate limits to protobuf messages.
+
+use super::RouteTables;
+use crate::catalog::LocalCluster;
+use crate::index::ClusterIndex;
+use crate::mesh::{Caller, backend_destinations};
+use sealane_core::name::ServiceKey;
+use sealane_proto::agent::v1 as wire;
+use sealane_route::object::{Target, TargetKind};
+use sealane_route::table::{ActivePolicy, Backend};
+
+impl RouteTables {
+    /// The routes of `parent` for a sidecar, with the endpoints of their local backends.
+    pub(crate) fn sidecar_message(
+        &self,
+        index: &ClusterIndex,
+        own: &LocalCluster,
+        caller: &Caller,
+        parent: &Target,
+    ) -> Option<wire::Routing> {
+        let table = self.parents.get(parent)?.table_for(Some(caller.namespace()))?;
+        let local = table.routing.backends().filter_map(|backend| match backend {
+            Backend::Local { service, address } => Some((address.ip(), service)),
+            Backend::Import { .. } | Backend::Invalid(_) => None,
+        });
+        let backends = backend_destinations(index, own, caller, &local.collect());
+        Some(wire::Routing { table: table.encoded.clone(), backends })
+    }
+
+    pub(super) fn gateway_message(&self, parent: &Target) -> Option<wire::Routing> {
+        let table = self.parents.get(parent)?.gateway.as_ref()?;
+        Some(wire::Routing { table: table.encoded.clone(), backends: Vec::new() })
+    }
+
+    /// The policy that limits the requests to this cluster's pods behind `parent`.
+    pub(crate) fn rate_limit_policy(&self, parent: &Target) -> Option<&ActivePolicy> {
+        self.parents.get(parent)?.rate_limit_policy.as_ref()
+    }
+
+    /// The rate limit of the pods behind a Service port. If both the Service and its import have one, `preferred` decides.
+    pub(crate) fn rate_limit(
+        &self,
+        service: &ServiceKey,
+        port: u16,
+        preferred: TargetKind,
+    ) -> Option<wire::RateLimit> {
+        let limit = |kind| {
+            let policy = self.rate_limit_policy(&Target { kind, service: service.clone() })?;
+            let limit = policy.spec.rate_limit.filter(|_| policy.http_ports.contains(&port))?;
+            Some(wire::RateLimit {
+                policy: policy.name.clone(),
+                requests_per_second: limit.requests_per_second.unwrap_or(0),
+                per_caller: limit.per_caller.unwrap_or(0),
+            })
+        };
+        [preferred, TargetKind::Service, TargetKind::Import].into_iter().find_map(limit)
+    }
+}
