@@ -149,6 +149,12 @@ impl PortSelection {
     }
 }
 
+/// Whether a port has `appProtocol: tcp`, or is listed in `sealane.dev/opaque-ports`. No route makes callers parse it.
+#[must_use]
+pub fn is_declared_opaque(port: &Port) -> bool {
+    port.app_protocol.as_deref() == Some("tcp")
+}
+
 fn select_ports(
     object: &RoutingObject,
     reference: &ParentRef,
@@ -164,12 +170,15 @@ fn select_ports(
         Ok(ObjectContent::Policy(spec)) => spec.has_http_settings(),
         _ => object.meta.key.kind.is_http(),
     };
-    let is_selected = |port: &Port| !needs_http || port.is_http() || named.len() == 1;
+    // A policy keeps an opaque port, because its rate limit holds there too.
+    let is_opaque = |port: &Port| object.meta.key.kind.is_http() && is_declared_opaque(port);
+    let is_selected = |port: &Port| !needs_http || port.is_http() || named.len() == 1 && !is_opaque(port);
     let numbers =
         |wanted| named.iter().filter(|port| is_selected(port) == wanted).map(|port| port.port).collect();
     let selection = PortSelection { ports: numbers(true), skipped: numbers(false) };
     let why = match (named.is_empty(), selection.ports.is_empty()) {
         (true, _) => "has no such TCP port",
+        (false, true) if named.len() == 1 => "declares this port as opaque TCP",
         (false, true) => "declares none of its ports as HTTP: set port or sectionName",
         (false, false) => return Ok(selection),
     };

@@ -49,10 +49,17 @@ impl RouteRequest for DescribedRequest {
 
     fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
         let lines = self.headers.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name));
-        let values: Vec<&str> = lines.map(|(_, value)| value.as_str()).collect();
-        let separator = if name == "cookie" { "; " } else { "," };
-        (!values.is_empty()).then(|| values.join(separator).into_bytes().into())
+        join_header_lines(name, lines.map(|(_, value)| value.as_bytes()))
     }
+}
+
+/// Joins the values of all lines of one header.
+pub fn join_header_lines<'a>(name: &str, values: impl Iterator<Item = &'a [u8]>) -> Option<Cow<'a, [u8]>> {
+    let separator: &[u8] = if name == "cookie" { b"; " } else { b"," };
+    values.map(Cow::Borrowed).reduce(|mut joined, value| {
+        joined.to_mut().extend(separator.iter().chain(&*value));
+        joined
+    })
 }
 
 /// A regular expression that must match a whole value. It runs in linear time.

@@ -10,6 +10,7 @@ mod body;
 #[cfg(any(test, fuzzing))]
 mod check;
 pub mod detect;
+mod edit;
 mod head;
 mod owned_header;
 mod request;
@@ -17,6 +18,7 @@ mod response;
 mod rewrite;
 
 pub use body::BodyScanner;
+pub(crate) use edit::{RequestView, edit_response};
 pub(crate) use head::is_token_byte;
 pub(crate) use owned_header::{TrailerFilter, is_same_name, replace_header};
 pub use request::{RequestHead, parse_request};

@@ -2,10 +2,13 @@
 
 use crate::error::ProxyError;
 use crate::identity_header::IdentityHeader;
+use crate::plan::RequestPlan;
 use crate::pool::ConnectionPool;
 use crate::stream::ConnectFuture;
 use futures::future::BoxFuture;
+use sealane_route::matches::RouteRequest;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 /// How an attempt failed at its endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +19,15 @@ pub enum AttemptFailure {
     Broken,
     /// A pooled connection ended before any response byte. Idle timeouts cause that too, so the endpoint may be healthy.
     Stale,
+}
+
+/// The result of an attempt that a route may retry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RetryCause {
+    /// The head of a final response, with its gRPC status if the head has one.
+    Response(u16, Option<u8>),
+    /// An idempotent request got no response: it timed out, or its connection or stream broke.
+    NoResponse,
 }
 
 /// The proxy's side of one request. Dropping it ends the request.
@@ -29,6 +41,26 @@ pub trait Dispatch: Send {
     /// Fails if too many requests are in flight. An HTTP/2 client gets `REFUSED_STREAM` instead of the error.
     fn admit(&self) -> Result<(), ProxyError> {
         Ok(())
+    }
+
+    /// Decides about the request, once and before [`Self::pick`]. `None` forwards it unchanged.
+    fn route(&mut self, _request: &impl RouteRequest) -> Option<Box<RequestPlan>> {
+        None
+    }
+
+    /// Ready when the next attempt may begin: after an injected delay, a circuit breaker's queue or a retry's backoff.
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// Ready when the request or its current attempt has timed out.
+    fn poll_timeout(&mut self, _cx: &mut Context<'_>) -> Poll<ProxyError> {
+        Poll::Pending
+    }
+
+    /// Decides whether to retry. Called only if the request can be sent again, and the client has no final response yet.
+    fn retry(&mut self, _cause: RetryCause) -> bool {
+        false
     }
 
     /// Picks the endpoint for the next attempt, and returns it with its pool.

@@ -33,6 +33,16 @@ pub enum ProxyErrorKind {
     BadResponse,
     /// The upstream connection ended before the response did.
     ConnectionTerminated,
+    /// The port has routes, and no rule matches.
+    NoRoute,
+    /// The rule's backend or one of its filters is invalid.
+    InvalidRoute,
+    /// A timeout of the rule has expired.
+    Timeout,
+    /// A rate limit is reached.
+    RateLimited,
+    /// An injected error, with its HTTP status and its gRPC status.
+    Injected(StatusCode, u8),
 }
 
 impl ProxyErrorKind {
@@ -50,6 +60,11 @@ impl ProxyErrorKind {
             Self::MemoryLimit => (StatusCode::SERVICE_UNAVAILABLE, "proxy_internal_response", 14),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, "http_protocol_error", 14),
             Self::ConnectionTerminated => (StatusCode::BAD_GATEWAY, "connection_terminated", 14),
+            Self::NoRoute => (StatusCode::NOT_FOUND, "destination_not_found", 12),
+            Self::InvalidRoute => (StatusCode::INTERNAL_SERVER_ERROR, "proxy_configuration_error", 14),
+            Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, "http_response_timeout", 4),
+            Self::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "http_request_denied", 8),
+            Self::Injected(status, grpc_status) => (status, "proxy_internal_response", grpc_status),
         }
     }
 }
@@ -106,14 +121,18 @@ impl ProxyError {
 
     /// The whole HTTP/1 response. It announces that the connection closes.
     pub(crate) fn to_http1(&self, with_body: bool) -> String {
+        let (head, body) = self.to_http1_parts("Connection: close\r\n");
+        if with_body { head + &body } else { head }
+    }
+
+    /// The HTTP/1 head, which ends with the header lines `more`, and the body.
+    pub(crate) fn to_http1_parts(&self, more: &str) -> (String, String) {
         let (status, body) = (self.kind.codes().0, format!("{}\n", self.details));
-        format!(
-            "HTTP/1.1 {status}\r\nProxy-Status: {}\r\nContent-Type: text/plain\r\nContent-Length: {}\r\n\
-             Connection: close\r\n\r\n{}",
-            self.proxy_status(),
-            body.len(),
-            if with_body { &body } else { "" }
-        )
+        let (cause, length) = (self.proxy_status(), body.len());
+        let head = format!(
+            "HTTP/1.1 {status}\r\nProxy-Status: {cause}\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\n{more}\r\n"
+        );
+        (head, body)
     }
 
     /// The HTTP/2 response, which has no body. For gRPC it has the form "Trailers-Only".

@@ -1,18 +1,21 @@
 //! Serves an HTTP/1 client connection, one request after the other. Each request may go to another endpoint.
 //!
-//! Messages are forwarded as their own bytes. There are two retries. A request that reached no application goes to another
+//! Messages are forwarded as their own bytes. There are two default retries. A request that reached no application goes to another
 //! endpoint, whatever its method. An idempotent request is repeated once if the upstream connection ends before any response
-//! byte, and that connection or the client's is a reused one. Both need the request's bytes, which are kept up to a limit.
+//! byte, and that connection or the client's is a reused one. A route can add its own. All need the request's bytes, which are
+//! kept up to a limit.
 
 mod buffer;
 mod request;
 mod response;
 
 use crate::budget::{self, Purpose};
-use crate::codec::{RequestHead, parse_request};
-use crate::dispatch::{AttemptFailure, Dispatch};
+use crate::codec::{BodyScanner, RequestHead, RequestView, edit_response, parse_request};
+use crate::dispatch::{AttemptFailure, Dispatch, RetryCause};
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
+use crate::mirror::MirrorReceiver;
+use crate::plan::{HeaderEdit, LocalResponse};
 use crate::pool::ConnectionPool;
 use crate::read::HEAD_TIMEOUT;
 use crate::refuse::reply_and_linger;
@@ -23,7 +26,7 @@ use response::{ResponseError, ResponseForwarder};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -55,6 +58,7 @@ enum AfterRequest {
 enum ExchangeError {
     Request(RequestError),
     Response(ResponseError),
+    Timeout(ProxyError),
 }
 
 struct ClientConnection<'a, C> {
@@ -92,6 +96,20 @@ pub fn serve_pinned<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
         ClientConnection { client, limits, buffer, pinned: Some(upstream), is_reused: false },
         dispatch,
     )
+}
+
+/// Forwards the copy of one request, and discards the response. Returns whether there was one.
+pub(crate) async fn forward_mirror(
+    copy: &MirrorReceiver,
+    limits: Limits,
+    mut dispatch: impl Dispatch,
+) -> bool {
+    let (client, buffer) =
+        (&mut tokio::io::join(copy, tokio::io::sink()), RequestBuffer::new(Vec::new(), limits.peer));
+    let mut connection = ClientConnection { client, limits, buffer, pinned: None, is_reused: false };
+    let Ok(Some(head)) = connection.read_head().await else { return false };
+    let after = connection.forward(head, &mut dispatch).await;
+    matches!(after, AfterRequest::KeepAlive | AfterRequest::End(ConnectionEnd::Close))
 }
 
 async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
@@ -199,90 +217,221 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             return AfterRequest::Reply(error);
         }
         let must_close = dispatch.closes_connection();
-        let mut request =
-            match RequestForwarder::new(head, &mut self.buffer, &self.limits, dispatch.identity_header()) {
-                Ok(request) => request,
-                Err(error) => return AfterRequest::Reply(error),
-            };
+        let plan = dispatch.route(&RequestView::new(&self.buffer.bytes[..head.len]));
+        let plan = plan.as_deref();
+        if let Some((Some(response), edits)) = plan.map(|plan| (&plan.response, &plan.response_edits)) {
+            return Box::pin(self.respond(&head, (response, edits), must_close, dispatch)).await;
+        }
+        let identity = dispatch.identity_header();
+        let mut request = match RequestForwarder::new(head, &mut self.buffer, &self.limits, identity, plan) {
+            Ok(request) => request,
+            Err(error) => return AfterRequest::Reply(error),
+        };
         let mut is_repeated = false;
         loop {
             if self.pinned.as_mut().is_some_and(|pinned| !is_quiet(&mut **pinned)) {
                 return AfterRequest::Linger;
             }
-            let (pool, mut upstream, is_reused) = match self.pinned.take() {
-                Some(stream) => (None, stream, false),
-                // After one pooled connection has died, the others may have too.
-                None => match checkout(self.client, &mut request, dispatch, !is_repeated).await {
-                    Ok((pool, stream, is_reused)) => (Some(pool), stream, is_reused),
-                    Err(after) => return after,
-                },
+            // After one pooled connection has died, the others may have too.
+            let checkout = checkout(self.client, &mut request, dispatch, &mut self.pinned, !is_repeated);
+            let (pool, mut upstream, is_reused) = match checkout.await {
+                Ok(checked_out) => checked_out,
+                Err(AfterRequest::Reply(error))
+                    if error.kind == ProxyErrorKind::Timeout
+                        && retries_unanswered(&mut request, dispatch) =>
+                {
+                    continue;
+                }
+                Err(after) => return after,
             };
             let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive, pool.is_none());
-            let error =
-                match exchange(self.client, &mut *upstream, &mut request, &mut response, dispatch).await {
-                    Ok(()) if response.is_upgrade() => return upgrade(upstream, request.unsent()).await,
-                    Ok(()) => {
-                        let after = after_response(&request, &response);
-                        match pool.filter(|_| !request.head.pins_connection && !response.pins_connection()) {
-                            _ if !request.is_sent() => drop(upstream),
-                            _ if !request.keeps_upstream() || !response.keeps_upstream() => {
-                                close_gracefully(upstream)
-                            }
-                            Some(pool) => pool.checkin_http1(upstream),
-                            None => self.pinned = Some(upstream),
-                        }
-                        request.finish();
-                        return after;
+            let error = match exchange(self.client, &mut *upstream, &mut request, &mut response, dispatch)
+                .await
+            {
+                Ok(()) if response.is_upgrade() => return upgrade(upstream, request.unsent()).await,
+                Ok(()) => {
+                    let after = after_response(&request, &response);
+                    self.pinned = release(upstream, pool, &request, &response);
+                    request.finish();
+                    return after;
+                }
+                Err(ExchangeError::Response(ResponseError::Retried)) => {
+                    if response.is_received() {
+                        release(upstream, pool, &request, &response).into_iter().for_each(close_gracefully);
                     }
-                    Err(error) => error,
-                };
-            let may_retry =
-                matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
-                    && !response.has_received_bytes()
-                    && request.rewind();
+                    request.rewind();
+                    continue;
+                }
+                Err(error) => error,
+            };
             let is_stale = is_reused || !upstream.is_accepted();
-            match upstream.refusal() {
-                Some(refusal) if may_retry => dispatch.on_failure(AttemptFailure::Refused(refusal)),
-                Some(refusal) => return AfterRequest::Reply(refusal),
-                None if may_retry
-                    && request.head.is_idempotent
-                    && (is_stale || self.is_reused && pool.is_some())
-                    && !request.has_client_closed()
-                    && !is_repeated =>
-                {
-                    is_repeated = true;
-                    dispatch.on_failure(if is_stale {
-                        AttemptFailure::Stale
-                    } else {
-                        AttemptFailure::Broken
-                    });
-                }
-                None => {
-                    if error.is_upstream_fault() && !request.has_client_closed() {
-                        dispatch.on_failure(AttemptFailure::Broken);
-                    }
-                    return after_error(error, &response);
-                }
+            let attempt = FailedAttempt {
+                refusal: upstream.refusal(),
+                is_stale,
+                is_pinned: pool.is_none(),
+                may_repeat: !is_repeated && (is_stale || self.is_reused && pool.is_some()),
+            };
+            match after_failure(error, attempt, &mut request, &response, dispatch) {
+                Ok(NextAttempt::Repeat) => is_repeated = true,
+                Ok(NextAttempt::Retry) => {}
+                Err(after) => return after,
+            }
+        }
+    }
+
+    /// Answers a request without forwarding it. The connection stays open if the request's whole body has arrived.
+    async fn respond(
+        &mut self,
+        head: &RequestHead,
+        (response, edits): (&LocalResponse, &[HeaderEdit]),
+        must_close: bool,
+        dispatch: &mut impl Dispatch,
+    ) -> AfterRequest {
+        if let Err(error) = poll_fn(|cx| poll_or_timeout(dispatch.poll_ready(cx), dispatch, cx)).await {
+            return AfterRequest::Reply(error);
+        }
+        let mut body = BodyScanner::request(head.body, &self.limits);
+        let length = if body.is_done() { Ok(0) } else { body.scan(&self.buffer.bytes[head.len..]) };
+        // The client of a refused CONNECT may already have sent the tunnel's first bytes.
+        let keeps = body.is_done() && head.keep_alive && !head.is_http10 && !head.is_connect && !must_close;
+        let length = length.ok().filter(|_| keeps);
+        let (response_head, response_body) = response.to_http1(length.is_none());
+        let mut bytes = Vec::new();
+        edit_response(response_head.as_bytes(), edits, &mut bytes);
+        if !head.is_head {
+            bytes.extend_from_slice(response_body.as_bytes());
+        }
+        dispatch.on_proxy_error(response.status(), None);
+        let written = async { self.client.write_all(&bytes).await.and(self.client.flush().await) }.await;
+        match (written, length) {
+            (Err(_), _) => AfterRequest::End(ConnectionEnd::Reset),
+            (Ok(()), None) => AfterRequest::Linger,
+            (Ok(()), Some(length)) => {
+                self.buffer.bytes.drain(..head.len + length);
+                AfterRequest::KeepAlive
             }
         }
     }
 }
 
-/// Picks an endpoint. Returns its pool, a connection to it, and whether that connection came from the pool.
+/// What is known of the upstream connection of a failed attempt.
+struct FailedAttempt {
+    /// The reason, if no byte reached an application.
+    refusal: Option<ProxyError>,
+    /// Whether the connection may have been closing already.
+    is_stale: bool,
+    is_pinned: bool,
+    /// Whether an idempotent request may still get its one default repetition.
+    may_repeat: bool,
+}
+
+enum NextAttempt {
+    /// The default repetition of an idempotent request.
+    Repeat,
+    /// Any other further attempt.
+    Retry,
+}
+
+/// Reports a failed attempt, and decides whether another follows.
+fn after_failure(
+    error: ExchangeError,
+    attempt: FailedAttempt,
+    request: &mut RequestForwarder<'_>,
+    response: &ResponseForwarder,
+    dispatch: &mut impl Dispatch,
+) -> Result<NextAttempt, AfterRequest> {
+    let may_retry = matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
+        && !response.has_received_bytes()
+        && request.rewind();
+    if let Some(refusal) = attempt.refusal {
+        if !may_retry {
+            return Err(AfterRequest::Reply(refusal));
+        }
+        dispatch.on_failure(AttemptFailure::Refused(refusal));
+        return Ok(NextAttempt::Retry);
+    }
+    if may_retry && attempt.may_repeat && request.head.is_idempotent && !request.has_client_closed() {
+        dispatch.on_failure(if attempt.is_stale { AttemptFailure::Stale } else { AttemptFailure::Broken });
+        return Ok(NextAttempt::Repeat);
+    }
+    if error.is_upstream_fault() && !request.has_client_closed() {
+        dispatch.on_failure(AttemptFailure::Broken);
+    }
+    let is_unanswered = may_retry || matches!(error, ExchangeError::Timeout(_)) && !response.has_begun();
+    if is_unanswered && !attempt.is_pinned && retries_unanswered(request, dispatch) {
+        return Ok(NextAttempt::Retry);
+    }
+    Err(after_error(error, response))
+}
+
+/// Turns a pending result into the error of an expired timeout.
+fn poll_or_timeout<T>(
+    polled: Poll<Result<T, ProxyError>>,
+    dispatch: &mut impl Dispatch,
+    cx: &mut Context<'_>,
+) -> Poll<Result<T, ProxyError>> {
+    if polled.is_ready() { polled } else { dispatch.poll_timeout(cx).map(Err) }
+}
+
+/// Whether a route retries a request that got no response. If so, rewinds it.
+fn retries_unanswered(request: &mut RequestForwarder<'_>, dispatch: &mut impl Dispatch) -> bool {
+    request.head.is_idempotent
+        && request.is_replayable()
+        && dispatch.retry(RetryCause::NoResponse)
+        && request.rewind()
+}
+
+/// Waits for the dispatch, and takes the pinned connection or one to a picked endpoint. Returns the endpoint's pool, the
+/// connection, and whether it came from the pool.
 async fn checkout(
     client: &mut (impl AsyncRead + Unpin),
     request: &mut RequestForwarder<'_>,
     dispatch: &mut impl Dispatch,
+    pinned: &mut Option<Box<dyn UpstreamStream>>,
     may_reuse: bool,
-) -> Result<(Arc<ConnectionPool>, Box<dyn UpstreamStream>, bool), AfterRequest> {
+) -> Result<(Option<Arc<ConnectionPool>>, Box<dyn UpstreamStream>, bool), AfterRequest> {
+    wait(client, request, dispatch, |dispatch, cx| dispatch.poll_ready(cx)).await?;
+    if let Some(stream) = pinned.take() {
+        return Ok((None, stream, false));
+    }
     let (pool, endpoint) = dispatch.pick().map_err(AfterRequest::Reply)?;
     if may_reuse && let Some(stream) = pool.checkout_http1() {
-        return Ok((pool, stream, true));
+        return Ok((Some(pool), stream, true));
     }
-    match request.connect(client, dispatch.connect(&endpoint)).await {
-        Ok(connected) => Ok((pool, connected.map_err(AfterRequest::Reply)?, false)),
-        Err(_) => Err(AfterRequest::End(ConnectionEnd::Reset)),
+    let mut connecting = dispatch.connect(&endpoint);
+    let stream = wait(client, request, dispatch, |_, cx| connecting.as_mut().poll(cx)).await?;
+    Ok((Some(pool), stream, false))
+}
+
+/// Waits for `poll`, unless a timeout expires or the client resets first.
+fn wait<D: Dispatch, T>(
+    client: &mut (impl AsyncRead + Unpin),
+    request: &mut RequestForwarder<'_>,
+    dispatch: &mut D,
+    mut poll: impl FnMut(&mut D, &mut Context<'_>) -> Poll<Result<T, ProxyError>>,
+) -> impl Future<Output = Result<T, AfterRequest>> {
+    poll_fn(move |cx| match poll_or_timeout(poll(dispatch, cx), dispatch, cx) {
+        Poll::Ready(result) => Poll::Ready(result.map_err(AfterRequest::Reply)),
+        Poll::Pending => {
+            request.poll_client_reset(client, cx).map(|()| Err(AfterRequest::End(ConnectionEnd::Reset)))
+        }
+    })
+}
+
+/// Pools or closes an upstream connection after a complete response. Returns it instead if it is pinned to the client.
+fn release(
+    upstream: Box<dyn UpstreamStream>,
+    pool: Option<Arc<ConnectionPool>>,
+    request: &RequestForwarder<'_>,
+    response: &ResponseForwarder,
+) -> Option<Box<dyn UpstreamStream>> {
+    match pool.filter(|_| !request.head.pins_connection && !response.pins_connection()) {
+        _ if !request.is_sent() => drop(upstream),
+        _ if !request.keeps_upstream() || !response.keeps_upstream() => close_gracefully(upstream),
+        Some(pool) => pool.checkin_http1(upstream),
+        None => return Some(upstream),
     }
+    None
 }
 
 /// Forwards a request and its response at the same time, until the response is complete and the request is too, or cannot be.
@@ -314,7 +463,7 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
         if is_complete && (request.is_over() || Pin::new(&mut *upstream).poll_fill_buf(cx).is_ready()) {
             return Poll::Ready(Ok(()));
         }
-        Poll::Pending
+        dispatch.poll_timeout(cx).map(|error| Err(ExchangeError::Timeout(error)))
     })
     .await
 }
@@ -357,10 +506,13 @@ fn after_error(error: ExchangeError, response: &ResponseForwarder) -> AfterReque
             let details = format!("the application's response is invalid: {error}");
             AfterRequest::Reply(ProxyError::new(ProxyErrorKind::BadResponse, &details))
         }
+        ExchangeError::Timeout(error) => AfterRequest::Reply(error),
         ExchangeError::Response(ResponseError::OverBudget) => AfterRequest::Reply(budget::exhausted()),
         // The client's connection ends as the application's did, so that the client's own retry rules apply.
         ExchangeError::Response(ResponseError::Closed) => AfterRequest::Linger,
-        ExchangeError::Response(ResponseError::Broken | ResponseError::ClientGone)
+        ExchangeError::Response(
+            ResponseError::Broken | ResponseError::ClientGone | ResponseError::Retried,
+        )
         | ExchangeError::Request(RequestError::ClientGone) => AfterRequest::End(ConnectionEnd::Reset),
     }
 }

@@ -6,7 +6,9 @@
 mod body;
 mod cancellations;
 mod client_stream;
+mod edit;
 mod exchange;
+mod mirror;
 mod replay;
 mod wake;
 
@@ -23,6 +25,8 @@ use std::future::poll_fn;
 use std::task::Poll;
 use tokio::io::{AsyncRead, AsyncWrite};
 use wake::PartWaker;
+
+pub(crate) use mirror::forward_mirror;
 
 /// How often one poll of the task alternates between the streams and the connection, before other tasks get their turn.
 const MAX_ROUNDS: usize = 4;

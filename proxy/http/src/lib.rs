@@ -3,8 +3,8 @@
 //! The crate knows nothing of identities, clusters or configuration. For each request the proxy provides a [`Dispatch`],
 //! which picks an endpoint and opens byte streams to it.
 //!
-//! Invariant: the proxy is invisible. Both ends see the messages that they would see without it, except for the headers
-//! `Connection` and `Keep-Alive`, and for ambiguous framing. There is no timeout for a response.
+//! Invariant: without a [`RequestPlan`], the proxy is invisible. Both ends see the messages that they would see without it,
+//! except for the headers `Connection` and `Keep-Alive`, and for ambiguous framing. There is no default timeout.
 
 mod budget;
 pub mod codec;
@@ -14,6 +14,8 @@ pub mod http1;
 pub mod http2;
 mod identity_header;
 mod limits;
+mod mirror;
+mod plan;
 mod pool;
 mod read;
 mod refuse;
@@ -22,10 +24,12 @@ mod settings;
 mod stream;
 mod write_batch;
 
-pub use dispatch::{AttemptFailure, Dispatch};
+pub use dispatch::{AttemptFailure, Dispatch, RetryCause};
 pub use error::{ProxyError, ProxyErrorKind};
 pub use identity_header::IdentityHeader;
 pub use limits::{Limits, PeerBucket};
+pub use mirror::{MirrorReceiver, MirrorSender, mirror_channel};
+pub use plan::{HeaderEdit, LocalResponse, RequestPlan};
 pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
 pub use refuse::refuse;

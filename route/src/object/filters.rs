@@ -173,6 +173,13 @@ fn cors(value: &Value, field: &str) -> Result<Cors, SpecError> {
 
 fn mirror(value: &Value, field: &str, key: &ObjectKey) -> Result<Mirror<BackendRef>, SpecError> {
     let raw: RawMirror = read(value, field)?;
+    let extra = ["weight", "filters"].into_iter().find(|name| value["backendRef"].get(name).is_some());
+    if let Some(name) = extra {
+        return Err(SpecError::new(
+            format!("{field}.backendRef.{name}"),
+            "is not a field of a mirror's backend",
+        ));
+    }
     let (part, whole) = match (raw.percent, raw.fraction) {
         (Some(_), Some(_)) => return Err(SpecError::new(field, "percent and fraction exclude each other")),
         (None, Some(fraction)) => (fraction.numerator, fraction.denominator.unwrap_or(100)),

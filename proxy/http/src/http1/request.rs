@@ -4,12 +4,15 @@
 
 use super::buffer::RequestBuffer;
 use crate::budget::Purpose;
-use crate::codec::{BodyFraming, BodyScanner, ParseError, RequestHead, TrailerFilter, replace_header};
+use crate::codec::{
+    BodyFraming, BodyScanner, ParseError, RequestHead, RequestView, TrailerFilter, parse_request,
+    replace_header,
+};
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::identity_header::IdentityHeader;
 use crate::limits::Limits;
-use crate::stream::{ConnectFuture, UpstreamStream};
-use std::future::poll_fn;
+use crate::plan::{HeaderEdit, RequestPlan};
+use crate::stream::UpstreamStream;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -43,6 +46,7 @@ enum WriteState {
 pub(super) struct RequestForwarder<'a> {
     pub(super) head: RequestHead,
     pub(super) limits: &'a Limits,
+    plan: Option<&'a RequestPlan>,
     buffer: &'a mut RequestBuffer,
     body: BodyScanner,
     trailer_filter: Option<TrailerFilter>,
@@ -65,7 +69,15 @@ impl<'a> RequestForwarder<'a> {
         buffer: &'a mut RequestBuffer,
         limits: &'a Limits,
         identity: Option<&IdentityHeader>,
+        plan: Option<&'a RequestPlan>,
     ) -> Result<Self, ProxyError> {
+        if let Some(plan) = plan.filter(|plan| plan.edits_request()) {
+            let edited = RequestView::new(&buffer.bytes[..head.len]).edit(plan);
+            let parsed = parse_request(&edited, limits).transpose();
+            let parsed = parsed.unwrap_or(Err(ParseError::Invalid("the edited head is incomplete")));
+            buffer.bytes.splice(..head.len, edited);
+            head = parsed.map_err(ProxyError::invalid_request)?;
+        }
         if let Some(line) = head.close_header.clone() {
             head.len -= line.len();
             buffer.bytes.drain(line);
@@ -86,6 +98,7 @@ impl<'a> RequestForwarder<'a> {
             scanned: head.len,
             head,
             limits,
+            plan,
             buffer,
             sent: 0,
             is_replayable: true,
@@ -93,17 +106,35 @@ impl<'a> RequestForwarder<'a> {
             must_half_close: false,
             write_state: WriteState::Flushed,
         };
+        request.copy_to_mirrors(0);
         request.scan().map_err(ProxyError::invalid_request)?;
         Ok(request)
     }
 
     fn scan(&mut self) -> Result<(), ParseError> {
+        let from = self.scanned;
         if let Some(filter) = &mut self.trailer_filter {
             self.scanned = filter.scan(&mut self.body, &mut self.buffer.bytes, self.scanned)?;
         } else if !self.body.is_done() {
             self.scanned += self.body.scan(&self.buffer.bytes[self.scanned..])?;
         }
+        self.copy_to_mirrors(from);
         Ok(())
+    }
+
+    /// Copies the scanned bytes from `from` on.
+    fn copy_to_mirrors(&self, from: usize) {
+        for mirror in self.plan.filter(|_| from < self.scanned).iter().flat_map(|plan| &plan.mirrors) {
+            mirror.send_data(&self.buffer.bytes[from..self.scanned]);
+            if self.body.is_done() {
+                mirror.send_end(None);
+            }
+        }
+    }
+
+    /// The changes to the headers of the final response.
+    pub(super) fn response_edits(&self) -> &[HeaderEdit] {
+        self.plan.map_or(&[], |plan| &plan.response_edits)
     }
 
     fn poll_read(
@@ -115,25 +146,21 @@ impl<'a> RequestForwarder<'a> {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits for a new connection. Fails if the client resets first: its request must not arrive late.
-    pub(super) async fn connect(
+    /// While there is no upstream connection: ready if the client resets, since its request must not arrive late.
+    pub(super) fn poll_client_reset(
         &mut self,
         client: &mut (impl AsyncRead + Unpin),
-        mut connecting: ConnectFuture,
-    ) -> io::Result<Result<Box<dyn UpstreamStream>, ProxyError>> {
-        poll_fn(|cx| {
-            if let Poll::Ready(connected) = connecting.as_mut().poll(cx) {
-                return Poll::Ready(Ok(connected));
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        while !self.has_client_closed
+            && self.buffer.bytes.len() < MAX_REPLAY_BYTES
+            && self.buffer.make_room(Purpose::Optional)
+        {
+            if ready!(self.poll_read(client, cx)).is_err() {
+                return Poll::Ready(());
             }
-            while !self.has_client_closed
-                && self.buffer.bytes.len() < MAX_REPLAY_BYTES
-                && self.buffer.make_room(Purpose::Optional)
-            {
-                ready!(self.poll_read(client, cx))?;
-            }
-            Poll::Pending
-        })
-        .await
+        }
+        Poll::Pending
     }
 
     /// Forwards what the client has sent. After the request, watches the client for a close or a reset.
@@ -238,6 +265,11 @@ impl<'a> RequestForwarder<'a> {
     /// The received bytes that were not written, including those after the request.
     pub(super) fn unsent(&self) -> &[u8] {
         &self.buffer.bytes[self.sent..]
+    }
+
+    /// Whether the request's bytes are kept, and its client still waits.
+    pub(super) fn is_replayable(&self) -> bool {
+        self.is_replayable && !self.has_client_closed
     }
 
     /// Prepares to send the request again; false if its bytes are gone.

@@ -3,8 +3,10 @@
 use super::may_end_head;
 use super::request::RequestForwarder;
 use crate::budget::{FREE_BYTES, Purpose, Reservation};
-use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, parse_response};
-use crate::dispatch::Dispatch;
+use crate::codec::{
+    BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, edit_response, parse_response,
+};
+use crate::dispatch::{Dispatch, RetryCause};
 use crate::stream::UpstreamStream;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -22,6 +24,8 @@ pub(super) enum ResponseError {
     OverBudget,
     /// The client reset its connection.
     ClientGone,
+    /// A route retries the request because of the response's status. The client has none of the response.
+    Retried,
 }
 
 #[derive(Default)]
@@ -91,7 +95,13 @@ impl ResponseForwarder {
                     if !self.reservation.try_cover(self.partial_head.len(), Purpose::Head) {
                         return Poll::Ready(Err(ResponseError::OverBudget));
                     }
-                    self.head.iter().for_each(|(head, _)| dispatch.on_response(head.status));
+                    let Some((ResponseHead { status, .. }, _)) = self.head else { continue };
+                    let may_retry = request.is_replayable() && !self.is_pinned;
+                    if may_retry && dispatch.retry(RetryCause::Response(status, None)) {
+                        Pin::new(upstream).consume(self.scanned);
+                        return Poll::Ready(Err(ResponseError::Retried));
+                    }
+                    dispatch.on_response(status);
                 }
             }
         }
@@ -153,7 +163,8 @@ impl ResponseForwarder {
             && !head.announces_close;
         let connection = self.decide_connection(&head, request);
         let mut body = BodyScanner::response(head.body, request.limits);
-        let is_rewritten = connection != ConnectionHeaders::Keep || head.is_ambiguous;
+        let edits = request.response_edits();
+        let is_rewritten = connection != ConnectionHeaders::Keep || head.is_ambiguous || !edits.is_empty();
         let mut body_start = &received[head.len..];
         if is_rewritten || earlier > 0 {
             // These bytes are copied, and wait outside the buffer budget if the client does not read.
@@ -162,6 +173,9 @@ impl ResponseForwarder {
         let end = head.len + if body.is_done() { 0 } else { body.scan(body_start)? };
         let copied = if is_rewritten {
             head.rewrite(&received[..head.len], connection, &mut self.output);
+            if !edits.is_empty() {
+                edit_response(&std::mem::take(&mut self.output), edits, &mut self.output);
+            }
             self.output.extend_from_slice(&received[head.len..end]);
             end - earlier
         } else if earlier > 0 {
@@ -209,6 +223,11 @@ impl ResponseForwarder {
     /// Whether the client may have received a part of the final response.
     pub(super) fn has_begun(&self) -> bool {
         self.head.is_some() || !self.output.is_empty()
+    }
+
+    /// Whether the whole final response was read.
+    pub(super) fn is_received(&self) -> bool {
+        self.head.as_ref().is_some_and(|(_, body)| body.is_done())
     }
 
     pub(super) fn is_upgrade(&self) -> bool {

@@ -6,10 +6,11 @@
 use super::replay::ReplayCopy;
 use crate::dispatch::Dispatch;
 use crate::limits::PeerBucket;
+use crate::mirror::MirrorSender;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use h2::{RecvStream, SendStream};
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, Request};
 use std::task::{Context, Poll, ready};
 
 /// How much data is queued without waiting for send capacity. A new stream gets capacity only after its HEADERS frame is
@@ -54,6 +55,7 @@ pub(super) struct BodyForwarder {
     replay: Option<ReplayCopy>,
     /// How much of the queued data was sent before, so that its credit is already returned.
     credited: usize,
+    mirrors: Box<[MirrorSender]>,
 }
 
 impl BodyForwarder {
@@ -76,6 +78,7 @@ impl BodyForwarder {
             allowance: INITIAL_ALLOWANCE_BYTES,
             replay: None,
             credited: 0,
+            mirrors: Box::default(),
         }
     }
 
@@ -90,6 +93,23 @@ impl BodyForwarder {
 
     pub(super) fn disable_replay(&mut self) {
         self.replay = None;
+    }
+
+    /// Copies the request to mirrors. Call it before the first poll.
+    pub(super) fn set_mirrors(&mut self, head: &Request<()>, mirrors: Vec<MirrorSender>) {
+        for mirror in &mirrors {
+            // The end comes first, so that the mirror's HEADERS frame can end its stream.
+            if self.is_received {
+                mirror.send_end(None);
+            }
+            mirror.send_head(head.clone());
+        }
+        self.mirrors = mirrors.into();
+    }
+
+    /// Whether all data sent so far is kept.
+    pub(super) fn is_replayable(&self) -> bool {
+        self.replay.is_some()
     }
 
     /// Prepares to send the body again; false if its data is gone.
@@ -113,6 +133,12 @@ impl BodyForwarder {
             self.grpc_status = self.trailers.as_ref().and_then(grpc_status);
         }
         self.is_received = data.is_none() || self.receive.is_end_stream();
+        for mirror in &self.mirrors {
+            mirror.send_data(data.as_deref().unwrap_or_default());
+            if self.is_received {
+                mirror.send_end(self.trailers.clone());
+            }
+        }
         Poll::Ready(Ok(data))
     }
 

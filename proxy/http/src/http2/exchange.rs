@@ -2,10 +2,12 @@
 
 use super::body::{BodyError, BodyForwarder, grpc_status};
 use super::cancellations::CancellationScore;
+use super::edit::{RequestView, edit_request};
 use crate::budget::{self, Purpose, Reservation};
-use crate::dispatch::{AttemptFailure, Dispatch};
+use crate::dispatch::{AttemptFailure, Dispatch, RetryCause};
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
+use crate::plan::{HeaderEdit, LocalResponse, RequestPlan, edit_header_map};
 use crate::pool::CheckoutError;
 use crate::pool::http2::StreamPermit;
 use bytes::Bytes;
@@ -36,6 +38,7 @@ struct Exchange<'a, D> {
     /// The request's head, until the response begins. The HTTP/2 library consumes a clone for each attempt.
     head: Request<()>,
     dispatch: D,
+    plan: Option<Box<RequestPlan>>,
     respond: SendResponse<Bytes>,
     request_body: BodyForwarder,
     is_grpc: bool,
@@ -64,17 +67,31 @@ pub(super) fn forward<'a>(
     respond: SendResponse<Bytes>,
     limits: &'a Limits,
     cancellations: &'a CancellationScore,
-    dispatch: impl Dispatch,
+    mut dispatch: impl Dispatch,
 ) -> impl Future<Output = ()> {
     let (mut head, body) = request.into_parts();
+    let mut plan = dispatch.route(&RequestView(&head));
+    if let Some(Err(error)) = plan.as_ref().map(|plan| edit_request(&mut head, plan)) {
+        plan = Some(RequestPlan::reject(error));
+    }
     if let Some(identity) = dispatch.identity_header() {
         identity.replace_in(&mut head.headers);
     }
     let is_grpc =
         head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let (head, request_body) = (Request::from_parts(head, ()), BodyForwarder::request(body, limits.peer));
-    let mut exchange = Exchange { limits, cancellations, head, dispatch, respond, request_body, is_grpc };
+    let (head, mut request_body) = (Request::from_parts(head, ()), BodyForwarder::request(body, limits.peer));
+    if let Some(plan) = &mut plan {
+        request_body.set_mirrors(&head, std::mem::take(&mut plan.mirrors));
+    }
+    let mut exchange =
+        Exchange { limits, cancellations, head, dispatch, plan, respond, request_body, is_grpc };
     async move {
+        if exchange.plan.as_ref().is_some_and(|plan| plan.response.is_some()) {
+            return match poll_fn(|cx| exchange.poll_ready(cx)).await {
+                Ok(()) => exchange.send_planned_response(),
+                Err(error) => exchange.fail(error),
+            };
+        }
         let mut response = match exchange.send_request().await {
             Ok((upstream, response)) => exchange.begin_response(upstream, response),
             Err(error) => return exchange.fail(error),
@@ -125,7 +142,13 @@ impl<D: Dispatch> Exchange<'_, D> {
         }
         let mut is_repeated = false;
         loop {
-            let Some(mut permit) = self.checkout().await? else { continue };
+            poll_fn(|cx| self.poll_ready(cx)).await?;
+            let mut permit = match self.checkout().await {
+                Ok(Some(permit)) => permit,
+                Ok(None) => continue,
+                Err(error) if self.retries_timeout(&error) => continue,
+                Err(error) => return Err(error),
+            };
             let is_reused = permit.is_reused;
             let (mut response, send) = match permit.send(self.head.clone(), self.request_body.is_sent()) {
                 Ok(opened) => opened,
@@ -140,9 +163,24 @@ impl<D: Dispatch> Exchange<'_, D> {
                 }
             };
             let mut upstream = UpstreamRequest { send, is_stopped: false, permit };
-            let error = match poll_fn(|cx| self.poll_response_head(&mut upstream, &mut response, cx)).await {
-                Ok(response) => return Ok((upstream, response)),
+            let head = poll_fn(|cx| {
+                let head = self.poll_response_head(&mut upstream, &mut response, cx);
+                self.or_timeout(head, cx)
+            });
+            let error = match head.await {
+                Ok(response) => {
+                    let (is_over, grpc_status) =
+                        (self.request_body.is_sent(), grpc_status(response.headers()));
+                    if !self.retries(RetryCause::Response(response.status().as_u16(), grpc_status)) {
+                        return Ok((upstream, response));
+                    }
+                    if is_over && response.body().is_end_stream() {
+                        upstream.permit.record_end();
+                    }
+                    continue;
+                }
                 Err(ExchangeError::Upstream(error)) => error,
+                Err(error) if self.retries_timeout(&error) => continue,
                 Err(error) => return Err(self.cancel(&mut upstream, error)),
             };
             upstream.permit.record_end();
@@ -157,6 +195,9 @@ impl<D: Dispatch> Exchange<'_, D> {
                 upstream.permit.retire_connection();
             }
             if !(is_unprocessed || may_repeat) || !self.request_body.rewind() {
+                if self.head.method().is_idempotent() && self.retries(RetryCause::NoResponse) {
+                    continue;
+                }
                 return Err(ExchangeError::Upstream(error));
             }
             if is_refused {
@@ -168,6 +209,40 @@ impl<D: Dispatch> Exchange<'_, D> {
             }
             is_repeated |= may_repeat;
         }
+    }
+
+    /// Whether a route retries the request. If so, rewinds its body.
+    fn retries(&mut self, cause: RetryCause) -> bool {
+        self.request_body.is_replayable() && self.dispatch.retry(cause) && self.request_body.rewind()
+    }
+
+    fn retries_timeout(&mut self, error: &ExchangeError) -> bool {
+        matches!(error, ExchangeError::Reply(error) if error.kind == ProxyErrorKind::Timeout)
+            && self.head.method().is_idempotent()
+            && self.retries(RetryCause::NoResponse)
+    }
+
+    /// Turns a pending result into the error of an expired timeout.
+    fn or_timeout<T>(
+        &mut self,
+        polled: Poll<Result<T, ExchangeError>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<T, ExchangeError>> {
+        if polled.is_ready() {
+            polled
+        } else {
+            self.dispatch.poll_timeout(cx).map(|e| Err(ExchangeError::Reply(e)))
+        }
+    }
+
+    /// Ready when the dispatch allows the next attempt.
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
+        if let Poll::Ready(ready) = self.dispatch.poll_ready(cx) {
+            return Poll::Ready(ready.map_err(ExchangeError::Reply));
+        }
+        self.request_body.poll_blocked(&self.dispatch, cx).map_err(request_error)?;
+        let reset = self.respond.poll_reset(cx).map(|reset| Err(cancelled(reset)));
+        self.or_timeout(reset, cx)
     }
 
     /// Picks an endpoint, and reserves a stream to it; `None` if the endpoint failed.
@@ -184,7 +259,7 @@ impl<D: Dispatch> Exchange<'_, D> {
             if checkout.is_pending() {
                 self.request_body.poll_blocked(&self.dispatch, cx).map_err(request_error)?;
             }
-            checkout.map(Ok)
+            self.or_timeout(checkout.map(Ok), cx)
         });
         match checkout.await? {
             Ok(permit) => return Ok(Some(permit)),
@@ -243,7 +318,10 @@ impl<D: Dispatch> Exchange<'_, D> {
     ) -> Option<OpenResponse> {
         self.head = Request::default();
         self.request_body.disable_replay();
-        let (head, body) = response.into_parts();
+        let (mut head, body) = response.into_parts();
+        if let Some(plan) = self.plan.take() {
+            edit_header_map(&mut head.headers, &plan.response_edits);
+        }
         self.dispatch.on_response(head.status.as_u16());
         self.record_grpc_status(grpc_status(&head.headers));
         let body = BodyForwarder::response(body);
@@ -269,7 +347,8 @@ impl<D: Dispatch> Exchange<'_, D> {
         if self.poll_request_body(upstream, cx)?.is_ready() && is_complete {
             return Poll::Ready(Ok(()));
         }
-        send.poll_reset(cx).map(|reset| Err(cancelled(reset)))
+        let reset = send.poll_reset(cx).map(|reset| Err(cancelled(reset)));
+        self.or_timeout(reset, cx)
     }
 
     fn end_response(&mut self, response: &mut OpenResponse, forwarded: Result<(), ExchangeError>) {
@@ -280,23 +359,28 @@ impl<D: Dispatch> Exchange<'_, D> {
                 upstream.permit.record_end();
                 self.cancellations.record_completed();
             }
-            Err(ExchangeError::Cancelled(_) | ExchangeError::Reply(_)) => {}
+            Err(ExchangeError::Cancelled(_)) => {}
+            Err(ExchangeError::Reply(error)) => self.abort_response(send, &error, Reason::CANCEL),
             Err(ExchangeError::OverBudget) => send.send_reset(Reason::ENHANCE_YOUR_CALM),
             Err(ExchangeError::Upstream(error)) => {
                 upstream.permit.record_end();
                 self.record_broken(&error);
                 match reset_reason(&error) {
                     Some(reason) => send.send_reset(reason),
-                    None if self.is_grpc => {
-                        let error = upstream_error(&error);
-                        self.dispatch.on_proxy_error(200, Some(error.grpc_status()));
-                        // This fails only if the client is gone.
-                        let _ = send.send_trailers(error.to_grpc_trailers());
-                    }
-                    None => send.send_reset(Reason::INTERNAL_ERROR),
+                    None => self.abort_response(send, &upstream_error(&error), Reason::INTERNAL_ERROR),
                 }
             }
         }
+    }
+
+    /// Ends a response that has begun: a gRPC call with the error's status, and any other with a reset.
+    fn abort_response(&mut self, send: &mut SendStream<Bytes>, error: &ProxyError, reason: Reason) {
+        if !self.is_grpc {
+            return send.send_reset(reason);
+        }
+        self.dispatch.on_proxy_error(200, Some(error.grpc_status()));
+        // This fails only if the client is gone.
+        let _ = send.send_trailers(error.to_grpc_trailers());
     }
 
     /// A server cancels a stream when the caller's deadline expires. That is no failure of the server.
@@ -333,8 +417,21 @@ impl<D: Dispatch> Exchange<'_, D> {
                 }
             }
         };
-        let response = error.to_http2(self.is_grpc);
-        self.dispatch.on_proxy_error(response.status().as_u16(), self.is_grpc.then(|| error.grpc_status()));
+        self.send_local_response(&LocalResponse::Error(error), &[]);
+    }
+
+    fn send_planned_response(&mut self) {
+        if let Some(RequestPlan { response: Some(response), response_edits, .. }) =
+            self.plan.take().as_deref()
+        {
+            self.send_local_response(response, response_edits);
+        }
+    }
+
+    fn send_local_response(&mut self, response: &LocalResponse, edits: &[HeaderEdit]) {
+        let (mut response, grpc_status) = response.to_http2(self.is_grpc);
+        edit_header_map(response.headers_mut(), edits);
+        self.dispatch.on_proxy_error(response.status().as_u16(), grpc_status);
         // This fails only if the client is gone.
         let _ = self.respond.send_response(response, true);
     }

@@ -1,0 +1,121 @@
+//! Reads and edits a parsed HTTP/1 head for routes. Lines that no edit names keep their bytes.
+
+use super::head;
+use super::rewrite::raw_headers;
+use crate::plan::{HeaderEdit, RequestPlan};
+use sealane_route::matches::{RouteRequest, join_header_lines};
+use std::borrow::Cow;
+use std::cell::OnceCell;
+
+/// A complete, valid request head. It is read only if a route asks.
+pub(crate) struct RequestView<'a> {
+    bytes: &'a [u8],
+    parts: OnceCell<RequestParts<'a>>,
+}
+
+struct RequestParts<'a> {
+    method: &'a [u8],
+    /// The authority of a target in absolute form.
+    authority: Option<&'a [u8]>,
+    target: &'a [u8],
+    path: &'a [u8],
+    version: &'a [u8],
+    headers: &'a [u8],
+}
+
+impl<'a> RequestView<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+        RequestView { bytes, parts: OnceCell::new() }
+    }
+
+    fn parts(&self) -> &RequestParts<'a> {
+        self.parts.get_or_init(|| {
+            let (line, headers) = head::split_start_line(self.bytes);
+            let mut words = line.trim_ascii_start().splitn(3, |byte| *byte == b' ');
+            let [method, target, version] = std::array::from_fn(|_| words.next().unwrap_or_default());
+            let (authority, target) = split_absolute_form(target);
+            let path = target.split(|byte| *byte == b'?').next().unwrap_or_default();
+            RequestParts { method, authority, target, path, version, headers }
+        })
+    }
+
+    /// The head with a plan's changes. A new target or host turns an absolute target into a path.
+    pub(crate) fn edit(&self, plan: &RequestPlan) -> Vec<u8> {
+        let parts = self.parts();
+        let mut edits = Cow::Borrowed(&plan.request_edits[..]);
+        let mut edited = Vec::with_capacity(self.bytes.len() + 128);
+        if plan.target.is_none() && plan.host.is_none() {
+            edited.extend_from_slice(head::split_start_line(self.bytes).0);
+        } else {
+            let target = plan.target.as_deref().unwrap_or(parts.target);
+            edited.extend([parts.method, target, parts.version].join(&b' '));
+            if let Some(host) = plan.host.as_deref().map(str::as_bytes).or(parts.authority) {
+                edits.to_mut().push(HeaderEdit::set("Host", host));
+            }
+        }
+        edit_headers(parts.headers, &edits, &mut edited);
+        edited
+    }
+}
+
+/// Splits `http://host/path` into its authority and the rest. Other targets have no authority.
+fn split_absolute_form(target: &[u8]) -> (Option<&[u8]>, &[u8]) {
+    let scheme = target.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
+    let Some(rest) = target[scheme..].strip_prefix(b"://").filter(|_| scheme > 0) else {
+        return (None, target);
+    };
+    let (authority, rest) =
+        rest.split_at(rest.iter().position(|b| b"/?#\\".contains(b)).unwrap_or(rest.len()));
+    (Some(authority), if rest.is_empty() { b"/" } else { rest })
+}
+
+impl RouteRequest for RequestView<'_> {
+    fn method(&self) -> &[u8] {
+        self.parts().method
+    }
+
+    fn target(&self) -> &[u8] {
+        self.parts().target
+    }
+
+    fn path(&self) -> &[u8] {
+        self.parts().path
+    }
+
+    fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        if let Some(authority) = self.parts().authority.filter(|_| name == "host") {
+            return Some(authority.into());
+        }
+        let values = head::lines(self.parts().headers).filter_map(|line| {
+            let (own, value) = line.split_at_checked(name.len())?;
+            let value = value.strip_prefix(b":")?;
+            own.eq_ignore_ascii_case(name.as_bytes()).then(|| value.trim_ascii())
+        });
+        join_header_lines(name, values)
+    }
+}
+
+/// Appends a complete response head to `out`, with edited headers.
+pub(crate) fn edit_response(bytes: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
+    let (status_line, headers) = head::split_start_line(bytes);
+    out.extend_from_slice(status_line);
+    edit_headers(headers, edits, out);
+}
+
+/// `headers` ends with the head's empty line.
+fn edit_headers(headers: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
+    let (lines, line_ending) =
+        headers.split_at(headers.len() - if headers.ends_with(b"\r\n") { 2 } else { 1 });
+    let is_removed = |name: &[u8], by: &[HeaderEdit]| {
+        by.iter().any(|edit| edit.removes && edit.name.as_bytes().eq_ignore_ascii_case(name))
+    };
+    for header in raw_headers(lines).filter(|header| !is_removed(header.name, edits)) {
+        out.extend_from_slice(header.bytes);
+    }
+    for (at, HeaderEdit { name, value, .. }) in edits.iter().enumerate() {
+        if let Some(value) = value.as_ref().filter(|_| !is_removed(name.as_bytes(), &edits[at + 1..])) {
+            [name.as_bytes(), b": ", value, line_ending].iter().for_each(|part| out.extend_from_slice(part));
+        }
+    }
+    out.extend_from_slice(line_ending);
+}

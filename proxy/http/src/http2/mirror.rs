@@ -1,0 +1,76 @@
+//! Sends the copy of an HTTP/2 request to a mirror, in one attempt, and discards the response.
+
+use super::body::grpc_status;
+use crate::dispatch::Dispatch;
+use crate::limits::Limits;
+use crate::mirror::MirrorReceiver;
+use crate::pool::http2::ConnectionOwner;
+use bytes::Bytes;
+use h2::SendStream;
+use h2::client::ResponseFuture;
+use http::Request;
+use std::future::{pending, poll_fn};
+
+/// How much data is taken from the backlog at once.
+const MAX_CHUNK_BYTES: usize = 64 * 1024;
+
+/// `None` if there is no complete response.
+pub(crate) async fn forward_mirror(
+    head: Request<()>,
+    copy: &MirrorReceiver,
+    limits: &Limits,
+    mut dispatch: impl Dispatch,
+) -> Option<()> {
+    let ((pool, endpoint), mut opening) = (dispatch.pick().ok()?, None);
+    let checkout = {
+        let dispatch = &mut dispatch;
+        poll_fn(move |cx| {
+            let connect = || dispatch.connect(&endpoint);
+            pool.poll_checkout_http2(&mut opening, ConnectionOwner::SHARED, limits, connect, cx)
+        })
+    };
+    let mut permit = checkout.await.ok()?;
+    let is_empty = copy.is_end_of_stream();
+    let (response, mut send) = permit.send(head, is_empty).ok()?;
+    let sending = async {
+        if !is_empty {
+            // If the application stops reading, its response shows the result.
+            send_body(copy, &mut send).await;
+        }
+        pending().await
+    };
+    tokio::select! {
+        received = discard_response(response, &mut dispatch) => received?,
+        () = sending => {}
+    }
+    permit.record_end();
+    Some(())
+}
+
+async fn send_body(copy: &MirrorReceiver, send: &mut SendStream<Bytes>) -> Option<()> {
+    while let Some(mut data) = poll_fn(|cx| copy.poll_data(MAX_CHUNK_BYTES, cx)).await {
+        while !data.is_empty() {
+            send.reserve_capacity(data.len());
+            match send.capacity().min(data.len()) {
+                0 => drop(poll_fn(|cx| send.poll_capacity(cx)).await?.ok()?),
+                room => send.send_data(data.split_to(room), false).ok()?,
+            }
+        }
+    }
+    match copy.take_trailers() {
+        Some(trailers) => send.send_trailers(trailers).ok(),
+        None => send.send_data(Bytes::new(), true).ok(),
+    }
+}
+
+async fn discard_response(response: ResponseFuture, dispatch: &mut impl Dispatch) -> Option<()> {
+    let (head, mut body) = response.await.ok()?.into_parts();
+    dispatch.on_response(head.status.as_u16());
+    while let Some(data) = body.data().await {
+        body.flow_control().release_capacity(data.ok()?.len()).ok()?;
+    }
+    if let Some(status) = grpc_status(&body.trailers().await.ok()?.unwrap_or(head.headers)) {
+        dispatch.on_grpc_status(status);
+    }
+    Some(())
+}

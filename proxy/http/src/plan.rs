@@ -1,0 +1,121 @@
+//! What a route or a policy does to one request: edits, mirrors, or a response from the proxy itself.
+
+use crate::error::ProxyError;
+use crate::mirror::MirrorSender;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use std::borrow::Cow;
+
+/// The decision of [`Dispatch::route`](crate::Dispatch::route).
+#[derive(Debug, Default)]
+pub struct RequestPlan {
+    /// The proxy's own response. The request is then not forwarded.
+    pub response: Option<LocalResponse>,
+    /// The new path with its query.
+    pub target: Option<Vec<u8>>,
+    /// The new `Host`, or for HTTP/2 the new `:authority`.
+    pub host: Option<String>,
+    /// The changes to the request's headers, in order.
+    pub request_edits: Vec<HeaderEdit>,
+    /// The changes to the headers of the final response, in order. They also apply to [`Self::response`].
+    pub response_edits: Vec<HeaderEdit>,
+    /// The mirrors. Each gets the edited request.
+    pub mirrors: Vec<MirrorSender>,
+}
+
+impl RequestPlan {
+    /// A plan that answers with an error. An HTTP/1 connection stays open if the request's whole body has arrived.
+    #[must_use]
+    pub fn reject(error: ProxyError) -> Box<Self> {
+        Box::new(RequestPlan { response: Some(LocalResponse::Error(error)), ..RequestPlan::default() })
+    }
+
+    /// Whether the request's head changes.
+    pub(crate) fn edits_request(&self) -> bool {
+        self.target.is_some() || self.host.is_some() || !self.request_edits.is_empty()
+    }
+}
+
+/// A response that the proxy sends itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LocalResponse {
+    /// An error, with `Proxy-Status`.
+    Error(ProxyError),
+    /// A response without a body, such as a redirect.
+    Empty(StatusCode),
+}
+
+impl LocalResponse {
+    /// The HTTP/1 status.
+    pub(crate) fn status(&self) -> u16 {
+        match self {
+            LocalResponse::Error(error) => error.status(),
+            LocalResponse::Empty(status) => status.as_u16(),
+        }
+    }
+
+    /// The HTTP/1 head and body.
+    pub(crate) fn to_http1(&self, closes: bool) -> (String, String) {
+        let connection = if closes { "Connection: close\r\n" } else { "" };
+        match self {
+            LocalResponse::Error(error) => error.to_http1_parts(connection),
+            LocalResponse::Empty(status) => {
+                let length = if *status == StatusCode::NO_CONTENT { "" } else { "Content-Length: 0\r\n" };
+                (format!("HTTP/1.1 {status}\r\n{length}{connection}\r\n"), String::new())
+            }
+        }
+    }
+
+    /// The HTTP/2 response, and its gRPC status.
+    pub(crate) fn to_http2(&self, is_grpc: bool) -> (Response<()>, Option<u8>) {
+        match self {
+            LocalResponse::Error(error) => (error.to_http2(is_grpc), is_grpc.then(|| error.grpc_status())),
+            LocalResponse::Empty(status) => {
+                let mut response = Response::new(());
+                *response.status_mut() = *status;
+                (response, None)
+            }
+        }
+    }
+}
+
+/// A change to the headers with one name. The name must be a token, and neither a framing nor a connection header. The
+/// value must have no control characters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeaderEdit {
+    /// The name, in the spelling for HTTP/1.
+    pub name: Cow<'static, str>,
+    /// Whether the present headers with this name are removed.
+    pub removes: bool,
+    /// The value that is appended.
+    pub value: Option<Vec<u8>>,
+}
+
+impl HeaderEdit {
+    /// Replaces a header.
+    pub fn set(name: impl Into<Cow<'static, str>>, value: impl Into<Vec<u8>>) -> Self {
+        HeaderEdit { name: name.into(), removes: true, value: Some(value.into()) }
+    }
+
+    /// Appends a header.
+    pub fn add(name: impl Into<Cow<'static, str>>, value: impl Into<Vec<u8>>) -> Self {
+        HeaderEdit { removes: false, ..HeaderEdit::set(name, value) }
+    }
+
+    /// Removes a header.
+    pub fn remove(name: impl Into<Cow<'static, str>>) -> Self {
+        HeaderEdit { name: name.into(), removes: true, value: None }
+    }
+}
+
+/// Applies edits to the headers of an HTTP/2 message.
+pub(crate) fn edit_header_map(headers: &mut HeaderMap, edits: &[HeaderEdit]) {
+    for edit in edits {
+        let Ok(name) = HeaderName::from_bytes(edit.name.as_bytes()) else { continue };
+        if edit.removes {
+            headers.remove(&name);
+        }
+        if let Some(Ok(value)) = edit.value.as_deref().map(HeaderValue::from_bytes) {
+            headers.append(name, value);
+        }
+    }
+}
