@@ -396,6 +396,7 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
         Role::Gateway => sealane_proto::hello::FEATURE_GATEWAY_PORTS.to_owned(),
     });
     hello.features.push(sealane_proto::hello::FEATURE_ACCESS_POLICIES.to_owned());
+    hello.features.push(sealane_proto::hello::FEATURE_ROUTES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     wire::ProxyHello {
         hello: Some(hello),

@@ -1,12 +1,14 @@
 //! Load balancing: the endpoint picker, endpoint health and retries.
 
 pub(crate) mod address_health;
+pub(crate) mod circuit_breaker;
 mod outlier;
 pub(crate) mod peak_ewma;
 pub(crate) mod picker;
 mod preauth_limit;
 pub(crate) mod reprobe;
 pub(crate) mod retry;
+pub(crate) mod retry_budget;
 
 pub(crate) use outlier::{EjectionState, EndpointHealth};
 pub(crate) use preauth_limit::{CallerAuth, PreauthLimiter, PreauthPermit};

@@ -14,6 +14,7 @@
 pub(crate) mod call;
 pub(crate) mod capture;
 mod connect;
+pub(crate) mod connection_route;
 mod failure;
 pub(crate) mod http;
 pub(crate) mod listeners;
@@ -24,8 +25,8 @@ mod upstream;
 
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::app_protocol::AppProtocol;
-use crate::config::snapshot::destination::{OutboundDestination, ResolvedDestination};
-use crate::config::snapshot::{DialConfig, OutboundPort, UpstreamChoice};
+use crate::config::snapshot::destination::OutboundDestination;
+use crate::config::snapshot::{DialConfig, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
@@ -34,11 +35,11 @@ use crate::io::tcp_stream::PeerStream;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
-use call::{OutboundCall, client_hash};
+use call::OutboundCall;
 use connect::{ConnectAttempts, record_success};
+use connection_route::{ConnectionRoute, needs_server_name, read_server_name};
 use failure::RelayFailure;
 use sealane_core::diagnostics::summary::CallFailureReason;
-use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_http::ClientProtocol;
 use sealane_http::codec::detect::{Detection, detect};
@@ -58,8 +59,14 @@ pub(crate) async fn serve(
     from: SocketAddr,
     destination: OutboundDestination,
 ) {
+    let mut server_name = Ok(None);
     let mut replay = match inspection(&context, &destination) {
         Inspection::Opaque(replay) => replay,
+        Inspection::ClientHello => {
+            let mut replay = ReplayBuffer::default();
+            server_name = Box::pin(read_server_name(&mut client, &mut replay)).await;
+            replay
+        }
         Inspection::Http(service) => {
             // Box the future, so that an opaque connection does not need its memory.
             let serving = Box::pin(http::serve(&context, &mut client, from, (&destination, service), None));
@@ -67,7 +74,9 @@ pub(crate) async fn serve(
             ReplayBuffer::with_first_bytes(first_bytes)
         }
     };
-    let Some((port, affinity_hash, connection)) = admit(&context, from, &destination) else {
+    let Some((ConnectionRoute { port, affinity_hash }, connection)) =
+        admit(&context, from, &destination, server_name)
+    else {
         return reset_on_drop(&client);
     };
     let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
@@ -78,13 +87,19 @@ pub(crate) async fn serve(
 enum Inspection {
     /// As HTTP requests to this service.
     Http(ServiceKey),
+    /// As opaque TCP, after a TLS ClientHello whose server name selects the route.
+    ClientHello,
     /// As opaque TCP. On an undeclared port, the buffer reports HTTP.
     Opaque(ReplayBuffer),
 }
 
 fn inspection(context: &Arc<ProxyContext>, destination: &OutboundDestination) -> Inspection {
     let snapshot = context.current.load();
-    let resolved = snapshot.resolve(destination).and_then(|to| Some((to.service?, to.port.protocol)));
+    let resolved = snapshot.resolve(destination);
+    if resolved.as_ref().is_some_and(|to| needs_server_name(&to.port)) {
+        return Inspection::ClientHello;
+    }
+    let resolved = resolved.and_then(|to| Some((to.service?, to.port.protocol)));
     match (resolved, snapshot.service_port(destination)) {
         (Some((service, AppProtocol::Http)), _) => Inspection::Http(service.clone()),
         (Some((service, AppProtocol::Undeclared)), Some(port)) => {
@@ -102,13 +117,14 @@ fn inspection(context: &Arc<ProxyContext>, destination: &OutboundDestination) ->
     }
 }
 
-/// Resolves the destination of a new connection, and records the connection. Returns the port, the client's affinity hash
-/// and the record; `None` if the connection is refused.
+/// Resolves the destination of a new connection, and records the connection. Returns the route and the record;
+/// `None` if the connection is refused.
 fn admit(
     context: &ProxyContext,
     from: SocketAddr,
     destination: &OutboundDestination,
-) -> Option<(Arc<OutboundPort>, Option<u64>, ConnectionGuard)> {
+    server_name: Result<Option<String>, String>,
+) -> Option<(ConnectionRoute, ConnectionGuard)> {
     let snapshot = context.current.load();
     let resolved = snapshot.resolve(destination);
     let (is_import, service) = match destination {
@@ -127,15 +143,20 @@ fn admit(
     }
     let configured = service.filter(|service| !is_import || snapshot.outbound.contains_key(*service));
     let connection = context.connections.begin(TrafficDirection::Outbound, configured, from);
-    let Some(ResolvedDestination { port, affinity, .. }) = resolved else {
-        let why =
-            format!("{destination} {}", if is_import { "is not imported here" } else { "has no route" });
-        // The connection log names the service only if it is imported, so count this failure for the service separately.
-        count_failure(CallFailureReason::NoHealthyUpstream, &why);
-        connection.end(ConnectionResult::Refused, why);
-        return None;
-    };
-    Some((port, (affinity == SessionAffinity::ClientIp).then(|| client_hash(from.ip(), None)), connection))
+    let absent =
+        || format!("{destination} {}", if is_import { "is not imported here" } else { "has no route" });
+    let route = resolved.ok_or_else(absent).and_then(|resolved| {
+        connection_route::route(&snapshot, resolved, (from.ip(), None), server_name?.as_deref())
+    });
+    match route {
+        Ok(route) => Some((route, connection)),
+        Err(why) => {
+            // The connection log names the service only if it is imported, so count this failure for the service separately.
+            count_failure(CallFailureReason::NoHealthyUpstream, &why);
+            connection.end(ConnectionResult::Refused, why);
+            None
+        }
+    }
 }
 
 /// Proxies opaque TCP: one upstream connection or stream for each client connection. The bytes in `replay` are sent first.

@@ -7,8 +7,8 @@ use sealane_core::model::service::FailoverPriority;
 /// The load balancer's input for one candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CandidateState {
-    /// The priority; lower values are used first.
-    pub(crate) priority: FailoverPriority,
+    /// The rank and the priority; lower values are used first.
+    pub(crate) priority: (u32, FailoverPriority),
     /// The weight within its priority; 0 gets no traffic.
     pub(crate) weight: u32,
     /// The ejection state.
@@ -144,7 +144,7 @@ mod tests {
         state: EjectionState,
         tried: bool,
     ) -> CandidateState {
-        CandidateState { priority, weight, state, tried, affinity_hash: 0 }
+        CandidateState { priority: (0, priority), weight, state, tried, affinity_hash: 0 }
     }
 
     /// Builds load balancing candidates with these weights and distinct affinity hashes.

@@ -4,6 +4,7 @@
 mod gateway_ports;
 mod local;
 mod outbound;
+mod routing;
 
 use super::items::local::{LocalItem, MeshItem};
 use super::items::{ConfigDelta, ConfigItem, ConfigKey, InboundItem, OutboundItem, PeerItem, TargetItem};

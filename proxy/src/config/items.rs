@@ -59,6 +59,8 @@ pub(crate) struct OutboundItem {
     pub(crate) gateway_ports: BTreeMap<u16, Arc<GatewayPortTarget>>,
     /// Whether HTTP ports are balanced by the request even if the caller is not a meshed pod.
     pub(crate) by_request: bool,
+    /// The routes and the TrafficPolicy.
+    pub(crate) routing: Option<Arc<local::RoutingItem>>,
 }
 
 /// The configuration of a service that this proxy serves.
@@ -260,8 +262,8 @@ fn outbound(message: wire::Outbound) -> Result<(ConfigKey, ConfigItem), InvalidM
     let traffic = TrafficPolicy::from_number(message.traffic, "traffic").unwrap_or_default();
     let targets = gateway_ports(&import.service, message.gateway_ports)?;
     let key = ConfigKey::Outbound(import.service.clone());
-    let item =
-        OutboundItem { import, addresses, traffic, gateway_ports: targets, by_request: message.by_request };
+    let (by_request, routing) = (message.by_request, message.routing.map(local::routing).transpose()?);
+    let item = OutboundItem { import, addresses, traffic, gateway_ports: targets, by_request, routing };
     Ok((key, ConfigItem::Outbound(item)))
 }
 

@@ -3,9 +3,11 @@
 //!
 //! Expensive values (TLS configurations, names) are built once per change, not per connection.
 
+pub(crate) mod cluster_groups;
 pub(crate) mod destination;
 pub(crate) mod local;
 pub(crate) mod request_balancer;
+pub(crate) mod routing;
 
 use crate::authz::peer::PeerCluster;
 use crate::authz::policy::{AccessPolicy, MtlsMode};
@@ -16,9 +18,11 @@ use crate::config::workload_index::OriginTable;
 use crate::session::pool::SessionPool;
 use crate::tls::server::{CallerVerifier, MultiplexMode};
 use arc_swap::ArcSwap;
+use cluster_groups::ClusterGroups;
 use imbl::OrdMap;
 use local::{LocalDestination, MeshConfig};
 use request_balancer::RequestBalancer;
+use routing::PortRouting;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
@@ -29,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -111,13 +115,47 @@ pub(crate) struct OutboundPort {
     /// For each endpoint with its own gateway port, the upstream choices that reach only that endpoint.
     pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>>,
     /// The request load balancer, which is built at the first HTTP request.
-    pub(crate) balancer: OnceLock<Box<RequestBalancer>>,
+    balancer: OnceLock<Box<RequestBalancer>>,
+    /// The routes and the TrafficPolicy.
+    pub(crate) routing: Option<Arc<PortRouting>>,
+    /// The groups of clusters, if the TrafficPolicy orders them.
+    pub(crate) cluster_groups: Option<Box<ClusterGroups>>,
+    /// The views of the port that routes have asked for, each with the candidates of one cluster.
+    by_cluster: Mutex<BTreeMap<ClusterName, Arc<OutboundPort>>>,
 }
 
 impl OutboundPort {
-    /// Creates a port without gateway ports for single endpoints.
-    pub(crate) fn new(protocol: AppProtocol, choices: Vec<Arc<UpstreamChoice>>) -> Arc<Self> {
-        Arc::new(OutboundPort { protocol, choices, endpoints: BTreeMap::new(), balancer: OnceLock::new() })
+    /// Creates a port that has only candidates.
+    pub(crate) fn new(protocol: AppProtocol, choices: Vec<Arc<UpstreamChoice>>) -> Self {
+        let (endpoints, balancer, by_cluster) = Default::default();
+        OutboundPort {
+            protocol,
+            choices,
+            endpoints,
+            balancer,
+            routing: None,
+            cluster_groups: None,
+            by_cluster,
+        }
+    }
+
+    /// The view of the port that has only one cluster's candidates.
+    fn of_cluster(&self, cluster: &ClusterName) -> Arc<Self> {
+        // Ignore poisoning: no update under this lock can be left half done.
+        let mut views = self.by_cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(views.entry(cluster.clone()).or_insert_with(|| {
+            let choices = self.choices.iter().filter(|choice| choice.cluster == *cluster);
+            Arc::new(OutboundPort::new(self.protocol, choices.cloned().collect()))
+        }))
+    }
+
+    /// The view of the port for one connection or request. `draw` returns a uniformly random number and the time.
+    pub(crate) fn for_call(self: Arc<Self>, draw: impl FnOnce() -> (u32, u64)) -> Arc<Self> {
+        let view = self.cluster_groups.as_ref().and_then(|groups| {
+            let (draw, now) = draw();
+            groups.pick(&self, draw, now).cloned()
+        });
+        view.unwrap_or(self)
     }
 
     /// The request load balancer over the candidates.
@@ -127,13 +165,15 @@ impl OutboundPort {
 }
 
 /// One possible upstream for connections to an [`OutboundPort`].
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct UpstreamChoice {
     /// The cluster that the candidate belongs to.
     pub(crate) cluster: ClusterName,
     /// The candidate's tier: local, remote, or avoided (used only as a last resort).
     pub(crate) tier: Tier,
-    /// The priority; lower values are used first.
+    /// The place that a TrafficPolicy gives the candidate's cluster; lower values are used first.
+    pub(crate) rank: u32,
+    /// The priority within the rank; lower values are used first.
     pub(crate) priority: FailoverPriority,
     /// The load balancing weight among choices of the same priority; one endpoint weighs [`ENDPOINT_SHARE`]. Every endpoint
     /// has the same total, however many routes reach it.
@@ -171,7 +211,7 @@ pub(crate) enum UpstreamRoute {
 }
 
 /// The settings for dialling an upstream.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct DialConfig {
     /// The address to dial.
     pub(crate) address: GatewayAddress,
@@ -274,6 +314,11 @@ pub(crate) fn share(endpoints: u32, part: u32, of: u32) -> u32 {
 }
 
 impl UpstreamChoice {
+    /// The candidate's place in the failover order.
+    pub(crate) fn order(&self) -> (u32, FailoverPriority) {
+        (self.rank, self.priority)
+    }
+
     /// The number of endpoints that the candidate represents, rounded up.
     pub(crate) fn weight(&self) -> u32 {
         self.share.div_ceil(ENDPOINT_SHARE)

@@ -58,7 +58,7 @@ impl ReplayBuffer {
         ReplayBuffer { disabled: true, ..Self::default() }
     }
 
-    /// Creates a replay buffer with the bytes that protocol detection has read, which are sent first.
+    /// Creates a replay buffer with the bytes that protocol detection or a TLSRoute has read, which are sent first.
     pub(crate) fn with_first_bytes(bytes: Vec<u8>) -> Self {
         const { assert!(sealane_http::codec::detect::MAX_DETECT_BYTES <= MAX_REPLAY_BYTES) };
         ReplayBuffer { bytes, ..Self::default() }
@@ -76,7 +76,7 @@ impl ReplayBuffer {
 
     /// How many more bytes may be read from the application without overflowing the replay buffer.
     fn room(&self) -> usize {
-        if self.disabled { MAX_PLAINTEXT_CHUNK } else { MAX_REPLAY_BYTES - self.bytes.len() }
+        if self.disabled { MAX_PLAINTEXT_CHUNK } else { MAX_REPLAY_BYTES.saturating_sub(self.bytes.len()) }
     }
 
     fn record(&mut self, bytes: &[u8]) {

@@ -1,7 +1,7 @@
 //! Who makes an outbound call, and with which identity. A gateway calls for pods without a proxy, with delegated certificates.
 
 use super::migration;
-use crate::balance::picker::stable_hash;
+use crate::balance::picker::{mix, stable_hash};
 use crate::config::snapshot::{DialConfig, MtlsDial, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
@@ -54,6 +54,12 @@ pub(crate) fn client_hash(client: IpAddr, delegated: Option<&DelegatedCaller>) -
     } else {
         stable_hash(address.to_string().as_bytes())
     }
+}
+
+/// A uniformly random number, which is always the same for a client with affinity. Draws with different `purpose` are
+/// independent.
+pub(super) fn client_draw(affinity_hash: Option<u64>, purpose: u64) -> u32 {
+    affinity_hash.map_or_else(rand::random, |hash| (mix(hash.wrapping_add(purpose)) >> 32) as u32)
 }
 
 /// The pool key of a caller: only streams with the same key share a session.

@@ -365,7 +365,7 @@ impl<'a> ConnectAttempts<'a> {
             let now = now_ms();
             let states: Vec<CandidateState> = (self.call.choices.iter().zip(&self.tried))
                 .map(|(c, tried)| CandidateState {
-                    priority: c.priority,
+                    priority: c.order(),
                     weight: c.share,
                     state: c.health.state(now),
                     tried: *tried,

@@ -6,6 +6,8 @@
 
 mod dispatch;
 mod failure_summary;
+mod policy;
+mod route;
 mod upstream;
 
 use super::CONNECTION_LIMIT_MESSAGE;
@@ -45,6 +47,11 @@ impl HttpClient<'_> {
     fn caller(&self) -> Option<&DelegatedCaller> {
         self.delegated.as_ref().map(|delegated| &delegated.caller)
     }
+
+    /// The proxy's limits, with this client's share of the buffer budget.
+    fn limits(&self) -> Limits {
+        Limits { peer: self.caller().map(|_| PeerBucket::of(self.from.ip())), ..self.context.http_limits }
+    }
 }
 
 /// A pod without a proxy, whose requests a gateway forwards.
@@ -83,7 +90,7 @@ pub(crate) async fn serve(
     let client =
         HttpClient { context, from, destination, metrics: requests.outbound(&service), service, delegated };
     let dispatch = || RequestDispatch::new(&client);
-    let limits = Limits { peer: client.caller().map(|_| PeerBucket::of(from.ip())), ..context.http_limits };
+    let limits = client.limits();
     match protocol {
         ClientProtocol::Opaque if first_bytes.is_empty() => end_on_drop(stream),
         ClientProtocol::Opaque => return Some(first_bytes),

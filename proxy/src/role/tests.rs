@@ -363,6 +363,7 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> ConfigItem {
         traffic: TrafficPolicy::Local,
         gateway_ports,
         by_request: false,
+        routing: None,
     })
 }
 

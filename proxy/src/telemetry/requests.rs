@@ -51,11 +51,36 @@ struct StatusLabels {
     grpc_status: String,
 }
 
+/// What became of a retry that a route or a TrafficPolicy asked for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RetryResult {
+    /// The request was sent again.
+    Retried,
+    /// The retry budget was exhausted.
+    OverBudget,
+}
+
+/// What became of the copy of a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum MirrorResult {
+    /// The mirror answered it.
+    Answered,
+    /// The mirror was invalid, unreachable or too slow.
+    Dropped,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ResultLabels {
+    result: &'static str,
+}
+
 /// The request metrics of all services.
 #[derive(Debug)]
 pub(crate) struct RequestMetrics {
     requests: Family<StatusLabels, Counter>,
     durations: Family<ServiceLabels, Histogram, fn() -> Histogram>,
+    retries: Family<ResultLabels, Counter>,
+    mirrors: Family<ResultLabels, Counter>,
     services: Mutex<BTreeMap<ServiceKey, Arc<ServiceRequests>>>,
     /// The open connections of local applications to HTTP ports.
     pub(crate) connections: Gauge,
@@ -66,6 +91,8 @@ impl Default for RequestMetrics {
         RequestMetrics {
             requests: Family::default(),
             durations: Family::new_with_constructor(|| Histogram::new(DURATION_BUCKETS)),
+            retries: Family::default(),
+            mirrors: Family::default(),
             services: Mutex::default(),
             connections: Gauge::default(),
         }
@@ -80,6 +107,31 @@ impl RequestMetrics {
         registry.register("request_duration_seconds", help, self.durations.clone());
         let help = "Open connections of local applications to HTTP ports";
         registry.register("http_connections_active", help, self.connections.clone());
+        let help = "Retries that a route or a TrafficPolicy asked for: retried, or over_budget";
+        registry.register("request_retries", help, self.retries.clone());
+        registry.register(
+            "mirrored_requests",
+            "Copies of requests: answered, or dropped",
+            self.mirrors.clone(),
+        );
+    }
+
+    /// Counts a retry.
+    pub(crate) fn record_retry(&self, result: RetryResult) {
+        let result = match result {
+            RetryResult::Retried => "retried",
+            RetryResult::OverBudget => "over_budget",
+        };
+        self.retries.get_or_create(&ResultLabels { result }).inc();
+    }
+
+    /// Counts the copy of a request.
+    pub(crate) fn record_mirror(&self, result: MirrorResult) {
+        let result = match result {
+            MirrorResult::Answered => "answered",
+            MirrorResult::Dropped => "dropped",
+        };
+        self.mirrors.get_or_create(&ResultLabels { result }).inc();
     }
 
     /// The series of the outbound requests to a service.

@@ -1,10 +1,13 @@
 //! Builds the configuration of a meshed pod: its own ports, local Services and pods, and the pod addresses of imports.
 
+use super::routing::RoutingBuilder;
 use super::{OutboundItem, SnapshotBuilder, TargetItem};
 use crate::authz::CallerFilter;
 use crate::balance::picker;
 use crate::config::app_protocol;
-use crate::config::items::local::{LocalItem, LocalPodItem, LocalServiceItem, MeshItem, MeshedPeer};
+use crate::config::items::local::{
+    LocalItem, LocalPodItem, LocalServiceItem, MeshItem, MeshedPeer, RoutingItem,
+};
 use crate::config::snapshot::local::{LocalDestination, LocalPod, LocalService, MeshConfig, pod_endpoint_id};
 use crate::config::snapshot::{
     DialConfig, ENDPOINT_SHARE, InboundConfig, OutboundConfig, OutboundPort, UndialableReason,
@@ -85,6 +88,21 @@ impl SnapshotBuilder {
         }
     }
 
+    /// Builds the local backends of a service's routes. `previous` are the service's ports before the change.
+    pub(super) fn routing<'a>(
+        &mut self,
+        item: &'a RoutingItem,
+        previous: Option<&BTreeMap<u16, Arc<OutboundPort>>>,
+    ) -> RoutingBuilder<'a> {
+        let mut backends = Vec::new();
+        for (address, backend) in &item.backends {
+            if let Some(cluster) = self.cluster.clone() {
+                backends.push((*address, self.local_service(&cluster, *address, backend)));
+            }
+        }
+        RoutingBuilder::new(item, backends, previous)
+    }
+
     fn local_service(
         &mut self,
         cluster: &ClusterName,
@@ -92,8 +110,13 @@ impl SnapshotBuilder {
         item: &LocalServiceItem,
     ) -> LocalService {
         let endpoints = || item.ports.iter().flat_map(|(_, endpoints)| endpoints);
-        let was_meshed = matches!(self.local.get(&address).map(Arc::as_ref),
-            Some(LocalDestination::Service(previous)) if previous.is_meshed && previous.service == item.service);
+        let previous = self.local.get(&address).cloned();
+        let previous = match previous.as_deref() {
+            Some(LocalDestination::Service(previous)) if previous.service == item.service => Some(previous),
+            _ => None,
+        };
+        let was_meshed = previous.is_some_and(|previous| previous.is_meshed);
+        let routing = item.routing.as_ref().map(|item| self.routing(item, previous.map(|p| &p.ports)));
         let is_meshed = endpoints().any(|endpoint| endpoint.meshed.is_some())
             || was_meshed && endpoints().next().is_none();
         let (mut ports, mut ports_without_agent) = (BTreeMap::new(), BTreeMap::new());
@@ -111,15 +134,19 @@ impl SnapshotBuilder {
                 ));
             }
             choices.sort_by_key(|choice| choice.priority);
-            let protocol = app_protocol::declared(port);
+            let outbound = |choices| {
+                let mut outbound = OutboundPort::new(app_protocol::declared(port), choices);
+                routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
+                Arc::new(outbound)
+            };
             if !is_meshed {
                 let cluster_ip = SocketAddr::new(address, port.port);
                 let (via, dial) = (UpstreamRoute::ClusterIp(cluster_ip), Ok(plaintext_dial(cluster_ip)));
                 let last = self.local_choice(of, FailoverPriority::Last, (via, dial), 0);
                 let choices = choices.iter().cloned().chain([last]).collect();
-                ports_without_agent.insert(port.port, OutboundPort::new(protocol, choices));
+                ports_without_agent.insert(port.port, outbound(choices));
             }
-            ports.insert(port.port, OutboundPort::new(protocol, choices));
+            ports.insert(port.port, outbound(choices));
         }
         let (service, affinity) = (item.service.clone(), item.affinity);
         LocalService { service, ports, ports_without_agent, affinity, is_meshed }
@@ -132,7 +159,7 @@ impl SnapshotBuilder {
             let of = ServicePort { cluster: &cluster, service, port: port.port };
             let application = SocketAddr::new(address, port.port);
             let choice = self.endpoint_choice(of, FailoverPriority::First, application, Some(meshed));
-            let outbound = OutboundPort::new(app_protocol::declared(port), vec![choice]);
+            let outbound = Arc::new(OutboundPort::new(app_protocol::declared(port), vec![choice]));
             ports.insert(port.port, (service.clone(), outbound));
         }
         LocalPod {
@@ -173,7 +200,7 @@ impl SnapshotBuilder {
     ) -> Arc<UpstreamChoice> {
         let health = self.health(via.to_string(), of.cluster, of.service, of.port);
         let (cluster, tier, share) = (of.cluster.clone(), Tier::Local, ENDPOINT_SHARE);
-        Arc::new(UpstreamChoice { cluster, tier, priority, share, via, dial, health, affinity_hash })
+        Arc::new(UpstreamChoice { cluster, tier, rank: 0, priority, share, via, dial, health, affinity_hash })
     }
 
     fn sidecar_dial(
@@ -208,7 +235,8 @@ impl SnapshotBuilder {
                 && let Some(app_port) = ports.get(&port.name)
                 && let Some(choice) = direct.get(&(&candidate.cluster, id))
             {
-                let outbound = || OutboundPort::new(app_protocol::declared(port), vec![Arc::clone(choice)]);
+                let outbound =
+                    || Arc::new(OutboundPort::new(app_protocol::declared(port), vec![Arc::clone(choice)]));
                 into.entry(SocketAddr::new(*address, *app_port)).or_insert_with(outbound);
             }
         }

@@ -5,6 +5,7 @@ use crate::authz::peer::PeerCluster;
 use crate::balance::picker;
 use crate::config::app_protocol::{self, AppProtocol};
 use crate::config::items::OutboundItem;
+use crate::config::snapshot::cluster_groups::ClusterGroups;
 use crate::config::snapshot::{
     ENDPOINT_SHARE, OutboundConfig, OutboundPort, UndialableReason, UpstreamChoice, UpstreamRoute,
     gateway_identity, share,
@@ -20,7 +21,7 @@ use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::net::sni::{self, ServerName, SniTarget};
 use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT, TlsTerminationCounts};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 struct ChoiceSpec {
     via: UpstreamRoute,
@@ -32,6 +33,9 @@ struct ChoiceSpec {
 impl SnapshotBuilder {
     pub(super) fn outbound(&mut self, item: &OutboundItem) -> OutboundConfig {
         let (mut ports, mut by_endpoint_address) = (BTreeMap::new(), BTreeMap::new());
+        let previous = self.outbound.get(&item.import.service).cloned();
+        let routing =
+            item.routing.as_ref().map(|item| self.routing(item, previous.as_ref().map(|p| &p.ports)));
         for port in item.import.ports.iter().filter(|p| p.protocol == Protocol::Tcp) {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
@@ -48,15 +52,12 @@ impl SnapshotBuilder {
             let endpoints = self.endpoints(item, port, &choices);
             self.add_endpoint_addresses((item, port), &choices, &mut by_endpoint_address);
             let parses_http = self.mesh_item.is_some() || item.by_request;
-            ports.insert(
-                port.port,
-                Arc::new(OutboundPort {
-                    protocol: if parses_http { app_protocol::declared(port) } else { AppProtocol::Opaque },
-                    choices,
-                    endpoints,
-                    balancer: OnceLock::new(),
-                }),
-            );
+            let protocol = if parses_http { app_protocol::declared(port) } else { AppProtocol::Opaque };
+            let mut outbound = OutboundPort::new(protocol, choices);
+            outbound.cluster_groups = self.cluster_groups(item, &outbound.choices);
+            outbound.endpoints = endpoints;
+            routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
+            ports.insert(port.port, Arc::new(outbound));
         }
         OutboundConfig {
             service: item.import.service.clone(),
@@ -66,6 +67,21 @@ impl SnapshotBuilder {
             affinity: item.import.session_affinity,
             gateway_ports: item.gateway_ports.clone(),
         }
+    }
+
+    /// Groups the candidates of a port, if the import's TrafficPolicy orders clusters.
+    fn cluster_groups(
+        &self,
+        item: &OutboundItem,
+        choices: &[Arc<UpstreamChoice>],
+    ) -> Option<Box<ClusterGroups>> {
+        let policy = item.routing.as_ref()?.table.policy.as_ref().filter(|p| p.spec.orders_clusters())?;
+        let regions = item.import.candidates.iter().filter_map(|candidate| {
+            let (CandidateRoute::Direct { locality, .. } | CandidateRoute::Gateway { locality, .. }) =
+                &candidate.path;
+            Some((candidate.cluster.as_str(), locality.region.as_ref()?.as_str()))
+        });
+        Some(Box::new(ClusterGroups::new(policy, choices, self.cluster.as_ref(), &regions.collect())))
     }
 
     /// For each endpoint that has its own gateway port for this service port, returns the upstreams that lead only to that
@@ -263,6 +279,16 @@ impl SnapshotBuilder {
         let affinity_hash = picker::stable_hash(format!("{cluster} {affinity_key}").as_bytes());
         let health = self.health(named, &cluster, service, port);
         let dial = address.and_then(|address| self.dial(&cluster, address, target, identities, &via));
-        UpstreamChoice { cluster, tier: candidate.tier, priority, share, via, dial, health, affinity_hash }
+        UpstreamChoice {
+            cluster,
+            tier: candidate.tier,
+            rank: 0,
+            priority,
+            share,
+            via,
+            dial,
+            health,
+            affinity_hash,
+        }
     }
 }

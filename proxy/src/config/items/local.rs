@@ -1,4 +1,4 @@
-//! Parses the config items for calls inside the proxy's own cluster.
+//! Parses the config items for calls inside the proxy's own cluster, and routes, which embed local Services.
 
 use super::policy;
 use crate::authz::policy::AccessPolicy;
@@ -9,6 +9,7 @@ use sealane_core::net::cidr::Cidr;
 use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
+use sealane_route::table::Routing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -52,6 +53,17 @@ pub(crate) struct LocalServiceItem {
     pub(crate) ports: Vec<(Port, Vec<LocalEndpointItem>)>,
     /// The session affinity.
     pub(crate) affinity: SessionAffinity,
+    /// The routes and the TrafficPolicy.
+    pub(crate) routing: Option<Arc<RoutingItem>>,
+}
+
+/// The routes and the TrafficPolicy of a Service or an import.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RoutingItem {
+    /// The rules and the policy.
+    pub(crate) table: Routing,
+    /// The local Services that the rules name, by cluster IP.
+    pub(crate) backends: Vec<(IpAddr, LocalServiceItem)>,
 }
 
 /// An endpoint of a local Service port.
@@ -155,7 +167,22 @@ fn service(message: wire::LocalService) -> Result<LocalServiceItem, InvalidMessa
         ports.push((tcp_port(port, &name, app_protocol)?, endpoints));
     }
     let affinity = if message.client_ip_affinity { SessionAffinity::ClientIp } else { SessionAffinity::None };
-    Ok(LocalServiceItem { service: field::required(message.service, "service")?, ports, affinity })
+    let routing = message.routing.map(routing).transpose()?;
+    Ok(LocalServiceItem { service: field::required(message.service, "service")?, ports, affinity, routing })
+}
+
+/// Parses a `Routing`. An invalid one invalidates its service: without the rules, calls would go where nobody sent them.
+pub(super) fn routing(message: wire::Routing) -> Result<Arc<RoutingItem>, InvalidMessage> {
+    let table =
+        Routing::decode(&message.table).map_err(|e| InvalidMessage::new("routing.table", e.to_string()))?;
+    let mut backends = Vec::new();
+    for backend in message.backends {
+        match destination(backend).map_err(|error| error.within("routing.backends"))? {
+            (address, LocalItem::Service(service)) => backends.push((address, service)),
+            _ => return Err(InvalidMessage::new("routing.backends", "must be Services")),
+        }
+    }
+    Ok(Arc::new(RoutingItem { table, backends }))
 }
 
 fn tcp_port(port: u32, name: &str, app_protocol: Option<String>) -> Result<Port, InvalidMessage> {

@@ -1,9 +1,11 @@
 //! The destination of an outbound connection, and its resolution to upstream candidates.
 
 use super::local::LocalDestination;
+use super::routing::PortRouting;
 use super::{ConfigSnapshot, ImportPort, OutboundPort};
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
+use sealane_route::table::{Backend, Rule};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,6 +47,48 @@ impl ConfigSnapshot {
             OutboundDestination::Local(address) => return self.resolve_local(*address),
         };
         Some(ResolvedDestination { service: Some(service), port: Arc::clone(port), affinity })
+    }
+
+    /// Resolves a backend of a port's routes. It means endpoints, so its own routes do not apply.
+    ///
+    /// # Errors
+    /// Returns why the backend is invalid.
+    pub(crate) fn resolve_backend<'a>(
+        &self,
+        routing: &PortRouting,
+        backend: &'a Backend,
+    ) -> Result<ResolvedDestination<'a>, String> {
+        let found = match backend {
+            Backend::Import { service, port, cluster } => self.outbound.get(service).and_then(|import| {
+                let port = import.ports.get(port)?;
+                let port =
+                    cluster.as_ref().map_or_else(|| Arc::clone(port), |cluster| port.of_cluster(cluster));
+                Some((service, port, import.affinity))
+            }),
+            Backend::Local { service, address } => {
+                let local = routing.service.local_backends.get(address);
+                local.map(|(port, affinity)| (service, Arc::clone(port), *affinity))
+            }
+            Backend::Invalid(reason) => return Err(reason.clone()),
+        };
+        let (service, port, affinity) = found.ok_or_else(|| format!("{backend} is unknown to this proxy"))?;
+        Ok(ResolvedDestination { service: Some(service), port, affinity })
+    }
+
+    /// Picks and resolves a rule's backend for a uniformly random `draw`. Returns it with its index.
+    ///
+    /// # Errors
+    /// Returns why the rule has no valid backend for this draw.
+    pub(crate) fn pick_backend<'a>(
+        &self,
+        routing: &PortRouting,
+        rule: &'a Rule<Backend>,
+        draw: u32,
+    ) -> Result<(usize, ResolvedDestination<'a>), String> {
+        let at =
+            rule.pick_backend(draw).ok_or_else(|| "the rule has no backend with a weight above 0".to_owned());
+        let resolved = at.and_then(|at| Ok((at, self.resolve_backend(routing, &rule.backends[at].backend)?)));
+        resolved.map_err(|why| format!("route {}: {why}", rule.route))
     }
 
     /// The number of the Service port that a destination is; `None` for a port of a pod.

@@ -131,6 +131,7 @@ impl LocalPod {
         let choice = UpstreamChoice {
             cluster: self.cluster.clone(),
             tier: Tier::Local,
+            rank: 0,
             priority: FailoverPriority::First,
             share: ENDPOINT_SHARE,
             via: UpstreamRoute::Pod(application),
@@ -138,7 +139,7 @@ impl LocalPod {
             health: Arc::default(),
             affinity_hash: 0,
         };
-        let port = OutboundPort::new(AppProtocol::Opaque, vec![Arc::new(choice)]);
+        let port = Arc::new(OutboundPort::new(AppProtocol::Opaque, vec![Arc::new(choice)]));
         unlisted.insert(application.port(), Arc::clone(&port));
         port
     }

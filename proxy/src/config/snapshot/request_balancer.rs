@@ -86,9 +86,9 @@ impl RequestBalancer {
                 });
             }
         }
-        targets.sort_by_key(|target| (choices[target.choice].priority, target.pod));
+        targets.sort_by_key(|target| (choices[target.choice].order(), target.pod));
         let (mut priorities, mut start) = (Vec::new(), 0);
-        for same in targets.chunk_by_mut(|a, b| choices[a.choice].priority == choices[b.choice].priority) {
+        for same in targets.chunk_by_mut(|a, b| choices[a.choice].order() == choices[b.choice].order()) {
             for at in 1..same.len() {
                 same[at].weight_sum += same[at - 1].weight_sum;
             }
@@ -157,7 +157,7 @@ impl RequestBalancer {
         client: u64,
     ) -> Option<usize> {
         let state = |(index, choice): (usize, &Arc<UpstreamChoice>)| CandidateState {
-            priority: choice.priority,
+            priority: choice.order(),
             weight: choice.share,
             state: choice.health.state(now),
             tried: choice.dial.is_err() || tried.iter().any(|at| self.targets[*at].choice == index),

@@ -3,30 +3,47 @@
 //! A cancelled request and the proxy's own limits never count as failures of an endpoint.
 
 use super::HttpClient;
+use super::policy::RequestPolicy;
+use super::route::{self, RequestBackend};
 use super::upstream::{self, ConnectRequest};
 use crate::config::app_protocol::AppProtocol;
-use crate::config::snapshot::OutboundPort;
-use crate::outbound::call::{client_hash, pool_key};
+use crate::config::snapshot::{ConfigSnapshot, OutboundPort};
+use crate::outbound::call::{client_draw, client_hash, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
-use crate::telemetry::requests::RequestStatus;
+use crate::telemetry::requests::{MirrorResult, RequestStatus, RetryResult};
 use futures::future::BoxFuture;
 use sealane_core::model::service::SessionAffinity;
-use sealane_http::{AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, ProxyError, ProxyErrorKind};
+use sealane_core::name::ServiceKey;
+use sealane_http::{
+    AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, MirrorSender, ProxyError, ProxyErrorKind,
+    RequestPlan, RetryCause, mirror_channel,
+};
+use sealane_route::matches::RouteRequest;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 
-/// An endpoint is ejected after this many consecutive failed requests.
+/// An endpoint is ejected after this many consecutive failed requests, unless a TrafficPolicy sets another number.
 const MAX_CONSECUTIVE_FAILURES: u32 = 5;
+
+/// Limits the mirrored requests in flight. Further ones are dropped.
+static MIRRORS: Semaphore = Semaphore::const_new(1024);
 
 /// The state of one request.
 pub(super) struct RequestDispatch<'a> {
     client: &'a HttpClient<'a>,
-    /// The destination's configuration when the request began; `None` if the destination is gone.
+    /// The configuration when the request began, until the request is routed.
+    snapshot: Option<Arc<ConfigSnapshot>>,
+    /// The candidates; `None` if the destination is gone.
     port: Option<Arc<OutboundPort>>,
+    /// The backend's service, if a route chose one.
+    backend: Option<ServiceKey>,
+    policy: Option<Box<RequestPolicy>>,
     is_http: bool,
-    /// The client's hash, with ClientIP affinity.
+    /// The client's hash, with affinity.
     affinity_hash: Option<u64>,
     began: Instant,
     attempt: Option<RequestAttempt>,
@@ -34,7 +51,7 @@ pub(super) struct RequestDispatch<'a> {
     /// The targets that refused the request, and the last reason.
     refused_by: Vec<usize>,
     refusal: Option<ProxyError>,
-    /// The target whose connection ended without a response. Its pod may be terminating.
+    /// The target whose attempt failed last. The next attempt avoids its pod.
     closed_by: Option<usize>,
     status: RequestStatus,
 }
@@ -64,16 +81,16 @@ impl RequestAttempt {
         }
     }
 
-    fn record_success(self) {
+    fn record_success(self, max_failures: u32) {
         let endpoint = &self.port.balancer().targets[self.target].endpoint;
         let mut load = endpoint.load();
-        if std::mem::take(&mut load.failures) >= MAX_CONSECUTIVE_FAILURES {
+        if std::mem::take(&mut load.failures) >= max_failures {
             load.restart(now_ms());
             endpoint.health.record_success();
         }
     }
 
-    fn record_failure(self, client: &HttpClient<'_>) {
+    fn record_failure(self, request: &RequestDispatch<'_>) {
         let (balancer, now) = (self.port.balancer(), now_ms());
         let target = &balancer.targets[self.target];
         let failures = {
@@ -81,12 +98,12 @@ impl RequestAttempt {
             load.record_failure(self.began_ms, now);
             load.failures
         };
-        if failures >= MAX_CONSECUTIVE_FAILURES
+        if failures >= request.max_failures()
             && balancer.may_eject(now)
             && target.endpoint.health.record_failure(self.began_ms, now)
         {
-            client.context.metrics.ejections.inc();
-            let (choice, service) = (&self.port.choices[target.choice], &client.service);
+            request.client.context.metrics.ejections.inc();
+            let (choice, service) = (&self.port.choices[target.choice], request.service());
             tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, slot = target.slot, "ejected an endpoint after failed requests");
         }
     }
@@ -111,6 +128,9 @@ impl<'a> RequestDispatch<'a> {
             client,
             is_http: resolved.as_ref().is_some_and(|resolved| resolved.port.protocol == AppProtocol::Http),
             port: resolved.map(|resolved| resolved.port),
+            snapshot: Some(snapshot),
+            backend: None,
+            policy: None,
             affinity_hash: has_affinity.then(|| client_hash(client.from.ip(), client.caller())),
             began: Instant::now(),
             attempt: None,
@@ -119,6 +139,73 @@ impl<'a> RequestDispatch<'a> {
             refusal: None,
             closed_by: None,
             status: RequestStatus::default(),
+        }
+    }
+
+    fn service(&self) -> &ServiceKey {
+        self.backend.as_ref().unwrap_or(&self.client.service)
+    }
+
+    fn max_failures(&self) -> u32 {
+        self.policy
+            .as_ref()
+            .and_then(|policy| policy.consecutive_errors())
+            .unwrap_or(MAX_CONSECUTIVE_FAILURES)
+    }
+
+    fn client_hash(&self) -> u64 {
+        client_hash(self.client.from.ip(), self.client.caller())
+    }
+
+    /// Sends the request to a route's backend, or else to the dialled service, and picks its group of clusters.
+    fn set_backend(&mut self, backend: Option<RequestBackend>, affinity_hash: Option<u64>) {
+        if let Some(RequestBackend { service, port, affinity }) = backend {
+            self.affinity_hash = (affinity == SessionAffinity::ClientIp).then(|| self.client_hash());
+            (self.backend, self.port) = (Some(service), Some(port));
+        }
+        self.affinity_hash = affinity_hash.or(self.affinity_hash);
+        let draw = || (client_draw(self.affinity_hash, 1), now_ms());
+        self.port = self.port.take().map(|port| port.for_call(draw));
+    }
+
+    /// Starts the task of a mirror; `None` if the mirror is dropped.
+    fn start_mirror(&self, backend: Option<RequestBackend>) -> Option<MirrorSender> {
+        let HttpClient { context, from, destination, .. } = *self.client;
+        let (Some(backend), Ok(permit)) = (backend, MIRRORS.try_acquire()) else {
+            context.metrics.requests.record_mirror(MirrorResult::Dropped);
+            return None;
+        };
+        let (sender, receiver) = mirror_channel(&self.client.limits());
+        let (context, destination, delegated) =
+            (Arc::clone(context), destination.clone(), self.client.delegated.clone());
+        tokio::spawn(async move {
+            let (service, metrics) =
+                (backend.service.clone(), context.metrics.requests.outbound(&backend.service));
+            let client = HttpClient {
+                context: &context,
+                from,
+                destination: &destination,
+                service,
+                metrics,
+                delegated,
+            };
+            let mut dispatch = RequestDispatch::new(&client);
+            dispatch.snapshot = None;
+            dispatch.set_backend(Some(backend), None);
+            let is_answered = receiver.forward(client.limits(), dispatch).await;
+            let result = if is_answered { MirrorResult::Answered } else { MirrorResult::Dropped };
+            context.metrics.requests.record_mirror(result);
+            drop(permit);
+        });
+        Some(sender)
+    }
+
+    /// Counts the response of the current attempt for or against its endpoint.
+    fn end_attempt(&mut self, status: RequestStatus) {
+        match self.attempt.take() {
+            Some(attempt) if status.is_failure() => attempt.record_failure(self),
+            Some(attempt) if status.http != 0 => attempt.record_success(self.max_failures()),
+            _ => {}
         }
     }
 
@@ -146,7 +233,7 @@ impl<'a> RequestDispatch<'a> {
                 Some(undialable) => undialable.to_string(),
                 None => "it has no ready endpoint".to_owned(),
             };
-            upstream::unavailable(self.client.context, &self.client.service, &why)
+            upstream::unavailable(self.client.context, self.service(), &why)
         })
     }
 }
@@ -154,6 +241,44 @@ impl<'a> RequestDispatch<'a> {
 impl Dispatch for RequestDispatch<'_> {
     /// A port, and the index of a target in its balancer.
     type Endpoint = (Arc<OutboundPort>, usize);
+
+    fn route(&mut self, request: &impl RouteRequest) -> Option<Box<RequestPlan>> {
+        let snapshot = self.snapshot.take()?;
+        // The last request of a connection to a port that is no longer HTTP passes as it is.
+        let routing = self.port.as_ref().filter(|_| self.is_http)?.routing.as_ref()?;
+        let mut decision =
+            route::decide(&snapshot, (&self.client.service, routing), request, || self.client_hash());
+        self.policy = decision.policy;
+        self.set_backend(decision.backend, decision.affinity_hash);
+        for mirror in decision.mirrors.into_iter().filter_map(|backend| self.start_mirror(backend)) {
+            decision.plan.get_or_insert_default().mirrors.push(mirror);
+        }
+        decision.plan
+    }
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {
+        self.policy.as_mut().map_or(Poll::Ready(Ok(())), |policy| policy.poll_ready(cx))
+    }
+
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<ProxyError> {
+        self.policy.as_mut().map_or(Poll::Pending, |policy| policy.poll_timeout(cx))
+    }
+
+    fn retry(&mut self, cause: RetryCause) -> bool {
+        let Some(result) = self.policy.as_mut().and_then(|policy| policy.retry(cause)) else { return false };
+        self.client.context.metrics.requests.record_retry(result);
+        if matches!(result, RetryResult::OverBudget) {
+            return false;
+        }
+        self.closed_by = self.attempt.as_ref().map(|attempt| attempt.target).or(self.closed_by);
+        self.end_attempt(match cause {
+            RetryCause::Response(http, grpc) => RequestStatus { http, grpc },
+            RetryCause::NoResponse => RequestStatus::default(),
+        });
+        (self.attempts, self.refusal) = (0, None);
+        self.refused_by.clear();
+        true
+    }
 
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, Self::Endpoint), ProxyError> {
         self.attempt = None;
@@ -175,7 +300,7 @@ impl Dispatch for RequestDispatch<'_> {
     fn connect(&self, (port, target): &Self::Endpoint) -> ConnectFuture {
         Box::pin(upstream::connect(ConnectRequest {
             context: Arc::clone(self.client.context),
-            service: self.client.service.clone(),
+            service: self.service().clone(),
             from: self.client.from,
             port: Arc::clone(port),
             target: *target,
@@ -219,7 +344,7 @@ impl Dispatch for RequestDispatch<'_> {
                 return;
             }
         }
-        attempt.into_iter().for_each(|attempt| attempt.record_failure(self.client));
+        attempt.into_iter().for_each(|attempt| attempt.record_failure(self));
     }
 
     fn on_response(&mut self, status: u16) {
@@ -239,11 +364,7 @@ impl Dispatch for RequestDispatch<'_> {
 
 impl Drop for RequestDispatch<'_> {
     fn drop(&mut self) {
-        match self.attempt.take() {
-            Some(attempt) if self.status.is_failure() => attempt.record_failure(self.client),
-            Some(attempt) if self.status.http != 0 => attempt.record_success(),
-            _ => {}
-        }
+        self.end_attempt(self.status);
         self.client.metrics.record(self.status, self.began.elapsed());
     }
 }

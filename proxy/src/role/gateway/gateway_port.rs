@@ -5,7 +5,7 @@
 
 use crate::config::app_protocol::AppProtocol;
 use crate::config::snapshot::destination::OutboundDestination;
-use crate::config::snapshot::{GatewayPortTarget, ImportPort, OutboundConfig, UpstreamChoice};
+use crate::config::snapshot::{GatewayPortTarget, ImportPort, OutboundConfig, OutboundPort};
 use crate::config::workload_index::{AddressOwner, UnknownSource};
 use crate::context::ProxyContext;
 use crate::identity::DelegatedCertCache;
@@ -14,12 +14,12 @@ use crate::io::poll_on_wake::until;
 use crate::io::relay::ReplayBuffer;
 use crate::listen::conn_limit::ConnectionLimiter;
 use crate::outbound;
-use crate::outbound::call::{DelegatedCaller, OutboundCall, client_hash};
+use crate::outbound::call::{DelegatedCaller, OutboundCall};
+use crate::outbound::connection_route::{self, ConnectionRoute, needs_server_name, read_server_name};
 use crate::outbound::http::{self, DelegatedClient};
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use sealane_core::diagnostics::summary::CallFailureReason;
-use sealane_core::model::service::SessionAffinity;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -189,11 +189,14 @@ async fn forward(
     let GatewayPortServer { context, delegated_certs, .. } = port_server;
     let GatewayPortTarget { service, port, endpoint } = gateway_port;
     let begin = || context.connections.begin(TrafficDirection::Outbound, Some(service), from);
-    let (Some(choices), Some(workload)) = (choices(outbound, gateway_port), &origin.workload) else {
-        reset_on_drop(&client);
-        let why = format!("port {port} of {service} is not imported here");
+    let absent = || format!("port {port} of {service} is not imported here");
+    let refuse = |client: &TcpStream, why: String| {
+        reset_on_drop(client);
         let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &why);
-        return begin().fail(ConnectionResult::Refused, why, &[failure]);
+        begin().fail(ConnectionResult::Refused, why, &[failure]);
+    };
+    let (Some(import_port), Some(workload)) = (outbound.ports.get(port), &origin.workload) else {
+        return refuse(&client, absent());
     };
     let identity = match delegated_certs.get(workload).await {
         Ok(identity) => identity,
@@ -206,9 +209,9 @@ async fn forward(
         }
     };
     let caller = DelegatedCaller { identity, source: Some(source), revoked: origin.revoked.clone() };
-    let mut replay = ReplayBuffer::default();
-    if endpoint.is_none() && outbound.ports.get(port).is_some_and(|port| port.protocol == AppProtocol::Http) {
-        let destination = OutboundDestination::Import(ImportPort { service: service.clone(), port: *port });
+    let (mut replay, mut server_name) = (ReplayBuffer::default(), Ok(None));
+    let destination = OutboundDestination::Import(ImportPort { service: service.clone(), port: *port });
+    if endpoint.is_none() && import_port.protocol == AppProtocol::Http {
         let (workload, certs) = (workload.clone(), Arc::clone(delegated_certs));
         let delegated = Some(Arc::new(DelegatedClient { caller: caller.clone(), workload, certs }));
         let serving = http::serve(context, &mut client, from, (&destination, service.clone()), delegated);
@@ -217,23 +220,31 @@ async fn forward(
             return;
         };
         replay = ReplayBuffer::with_first_bytes(first_bytes);
+    } else if endpoint.is_none() && needs_server_name(import_port) {
+        server_name = Box::pin(read_server_name(&mut client, &mut replay)).await;
     }
-    let affinity_hash =
-        (outbound.affinity == SessionAffinity::ClientIp).then(|| client_hash(source, Some(&caller)));
-    let call = OutboundCall { choices, client: affinity_hash, delegated: Some(caller) };
+    let route = match endpoint {
+        // A port for a single endpoint has no routes, and never fails over to another endpoint.
+        Some(endpoint) => {
+            let choices = import_port.endpoints.get(endpoint).cloned().unwrap_or_default();
+            Ok(ConnectionRoute {
+                port: Arc::new(OutboundPort::new(AppProtocol::Opaque, choices)),
+                affinity_hash: None,
+            })
+        }
+        None => server_name.and_then(|server_name| {
+            let snapshot = context.current.load();
+            let resolved = snapshot.resolve(&destination).ok_or_else(absent)?;
+            connection_route::route(&snapshot, resolved, (source, Some(&caller)), server_name.as_deref())
+        }),
+    };
+    let route = match route {
+        Ok(route) => route,
+        Err(why) => return refuse(&client, why),
+    };
+    let call =
+        OutboundCall { choices: &route.port.choices, client: route.affinity_hash, delegated: Some(caller) };
     outbound::proxy_opaque(context, &mut client, &mut replay, &call, begin()).await;
-}
-
-/// The upstream choices for a gateway port. A port for a single endpoint never fails over to another endpoint.
-fn choices<'a>(
-    outbound: &'a OutboundConfig,
-    gateway_port: &GatewayPortTarget,
-) -> Option<&'a [Arc<UpstreamChoice>]> {
-    let port = outbound.ports.get(&gateway_port.port)?;
-    match &gateway_port.endpoint {
-        None => Some(&port.choices),
-        Some(endpoint) => port.endpoints.get(endpoint).map(Vec::as_slice),
-    }
 }
 
 #[cfg(test)]

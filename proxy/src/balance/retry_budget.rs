@@ -1,0 +1,61 @@
+//! The retry budget of one service: it keeps the retries of routes to a share of the requests.
+
+use sealane_route::policy::RetryPolicy;
+
+/// The length of the sliding window, in seconds.
+const WINDOW_SECONDS: u64 = 10;
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Bucket {
+    second: u64,
+    requests: u64,
+    retries: u64,
+}
+
+/// The requests and the retries of the last ten seconds.
+#[derive(Debug, Default)]
+pub(crate) struct RetryBudget([Bucket; WINDOW_SECONDS as usize]);
+
+impl RetryBudget {
+    fn bucket(&mut self, now_ms: u64) -> &mut Bucket {
+        let second = now_ms / 1000;
+        let bucket = &mut self.0[(second % WINDOW_SECONDS) as usize];
+        if bucket.second != second {
+            *bucket = Bucket { second, ..Bucket::default() };
+        }
+        bucket
+    }
+
+    /// Counts a request that may be retried.
+    pub(crate) fn record_request(&mut self, now_ms: u64) {
+        self.bucket(now_ms).requests += 1;
+    }
+
+    /// Counts a retry if the budget allows it. It counts from now, not from the end of its backoff.
+    pub(crate) fn try_retry(&mut self, policy: &RetryPolicy, now_ms: u64) -> bool {
+        let recent = self.0.iter().filter(|bucket| bucket.second + WINDOW_SECONDS > now_ms / 1000);
+        let (requests, retries) = recent.fold((0, 0), |sum, b| (sum.0 + b.requests, sum.1 + b.retries));
+        let share = requests * u64::from(policy.budget_percent) / 100;
+        let is_allowed = retries < share + u64::from(policy.min_per_second) * WINDOW_SECONDS;
+        self.bucket(now_ms).retries += u64::from(is_allowed);
+        is_allowed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Case 37.
+    #[test]
+    fn outage_adds_only_the_budget() {
+        let (policy, mut budget, mut retries) = (RetryPolicy::default(), RetryBudget::default(), 0);
+        for now_ms in 0..10_000 {
+            budget.record_request(now_ms);
+            retries += (0..2).filter(|_| budget.try_retry(&policy, now_ms)).count();
+        }
+        assert_eq!(retries, 2_000 + 100);
+        assert!(!budget.try_retry(&policy, 9_999));
+        assert_eq!((0..1_000).filter(|_| budget.try_retry(&policy, 20_000)).count(), 100);
+    }
+}

@@ -1,0 +1,76 @@
+//! Routes an opaque connection, by its port's TCPRoute or TLSRoutes and its TrafficPolicy.
+
+use super::call::{client_draw, client_hash};
+use crate::config::snapshot::ConfigSnapshot;
+use crate::config::snapshot::OutboundPort;
+use crate::config::snapshot::destination::ResolvedDestination;
+use crate::config::snapshot::routing::PortRouting;
+use crate::io::relay::ReplayBuffer;
+use crate::outbound::call::DelegatedCaller;
+use crate::tls::read_hello;
+use sealane_core::model::service::SessionAffinity;
+use sealane_route::kind::ObjectKind;
+use sealane_runtime::monotonic_clock::now_ms;
+use std::net::IpAddr;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+/// Where a connection goes.
+pub(crate) struct ConnectionRoute {
+    /// The candidates.
+    pub(crate) port: Arc<OutboundPort>,
+    /// The client's hash, with affinity.
+    pub(crate) affinity_hash: Option<u64>,
+}
+
+/// Whether a port has TLSRoutes, so that a connection needs [`read_server_name`] first.
+pub(crate) fn needs_server_name(port: &OutboundPort) -> bool {
+    let matcher = port.routing.as_ref().and_then(|routing| routing.matcher.as_ref());
+    matcher.is_some_and(|matcher| matcher.routes().kind == ObjectKind::TlsRoute)
+}
+
+/// Reads the client's ClientHello into `replay`, and returns its server name.
+///
+/// # Errors
+/// Returns why no ClientHello could be read.
+pub(crate) async fn read_server_name(
+    client: &mut TcpStream,
+    replay: &mut ReplayBuffer,
+) -> Result<Option<String>, String> {
+    let hello =
+        read_hello::hello(client).await.map_err(|error| format!("the port has a TLSRoute, but {error}"))?;
+    *replay = ReplayBuffer::with_first_bytes(hello.bytes.rest().to_vec());
+    Ok(hello.parsed.server_name)
+}
+
+/// Picks the backend and the group of clusters for a connection.
+///
+/// # Errors
+/// Returns why the connection is refused.
+pub(crate) fn route(
+    snapshot: &ConfigSnapshot,
+    destination: ResolvedDestination<'_>,
+    (client, caller): (IpAddr, Option<&DelegatedCaller>),
+    server_name: Option<&str>,
+) -> Result<ConnectionRoute, String> {
+    let routing = destination.port.routing.clone();
+    let policy_hash = routing
+        .as_deref()
+        .is_some_and(PortRouting::has_address_affinity)
+        .then(|| client_hash(client, caller));
+    // Bytes that are not HTTP pass an HTTP route.
+    let matcher = routing.as_ref().and_then(|routing| routing.matcher.as_ref());
+    let destination = match routing.as_ref().zip(matcher.filter(|matcher| !matcher.routes().kind.is_http())) {
+        Some((routing, matcher)) => {
+            let rule = matcher.find_for_connection(server_name).ok_or_else(|| {
+                format!("no TLSRoute matches the server name {:?}", server_name.unwrap_or_default())
+            })?;
+            snapshot.pick_backend(routing, rule, client_draw(policy_hash, 0))?.1
+        }
+        None => destination,
+    };
+    let has_affinity = destination.affinity == SessionAffinity::ClientIp;
+    let affinity_hash = policy_hash.or_else(|| has_affinity.then(|| client_hash(client, caller)));
+    let port = destination.port.for_call(|| (client_draw(affinity_hash, 1), now_ms()));
+    Ok(ConnectionRoute { port, affinity_hash })
+}
