@@ -25,7 +25,11 @@ use std::collections::BTreeSet;
 ///
 /// 5: admissions can be declared by Admission objects and end with them ([`AdminAction::EndAdmission`]); after a restore,
 /// the keys of new clusters start at the restore's generation.
-pub const COMMAND_VERSION: u32 = 5;
+///
+/// 6: exports carry routes and TrafficPolicies.
+pub const COMMAND_VERSION: u32 = 6;
+/// First command version in which exports carry [routes and TrafficPolicies](Export::routing).
+pub const ROUTES_VERSION: u32 = 6;
 /// First command version with [long](ClusterName::is_long) cluster names.
 pub const LONG_NAMES_VERSION: u32 = 4;
 /// First command version in which a join token can readmit a member.
@@ -226,6 +230,9 @@ impl Action {
         match self {
             // A new federation starts at the command version of its first server.
             Action::Found { .. } => COMMAND_VERSION,
+            Action::Catalog { changes, .. } if changes.iter().any(CatalogChange::has_routes) => {
+                ROUTES_VERSION
+            }
             Action::Admin {
                 action:
                     AdminAction::EndAdmission { .. } | AdminAction::AddCluster(AddCluster { declared: true, .. }),
@@ -267,7 +274,8 @@ impl Action {
 
 impl CatalogChange {
     /// Downgrades the change for a federation at command version `version`, because agents may be newer than the servers.
-    /// Before `DRAINING_VERSION`, a draining endpoint is simply not ready, and no endpoint is stray.
+    /// Before `DRAINING_VERSION`, a draining endpoint is simply not ready, and no endpoint is stray. Before
+    /// [`ROUTES_VERSION`], an export has no routes.
     #[must_use]
     pub fn downgrade_to(mut self, version: u32) -> Self {
         if let CatalogChange::PutEndpoints { endpoints, .. } = &mut self
@@ -277,7 +285,16 @@ impl CatalogChange {
                 (endpoint.draining, endpoint.stray) = (false, false);
             }
         }
+        if let CatalogChange::PutExport { export: Export { spec: Ok(spec), .. }, .. } = &mut self
+            && version < ROUTES_VERSION
+        {
+            spec.routing.clear();
+        }
         self
+    }
+
+    fn has_routes(&self) -> bool {
+        matches!(self, CatalogChange::PutExport { export, .. } if !export.routing().is_empty())
     }
 
     /// Whether the change sets endpoint flags that older servers do not support.

@@ -6,6 +6,7 @@ use crate::apply::ApplyOutcome;
 use crate::command::{Action, AddCluster, AdminAction, CatalogChange, Command, IssuerTokenProof};
 use crate::identity::{ClusterId, FederationId, InstanceId, Principal, SessionId, SpiffeId};
 use crate::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
+use crate::model::routing::FederatedObject;
 use crate::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceType, SessionAffinity,
 };
@@ -82,6 +83,22 @@ pub(crate) fn export(spec: ExportSpec) -> Export {
 
 pub(crate) fn http() -> Export {
     export(spec(vec![port("http", 80)]))
+}
+
+/// An object whose spec changes with its summary.
+pub(crate) fn federated(kind: &str, name: &str, summary: &str) -> FederatedObject {
+    FederatedObject {
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        generation: 1,
+        created: Millis(1),
+        spec: format!("{summary:?}").into(),
+        summary: summary.to_owned(),
+    }
+}
+
+pub(crate) fn routed(routing: Vec<FederatedObject>) -> Export {
+    export(ExportSpec { routing, ..spec(vec![port("http", 80)]) })
 }
 
 pub(crate) fn endpoint_id(n: u8) -> EndpointId {

@@ -16,7 +16,7 @@ use crate::replication::state_machine::FederationMachine;
 use crate::replication::writer::CommandWriter;
 use crate::summaries::SummaryService;
 use crate::summaries::problem_cache::ProblemCache;
-use sealane_core::command::LONG_NAMES_VERSION;
+use sealane_core::command::{LONG_NAMES_VERSION, ROUTES_VERSION};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
 use sealane_core::state::{Cluster, State};
@@ -114,6 +114,11 @@ impl ServerContext {
     /// Whether every server supports cluster names of more than 40 characters.
     pub(crate) fn supports_long_names(&self) -> bool {
         self.replica.state().1.state.meta.cluster_version >= LONG_NAMES_VERSION
+    }
+
+    /// Whether every server stores the routes and TrafficPolicies of exports.
+    pub(crate) fn supports_routes(&self) -> bool {
+        self.replica.state().1.state.meta.cluster_version >= ROUTES_VERSION
     }
 }
 

@@ -13,6 +13,7 @@ use sealane_core::command::{
 };
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, Principal, ServerId, SessionId, SpiffeId};
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::routing::{FederatedObject, FederatedRouting};
 use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, InvalidExportReason, IpFamily, Port, Protocol, ServiceType,
     SessionAffinity, Tier,
@@ -169,6 +170,24 @@ fn port() -> impl Strategy<Value = Port> {
         .prop_map(|(name, protocol, port, app_protocol)| Port { name, protocol, port, app_protocol })
 }
 
+fn federated_object() -> impl Strategy<Value = FederatedObject> {
+    (text(), text(), any::<u64>(), millis(), text(), text()).prop_map(
+        |(kind, name, generation, created, spec, summary)| FederatedObject {
+            kind,
+            name,
+            generation,
+            created,
+            spec: spec.into(),
+            summary,
+        },
+    )
+}
+
+fn federated_routing() -> impl Strategy<Value = Arc<FederatedRouting>> {
+    (label(), vec(federated_object(), 1..3), btree_map(label(), any::<u32>(), 0..3))
+        .prop_map(|(cluster, objects, unready)| Arc::new(FederatedRouting { cluster, objects, unready }))
+}
+
 /// The spec of a valid export.
 pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
     let sentences = || btree_map(text(), text(), 0..3);
@@ -180,10 +199,18 @@ pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
         select(vec![InternalTrafficPolicy::Cluster, InternalTrafficPolicy::Local]),
         option::of(text()),
         vec(select(vec![IpFamily::V4, IpFamily::V6]), 0..3),
-        (sentences(), sentences()),
+        (sentences(), sentences(), vec(federated_object(), 0..2).boxed()),
     )
         .prop_map(
-            |(service_type, ports, affinity, policy, distribution, ip_families, (labels, annotations))| {
+            |(
+                service_type,
+                ports,
+                affinity,
+                policy,
+                distribution,
+                ip_families,
+                (labels, annotations, routing),
+            )| {
                 ExportSpec {
                     service_type,
                     ports,
@@ -194,7 +221,7 @@ pub fn export_spec() -> impl Strategy<Value = ExportSpec> {
                     ip_families,
                     labels,
                     annotations,
-                    routing: Vec::new(),
+                    routing,
                 }
             },
         )
@@ -622,8 +649,15 @@ pub fn import() -> impl Strategy<Value = Import> {
     let unreached = btree_map(label(), whys, 0..3);
     // Generate the candidates as a sorted set, which puts draining ones last.
     let candidates = btree_set(candidate(), 0..3).prop_map(|set| set.into_iter().collect::<Vec<_>>());
-    (service(), export_spec(), btree_set(label(), 0..3), candidates, unreached).prop_map(
-        |(service, spec, clusters, candidates, unreached)| Import {
+    (
+        service(),
+        export_spec(),
+        btree_set(label(), 0..3),
+        candidates,
+        unreached,
+        option::of(federated_routing().boxed()),
+    )
+        .prop_map(|(service, spec, clusters, candidates, unreached, routing)| Import {
             service,
             service_type: spec.service_type,
             ports: spec.ports,
@@ -637,9 +671,8 @@ pub fn import() -> impl Strategy<Value = Import> {
             clusters,
             candidates,
             unreached,
-            routing: None,
-        },
-    )
+            routing,
+        })
 }
 
 fn export_status() -> impl Strategy<Value = ExportStatus> {
@@ -660,16 +693,15 @@ fn export_status() -> impl Strategy<Value = ExportStatus> {
     ];
     let conflict = (select(fields), text()).prop_map(|(field, message)| Conflict { field, message });
     let ready = option::of(refusal()).prop_map(|r| r.map_or(Ok(()), Err));
-    (service(), ready, vec(conflict, 0..3), btree_set(label(), 0..3), any::<bool>()).prop_map(
-        |(service, ready, conflicts, importers, strict)| ExportStatus {
+    (service(), ready, vec(conflict, 0..3), btree_set(label(), 0..3), any::<bool>(), option::of(label()))
+        .prop_map(|(service, ready, conflicts, importers, strict, routing_owner)| ExportStatus {
             service,
             ready,
             conflicts,
             importers,
             strict,
-            routing_owner: None,
-        },
-    )
+            routing_owner,
+        })
 }
 
 fn peer() -> impl Strategy<Value = Peer> {

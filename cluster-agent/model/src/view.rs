@@ -237,7 +237,8 @@ impl ViewReceiver {
     fn hello(&self) -> wire::Hello {
         let mut hello = hello::hello(Some(self.federation));
         hello.features.push(hello::FEATURE_CHECKPOINTS.to_owned());
-        hello.features.extend([hello::FEATURE_SUMMARIES, hello::FEATURE_SERVER_LIST].map(str::to_owned));
+        let features = [hello::FEATURE_SUMMARIES, hello::FEATURE_SERVER_LIST, hello::FEATURE_ROUTES];
+        hello.features.extend(features.map(str::to_owned));
         hello
     }
 

@@ -209,8 +209,10 @@ impl ExportLoop {
         let id = SessionId::numbered(self.last_session_number, sealane_trust::random()?);
         let federation = self.store.membership().federation;
         let (sender, receiver) = mpsc::channel(OUTGOING_QUEUE_CAPACITY);
+        let mut hello = hello::hello(Some(federation));
+        hello.features.push(hello::FEATURE_ROUTES.to_owned());
         let open = wire::Open {
-            hello: Some(hello::hello(Some(federation))),
+            hello: Some(hello),
             session: id.0.to_vec(),
             instance: self.instance.0.to_vec(),
             uid: self.uid.as_ref().map(ToString::to_string),

@@ -95,7 +95,7 @@ impl QueryHandler {
                 let proxy = Some(call.proxy.clone()).filter(|proxy| !proxy.is_empty());
                 self.forward_to_proxy(proxy.as_deref(), ask, reply).await
             }
-            None => {
+            Some(Asked::Routes(_)) | None => {
                 let why = "this agent version does not support the query: upgrade the chart sealane-cluster, or the agent";
                 send(reply, refused(number, why)).await
             }

@@ -4,6 +4,7 @@ use super::capacity;
 use super::draft::StateDraft;
 use crate::command::STRICT_EXPORTS_VERSION;
 use crate::identity::ClusterId;
+use crate::model::routing::{FederatedObject, MAX_FEDERATED_BYTES};
 use crate::model::service::{Export, ExportSpec, Port};
 use crate::name::ServiceKey;
 use crate::reply::{Refusal, RefusalCode};
@@ -12,7 +13,7 @@ use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum length of a free-text property (application protocol, traffic distribution).
+/// Maximum length of a free-text property (application protocol, traffic distribution, a route's name or summary).
 const MAX_TEXT_BYTES: usize = 253;
 /// Maximum number of importing clusters that one export may list.
 const MAX_IMPORTERS: usize = 10_000;
@@ -118,6 +119,7 @@ fn validate_export(service: &ServiceKey, export: &Export, limits: &CatalogLimits
 
 fn validate_spec(service: &ServiceKey, spec: &ExportSpec, limits: &CatalogLimits) -> Result<(), Refusal> {
     validate_ports(service, &spec.ports, limits)?;
+    validate_routing(service, &spec.routing)?;
     let maps = [&spec.labels, &spec.annotations];
     let bytes: usize =
         maps.iter().flat_map(|map| map.iter()).map(|(key, value)| key.len() + value.len()).sum();
@@ -135,6 +137,28 @@ fn validate_spec(service: &ServiceKey, spec: &ExportSpec, limits: &CatalogLimits
     let families: BTreeSet<_> = spec.ip_families.iter().collect();
     if families.len() != spec.ip_families.len() {
         return Err(invalid(format!("the ipFamilies of {service} list one family twice")));
+    }
+    Ok(())
+}
+
+/// Checks only sizes and names. Each importing agent parses the objects itself.
+fn validate_routing(service: &ServiceKey, objects: &[FederatedObject]) -> Result<(), Refusal> {
+    let refuse = |rule: String| Err(invalid(format!("the routes and policies of {service} {rule}")));
+    let bytes: usize = objects.iter().map(FederatedObject::size).sum();
+    if bytes > MAX_FEDERATED_BYTES {
+        return refuse(format!("have {bytes} bytes; at most {MAX_FEDERATED_BYTES} are allowed"));
+    }
+    let mut names = BTreeSet::new();
+    for FederatedObject { kind, name, summary, .. } in objects {
+        if [kind, name].iter().any(|text| text.is_empty() || text.len() > MAX_TEXT_BYTES) {
+            return refuse(format!("each need a kind and a name of 1 to {MAX_TEXT_BYTES} bytes"));
+        }
+        if summary.len() > MAX_TEXT_BYTES {
+            return refuse(format!("may each have a summary of at most {MAX_TEXT_BYTES} bytes"));
+        }
+        if !names.insert((kind, name)) {
+            return refuse(format!("list {kind:?} {name:?} twice"));
+        }
     }
     Ok(())
 }

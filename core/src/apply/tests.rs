@@ -5,6 +5,7 @@ mod catalog;
 mod enrolment;
 mod issuer;
 mod readmission;
+mod routing;
 mod sessions;
 
 use crate::apply::FatalApplyError;

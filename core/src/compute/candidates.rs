@@ -1,7 +1,7 @@
 //! Candidate selection: evaluates every endpoint and gateway of a service's exporters for one importer.
 
 use super::import_relation::{ExportExclusion, check_export_visible, imports_namespace, is_unusable_address};
-use super::{ViewComputation, endpoints, imports};
+use super::{ViewComputation, endpoints, imports, routing};
 use crate::compute::liveness;
 use crate::compute::reachability::{ImportDataplane, ReachContext, access, reach};
 use crate::compute::report::{
@@ -13,6 +13,7 @@ use crate::name::{ClusterName, ServiceKey, TopologyName};
 use crate::state::{Cluster, Shard, State};
 use crate::view::{Candidate, Import, UnreachableReason};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// One cluster that exports the service, with its export and whether the importer may use it.
 pub(super) struct ServiceExporter<'a> {
@@ -41,6 +42,7 @@ pub(super) fn import(
     let evaluation = evaluate_service(computation, importer, service);
     let merged = evaluation.merged.filter(|_| evaluation.not_imported.is_none())?;
     let unreached = unreached(&evaluation.targets);
+    let routing = routing::for_importer(computation, importer, &evaluation.exporters, &unreached);
     let candidates = chosen(evaluation.targets);
     let spec = merged.spec;
     Some(Import {
@@ -57,7 +59,7 @@ pub(super) fn import(
         clusters: merged.clusters,
         candidates,
         unreached,
-        routing: None,
+        routing: routing.map(Arc::new),
     })
 }
 

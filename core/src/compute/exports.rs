@@ -1,6 +1,6 @@
 //! Computes the status of a cluster's own export.
 
-use super::{ViewComputation, check_export_visible, imports_namespace};
+use super::{ViewComputation, check_export_visible, imports_namespace, routing_owner};
 use crate::model::service::InvalidExportReason;
 use crate::name::ServiceKey;
 use crate::reply::{Refusal, RefusalCode};
@@ -23,13 +23,14 @@ pub(super) fn status(
     };
     let importers = state.clusters.values().filter(|other| admits(shard, own, other, service));
     let importers = importers.map(|other| other.name.clone()).collect();
+    let owner = (!shard.export.routing().is_empty()).then(|| routing_owner(state, service)).flatten();
     Some(ExportStatus {
         service: service.clone(),
         ready,
         conflicts,
         importers,
         strict: shard.strict,
-        routing_owner: None,
+        routing_owner: owner.map(|owner| owner.cluster.name.clone()),
     })
 }
 

@@ -3,6 +3,7 @@
 mod importable;
 mod merging;
 mod paths;
+mod routing;
 mod standing;
 
 use crate::command::CatalogChange;

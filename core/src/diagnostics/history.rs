@@ -7,6 +7,7 @@
 mod catalog;
 mod clusters;
 mod members;
+mod routing;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -100,6 +101,14 @@ kinds! {
     ExportChanged = "export-changed",
     /// A cluster stopped exporting a service.
     ExportRemoved = "export-removed",
+    /// A route or a TrafficPolicy started to travel with an export.
+    RouteAdded = "route-added",
+    /// A route or a TrafficPolicy that travels with an export changed.
+    RouteChanged = "route-changed",
+    /// A route or a TrafficPolicy no longer travels with an export.
+    RouteRemoved = "route-removed",
+    /// The right to send a service's routes and policies moved to another cluster.
+    RouteOwnerChanged = "route-owner-changed",
     /// Endpoints were added, removed or changed.
     EndpointsChanged = "endpoints-changed",
     /// A cluster's gateways or their readiness changed.
@@ -181,6 +190,10 @@ pub fn describe_command(
     clusters::lanes(&mut described, before, after, events);
     for ((service, cluster), event) in &events.shards {
         catalog::describe_shard(&mut described, (before, after), service, *cluster, *event);
+        if event.export {
+            routing::describe_objects(&mut described, (before, after), service, *cluster);
+            routing::describe_owner(&mut described, (before, after), service);
+        }
     }
     described.standings_to_recheck = withdrawals::standings_to_recheck(before, after, events);
     if !described.is_empty() {

@@ -29,6 +29,12 @@ pub struct FederatedObject {
 }
 
 impl FederatedObject {
+    /// Whether the object is a TrafficPolicy.
+    #[must_use]
+    pub fn is_traffic_policy(&self) -> bool {
+        self.kind == "TrafficPolicy"
+    }
+
     /// The bytes that count against [`MAX_FEDERATED_BYTES`].
     #[must_use]
     pub fn size(&self) -> usize {

@@ -219,3 +219,11 @@ pub struct Export {
     /// not comparable.
     pub created: Millis,
 }
+
+impl Export {
+    /// The routes and the TrafficPolicy that travel with the export. An invalid export has none.
+    #[must_use]
+    pub fn routing(&self) -> &[FederatedObject] {
+        self.spec.as_ref().map_or(&[], |spec| &spec.routing)
+    }
+}

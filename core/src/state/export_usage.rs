@@ -53,7 +53,8 @@ fn export_bytes(export: &Export) -> u64 {
     let Ok(spec) = &export.spec else { return EXPORT_OVERHEAD_BYTES + importers };
     let texts = spec.labels.iter().chain(&spec.annotations);
     let texts: u64 = texts.map(|(key, value)| LIST_ENTRY_BYTES + (key.len() + value.len()) as u64).sum();
-    EXPORT_OVERHEAD_BYTES + importers + texts + spec.ports.len() as u64 * LIST_ENTRY_BYTES
+    let routes: u64 = spec.routing.iter().map(|object| 2 * LIST_ENTRY_BYTES + object.size() as u64).sum();
+    EXPORT_OVERHEAD_BYTES + importers + texts + routes + spec.ports.len() as u64 * LIST_ENTRY_BYTES
 }
 
 fn endpoint_bytes(endpoint: &Endpoint) -> u64 {

@@ -4,7 +4,7 @@ use super::{
     TestFederation, address, admin, agent, bundle, endpoint, endpoint_id, export, gateway, instance, key,
     name, port, scope, session, spec,
 };
-use super::{added, http, interest, put, put_endpoints};
+use super::{added, federated, http, interest, put, put_endpoints};
 use crate::command::{Action, AdminAction, CatalogChange, Command, PreviousKey};
 use crate::identity::Principal;
 use crate::model::endpoint::{Endpoint, Locality};
@@ -85,7 +85,7 @@ fn change() -> impl Strategy<Value = CatalogChangeSpec> {
     prop_oneof![
         2 => (0..NETWORKS.len(), any::<bool>(), 0u8..3)
             .prop_map(|(network, zone, probes)| CatalogChangeSpec::Profile { network, zone, probes }),
-        4 => (service.clone(), 0u8..9, prop::option::weighted(0.2, 0u8..16))
+        4 => (service.clone(), 0u8..13, prop::option::weighted(0.2, 0u8..16))
             .prop_map(|(service, flavour, importers)| CatalogChangeSpec::Export { service, flavour, importers }),
         1 => service.clone().prop_map(CatalogChangeSpec::Unexport),
         6 => (service.clone(), 0u8..4, prop::collection::vec(any::<u8>(), 1..3))
@@ -106,7 +106,7 @@ impl TestFederation {
     pub(crate) fn busy() -> Self {
         let mut world = TestFederation::of(&CLUSTERS[..3]);
         for (n, cluster) in (0u8..).zip(&CLUSTERS[..3]) {
-            let cart = CatalogChangeSpec::Export { service: 0, flavour: 0, importers: None };
+            let cart = CatalogChangeSpec::Export { service: 0, flavour: 11 - n, importers: None };
             let endpoints = CatalogChangeSpec::Endpoints { service: 0, from: 0, flavours: vec![0, 1] };
             let far = CatalogChangeSpec::Profile { network: usize::from(n % 2), zone: true, probes: 1 };
             let gateways = CatalogChangeSpec::Gateways(vec![(n % 2, 1), (2 + n % 2, 1)]);
@@ -286,6 +286,8 @@ fn flavoured(flavour: u8, importers: Option<u8>) -> Export {
         5 => spec.ip_families.push(IpFamily::V6),
         6 => spec.labels.extend([("team".to_owned(), "a".to_owned())]),
         8 => spec.ports = vec![port("grpc", 80)],
+        9 | 10 => spec.routing.push(federated("HTTPRoute", "canary", &flavour.to_string())),
+        11 | 12 => spec.routing.push(federated("TrafficPolicy", "spill", &flavour.to_string())),
         _ => {}
     }
     let mut export = export(spec);

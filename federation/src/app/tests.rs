@@ -12,6 +12,7 @@ mod pages;
 mod readmission;
 mod recovery;
 mod restore;
+mod routes;
 mod servers;
 mod streams;
 mod summaries;

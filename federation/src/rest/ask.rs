@@ -230,6 +230,7 @@ fn describe_query(kind: &Asked) -> String {
             format!("call {}", service.unwrap_or_default())
         }
         Asked::Logs(logs) => format!("logs of {}", logs.program),
+        Asked::Routes(_) => "routes".to_owned(),
     }
 }
 
@@ -248,6 +249,7 @@ fn from_wire(reply: Said) -> AnswerPart {
         Said::Logs(pb::LogLines { lines, program, silent }) => {
             AnswerPart::Logs(LogPart { program, lines, silent: stated(silent) })
         }
+        Said::Routes(_) => AnswerPart::Refused("the agent sent a response to another query".to_owned()),
         Said::Refused(why) => AnswerPart::Refused(why),
     }
 }

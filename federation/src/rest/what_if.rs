@@ -140,7 +140,7 @@ async fn run_what_if(
     request: WhatIfRequest,
 ) -> Result<ApiJson<api::WhatIf>, ApiErrorResponse> {
     let (difference, freshness) = reading.compute(move |reading| request.compare(&reading.state)).await?;
-    let WhatIfDiff { shifts, skipped } = difference?;
+    let WhatIfDiff { shifts, skipped, .. } = difference?;
     let changes = shifts.iter().map(to_api_shift).collect();
     Ok(ApiJson(api::WhatIf { changes, left_out: count(skipped), freshness }))
 }

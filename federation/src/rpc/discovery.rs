@@ -85,6 +85,7 @@ impl Discovery for DiscoveryService {
                 requests,
                 answers: answers.clone(),
                 supports_long_names: false,
+                supports_routes: false,
                 checkpoints,
             };
             tokio::select! {
@@ -110,6 +111,8 @@ struct WatchStreamHandler {
     answers: WatchReplySender,
     /// Whether the agent supports cluster names of more than 40 characters.
     supports_long_names: bool,
+    /// Whether the agent keeps the routes in its view. Older agents ignore them.
+    supports_routes: bool,
     checkpoints: CheckpointCache,
 }
 
@@ -156,21 +159,28 @@ impl WatchStreamHandler {
         }
     }
 
-    async fn run(mut self) -> Result<(), Status> {
-        let subscribe = self.read_subscribe().await?;
-        let has = |feature| subscribe.hello.as_ref().is_some_and(|h| hello::has_feature(h, feature));
-        self.supports_long_names = has(hello::FEATURE_LONG_NAMES);
-        let takes_server_list = has(hello::FEATURE_SERVER_LIST);
-        let mut connection = self.serving.summaries.connected(self.agent.id, has(hello::FEATURE_SUMMARIES));
-        self.serving.check_disk_space()?;
-        let mut checkpoints =
-            CheckpointSender::new(self.checkpoints.clone(), has(hello::FEATURE_CHECKPOINTS));
+    /// Handles the first `Subscribe`. Restored servers first ask for the agent's membership checkpoint.
+    async fn start(&mut self, subscribe: pb::Subscribe) -> Result<ViewSubscription, Status> {
         if self.serving.wants_checkpoint(&subscribe) {
             self.send(Kind::CheckpointRequest(pb::CheckpointRequest {})).await?;
             self.serving.replay_revocations(&self.agent, &mut self.requests).await?;
         }
         let mut watcher = self.watcher().await?;
         self.subscribe(&mut watcher, subscribe).await?;
+        Ok(watcher)
+    }
+
+    async fn run(mut self) -> Result<(), Status> {
+        let subscribe = self.read_subscribe().await?;
+        let has = |feature| subscribe.hello.as_ref().is_some_and(|h| hello::has_feature(h, feature));
+        self.supports_long_names = has(hello::FEATURE_LONG_NAMES);
+        self.supports_routes = has(hello::FEATURE_ROUTES);
+        let takes_server_list = has(hello::FEATURE_SERVER_LIST);
+        let mut connection = self.serving.summaries.connected(self.agent.id, has(hello::FEATURE_SUMMARIES));
+        self.serving.check_disk_space()?;
+        let mut checkpoints =
+            CheckpointSender::new(self.checkpoints.clone(), has(hello::FEATURE_CHECKPOINTS));
+        let mut watcher = self.start(subscribe).await?;
         let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Stagger the tick counter by cluster id, so that agents that connected together do not get their progress messages
@@ -190,7 +200,10 @@ impl WatchStreamHandler {
                     Some(request_kind) => self.handle_request(request_kind, &mut connection)?,
                     None => return Ok(()),
                 },
-                ask = connection.next_query(), if pending.is_none() => pending = Some(Kind::Ask(ask)),
+                ask = connection.next_query(), if pending.is_none() => {
+                    // Send the next progress message early: `sealane wait` may be waiting for a revision.
+                    (pending, ticks) = (Some(Kind::Ask(ask)), TICKS_PER_GLOBAL_PROGRESS - 1);
+                }
                 changed = watcher.changed(), if !more => {
                     changed.map_err(|gone| self.removed(gone))?;
                     more = true;
@@ -295,14 +308,15 @@ impl WatchStreamHandler {
         self.serving.publisher.advance_async(self.serving.replica.state().1.clone()).await;
     }
 
-    /// The scope that a resume token must match to resume. It covers the cluster, the server version and long-name support,
-    /// because each can change the view computed from the same state. Raise the number after "view" in the hashed text
+    /// The scope that a resume token must match to resume. It covers the cluster, the server version and the agent's features,
+    /// because each can change the view that the agent holds for the same state. Raise the number after "view" in the hashed text
     /// whenever the view computation changes.
     fn scope(&self) -> Vec<u8> {
         let (federation, cluster, version) =
             (self.serving.federation, self.agent.id, env!("CARGO_PKG_VERSION"));
         let names = if self.supports_long_names { " with long names" } else { "" };
-        sha256(format!("view 3 of {federation} for cluster {cluster} by {version}{names}").as_bytes())
+        let routes = if self.supports_routes { " with routes" } else { "" };
+        sha256(format!("view 3 of {federation} for cluster {cluster} by {version}{names}{routes}").as_bytes())
             .to_vec()
     }
 

@@ -48,6 +48,8 @@ pub(super) struct ExportStreamHandler {
     opened: OpenedSessionCell,
     /// Whether the agent supports long cluster names, but was told that the federation does not yet.
     long_names_withheld: bool,
+    /// Whether the agent can send routes, but was told that the federation does not store them yet.
+    routes_withheld: bool,
     leaderless: LeaderlessTimer,
 }
 
@@ -78,6 +80,7 @@ impl ExportStreamHandler {
             answers,
             opened,
             long_names_withheld: false,
+            routes_withheld: false,
             leaderless: LeaderlessTimer::default(),
         }
     }
@@ -146,9 +149,12 @@ impl ExportStreamHandler {
         };
         self.serving.check_disk_space()?;
         let hello = self.serving.negotiate_hello(open.hello.as_ref())?;
-        let would =
-            open.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, hello::FEATURE_LONG_NAMES));
-        self.long_names_withheld = would && !hello::has_feature(&hello, hello::FEATURE_LONG_NAMES);
+        let is_withheld = |feature| {
+            open.hello.as_ref().is_some_and(|theirs| hello::has_feature(theirs, feature))
+                && !hello::has_feature(&hello, feature)
+        };
+        self.long_names_withheld = is_withheld(hello::FEATURE_LONG_NAMES);
+        self.routes_withheld = is_withheld(hello::FEATURE_ROUTES);
         let session = SessionId(field::id(&open.session, "session").map_err(|e| invalid(&e))?);
         let instance = InstanceId(field::id(&open.instance, "instance").map_err(|e| invalid(&e))?);
         let uid = field::optional_name(open.uid.as_deref(), "uid").map_err(|e| invalid(&e))?;
@@ -240,6 +246,11 @@ impl ExportStreamHandler {
         if self.long_names_withheld && self.serving.supports_long_names() {
             return Err(Status::aborted(
                 "the federation now supports long cluster names: open a new session and send the importers again",
+            ));
+        }
+        if self.routes_withheld && self.serving.supports_routes() {
+            return Err(Status::aborted(
+                "the federation now stores routes: open a new session and send them",
             ));
         }
         let machine = self.serving.replica.state();

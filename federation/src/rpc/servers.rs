@@ -159,7 +159,7 @@ impl Servers for ServersService {
 
     async fn ask(&self, request: Request<pb::AskAgent>) -> Result<Response<Self::AskStream>, Status> {
         self.serving.server(&request)?;
-        let pb::AskAgent { cluster, ask } = request.into_inner();
+        let pb::AskAgent { cluster, ask, .. } = request.into_inner();
         let ask = ask.ok_or_else(|| Status::invalid_argument("ask: is missing"))?;
         let answer = self.serving.summaries.ask_local_agent(ClusterId(cluster), ask);
         answer.map(Response::new).map_err(|error| match error {

@@ -77,7 +77,7 @@ impl SummaryService {
         ask: Ask,
     ) -> Result<BoxStream<'static, QueryResponsePart>, AgentQueryError> {
         let channel = self.0.parts.peers.channel(server).map_err(|_| AgentQueryError::NoAgent)?;
-        let request = pb::AskAgent { cluster: cluster.0, ask: Some(ask) };
+        let request = pb::AskAgent { cluster: cluster.0, ask: Some(ask), all_replicas: false };
         match timeout(FORWARD_TIMEOUT, ServersClient::new(channel).ask(request)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner().boxed()),
             Ok(Err(status)) if status.code() == Code::ResourceExhausted => Err(AgentQueryError::Busy),
@@ -113,6 +113,7 @@ fn target_pod(ask: &Ask) -> Option<&str> {
     let pod = match ask.kind.as_ref()? {
         ask::Kind::Call(call) => &call.proxy,
         ask::Kind::Logs(logs) => &logs.program,
+        ask::Kind::Routes(_) => return None,
     };
     Some(pod.as_str()).filter(|pod| !pod.is_empty())
 }

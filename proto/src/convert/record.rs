@@ -23,7 +23,9 @@ use std::sync::Arc;
 /// Version 3 added readmitted clusters and their tokens, and a server's state capacity.
 ///
 /// Version 4 added admissions managed by Admission objects.
-pub(super) const RECORD_VERSION: u32 = 4;
+///
+/// Version 5 added the routes and TrafficPolicies of exports.
+pub(super) const RECORD_VERSION: u32 = 5;
 
 /// The lowest record format version that can represent this record. Using it lets older builds read every record that needs
 /// no newer field.
@@ -33,6 +35,7 @@ fn min_record_version(record: &Record) -> u32 {
         Record::Token(token) if matches!(token.scope, TokenScope::Member { .. }) => 3,
         Record::Server(server) if server.capacity > 0 => 3,
         Record::Admission(admission) if admission.declared => 4,
+        Record::Shard(_, _, shard) if !shard.export.routing().is_empty() => 5,
         Record::Admission(_) => 2,
         Record::Cluster(cluster) if cluster.uid.is_some() => 2,
         _ => 1,

@@ -86,7 +86,9 @@ impl ProxyQueryHandler {
                 }
                 Err(why) => vec![refused(number, why)],
             },
-            None => vec![refused(number, "this version of the proxy does not support the query: upgrade it")],
+            Some(Asked::Routes(_)) | None => {
+                vec![refused(number, "this version of the proxy does not support the query: upgrade it")]
+            }
         }
     }
 

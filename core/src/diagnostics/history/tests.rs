@@ -5,8 +5,8 @@ use crate::model::service::{ExportSpec, IpFamily};
 use crate::state::LaneVerdict;
 use crate::testing::histories::{HistoryStep, steps};
 use crate::testing::{
-    TestFederation, admin, endpoint, gateway, http, interest, lanes, name, port, put, put_endpoints, scope,
-    spec,
+    TestFederation, admin, endpoint, federated, gateway, http, interest, lanes, name, port, put,
+    put_endpoints, routed, scope, spec,
 };
 use proptest::prelude::*;
 
@@ -58,6 +58,45 @@ fn export_and_endpoint_changes_are_recorded_with_author() {
     let expected =
         "agent of east [export-removed] service shop/cart in east: east no longer exports shop/cart";
     assert_eq!(lines(&world.write_described("east", vec![gone])), [expected]);
+}
+
+#[test]
+fn route_changes_are_recorded_with_their_weights() {
+    let mut world = TestFederation::of(&["east", "west"]);
+    world.put("east", vec![put("shop/cart", http())]);
+    world.put("west", vec![put("shop/cart", http())]);
+    let canary = |summary| put("shop/cart", routed(vec![federated("HTTPRoute", "canary", summary)]));
+    let mut write = |cluster, change| {
+        let changes = world.write_described(cluster, vec![change]).changes;
+        changes.iter().map(|change| format!("[{}] {}", change.kind, change.message)).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        write("east", canary("v1 1")),
+        ["[route-added] east added HTTPRoute shop/canary for shop/cart: v1 1"]
+    );
+    assert_eq!(
+        write("east", canary("v2 1")),
+        ["[route-changed] east changed HTTPRoute shop/canary for shop/cart: v2 1 (before: v1 1)"]
+    );
+    assert_eq!(
+        write("west", canary("v3 1")),
+        [
+            "[route-added] west added HTTPRoute shop/canary for shop/cart: v3 1; it has no effect, because east has the \
+          oldest export"
+        ]
+    );
+    assert_eq!(
+        write("east", CatalogChange::RemoveExport { service: "shop/cart".parse().unwrap() }),
+        [
+            "[export-removed] east no longer exports shop/cart",
+            "[route-removed] east removed HTTPRoute shop/canary for shop/cart",
+            "[route-owner-changed] west now has the oldest export of shop/cart, so its routes and policies replace those \
+             of east",
+        ]
+    );
+    let many = (0..30).map(|n| federated("HTTPRoute", &n.to_string(), "v1 1")).collect();
+    let entries = write("west", put("shop/cart", routed(many)));
+    assert_eq!(entries[20..], ["[route-changed] west changed 11 more routes or policies for shop/cart"]);
 }
 
 #[test]

@@ -36,6 +36,7 @@ pub(super) const VIEW_INVARIANTS: &[fn(&ViewCheckInput<'_>) -> Vec<InvariantViol
     peers_are_members,
     partners_are_peers,
     importers_are_members,
+    routes_come_from_the_oldest_export,
 ];
 
 impl<'a> ViewCheckInput<'a> {
@@ -377,4 +378,16 @@ fn importers_are_members(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> 
         }
     }
     notes
+}
+
+fn routes_come_from_the_oldest_export(input: &ViewCheckInput<'_>) -> Vec<InvariantViolation> {
+    let is_foreign = |import: &&Import| {
+        import.routing.as_ref().is_some_and(|routing| {
+            let owner = crate::compute::routing_owner(input.state, &import.service);
+            !import.clusters.contains(&routing.cluster)
+                || owner.is_none_or(|o| o.cluster.name != routing.cluster || o.objects != routing.objects)
+        })
+    };
+    let foreign = input.imports().filter(is_foreign);
+    foreign.map(|import| error(&import.service, "its routes are not those of its oldest export")).collect()
 }

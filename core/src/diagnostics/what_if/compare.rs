@@ -2,8 +2,8 @@
 
 use super::WhatIfState;
 use crate::apply::events::ClusterFact;
-use crate::compute::ViewComputation;
 use crate::compute::incremental::affected;
+use crate::compute::{RoutingOwnerChange, ViewComputation};
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ServiceKey};
 use crate::state::State;
@@ -18,6 +18,8 @@ pub struct WhatIfDiff {
     pub shifts: Vec<TrafficShift>,
     /// The number of possibly affected imports that the what-if comparison skipped because of its limit.
     pub skipped: usize,
+    /// The services for which another cluster would get the right to send routes.
+    pub owner_changes: Vec<RoutingOwnerChange>,
 }
 
 /// A change in where one cluster's callers of a service would go.
@@ -60,7 +62,10 @@ pub fn compare(state: &State, what_if: &WhatIfState, max: usize) -> WhatIfDiff {
     shifts.sort_by_cached_key(|shift: &TrafficShift| {
         (!shift.loses(), shift.service.clone(), shift.importer.clone())
     });
-    WhatIfDiff { shifts, skipped: all.saturating_sub(max) }
+    let changed: BTreeSet<&ServiceKey> = what_if.events.shards.keys().map(|(service, _)| service).collect();
+    let owner_changes =
+        changed.into_iter().filter_map(|service| RoutingOwnerChange::between(state, &what_if.state, service));
+    WhatIfDiff { shifts, skipped: all.saturating_sub(max), owner_changes: owner_changes.collect() }
 }
 
 /// The importing clusters of each service whose routing may differ between the real and the simulated state.

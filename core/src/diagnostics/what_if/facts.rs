@@ -36,7 +36,8 @@ pub enum WhatIfAssumption {
     EndpointsNotReady(ServiceKey, AddressSelector),
     /// The cluster does not export a service.
     NotExported(ServiceKey),
-    /// The cluster exports a service with these properties. A new export gets one ready pod with a sidecar.
+    /// The cluster exports a service with these properties. A new export gets one ready pod with a sidecar. An existing one
+    /// keeps its routes.
     Exported(ServiceKey, Export),
 }
 
@@ -72,8 +73,11 @@ pub(super) fn changes(
             Ok(vec![CatalogChange::RemoveExport { service: service.clone() }])
         }
         WhatIfAssumption::Exported(service, export) => {
-            let mut changes =
-                vec![CatalogChange::PutExport { service: service.clone(), export: export.clone() }];
+            let mut assumed = export.clone();
+            if let (Ok(spec), Ok(existing)) = (&mut assumed.spec, shard(service)) {
+                spec.routing = existing.export.routing().to_vec();
+            }
+            let mut changes = vec![CatalogChange::PutExport { service: service.clone(), export: assumed }];
             if state.shard(service, cluster.id).is_none() && export.spec.is_ok() {
                 let endpoints = vec![assumed_endpoint(cluster, service, export)];
                 changes.push(CatalogChange::PutEndpoints { service: service.clone(), endpoints });

@@ -1,9 +1,11 @@
 use super::{AddressSelector, TrafficShift, WhatIfAssumption, WhatIfError, WhatIfState, compare};
-use crate::compute::ViewComputation;
+use crate::compute::{RoutingOwnerChange, ViewComputation};
 use crate::name::ServiceKey;
 use crate::state::{LaneVerdict, State};
 use crate::testing::histories::{CLUSTERS, steps};
-use crate::testing::{TestFederation, endpoint, http, key, lanes, name, put, put_endpoints};
+use crate::testing::{
+    TestFederation, endpoint, federated, http, key, lanes, name, put, put_endpoints, routed,
+};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -21,6 +23,24 @@ fn describe_shifts(state: &State, what_if: &WhatIfState) -> Vec<String> {
         format!("{} {} {before} -> {after}", shift.importer, shift.service)
     };
     difference.shifts.iter().map(one).collect()
+}
+
+#[test]
+fn the_right_to_send_routes_moves_only_if_the_oldest_export_ends() {
+    let mut world = shop();
+    world.put("east", vec![put("shop/cart", routed(vec![federated("HTTPRoute", "canary", "v1 1")]))]);
+    let moves = |cluster, fact: WhatIfAssumption| {
+        let mut what_if = WhatIfState::new(&world.state);
+        what_if.assume(&name(cluster), &fact).unwrap();
+        let routing =
+            what_if.state().shard(&key("shop/cart"), world.id("east")).map(|s| s.export.routing().len());
+        (compare(&world.state, &what_if, usize::MAX).owner_changes, routing)
+    };
+    let (service, before, after) = (key("shop/cart"), name("east"), name("west"));
+    let moved = RoutingOwnerChange { service, before, after, objects_before: 1, objects_after: 0 };
+    assert_eq!(moves("east", WhatIfAssumption::NotExported(key("shop/cart"))), (vec![moved], None));
+    assert_eq!(moves("west", WhatIfAssumption::NotExported(key("shop/cart"))), (vec![], Some(1)));
+    assert_eq!(moves("east", WhatIfAssumption::Exported(key("shop/cart"), http())), (vec![], Some(1)));
 }
 
 /// A flat network: `east` and `west` export `cart`, only `west` exports `till`, and `north` exports nothing.

@@ -1,0 +1,137 @@
+//! Tests of which routes and policies each importer receives.
+
+use super::{names, status};
+use crate::command::CatalogChange;
+use crate::compute::incremental::affected;
+use crate::model::endpoint::{Endpoint, Locality};
+use crate::model::routing::{FederatedObject, FederatedRouting};
+use crate::model::service::{Export, InvalidExportReason};
+use crate::state::LaneVerdict::{Down, Up};
+use crate::testing::{
+    TestFederation, endpoint, federated, http, interest, key, lanes, name, put, put_endpoints, routed,
+};
+use crate::view::ViewKey;
+
+const CART: &str = "shop/cart";
+
+fn canary() -> FederatedObject {
+    federated("HTTPRoute", "canary", "cart-v1 90, cart-v2 10")
+}
+
+fn diversion() -> FederatedObject {
+    federated("HTTPRoute", "canary", "elsewhere 100")
+}
+
+fn join_network(world: &mut TestFederation, cluster: &str, network: &str) {
+    let network = network.parse().unwrap();
+    world.put(
+        cluster,
+        vec![CatalogChange::PutProfile { network, locality: Locality::default(), probes: vec![] }],
+    );
+}
+
+/// A flat network in which `west` exports `first`, and then `east` exports `second`.
+fn exporters(first: Export, second: Export) -> TestFederation {
+    let mut world = TestFederation::of(&["east", "west", "edge", "far"]);
+    for cluster in ["east", "west", "edge", "far"] {
+        join_network(&mut world, cluster, "flat");
+    }
+    for (cluster, export) in [("west", first), ("east", second)] {
+        world.put(cluster, vec![put(CART, export), put_endpoints(CART, vec![endpoint(cluster, 1)])]);
+    }
+    world
+}
+
+fn received(world: &TestFederation, importer: &str) -> Option<FederatedRouting> {
+    world.import(importer, CART).unwrap().routing.as_deref().cloned()
+}
+
+fn from(cluster: &str, object: FederatedObject) -> Option<FederatedRouting> {
+    Some(FederatedRouting { cluster: name(cluster), objects: vec![object], unready: [].into() })
+}
+
+#[test]
+fn every_importer_gets_the_routes_of_the_oldest_export() {
+    let world = exporters(routed(vec![canary()]), http());
+    for importer in ["east", "west", "edge"] {
+        assert_eq!(received(&world, importer), from("west", canary()), "{importer}");
+    }
+    assert_eq!(status(&world, "west", CART).routing_owner, Some(name("west")));
+    assert_eq!(status(&world, "east", CART).routing_owner, None, "it sent nothing");
+    assert_eq!(status(&world, "west", CART).conflicts, []);
+}
+
+#[test]
+fn a_member_cannot_divert_calls_by_exporting_the_same_name() {
+    // Neither an earlier creation time nor an earlier cluster name counts.
+    let hostile = Export { created: crate::time::Millis(0), ..routed(vec![diversion()]) };
+    let mut world = exporters(http(), hostile);
+    for importer in ["east", "west", "edge"] {
+        assert_eq!(received(&world, importer), None, "{importer}");
+    }
+    assert_eq!(status(&world, "east", CART).routing_owner, Some(name("west")));
+
+    world.put("west", vec![put(CART, routed(vec![canary()]))]);
+    assert_eq!(received(&world, "edge"), from("west", canary()), "a change keeps the export's age");
+
+    world.put("west", vec![put(CART, Export { importers: Some(names(&["far"])), ..routed(vec![canary()]) })]);
+    assert_eq!(received(&world, "far"), from("west", canary()));
+    assert_eq!(world.import("edge", CART).unwrap().clusters, names(&["east"]));
+    assert_eq!(received(&world, "edge"), None, "the oldest export does not admit it");
+
+    world.lapse("west");
+    world.put("far", vec![lanes(&[("west", Down)])]);
+    assert_eq!(received(&world, "far"), None, "the right does not move in an outage");
+}
+
+#[test]
+fn the_right_moves_when_the_oldest_export_ends() {
+    let invalid = Export { spec: Err(InvalidExportReason::NoService), ..http() };
+    for end in [CatalogChange::RemoveExport { service: key(CART) }, put(CART, invalid)] {
+        let mut world = exporters(routed(vec![canary()]), routed(vec![diversion()]));
+        world.put("west", vec![end]);
+        assert_eq!(received(&world, "edge"), from("east", diversion()));
+        assert_eq!(status(&world, "east", CART).routing_owner, Some(name("east")));
+    }
+}
+
+#[test]
+fn routes_lapse_only_where_their_cluster_is_withdrawn_or_unreachable() {
+    let mut world = exporters(routed(vec![canary()]), http());
+    let holds =
+        |world: &TestFederation| ["east", "edge", "far", "west"].map(|c| received(world, c).is_some());
+    world.put("east", vec![lanes(&[("west", Down)])]);
+    assert_eq!(holds(&world), [false, true, true, true]);
+    world.lapse("west");
+    assert_eq!(holds(&world), [false, false, false, true], "withdrawn");
+    world.revive("west");
+    world.put("east", vec![lanes(&[("west", Up)])]);
+    assert_eq!(holds(&world), [true; 4]);
+    join_network(&mut world, "far", "other");
+    assert_eq!(holds(&world), [true, true, false, true], "no gateway");
+}
+
+#[test]
+fn unready_endpoints_are_counted_only_for_a_policy() {
+    let mut world = exporters(routed(vec![canary()]), Export { importers: Some(names(&["far"])), ..http() });
+    for (cluster, count) in [("west", 1), ("east", 2)] {
+        let unready = (2..2 + count).map(|n| Endpoint { ready: false, ..endpoint(cluster, n) });
+        world.put(cluster, vec![put_endpoints(CART, unready.collect())]);
+    }
+    assert_eq!(received(&world, "far"), from("west", canary()));
+    world.put("west", vec![put(CART, routed(vec![federated("TrafficPolicy", "spill", "clusters")]))]);
+    assert_eq!(received(&world, "far").unwrap().unready, [(name("east"), 2), (name("west"), 1)].into());
+    assert_eq!(received(&world, "edge").unwrap().unready, [(name("west"), 1)].into(), "east is hidden");
+}
+
+#[test]
+fn a_route_change_affects_only_the_importers_and_exporters_of_its_service() {
+    let mut world = exporters(routed(vec![canary()]), http());
+    world.put("west", vec![put("shop/till", http())]);
+    world.put("far", vec![interest(&["bank"])]);
+    let before = world.state.clone();
+    let events = world.applied("west", vec![put(CART, routed(vec![diversion()]))]).events;
+    let imports = ["east", "west", "edge"].map(|cluster| (world.id(cluster), ViewKey::Import(key(CART))));
+    let exports = ["east", "west"].map(|cluster| (world.id(cluster), ViewKey::Export(key(CART))));
+    assert_eq!(affected(&before, &world.state, &events), imports.into_iter().chain(exports).collect());
+}
