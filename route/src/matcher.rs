@@ -1,9 +1,11 @@
-//! Finds the rule for a request or a connection. An index by path, header and query parameter keeps the cost independent of
-//! the number of rules.
+//! Finds the rule for a request or a connection.
+//!
+//! Rules are indexed by their path, and then by one header or query parameter. Regular expressions on the same value run
+//! as one set. Only rules that share all of these are checked one by one.
 
 use crate::filter::host_matches;
 use crate::limits::{MAX_REGEX_BYTES, MAX_REGEXES_PER_PORT};
-use crate::matches::{PathMatch, RequestMatch, RouteRequest, ValueMatch, query_value};
+use crate::matches::{PathMatch, Pattern, RequestMatch, RouteRequest, ValueMatch, query_value};
 use crate::table::{Backend, PortRoutes, Rule};
 use regex::bytes::{RegexSet, RegexSetBuilder};
 use std::cmp::Reverse;
@@ -13,11 +15,38 @@ use std::collections::HashMap;
 type Rank = usize;
 type RanksByValue = HashMap<Vec<u8>, Vec<Rank>>;
 
-/// The matches that share a condition on the path, by their first exact header or query parameter.
+/// Regular expressions on one value, each with the rank of its match.
+#[derive(Debug, Default)]
+struct PatternIndex {
+    patterns: Vec<(Pattern, Rank)>,
+    /// All expressions at once; `None` if there is only one, or the set would be too large.
+    set: Option<RegexSet>,
+}
+
+impl PatternIndex {
+    fn build_set(&mut self) {
+        if self.patterns.len() > 1 {
+            let mut set = RegexSetBuilder::new(self.patterns.iter().map(|(pattern, _)| pattern.anchored()));
+            self.set = set.unicode(false).size_limit(MAX_REGEX_BYTES * MAX_REGEXES_PER_PORT).build().ok();
+        }
+    }
+
+    /// The first rank whose expression matches `value`, and that `is_met` accepts.
+    fn find(&self, value: &[u8], is_met: &impl Fn(&Rank) -> bool) -> Option<Rank> {
+        match &self.set {
+            Some(set) => set.matches(value).into_iter().map(|at| self.patterns[at].1).find(is_met),
+            None => self.patterns.iter().map(|(_, rank)| *rank).find(is_met),
+        }
+    }
+}
+
+/// The matches that share a condition on the path, by their first exact header or query parameter, or else by their first
+/// expression on a header.
 #[derive(Debug, Default)]
 struct Bucket {
     by_header: Vec<(String, RanksByValue)>,
     by_query: Vec<(String, RanksByValue)>,
+    by_header_pattern: Vec<(String, PatternIndex)>,
     others: Vec<Rank>,
 }
 
@@ -27,27 +56,43 @@ fn first_exact(conditions: &[(String, ValueMatch)]) -> Option<(&String, &String)
         .find_map(|(name, value)| if let ValueMatch::Exact(text) = value { Some((name, text)) } else { None })
 }
 
+fn entry<'a, T: Default>(index: &'a mut Vec<(String, T)>, name: &str) -> &'a mut T {
+    let at = index.iter().position(|(known, _)| known == name).unwrap_or_else(|| {
+        index.push((name.to_owned(), T::default()));
+        index.len() - 1
+    });
+    &mut index[at].1
+}
+
 impl Bucket {
     fn insert(&mut self, conditions: &RequestMatch, rank: Rank) {
         let (index, (name, value)) = match (first_exact(&conditions.headers), first_exact(&conditions.query))
         {
             (Some(header), _) => (&mut self.by_header, header),
             (None, Some(parameter)) => (&mut self.by_query, parameter),
-            (None, None) => return self.others.push(rank),
+            (None, None) => {
+                return match conditions.headers.first() {
+                    Some((name, ValueMatch::Regex(pattern))) => {
+                        entry(&mut self.by_header_pattern, name).patterns.push((pattern.clone(), rank));
+                    }
+                    _ => self.others.push(rank),
+                };
+            }
         };
-        let at = index.iter().position(|(known, _)| known == name).unwrap_or_else(|| {
-            index.push((name.clone(), HashMap::new()));
-            index.len() - 1
-        });
-        index[at].1.entry(value.clone().into_bytes()).or_default().push(rank);
+        entry(index, name).entry(value.clone().into_bytes()).or_default().push(rank);
     }
 
-    /// The sorted lists of matches that a request may meet.
-    fn candidates<'a>(&'a self, request: &'a impl RouteRequest) -> impl Iterator<Item = &'a Vec<Rank>> {
+    /// The first rank that `is_met` accepts.
+    fn find(&self, request: &impl RouteRequest, is_met: &impl Fn(&Rank) -> bool) -> Option<Rank> {
         let headers = self.by_header.iter().filter_map(|(name, ranks)| ranks.get(&*request.header(name)?));
         let query =
             self.by_query.iter().filter_map(|(name, ranks)| ranks.get(&*query_value(request.query(), name)?));
-        headers.chain(query).chain([&self.others])
+        let lists = headers.chain(query).chain([&self.others]);
+        let patterns = self
+            .by_header_pattern
+            .iter()
+            .filter_map(|(name, index)| index.find(&request.header(name)?, is_met));
+        lists.filter_map(|ranks| ranks.iter().copied().find(is_met)).chain(patterns).min()
     }
 }
 
@@ -72,8 +117,7 @@ pub struct RouteMatcher {
     prefixes: HashMap<Vec<u8>, Bucket>,
     /// The lengths of the keys of `prefixes`, so that a long path costs no more lookups than these.
     prefix_lengths: Vec<usize>,
-    /// All expressions for paths, with the rank of each.
-    expressions: Option<(RegexSet, Vec<Rank>)>,
+    path_patterns: PatternIndex,
 }
 
 impl RouteMatcher {
@@ -86,36 +130,31 @@ impl RouteMatcher {
         // The sort is stable, so the oldest route and its first rule win a tie.
         order.sort_by_key(|(rule, at)| routes.rules[*rule].matches[*at].precedence());
         let conditions = |rank: Rank| &routes.rules[order[rank].0].matches[order[rank].1];
-        let (patterns, ranks): (Vec<&str>, Vec<Rank>) = (0..order.len())
-            .filter_map(|rank| match &conditions(rank).path {
-                PathMatch::Value(ValueMatch::Regex(pattern)) => Some((pattern.anchored(), rank)),
-                _ => None,
-            })
-            .unzip();
-        let mut set = RegexSetBuilder::new(patterns);
-        set.unicode(false).size_limit(MAX_REGEX_BYTES * MAX_REGEXES_PER_PORT);
-        // Without the set, the expressions are tried one by one under the empty prefix.
-        let expressions = set.build().ok().filter(|set| set.len() > 1).map(|set| (set, ranks));
+        let mut path_patterns = PatternIndex::default();
         let (mut exact, mut prefixes) = (HashMap::<_, Bucket>::new(), HashMap::<_, Bucket>::new());
         for rank in 0..order.len() {
             let (index, key) = match &conditions(rank).path {
                 PathMatch::Value(ValueMatch::Exact(path)) => (&mut exact, path.clone()),
-                PathMatch::Value(ValueMatch::Regex(_)) if expressions.is_some() => continue,
+                PathMatch::Value(ValueMatch::Regex(pattern)) => {
+                    path_patterns.patterns.push((pattern.clone(), rank));
+                    continue;
+                }
                 PathMatch::Prefix(prefix) => (&mut prefixes, prefix.clone()),
                 PathMatch::Grpc { service: Some(ValueMatch::Exact(service)), method } => match method {
                     Some(ValueMatch::Exact(method)) => (&mut exact, format!("/{service}/{method}")),
                     _ => (&mut prefixes, format!("/{service}")),
                 },
-                PathMatch::Value(ValueMatch::Regex(_)) | PathMatch::Grpc { .. } => {
-                    (&mut prefixes, String::new())
-                }
+                PathMatch::Grpc { .. } => (&mut prefixes, String::new()),
             };
             index.entry(key.into_bytes()).or_default().insert(conditions(rank), rank);
         }
+        let by_header =
+            exact.values_mut().chain(prefixes.values_mut()).flat_map(|b| &mut b.by_header_pattern);
+        by_header.map(|(_, index)| index).chain([&mut path_patterns]).for_each(PatternIndex::build_set);
         let mut prefix_lengths: Vec<usize> = prefixes.keys().map(Vec::len).collect();
         prefix_lengths.sort_unstable();
         prefix_lengths.dedup();
-        RouteMatcher { routes, order, exact, prefixes, prefix_lengths, expressions }
+        RouteMatcher { routes, order, exact, prefixes, prefix_lengths, path_patterns }
     }
 
     /// The rules.
@@ -144,12 +183,8 @@ impl RouteMatcher {
         let prefixes =
             self.prefix_lengths.iter().filter(ends_segment).map_while(|length| path.get(..*length));
         let buckets = prefixes.filter_map(|prefix| self.prefixes.get(prefix)).chain(self.exact.get(path));
-        let lists = buckets.flat_map(|bucket| bucket.candidates(request));
-        let by_expression = self
-            .expressions
-            .as_ref()
-            .and_then(|(set, ranks)| set.matches(path).into_iter().map(|at| ranks[at]).find(is_met));
-        let best = lists.filter_map(|ranks| ranks.iter().copied().find(is_met)).chain(by_expression).min()?;
+        let found = buckets.filter_map(|bucket| bucket.find(request, &is_met));
+        let best = found.chain(self.path_patterns.find(path, &is_met)).min()?;
         Some(self.at_rank(best))
     }
 

@@ -25,6 +25,12 @@ pub(crate) fn ensure(holds: bool, field: &str, reason: impl fmt::Display) -> Res
 }
 
 pub(crate) fn is_token(text: &str) -> bool {
-    !text.is_empty()
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+    !text.is_empty() && text.bytes().all(is_token_byte)
+}
+
+/// Whether a method or a header name may contain this byte (RFC 9110, 5.6.2).
+#[inline]
+#[must_use]
+pub fn is_token_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }

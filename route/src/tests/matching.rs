@@ -91,6 +91,7 @@ fn any_rule() -> impl Strategy<Value = String> {
             ", method: GET",
             ", headers: [{name: h, value: a}]",
             ", headers: [{name: h, type: RegularExpression, value: 'a|b'}]",
+            ", headers: [{name: h, type: RegularExpression, value: 'b|c'}]",
             ", queryParams: [{name: q, value: a}]",
         ][..],
     );

@@ -3,6 +3,7 @@
 use std::mem::MaybeUninit;
 
 use httparse::Header;
+pub(crate) use sealane_route::validation::is_token_byte;
 
 use super::{MAX_LENGTH, ParseError};
 use crate::limits::Limits;
@@ -66,11 +67,6 @@ impl ConnectionOptions {
     pub(super) fn is_persistent(&self, is_http10: bool) -> bool {
         !self.close && (self.keep_alive || !is_http10)
     }
-}
-
-/// Whether a method or a header name may contain this byte (RFC 9110, 5.6.2).
-pub(crate) fn is_token_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
 pub(super) fn is_framing_header(name: &[u8]) -> bool {
