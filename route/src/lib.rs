@@ -5,6 +5,7 @@
 //!
 //! Invariant: no I/O, clock or randomness.
 
+pub mod access;
 pub mod compile;
 pub mod duration;
 pub mod filter;

@@ -224,6 +224,85 @@ spec:
                         maxItems: 64
                         x-kubernetes-list-type: atomic
                         items: {type: integer, format: int32, minimum: 1, maximum: 65535}
+                      # An older CRD prunes this field and leaves an empty rule, which admits nobody. So it has no siblings.
+                      http:
+                        nullable: true
+                        description: A rule for HTTP and gRPC requests. It matches if each of its lists has a matching item.
+                        type: object
+                        properties:
+                          identities:
+                            nullable: true
+                            description: The callers' SPIFFE IDs. The wildcard * matches any characters.
+                            type: array
+                            minItems: 1
+                            maxItems: 64
+                            x-kubernetes-list-type: atomic
+                            items:
+                              type: string
+                              maxLength: 2048
+                              pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
+                          clusters:
+                            nullable: true
+                            description: The callers' clusters.
+                            type: array
+                            minItems: 1
+                            maxItems: 64
+                            x-kubernetes-list-type: atomic
+                            items: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
+                          namespaces:
+                            nullable: true
+                            description: The callers' namespaces.
+                            type: array
+                            minItems: 1
+                            maxItems: 64
+                            x-kubernetes-list-type: atomic
+                            items: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
+                          ports:
+                            nullable: true
+                            description: Ports of the called pod. They accept only HTTP.
+                            type: array
+                            minItems: 1
+                            maxItems: 64
+                            x-kubernetes-list-type: atomic
+                            items: {type: integer, format: int32, minimum: 1, maximum: 65535}
+                          methods:
+                            nullable: true
+                            description: The request's method, such as GET.
+                            type: array
+                            minItems: 1
+                            maxItems: 64
+                            x-kubernetes-list-type: atomic
+                            items: {type: string, maxLength: 32, pattern: '^[A-Z][A-Z_-]*$'}
+                          paths:
+                            nullable: true
+                            description: >-
+                              The request's path: exact, or a prefix such as /public/*. For gRPC, /package.Service/Method or
+                              /package.Service/*.
+                            type: array
+                            minItems: 1
+                            maxItems: 64
+                            x-kubernetes-list-type: atomic
+                            items:
+                              type: string
+                              minLength: 1
+                              maxLength: 1024
+                              pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                        x-kubernetes-preserve-unknown-fields: true
+                        x-kubernetes-validations:
+                          - rule: >-
+                              size(dyn(self)) ==
+                              (has(self.identities) ? 1 : 0)
+                              + (has(self.clusters) ? 1 : 0)
+                              + (has(self.namespaces) ? 1 : 0)
+                              + (has(self.ports) ? 1 : 0)
+                              + (has(self.methods) ? 1 : 0)
+                              + (has(self.paths) ? 1 : 0)
+                            message: >-
+                              has an unknown field, or a field without a value; its fields are identities, clusters, namespaces, ports, methods, paths
+                          - rule: has(self.ports)
+                            message: needs ports
+                          - rule: has(self.methods) || has(self.paths)
+                            message: needs methods or paths
                     x-kubernetes-preserve-unknown-fields: true
                     x-kubernetes-validations:
                       - rule: >-
@@ -232,8 +311,11 @@ spec:
                           + (has(self.clusters) ? 1 : 0)
                           + (has(self.namespaces) ? 1 : 0)
                           + (has(self.ports) ? 1 : 0)
-                        message: "has an unknown field, or a field without a value; its fields are identities, clusters, namespaces, ports"
-                      - rule: has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports)
+                          + (has(self.http) ? 1 : 0)
+                        message: "has an unknown field, or a field without a value; its fields are identities, clusters, namespaces, ports, http"
+                      - rule: "!has(self.http) || size(dyn(self)) == 1"
+                        message: http must be the only field of its rule; move the other fields into it
+                      - rule: has(self.identities) || has(self.clusters) || has(self.namespaces) || has(self.ports) || has(self.http)
                         message: 'a rule must say whom it admits; a rule for every caller is identities: ["*"]'
             status:
               description: The policy's status. The agent writes it.
@@ -249,7 +331,7 @@ spec:
                     required: [lastTransitionTime, message, reason, status, type]
                     properties:
                       type:
-                        description: The condition type (Accepted, Enforced, CallersRefused).
+                        description: The condition type (Accepted, Enforced, CallersRefused, Shadowed).
                         type: string
                         maxLength: 316
                       status:

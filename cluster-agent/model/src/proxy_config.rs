@@ -14,7 +14,7 @@ pub use authz::DeniedCalls;
 pub use gateway_ports::{GatewayImport, GatewayImports};
 pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig};
 pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
-pub use status::ProxyStatus;
+pub use status::{OutdatedProxies, ProxyStatus};
 
 use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster, is_protocol};
 use crate::gateway_ports::GatewayPortMap;

@@ -94,6 +94,8 @@ struct ConnectedProxy {
     supports_long_names: bool,
     /// Whether the proxy is a gateway that pods without a sidecar may call.
     supports_gateway_ports: bool,
+    /// Whether the proxy enforces access rules with methods or paths.
+    supports_request_policies: bool,
     /// Whether the proxy enforces access policies.
     supports_policies: bool,
     /// Whether the proxy supports diagnostic queries.
@@ -114,6 +116,9 @@ impl ConnectedProxy {
     fn downgrade(&self, delta: &mut wire::ProxyDelta) {
         if !self.supports_policies {
             authz::without_policies(delta);
+        }
+        if !self.supports_request_policies {
+            authz::without_http_rules(delta);
         }
         if !self.supports_long_names {
             compat::downgrade_proxy_config(delta);
@@ -169,6 +174,7 @@ impl Config for ConfigService {
                 unreached: None,
                 uncaptured: None,
                 bypassed: None,
+                lacks_request_policies: !proxy.supports_request_policies,
                 judged: Vec::new(),
             },
         );
@@ -189,6 +195,7 @@ impl ConfigService {
             .map_err(|e| Refusal::failed_precondition(e.to_string()))?;
         let supports_long_names = hello::has_feature(&proxy_hello, hello::FEATURE_LONG_NAMES);
         let supports_policies = hello::has_feature(&proxy_hello, hello::FEATURE_ACCESS_POLICIES);
+        let supports_request_policies = hello::has_feature(&proxy_hello, hello::FEATURE_REQUEST_POLICIES);
         let supports_queries = hello::has_feature(&proxy_hello, hello::FEATURE_SUMMARIES);
         let inbound_address = hello.inbound_address.chars().take(80).collect();
         let role = match wire::Role::try_from(hello.role) {
@@ -228,6 +235,7 @@ impl ConfigService {
             spiffe_id,
             inbound_address,
             supports_long_names,
+            supports_request_policies,
             supports_gateway_ports,
             supports_policies,
             supports_queries,

@@ -5,9 +5,9 @@
 //! something changes.
 
 use sealane_agent_model::catalog::{ExportShard, LocalCatalog};
-use sealane_agent_model::index::policy::AccessPolicyMode;
+use sealane_agent_model::index::policy::{AccessPolicyMode, RuleOverlap};
 use sealane_agent_model::index::{ClusterIndex, IndexedPolicy};
-use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus};
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
@@ -101,11 +101,14 @@ struct RecentDenials {
     pods: BTreeMap<String, DeniedCallerMap>,
     /// Calls from pods without a proxy that gateways refused: one line per caller, by import.
     gateway_refusals: BTreeMap<ServiceKey, BTreeSet<String>>,
+    /// The proxies that deny every caller where a rule with methods or paths is enforced.
+    outdated: OutdatedProxies,
 }
 
 impl RecentDenials {
-    fn of<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> Self {
-        let mut calls = RecentDenials::default();
+    fn of<'a>(proxies: impl Iterator<Item = &'a ProxyStatus> + Clone, now: Millis) -> Self {
+        let mut calls =
+            RecentDenials { outdated: OutdatedProxies::of(proxies.clone()), ..RecentDenials::default() };
         for proxy in proxies {
             for denied in
                 proxy.judged.iter().filter(|denied| now.since(Millis(denied.last_ms)) < RECENT_CALL_WINDOW_MS)
@@ -163,7 +166,7 @@ fn lines(index: &ClusterIndex, catalog: &LocalCatalog, calls: &RecentDenials) ->
     for (service, shard) in catalog.shards.iter() {
         let found = ServiceAccessSummary::of(index, service, shard, calls);
         callers.extend(found.callers().into_iter().map(|line| (service.clone(), line)));
-        policies.extend(found.policies().map(|line| (service.clone(), line)));
+        policies.extend(found.policies().into_iter().map(|line| (service.clone(), line)));
     }
     callers.extend(policies);
     callers
@@ -174,18 +177,25 @@ struct ServiceAccessSummary<'a> {
     /// The AccessPolicies that apply to any of the service's endpoints, by `namespace/name`.
     applying: BTreeMap<&'a str, &'a IndexedPolicy>,
     callers: DeniedCallerMap,
+    /// The pods with an enforced rule with methods or paths, whose proxy is too old for it.
+    outdated: BTreeSet<String>,
 }
 
 impl<'a> ServiceAccessSummary<'a> {
     fn of(index: &'a ClusterIndex, service: &ServiceKey, shard: &ExportShard, calls: &RecentDenials) -> Self {
-        let mut applying = BTreeMap::new();
+        let (mut applying, mut outdated) = (BTreeMap::new(), BTreeSet::new());
         let mut callers = calls.services.get(&service.to_string()).cloned().unwrap_or_default();
         for backend in shard.backends.values() {
             let pod = backend.pod.as_ref();
             let namespace = pod.map_or(&service.namespace, |pod| &pod.namespace);
             let facts = pod.and_then(|pod| index.pods.get(pod));
+            let has_sidecar = backend.endpoint.inbound_port.is_some();
+            let outdated_pod = pod.filter(|pod| calls.outdated.serve(pod, has_sidecar));
             for (_, policy) in index.policies_of(namespace, facts) {
                 applying.insert(policy.access.name.as_str(), policy);
+                let is_enforced = policy.access.mode == AccessPolicyMode::Enforce;
+                let refusing = outdated_pod.filter(|_| is_enforced && policy.access.has_http_rules());
+                outdated.extend(refusing.map(ToString::to_string));
             }
             if calls.pods.is_empty() {
                 continue;
@@ -200,24 +210,58 @@ impl<'a> ServiceAccessSummary<'a> {
             policies.retain(|policy| applying.contains_key(policy.as_str()));
             !policies.is_empty()
         });
-        ServiceAccessSummary { applying, callers }
+        ServiceAccessSummary { applying, callers, outdated }
     }
 
     /// The lines for the callers that were denied, or would be.
     fn callers(&self) -> Vec<String> {
-        let mut line: Vec<String> =
-            self.callers.iter().take(MAX_CALLERS_PER_SERVICE).map(describe_caller).collect();
+        let has_http_rules =
+            |name: &String| self.applying.get(name.as_str()).is_some_and(|p| p.access.has_http_rules());
+        let describe = |entry: (&DeniedCaller, &BTreeSet<String>)| match entry.1.iter().any(has_http_rules) {
+            true => describe_requests(entry),
+            false => describe_caller(entry),
+        };
+        let mut line: Vec<String> = self.callers.iter().take(MAX_CALLERS_PER_SERVICE).map(describe).collect();
         if self.callers.len() > MAX_CALLERS_PER_SERVICE {
             line.push(format!("and {} more callers", self.callers.len() - MAX_CALLERS_PER_SERVICE));
+        }
+        if !self.outdated.is_empty() {
+            let pods: TruncatedList = self.outdated.iter().collect();
+            line.insert(
+                0,
+                format!("refused every caller: the proxies of {pods} are too old for methods and paths"),
+            );
         }
         line
     }
 
-    /// The access report line that lists the AccessPolicies that apply to the service; `None` if there are none.
-    fn policies(&self) -> Option<String> {
+    /// The lines that list the AccessPolicies that apply to the service, and the first rule that a broader one overlaps.
+    fn policies(&self) -> Vec<String> {
         let all: TruncatedList =
             self.applying.iter().map(|(name, policy)| format!("{name}{}", policy_suffix(policy))).collect();
-        (!all.is_empty()).then(|| format!("these AccessPolicies apply: {all}"))
+        let rules = || self.applying.values().map(|policy| &*policy.access);
+        let overlap = rules().filter(|rules| rules.has_http_rules()).find_map(|own| match own.overlap(rules()) {
+            RuleOverlap::Found { rule, other_policy, other_rule } => Some(format!(
+                "spec.rules[{rule}] of {} does not limit callers that also match spec.rules[{other_rule}] of {other_policy}",
+                own.name
+            )),
+            RuleOverlap::None | RuleOverlap::Unknown => None,
+        });
+        (!all.is_empty())
+            .then(|| format!("these AccessPolicies apply: {all}"))
+            .into_iter()
+            .chain(overlap)
+            .collect()
+    }
+}
+
+/// Describes a caller of a policy with methods or paths. Proxies do not report whether a connection or a request was denied.
+fn describe_requests((caller, policies): (&DeniedCaller, &BTreeSet<String>)) -> String {
+    let (name, policies) = (&caller.name, policies.iter().collect::<TruncatedList>());
+    let plaintext = if name.starts_with("spiffe://") { "" } else { " (plaintext)" };
+    match caller.audited {
+        false => format!("refused calls of {name}{plaintext}: no rule of {policies} allowed them"),
+        true => format!("allowed calls of {name}{plaintext}, although no rule of {policies} did (Audit)"),
     }
 }
 

@@ -139,6 +139,7 @@ mod tests {
             unreached: None,
             uncaptured: None,
             bypassed: None,
+            lacks_request_policies: false,
             judged: Vec::new(),
         }
     }

@@ -3,10 +3,13 @@
 //! Invariant: an invalid policy admits no caller and rejects plaintext.
 
 mod header;
+mod overlap;
 mod raw;
+mod rule;
 mod selector;
 
 pub use header::header_errors;
+pub use overlap::RuleOverlap;
 pub use raw::AccessPolicyObject;
 pub use selector::{PodLabels, PodSelector};
 
@@ -72,6 +75,24 @@ pub struct AllowRule {
     pub namespaces: Vec<String>,
     /// Ports of the called pod.
     pub ports: Vec<u16>,
+    /// The methods of HTTP requests.
+    pub methods: Vec<String>,
+    /// The paths of HTTP requests: exact, or a prefix that ends with `/*`.
+    pub paths: Vec<String>,
+}
+
+impl AllowRule {
+    /// The rule that matches no caller: the paths of real SPIFFE IDs begin with `ns/` or `sealane/gateway/`.
+    #[must_use]
+    pub fn deny_all() -> Self {
+        AllowRule { identities: vec!["spiffe://nobody/nobody".to_owned()], ..AllowRule::default() }
+    }
+
+    /// Whether the rule names methods or paths.
+    #[must_use]
+    pub fn is_http(&self) -> bool {
+        !self.methods.is_empty() || !self.paths.is_empty()
+    }
 }
 
 /// The part of a policy that is sent to proxies.
@@ -83,6 +104,14 @@ pub struct PolicyRules {
     pub mode: AccessPolicyMode,
     /// The rules that allow callers. Without rules, all callers are allowed.
     pub rules: Vec<AllowRule>,
+}
+
+impl PolicyRules {
+    /// Whether a rule names methods or paths.
+    #[must_use]
+    pub fn has_http_rules(&self) -> bool {
+        self.rules.iter().any(AllowRule::is_http)
+    }
 }
 
 /// The fields of an AccessPolicy that the agent uses.

@@ -1,7 +1,7 @@
 //! Converts access policies for proxies, and parses their reports of denied callers.
 //!
 //! Invariant: no proxy ignores an enforced policy. A proxy without policy support sees such a service as having no
-//! importers. An audit-mode policy never denies a call, whatever the proxy supports.
+//! importers, and so does a proxy that is too old for a rule with methods or paths. An audit-mode policy never denies a call, whatever the proxy supports.
 
 use super::{InboundService, InboundTarget};
 use crate::index::policy::{AccessPolicyMode, AllowRule, PodMtlsMode, PolicyRules};
@@ -48,19 +48,44 @@ pub fn policy(access: &PolicyRules) -> wire::AccessPolicy {
         AccessPolicyMode::Enforce => wire::AccessMode::Enforce,
         AccessPolicyMode::Audit => wire::AccessMode::Audit,
     };
-    let rule = |rule: &AllowRule| wire::AccessRule {
-        identities: rule.identities.clone(),
-        clusters: rule.clusters.clone(),
-        namespaces: rule.namespaces.clone(),
-        ports: rule.ports.iter().map(|port| u32::from(*port)).collect(),
-        methods: Vec::new(),
-        paths: Vec::new(),
-    };
     wire::AccessPolicy {
         name: access.name.clone(),
         mode: mode.into(),
         rules: access.rules.iter().map(rule).collect(),
     }
+}
+
+fn rule(rule: &AllowRule) -> wire::AccessRule {
+    let AllowRule { identities, clusters, namespaces, ports, methods, paths } = rule.clone();
+    let ports = ports.into_iter().map(u32::from).collect();
+    wire::AccessRule { identities, clusters, namespaces, ports, methods, paths }
+}
+
+/// Downgrades a delta for a proxy that would ignore methods and paths: where such a rule is enforced, the service and the
+/// pod's local calls deny all callers.
+pub fn without_http_rules(delta: &mut wire::ProxyDelta) {
+    for item in &mut delta.upserts {
+        if let Some(Kind::Inbound(inbound)) = &mut item.kind
+            && deny_all_if_http(&mut inbound.access)
+        {
+            inbound.importers.clear();
+        }
+    }
+    if let Some(mesh) = &mut delta.mesh {
+        deny_all_if_http(&mut mesh.access);
+    }
+}
+
+/// If an enforced policy names methods or paths, makes all enforced policies deny every caller, and returns true. Unlike a
+/// missing importer, a denial also ends open connections at once.
+fn deny_all_if_http(policies: &mut [wire::AccessPolicy]) -> bool {
+    let is_enforced = |policy: &wire::AccessPolicy| policy.mode != i32::from(wire::AccessMode::Audit);
+    let mut rules = policies.iter().filter(|policy| is_enforced(policy)).flat_map(|policy| &policy.rules);
+    let has_http = rules.any(|rule| !rule.methods.is_empty() || !rule.paths.is_empty());
+    for policy in policies.iter_mut().filter(|policy| has_http && is_enforced(policy)) {
+        policy.rules = vec![rule(&AllowRule::deny_all())];
+    }
+    has_http
 }
 
 /// Downgrades a delta for a proxy without policy support: services with an enforced policy deny all callers.
@@ -207,6 +232,34 @@ mod tests {
         assert_eq!(encode(&[&[], &[tried("shop/b")]]), (everybody(), 0));
         assert_eq!(encode(&[&[], &[access("shop/a", &["*"])]]), (vec![], 0));
         assert_eq!(encode(&[&[tried("shop/b")], &[access("shop/a", &["*"])]]), (vec![], 0));
+    }
+
+    #[test]
+    fn proxy_without_request_policies_denies_all_where_an_http_rule_is_enforced() {
+        let delta = |policies: &[Arc<PolicyRules>], importers: &[&str]| {
+            let importers = importers.iter().map(|importer| name(importer)).collect();
+            let inbound = Arc::new(InboundService { importers, ..service(&[policies]) });
+            let access = policies.iter().map(|rules| policy(rules)).collect();
+            wire::ProxyDelta {
+                upserts: vec![super::super::wire::item(&super::super::ProxyConfigItem::Inbound(inbound))],
+                mesh: Some(wire::MeshConfig { access, ..Default::default() }),
+                ..Default::default()
+            }
+        };
+        let with =
+            |name: &str, mode, rule| Arc::new(PolicyRules { name: name.to_owned(), mode, rules: vec![rule] });
+        let http = || AllowRule { ports: vec![8080], paths: vec!["/a".to_owned()], ..AllowRule::default() };
+        let mut audited =
+            delta(&[access("shop/a", &["*"]), with("shop/b", AccessPolicyMode::Audit, http())], &["east"]);
+        let before = audited.clone();
+        without_http_rules(&mut audited);
+        assert_eq!(audited, before);
+        let mut enforced =
+            delta(&[access("shop/a", &["*"]), with("shop/b", AccessPolicyMode::Enforce, http())], &["east"]);
+        without_http_rules(&mut enforced);
+        let closed =
+            ["shop/a", "shop/b"].map(|name| with(name, AccessPolicyMode::Enforce, AllowRule::deny_all()));
+        assert_eq!(enforced, delta(&closed, &[]));
     }
 
     #[test]

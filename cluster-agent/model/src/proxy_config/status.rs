@@ -1,7 +1,9 @@
 //! The status of one connected proxy.
 
 use super::authz::DeniedCalls;
+use sealane_core::name::PodKey;
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// A connected proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -35,6 +37,9 @@ pub struct ProxyStatus {
     /// Why the pod's outbound traffic bypasses the sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bypassed: Option<String>,
+    /// Whether the proxy is too old for access rules with methods or paths, and for rate limits.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_request_policies: bool,
     /// The callers that policies denied, or would deny.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub judged: Vec<DeniedCalls>,
@@ -59,5 +64,36 @@ impl ProxyStatus {
     pub fn distance(&self, namespace: &str) -> (bool, bool, bool) {
         let own = self.pod.as_deref().and_then(|pod| pod.split_once('/'));
         (self.role != "sidecar", own.is_none_or(|(own, _)| own != namespace), !self.is_healthy())
+    }
+}
+
+/// The connected proxies that are too old for rules with methods or paths.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OutdatedProxies {
+    /// The pods of such sidecars, as `namespace/name`.
+    pub pods: BTreeSet<String>,
+    /// Whether a gateway is among them.
+    pub has_gateway: bool,
+}
+
+impl OutdatedProxies {
+    /// Finds them among `proxies`.
+    pub fn of<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> Self {
+        let mut outdated = OutdatedProxies::default();
+        for proxy in proxies.filter(|proxy| proxy.lacks_request_policies) {
+            outdated.pods.extend(proxy.pod.clone());
+            outdated.has_gateway |= proxy.role == "gateway";
+        }
+        outdated
+    }
+
+    /// Whether one of them enforces the policies of a pod: its sidecar, or a gateway if it has none.
+    #[must_use]
+    pub fn serve(&self, pod: &PodKey, has_sidecar: bool) -> bool {
+        if has_sidecar {
+            !self.pods.is_empty() && self.pods.contains(&pod.to_string())
+        } else {
+            self.has_gateway
+        }
     }
 }

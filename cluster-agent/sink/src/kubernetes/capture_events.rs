@@ -119,6 +119,7 @@ mod tests {
             unreached: None,
             uncaptured: uncaptured.map(str::to_owned),
             bypassed: None,
+            lacks_request_policies: false,
             judged: vec![],
         }
     }

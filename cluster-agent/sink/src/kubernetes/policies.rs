@@ -15,7 +15,7 @@ use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_model::catalog::LocalCatalog;
 use sealane_agent_model::desired::{Condition, ConditionDraft};
 use sealane_agent_model::index::{ClusterIndex, PolicyKey};
-use sealane_agent_model::proxy_config::ProxyStatus;
+use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus};
 use sealane_core::labels::MANAGER_NAME;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
@@ -52,13 +52,13 @@ pub struct PolicyStatusInputs {
 impl PolicyStatusInputs {
     fn wanted(&mut self) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
         self.catalog.mark_unchanged();
-        let (callers, uncaptured) = {
+        let (callers, uncaptured, outdated) = {
             let (proxies, others) = (self.proxies.borrow_and_update(), self.others.borrow_and_update());
             let all = || proxies.values().chain(others.iter());
-            (conditions::callers(all()), conditions::uncaptured(all()))
+            (conditions::callers(all()), conditions::uncaptured(all()), OutdatedProxies::of(all()))
         };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        conditions::desired_statuses(&index, &callers, &uncaptured)
+        conditions::desired_statuses(&index, &callers, &uncaptured, &outdated)
     }
 }
 

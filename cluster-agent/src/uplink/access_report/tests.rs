@@ -50,6 +50,7 @@ fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<DeniedCalls>) -> Pro
         judged,
         uncaptured: None,
         bypassed: None,
+        lacks_request_policies: false,
     }
 }
 
@@ -170,4 +171,21 @@ fn reports_from_other_replicas_are_included() {
     };
     let expected = format!("refused {WEB}: no rule of shop/cart named it");
     assert_eq!(access.build_lines(NOW).first(), Some(&(name("shop/cart"), expected)));
+}
+
+#[test]
+fn http_rules_add_outdated_proxies_and_broader_rules() {
+    let rules = json!([{ "http": { "ports": [80], "methods": ["GET"] } }, { "namespaces": ["admin"] }]);
+    let index = index(&[("shop", "cart", json!({ "rules": rules }))]);
+    let sidecar =
+        proxy("sidecar", Some("shop/a"), vec![denied_calls(Some("shop/cart"), WEB, "shop/cart", false)]);
+    let proxies =
+        [sidecar, proxy("gateway", None, vec![])].map(|p| ProxyStatus { lacks_request_policies: true, ..p });
+    let expected = [
+        "refused every caller: the proxies of shop/a are too old for methods and paths",
+        &format!("refused calls of {WEB}: no rule of shop/cart allowed them"),
+        "these AccessPolicies apply: shop/cart",
+        "spec.rules[0] of shop/cart does not limit callers that also match spec.rules[1] of shop/cart",
+    ];
+    assert_eq!(lines_for_cart(&index, &proxies, NOW), expected);
 }

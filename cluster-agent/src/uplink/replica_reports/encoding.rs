@@ -16,6 +16,8 @@ const MAX_REPORT_AGE_MS: u64 = 3 * TIME_ROUNDING_PERIOD_MS;
 const MAX_CALLS_BYTES: usize = 24_000;
 /// Limit on the listed pods whose sidecar is bypassed. An AccessPolicy condition names fewer pods than this.
 const MAX_UNCAPTURED_PODS: usize = 20;
+/// Byte limit for the listed proxies that are too old. It fits about a hundred pods.
+const MAX_OUTDATED_BYTES: usize = 4_000;
 
 /// One replica's report.
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,6 +26,9 @@ struct ReplicaReport {
     calls: Vec<ReportedCall>,
     /// The pods whose sidecars report that callers bypass them.
     uncaptured: Vec<String>,
+    /// The proxies that are too old for rules with methods or paths: a sidecar's pod, or `None` for gateways.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    outdated: Vec<Option<String>>,
 }
 
 /// A caller as a proxy reports it. Denied callers sort first, so that they survive truncation.
@@ -47,13 +52,17 @@ fn rounded(ms: u64) -> u64 {
 /// Serializes the report of a replica's proxies; empty if there is nothing to report.
 pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> String {
     let (mut calls, mut uncaptured) = (BTreeSet::new(), BTreeSet::new());
+    let mut outdated = BTreeSet::new();
     for proxy in proxies {
+        if proxy.lacks_request_policies && (proxy.pod.is_some() || proxy.role == "gateway") {
+            outdated.insert(proxy.pod.clone());
+        }
         calls.extend(proxy.judged.iter().map(|denied| ReportedCall::of(proxy, denied)));
         if proxy.uncaptured.is_some() {
             uncaptured.extend(proxy.pod.clone());
         }
     }
-    if calls.is_empty() && uncaptured.is_empty() {
+    if calls.is_empty() && uncaptured.is_empty() && outdated.is_empty() {
         return String::new();
     }
     let mut bytes_left = MAX_CALLS_BYTES;
@@ -66,8 +75,15 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     };
     let calls = calls.into_iter().take_while(fits).collect();
     let uncaptured = uncaptured.into_iter().take(MAX_UNCAPTURED_PODS).collect();
+    let mut bytes = 0;
+    let fits = |pod: &Option<String>| {
+        bytes += pod.as_ref().map_or(0, String::len) + 3;
+        bytes <= MAX_OUTDATED_BYTES
+    };
+    let outdated = outdated.into_iter().take_while(fits).collect();
     // Serialization cannot fail, because the report holds only strings and numbers.
-    serde_json::to_string(&ReplicaReport { at_ms: rounded(now.0), calls, uncaptured }).unwrap_or_default()
+    serde_json::to_string(&ReplicaReport { at_ms: rounded(now.0), calls, uncaptured, outdated })
+        .unwrap_or_default()
 }
 
 /// Parses the other replicas' reports into one synthetic proxy per entry. Also returns a parse error, if any.
@@ -86,6 +102,11 @@ pub(super) fn read(
                 let uncaptured =
                     |pod| ProxyStatus { uncaptured: Some(String::new()), ..proxy(false, Some(pod)) };
                 proxies.extend(report.uncaptured.into_iter().map(uncaptured));
+                let outdated = |pod: Option<String>| ProxyStatus {
+                    lacks_request_policies: true,
+                    ..proxy(pod.is_none(), pod)
+                };
+                proxies.extend(report.outdated.into_iter().map(outdated));
             }
             Err(error) => {
                 parse_error = Some(format!("cannot parse the report of the replica {replica}: {error}"))
@@ -131,6 +152,7 @@ fn proxy(gateway: bool, pod: Option<String>) -> ProxyStatus {
         unreached: None,
         uncaptured: None,
         bypassed: None,
+        lacks_request_policies: false,
         judged: Vec::new(),
     }
 }
@@ -172,7 +194,8 @@ pub(super) mod tests {
         let gateway = ProxyStatus { judged: vec![refused], ..proxy(true, None) };
         let called = sidecar(vec![denied_calls("b", true, 1, TIME_ROUNDING_PERIOD_MS)]);
         let uncaptured = ProxyStatus { uncaptured: Some(String::new()), ..sidecar(vec![]) };
-        let all = [gateway, called, uncaptured];
+        let outdated = |proxy| ProxyStatus { lacks_request_policies: true, ..proxy };
+        let all = [gateway, called, uncaptured, outdated(proxy(true, None)), outdated(sidecar(vec![]))];
         let text = write(all.iter(), NOW);
         assert_eq!(read_reports(text.clone(), "agent-0", NOW), all);
         assert!(read_reports(text.clone(), "agent-1", NOW).is_empty(), "it knows its own");

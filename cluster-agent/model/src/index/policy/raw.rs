@@ -1,25 +1,15 @@
 //! Parses user-written AccessPolicies. An API server rejects most of these errors, but manifest files may contain anything.
 
 use super::header::misplaced_labels;
+use super::rule::{MAX_LIST_ITEMS, NO_VALUE_ERROR, parse_rule};
 use super::{AccessPolicyMode, AllowRule, IndexedPolicy, PodMtlsMode, PodSelector, PolicyKey, PolicyRules};
 use crate::index::last_applied::spec_with_nulls;
 use crate::index::{FieldError, FieldErrors, describe_parse_error, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use sealane_core::name::{ClusterName, Namespace};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::sync::Arc;
-
-/// Limit on a policy's rules and on the items of each list, because every proxy stores them and scans them per connection.
-/// The CRD has the same limit.
-const MAX_LIST_ITEMS: usize = 64;
-
-/// A SPIFFE ID that matches no caller, since the paths of real IDs begin with `ns/` or `sealane/gateway/`.
-const DENY_ALL_IDENTITY: &str = "spiffe://nobody/nobody";
-
-/// The error for a `null` field. A template that loops over an empty list writes `null`, which must not mean "any".
-pub(super) const NO_VALUE_ERROR: &str = "has no value; set one, or remove the field";
 
 /// An AccessPolicy. The agent owns its status and does not read it here.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -35,15 +25,6 @@ pub struct AccessPolicyObject {
     /// them: see [`header_errors`](super::header_errors).
     #[serde(skip)]
     pub header_flaws: FieldErrors,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawAllowRule {
-    identities: Option<Vec<String>>,
-    clusters: Option<Vec<String>>,
-    namespaces: Option<Vec<String>>,
-    ports: Option<Vec<u16>>,
 }
 
 impl IndexedPolicy {
@@ -79,8 +60,7 @@ impl IndexedPolicy {
         let mut rules = spec.rules();
         let found = [object.header_flaws, misplaced, spec.finish()].concat();
         if !found.is_empty() {
-            rules =
-                vec![AllowRule { identities: vec![DENY_ALL_IDENTITY.to_owned()], ..AllowRule::default() }];
+            rules = vec![AllowRule::deny_all()];
             mtls = Some(PodMtlsMode::Strict);
         }
         let access =
@@ -208,7 +188,7 @@ impl PolicySpecParser {
         }
         let mut rules = Vec::new();
         for (at, value) in written.into_iter().enumerate() {
-            match rule(&format!("spec.rules[{at}]"), value) {
+            match parse_rule(&format!("spec.rules[{at}]"), value) {
                 Ok(rule) => rules.push(rule),
                 Err(flaw) => self.errors.push(flaw),
             }
@@ -225,64 +205,4 @@ impl PolicySpecParser {
         self.errors.extend(unknown);
         self.errors
     }
-}
-
-fn rule(path: &str, value: Value) -> Result<AllowRule, FieldError> {
-    let mut fields = value.as_object().into_iter().flatten();
-    if let Some((name, _)) = fields.find(|(_, value)| value.is_null()) {
-        return Err(FieldError::new(format!("{path}.{name}"), NO_VALUE_ERROR));
-    }
-    // Reject non-objects: serde would read a list as the struct's fields in order.
-    if !value.is_object() {
-        return Err(FieldError::new(path, "must be an object with fields"));
-    }
-    let written = serde_json::from_value::<RawAllowRule>(value);
-    let RawAllowRule { identities, clusters, namespaces, ports } =
-        written.map_err(|error| FieldError::new(path, describe_parse_error(&error)))?;
-    if identities.is_none() && clusters.is_none() && namespaces.is_none() && ports.is_none() {
-        let reason = "is empty; a rule for every caller is `identities: [\"*\"]`";
-        return Err(FieldError::new(path, reason));
-    }
-    let field = |name: &str| format!("{path}.{name}");
-    let cluster = |name: &String| ClusterName::parse(name).err().map(|error| error.to_string());
-    let namespace = |name: &String| Namespace::parse(name).err().map(|error| error.to_string());
-    let port = |port: &u16| (*port == 0).then(|| "0 is not a port (1 to 65535)".to_owned());
-    Ok(AllowRule {
-        identities: items(identities, &field("identities"), |text| identity_pattern_error(text))?,
-        clusters: items(clusters, &field("clusters"), cluster)?,
-        namespaces: items(namespaces, &field("namespaces"), namespace)?,
-        ports: items(ports, &field("ports"), port)?,
-    })
-}
-
-/// Validates a list in an AccessPolicy rule. An empty list is an error: it looks as if it matched nothing, but would match
-/// everything.
-fn items<T>(
-    raw: Option<Vec<T>>,
-    field: &str,
-    flaw: impl Fn(&T) -> Option<String>,
-) -> Result<Vec<T>, FieldError> {
-    let Some(items) = raw else { return Ok(Vec::new()) };
-    if items.is_empty() || items.len() > MAX_LIST_ITEMS {
-        let reason = format!("has {} items; it must have 1 to {MAX_LIST_ITEMS}, or be omitted", items.len());
-        return Err(FieldError::new(field, reason));
-    }
-    match items.iter().enumerate().find_map(|(at, item)| Some((at, flaw(item)?))) {
-        Some((at, reason)) => Err(FieldError::new(format!("{field}[{at}]"), reason)),
-        None => Ok(items),
-    }
-}
-
-/// Why `text` is not a SPIFFE ID or a pattern; `None` if it is valid.
-fn identity_pattern_error(text: &str) -> Option<String> {
-    let rest = text.strip_prefix("spiffe://").or_else(|| text.starts_with('*').then_some(text));
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/' | '*');
-    let is_one = rest.is_some_and(|rest| !rest.is_empty() && rest.chars().all(fits)) && text.len() <= 2048;
-    let truncated: String = text.chars().take(80).collect();
-    (!is_one).then(|| {
-        format!(
-            "{truncated:?} is not a SPIFFE ID such as spiffe://east.example/ns/shop/sa/web, in which * matches \
-             any sequence of characters"
-        )
-    })
 }

@@ -59,8 +59,8 @@ fn a_policy_says_who_may_call() {
         AllowRule {
             identities: vec!["spiffe://east.fed/ns/shop/sa/*".to_owned()],
             clusters: vec!["east".to_owned()],
-            namespaces: vec![],
             ports: vec![8080],
+            ..AllowRule::default()
         },
         AllowRule { namespaces: vec!["web".to_owned()], ..AllowRule::default() },
     ];
@@ -72,6 +72,19 @@ fn a_policy_says_who_may_call() {
         generation: Some(3),
     };
     assert_eq!((key.to_string().as_str(), policy, field_errors), ("shop/cart", expected, vec![]));
+}
+
+fn http(fields: Value) -> Value {
+    json!({ "rules": [{ "http": fields }] })
+}
+
+#[test]
+fn http_rule_names_methods_and_paths() {
+    let fields = json!({ "namespaces": ["web"], "ports": [80], "methods": ["GET"], "paths": ["/public/*"] });
+    let (_, policy, field_errors) = reduce("shop/cart", http(fields));
+    let [namespaces, methods, paths] = ["web", "GET", "/public/*"].map(|text| vec![text.to_owned()]);
+    let expected = AllowRule { namespaces, ports: vec![80], methods, paths, ..AllowRule::default() };
+    assert_eq!((&policy.access.rules, field_errors), (&vec![expected], vec![]));
 }
 
 #[test]
@@ -95,7 +108,20 @@ fn invalid_policy_denies_all_and_reports_why() {
         (json!({ "rules": [{ "identities": null, "ports": [80] }] }), "spec.rules[0].identities"),
         (json!({ "rules": "all" }), "spec.rules"),
         (json!({ "rules": [{ "identities": ["*"] }, {}] }), "spec.rules[1]"),
-        (json!({ "rules": [{ "methods": ["GET"] }] }), "spec.rules[0]"),
+        (json!({ "rules": [{ "methods": ["GET"] }] }), "spec.rules[0].methods"),
+        (json!({ "rules": [{ "ports": [80], "paths": ["/"] }] }), "spec.rules[0].paths"),
+        (
+            json!({ "rules": [{ "ports": [80], "http": { "ports": [80], "paths": ["/"] } }] }),
+            "spec.rules[0].ports",
+        ),
+        (http(json!(null)), "spec.rules[0].http"),
+        (http(json!({ "ports": [80] })), "spec.rules[0].http"),
+        (http(json!({ "ports": [80], "methods": ["GET"], "path": ["/"] })), "spec.rules[0].http"),
+        (http(json!({ "paths": ["/"] })), "spec.rules[0].http.ports"),
+        (http(json!({ "ports": [80], "methods": ["GET"], "paths": null })), "spec.rules[0].http.paths"),
+        (http(json!({ "ports": [80], "methods": ["GET"], "paths": [] })), "spec.rules[0].http.paths"),
+        (http(json!({ "ports": [80], "methods": ["get"] })), "spec.rules[0].http.methods[0]"),
+        (http(json!({ "ports": [80], "paths": ["/", "/a/../b"] })), "spec.rules[0].http.paths[1]"),
         (json!({ "rules": [{ "identities": [] }] }), "spec.rules[0].identities"),
         (json!({ "rules": [{ "identities": ["*", "web"] }] }), "spec.rules[0].identities[1]"),
         (json!({ "rules": [{ "clusters": ["*"] }] }), "spec.rules[0].clusters[0]"),

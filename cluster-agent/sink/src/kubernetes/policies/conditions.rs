@@ -1,9 +1,9 @@
 //! Computes the status conditions of each AccessPolicy. Pure.
 
 use sealane_agent_model::desired::{ConditionDraft, shorten};
-use sealane_agent_model::index::policy::{AccessPolicyMode, PodMtlsMode};
+use sealane_agent_model::index::policy::{AccessPolicyMode, PodMtlsMode, RuleOverlap};
 use sealane_agent_model::index::{ClusterIndex, IndexedPolicy, OPEN_PORTS, PolicyKey, SidecarBypass};
-use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus};
+use sealane_agent_model::proxy_config::{DeniedCalls, OutdatedProxies, ProxyStatus};
 use sealane_agent_model::truncated_list::TruncatedList;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +50,10 @@ struct EnforcementGaps {
     uncaptured: TruncatedList,
     /// Pods with inbound capture that exclude some ports.
     excluded: TruncatedList,
+    /// For a policy with methods or paths: the pods whose proxy is too old for them.
+    outdated: TruncatedList,
+    /// For a policy with methods or paths: the policies that select one of its pods too.
+    neighbours: BTreeSet<PolicyKey>,
 }
 
 /// The pods, as `namespace/name`, whose sidecars report that callers bypass them.
@@ -62,13 +66,15 @@ pub(super) fn desired_statuses(
     index: &ClusterIndex,
     callers: &BTreeMap<String, DeniedCallers>,
     uncaptured: &BTreeSet<String>,
+    outdated: &OutdatedProxies,
 ) -> BTreeMap<PolicyKey, DesiredPolicyStatus> {
-    let gaps = gaps(index, uncaptured);
+    let gaps = gaps(index, uncaptured, outdated);
     let no_callers = DeniedCallers::default();
     let wanted = index.policies.iter().map(|(key, policy)| {
         let gaps = gaps.get(key).cloned().unwrap_or_default();
         let callers = callers.get(&policy.access.name).unwrap_or(&no_callers);
-        let drafts = vec![accepted(policy), enforced(policy, &gaps), refused(callers)];
+        let mut drafts = vec![accepted(policy), enforced(policy, &gaps), refused(callers)];
+        drafts.extend(policy.access.has_http_rules().then(|| shadowed(index, policy, &gaps)));
         (key.clone(), DesiredPolicyStatus { generation: policy.generation, drafts })
     });
     wanted.collect()
@@ -78,18 +84,30 @@ pub(super) fn desired_statuses(
 fn gaps<'a>(
     index: &'a ClusterIndex,
     uncaptured: &BTreeSet<String>,
+    outdated: &OutdatedProxies,
 ) -> BTreeMap<&'a PolicyKey, EnforcementGaps> {
     let mut all: BTreeMap<&PolicyKey, EnforcementGaps> = BTreeMap::new();
     if index.policies.is_empty() {
         return all;
     }
+    let mut policy_sets = BTreeSet::new();
     for (key, pod) in &index.pods {
         let is_uncaptured = !uncaptured.is_empty() && uncaptured.contains(&key.to_string());
         let is_strict =
             index.mtls_of(&key.namespace, pod).is_some_and(|(_, mtls)| mtls == PodMtlsMode::Strict);
-        for (policy, _) in index.policies_of(&key.namespace, Some(pod)) {
-            let gaps = all.entry(policy).or_default();
+        let policies = index.policies_of(&key.namespace, Some(pod));
+        let is_new_set = policy_sets.insert(policies.iter().map(|(key, _)| *key).collect::<Vec<_>>());
+        for (policy_key, policy) in &policies {
+            let gaps = all.entry(policy_key).or_default();
             gaps.selects_pods = true;
+            if policy.access.has_http_rules() {
+                if is_new_set {
+                    gaps.neighbours.extend(policies.iter().map(|(key, _)| PolicyKey::clone(key)));
+                }
+                if outdated.serve(key, pod.inbound_port.is_some()) {
+                    gaps.outdated.add(key);
+                }
+            }
             if pod.inbound_port.is_none() {
                 gaps.without_sidecar.add(key);
             } else if !is_strict {
@@ -156,6 +174,18 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
         );
         why.push(("ExcludedPorts", message));
     }
+    if !gaps.outdated.is_empty() {
+        let effect = match policy.access.mode {
+            AccessPolicyMode::Enforce => "refuse every caller",
+            AccessPolicyMode::Audit => "report no request",
+        };
+        let message = format!(
+            "the sidecars or gateways of these pods are too old for methods and paths, and {effect}: {}. \
+             Replace these proxies",
+            gaps.outdated
+        );
+        why.push(("OutdatedProxies", message));
+    }
     if why.is_empty() {
         return ConditionDraft::new(
             "Enforced",
@@ -166,6 +196,29 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
     }
     let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
     ConditionDraft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
+}
+
+/// The `Shadowed` condition: whether a broader rule admits a caller that the policy limits to some methods or paths.
+fn shadowed(index: &ClusterIndex, policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
+    let neighbours = gaps.neighbours.iter().filter_map(|key| index.policies.get(key));
+    let others = neighbours.filter(|other| other.access.name != policy.access.name);
+    let (status, reason, message) =
+        match policy.access.overlap([policy].into_iter().chain(others).map(|p| &*p.access)) {
+            RuleOverlap::None => {
+                ("False", "NoBroaderRule", "no other rule admits its callers for all requests".to_owned())
+            }
+            RuleOverlap::Unknown => {
+                ("Unknown", "TooManyRules", "the policies of its pods are too large to compare".to_owned())
+            }
+            RuleOverlap::Found { rule, other_policy, other_rule } => {
+                let message = format!(
+                    "spec.rules[{other_rule}] of {other_policy} admits callers for all methods and paths. \
+                 spec.rules[{rule}] does not limit a caller that matches both"
+                );
+                ("True", "BroaderRule", message)
+            }
+        };
+    ConditionDraft::new("Shadowed", status, reason, message)
 }
 
 /// The condition that lists the callers that a policy denies.

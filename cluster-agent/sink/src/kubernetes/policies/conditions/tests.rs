@@ -41,7 +41,8 @@ fn conditions_of(
 ) -> [(&'static str, String); 3] {
     let mut index = ClusterIndex::default();
     changes.into_iter().for_each(|change| drop(index.apply(change)));
-    let (key, wanted) = desired_statuses(&index, callers, &BTreeSet::new()).pop_first().unwrap();
+    let (key, wanted) =
+        desired_statuses(&index, callers, &BTreeSet::new(), &OutdatedProxies::default()).pop_first().unwrap();
     assert_eq!((key.to_string().as_str(), wanted.generation), ("shop/all", Some(2)));
     let drafts: [ConditionDraft; 3] = wanted.drafts.try_into().unwrap();
     assert_eq!(drafts.each_ref().map(|draft| draft.kind), ["Accepted", "Enforced", "CallersRefused"]);
@@ -80,7 +81,10 @@ fn policy_lists_some_pods_that_can_be_bypassed() {
         index.apply(pod(&format!("bare-{n}"), None));
     }
     index.apply(pod("open", Some(15008)));
-    let (_, wanted) = desired_statuses(&index, &BTreeMap::new(), &BTreeSet::new()).pop_first().unwrap();
+    let (_, wanted) =
+        desired_statuses(&index, &BTreeMap::new(), &BTreeSet::new(), &OutdatedProxies::default())
+            .pop_first()
+            .unwrap();
     let message = "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies and \
          gateways: shop/bare-0, shop/bare-1, shop/bare-2, shop/bare-3, shop/bare-4 and 2 more. Add a \
          sidecar, or block callers with a NetworkPolicy; plaintext callers bypass the sidecars of these \
@@ -98,7 +102,10 @@ fn policy_is_not_enforced_while_sidecar_reports_bypass() {
     }
     let enforced = |uncaptured: &[&str]| {
         let uncaptured = uncaptured.iter().map(|pod| (*pod).to_owned()).collect();
-        let (_, wanted) = desired_statuses(&index, &BTreeMap::new(), &uncaptured).pop_first().unwrap();
+        let (_, wanted) =
+            desired_statuses(&index, &BTreeMap::new(), &uncaptured, &OutdatedProxies::default())
+                .pop_first()
+                .unwrap();
         (wanted.drafts[1].status, wanted.drafts[1].reason.clone())
     };
     assert_eq!(enforced(&[]), ("True", "Enforced".to_owned()));
@@ -142,4 +149,33 @@ fn policy_lists_some_denied_callers_with_advice() {
          sidecar with the label sealane.dev/mesh=sidecar"
     );
     assert_eq!(draft, ConditionDraft::new(CALLERS_REFUSED_CONDITION, "True", "Refused,WouldRefuse", message));
+}
+
+#[test]
+fn http_rule_reports_outdated_proxies_and_broader_rules() {
+    let rules = json!([{ "http": { "namespaces": ["web"], "ports": [80], "methods": ["GET"] } }]);
+    let mut index = ClusterIndex::default();
+    for change in [policy(json!({ "rules": rules, "mtls": "Strict" })), pod("a", Some(15008))] {
+        drop(index.apply(change));
+    }
+    let reasons = |index: &ClusterIndex, pods: &[&str], has_gateway| {
+        let outdated =
+            OutdatedProxies { pods: pods.iter().map(|pod| (*pod).to_owned()).collect(), has_gateway };
+        let (_, wanted) =
+            desired_statuses(index, &BTreeMap::new(), &BTreeSet::new(), &outdated).pop_first().unwrap();
+        [1, 3].map(|at| wanted.drafts[at].reason.clone())
+    };
+    assert_eq!(reasons(&index, &["shop/b"], true), ["Enforced", "NoBroaderRule"]);
+    assert_eq!(reasons(&index, &["shop/a"], false), ["OutdatedProxies", "NoBroaderRule"]);
+    drop(index.apply(pod("a", None)));
+    assert_eq!(reasons(&index, &[], true), ["PodsWithoutProxy,OutdatedProxies", "NoBroaderRule"]);
+    for (operator, expected) in [("Exists", "NoBroaderRule"), ("DoesNotExist", "BroaderRule")] {
+        let selector = json!({ "matchExpressions": [{ "key": "app", "operator": operator }] });
+        let spec = json!({ "podSelector": selector, "rules": [{ "clusters": ["east"] }] });
+        let object = json!({ "metadata": { "namespace": "shop", "name": "broad" }, "spec": spec });
+        let (key, broad) =
+            IndexedPolicy::reduce(serde_json::from_value(object).unwrap(), &mut Vec::new()).unwrap();
+        drop(index.apply(IndexChange::Put(IndexedObject::Policy(key, broad))));
+        assert_eq!(reasons(&index, &[], false)[1], expected);
+    }
 }
