@@ -285,6 +285,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         own_addresses,
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),
+        rate_limiters: Default::default(),
         max_outbound: args.max_connections.get(),
         http_limits: args.http_limits(),
         identity_header_ports: args.identity_header_ports.clone(),
@@ -397,6 +398,7 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
     });
     hello.features.push(sealane_proto::hello::FEATURE_ACCESS_POLICIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_ROUTES.to_owned());
+    hello.features.push(sealane_proto::hello::FEATURE_REQUEST_POLICIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     wire::ProxyHello {
         hello: Some(hello),

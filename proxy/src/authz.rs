@@ -1,11 +1,13 @@
 //! Inbound authorization: a pure function of the service, the known peers and the caller's verified identity.
 //!
 //! A pod's access policies can deny further callers. They are evaluated during the TLS handshake, and denials are
-//! counted for the agent.
+//! counted for the agent. Rules with methods or paths, and rate limits, apply to each request.
 
 pub(crate) mod audit;
 pub(crate) mod peer;
 pub(crate) mod policy;
+pub(crate) mod rate_limit;
+pub(crate) mod request;
 
 use peer::PeerCluster;
 use sealane_core::identity::SpiffeId;

@@ -1,5 +1,6 @@
 //! The state that all stages of a connection share.
 
+use crate::authz::rate_limit::RateLimiterRegistry;
 use crate::config::snapshot::SharedConfig;
 use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
@@ -34,6 +35,8 @@ pub(crate) struct ProxyContext {
     pub(crate) memory_budget: Arc<MemoryBudget>,
     /// The streams that callers may migrate from their multiplexed session to a dedicated connection.
     pub(crate) pending_migrations: Arc<MigrationRegistry>,
+    /// The token buckets of the rate limits.
+    pub(crate) rate_limiters: RateLimiterRegistry,
     /// The limit on open connections from local applications. Connections to imports and passthrough connections each have
     /// this limit.
     pub(crate) max_outbound: usize,

@@ -7,6 +7,7 @@ pub(crate) mod connect_retry;
 pub(crate) mod handshake_authz;
 mod http;
 mod migration;
+mod port_policy;
 pub(crate) mod revocation;
 pub(crate) mod route;
 mod session;
@@ -213,7 +214,7 @@ pub(crate) async fn terminate(
         let (name, first) = (hello.parsed.server_name, session::FirstStream { connection, dialled });
         Box::pin(session::serve(context, permit, stream, (name, from, peer), first)).await;
     } else {
-        let http = HttpHandler::of(context, dialled.backend.application());
+        let http = dialled.http_handler(context, &connection);
         dialled.relay_to_app(&mut stream, &peer, connection, http).await;
     }
     None
@@ -428,6 +429,15 @@ pub(crate) fn identify(
 }
 
 impl AppConnection {
+    /// The HTTP handler for the caller's connection; `None` if the port is opaque TCP.
+    fn http_handler(
+        &self,
+        context: &Arc<ProxyContext>,
+        connection: &ConnectionGuard,
+    ) -> Option<Box<HttpHandler>> {
+        HttpHandler::of(context, connection, self.backend.application(), Some(&self.backend))
+    }
+
     /// Relays between the caller and the application: requests with an HTTP handler, and otherwise bytes.
     async fn relay_to_app(
         self,

@@ -6,6 +6,7 @@
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
 use sealane_proto::agent::v1 as wire;
+use sealane_route::access::{PathPattern, matches_identity};
 use std::sync::Arc;
 
 /// A policy's action for callers that it does not match.
@@ -53,6 +54,10 @@ pub(crate) struct AccessRule {
     pub(crate) namespaces: Vec<String>,
     /// The pod's ports that the rule matches.
     pub(crate) ports: Vec<u32>,
+    /// The methods that the rule allows. Like `paths`, they do not decide about a connection.
+    pub(crate) methods: Vec<String>,
+    /// The paths that the rule allows.
+    pub(crate) paths: Vec<PathPattern>,
 }
 
 /// A caller, as identified by its certificate.
@@ -118,29 +123,29 @@ impl AccessPolicy {
 }
 
 impl AccessRule {
-    fn allows(&self, caller: &CallerIdentity, port: u16) -> bool {
-        matches_any(&self.identities, |pattern| matches(pattern, &caller.identity))
+    pub(super) fn allows(&self, caller: &CallerIdentity, port: u16) -> bool {
+        matches_any(&self.identities, |pattern| matches_identity(pattern, &caller.identity))
             && matches_any(&self.clusters, |cluster| *cluster == caller.cluster)
             && matches_any(&self.namespaces, |namespace| caller.namespace.as_ref() == Some(namespace))
-            && matches_any(&self.ports, |own| *own == u32::from(port))
+            && self.has_port(port)
+    }
+
+    pub(super) fn has_port(&self, port: u16) -> bool {
+        matches_any(&self.ports, |own| *own == u32::from(port))
+    }
+
+    pub(super) fn names_callers(&self) -> bool {
+        !(self.identities.is_empty() && self.clusters.is_empty() && self.namespaces.is_empty())
+    }
+
+    /// Whether the rule names methods or paths.
+    pub(super) fn is_http(&self) -> bool {
+        !self.methods.is_empty() || !self.paths.is_empty()
     }
 }
 
 fn matches_any<T>(list: &[T], entry: impl Fn(&T) -> bool) -> bool {
     list.is_empty() || list.iter().any(entry)
-}
-
-/// Matches a text against a `*` pattern. Each part between two `*` is searched once, so the cost is linear in the lengths of
-/// pattern and text.
-fn matches(pattern: &str, text: &str) -> bool {
-    let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
-    let Some(mut text) = text.strip_prefix(first) else { return false };
-    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    for part in middle.split('*') {
-        let Some((_, after)) = text.split_once(part) else { return false };
-        text = after;
-    }
-    text.ends_with(last)
 }
 
 /// Decides whether these policies allow a caller at a port of a pod.

@@ -420,7 +420,8 @@ impl SnapshotBuilder {
         port: u16,
         target: &TargetItem,
     ) -> Arc<Backend> {
-        let TargetItem { endpoint, address, app_port, inbound_port, ready, access } = target.clone();
+        let TargetItem { endpoint, address, app_port, inbound_port, ready, access, rate_limit } =
+            target.clone();
         let dialled = SocketAddr::new(address, inbound_port.unwrap_or(app_port));
         let health = match own {
             Some(own) => self.health(dialled.to_string(), own, service, port),
@@ -433,7 +434,18 @@ impl SnapshotBuilder {
         let existing = self.preauth.get(&application).and_then(Weak::upgrade);
         let preauth = existing.unwrap_or_default();
         self.preauth.insert(application, Arc::downgrade(&preauth));
-        Arc::new(Backend { endpoint, address, app_port, inbound_port, ready, access, load, health, preauth })
+        Arc::new(Backend {
+            endpoint,
+            address,
+            app_port,
+            inbound_port,
+            ready,
+            access,
+            rate_limit,
+            load,
+            health,
+            preauth,
+        })
     }
 
     fn dial(

@@ -3,6 +3,7 @@
 pub(crate) mod local;
 
 use crate::authz::policy::{AccessPolicy, AccessRule, MtlsMode, PolicyMode};
+use crate::authz::rate_limit::RateLimit;
 use crate::config::snapshot::GatewayPortTarget;
 use crate::config::workload_index::{OriginsUpdate, SourceWorkload};
 use crate::tls::server::MultiplexMode;
@@ -16,6 +17,7 @@ use sealane_core::view::Import;
 use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::{WireEnum, field};
+use sealane_route::access::PathPattern;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -91,6 +93,8 @@ pub(crate) struct TargetItem {
     pub(crate) ready: bool,
     /// The access policies that apply to the endpoint.
     pub(crate) access: Vec<Arc<AccessPolicy>>,
+    /// The rate limit of the endpoint's port.
+    pub(crate) rate_limit: Option<Arc<RateLimit>>,
 }
 
 /// A peer cluster.
@@ -322,7 +326,12 @@ fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMes
     let mut ports = BTreeMap::new();
     for port in message.ports {
         let number = field::port(port.port, "ports.port")?;
-        let targets = port.targets.into_iter().map(|t| target(t, &access)).collect::<Result<Vec<_>, _>>()?;
+        let limit = RateLimit::from_wire(port.rate_limit);
+        let targets = port
+            .targets
+            .into_iter()
+            .map(|t| target(t, &access, limit.clone()))
+            .collect::<Result<Vec<_>, _>>()?;
         if ports.insert(number, targets).is_some() {
             return Err(InvalidMessage::new("ports", format!("lists port {number} twice")));
         }
@@ -345,19 +354,22 @@ fn policy(message: wire::AccessPolicy) -> Result<Arc<AccessPolicy>, InvalidMessa
         }
     };
     let rule = |rule: wire::AccessRule| {
-        let wire::AccessRule { identities, clusters, namespaces, ports, .. } = rule;
-        AccessRule { identities, clusters, namespaces, ports }
+        let wire::AccessRule { identities, clusters, namespaces, ports, methods, paths } = rule;
+        let paths = paths.iter().map(|path| PathPattern::parse(path)).collect::<Result<_, _>>();
+        let paths = paths.map_err(|error| InvalidMessage::new("access.rules.paths", error.to_string()))?;
+        Ok(AccessRule { identities, clusters, namespaces, ports, methods, paths })
     };
     Ok(Arc::new(AccessPolicy {
         name: message.name,
         mode,
-        rules: message.rules.into_iter().map(rule).collect(),
+        rules: message.rules.into_iter().map(rule).collect::<Result<_, InvalidMessage>>()?,
     }))
 }
 
 fn target(
     message: wire::InboundTarget,
     policies: &[Arc<AccessPolicy>],
+    rate_limit: Option<Arc<RateLimit>>,
 ) -> Result<TargetItem, InvalidMessage> {
     let policy = |at: &u32| {
         let policy = usize::try_from(*at).ok().and_then(|at| policies.get(at));
@@ -370,6 +382,7 @@ fn target(
         app_port: field::port(message.app_port, "targets.app_port")?,
         inbound_port: field::optional_port(message.inbound_port, "targets.inbound_port")?,
         ready: message.ready,
+        rate_limit,
     })
 }
 

@@ -2,10 +2,13 @@
 //!
 //! The file holds a SHA-256 checksum of its remaining bytes, then two length-delimited messages: the agent's `ProxyWelcome`
 //! and a full `ProxyDelta`. A damaged file is logged and ignored; it is never used in part.
+//!
+//! A proxy that does not know methods and paths would load such a rule without them, and allow every request. So a file that
+//! enforces one has the checksum of its checksum, which those proxies take for damage.
 
 use super::items::ConfigKey;
 use prost::Message;
-use sealane_proto::agent::v1::{ProxyDelta, ProxyItem, ProxyWelcome};
+use sealane_proto::agent::v1::{AccessMode, ProxyDelta, ProxyItem, ProxyWelcome, proxy_item};
 use sealane_runtime::file::{self, FileAccess};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -64,12 +67,26 @@ pub(crate) fn full(
 
 fn encode(welcome: &ProxyWelcome, delta: &ProxyDelta) -> Vec<u8> {
     let body = [welcome.encode_length_delimited_to_vec(), delta.encode_length_delimited_to_vec()].concat();
-    [&sealane_trust::sha256(&body)[..], &body].concat()
+    let checksum = sealane_trust::sha256(&body);
+    let checksum = if enforces_http_rule(delta) { sealane_trust::sha256(&checksum) } else { checksum };
+    [&checksum[..], &body].concat()
+}
+
+fn enforces_http_rule(delta: &ProxyDelta) -> bool {
+    let of_services = delta.upserts.iter().flat_map(|item| match &item.kind {
+        Some(proxy_item::Kind::Inbound(inbound)) => &inbound.access[..],
+        _ => &[],
+    });
+    let policies = of_services.chain(delta.mesh.iter().flat_map(|mesh| &mesh.access));
+    let mut rules =
+        policies.filter(|policy| policy.mode() != AccessMode::Audit).flat_map(|policy| &policy.rules);
+    rules.any(|rule| !rule.methods.is_empty() || !rule.paths.is_empty())
 }
 
 fn decode(bytes: &[u8]) -> Option<(ProxyWelcome, ProxyDelta)> {
     let (hash, mut body) = bytes.split_at_checked(32)?;
-    if sealane_trust::sha256(body) != hash {
+    let checksum = sealane_trust::sha256(body);
+    if checksum != hash && sealane_trust::sha256(&checksum) != hash {
         return None;
     }
     let welcome = ProxyWelcome::decode_length_delimited(&mut body).ok()?;
@@ -93,5 +110,21 @@ mod tests {
         let mut bytes = encode(&welcome, &delta);
         *bytes.last_mut().unwrap() ^= 1;
         assert_eq!(decode(&bytes), None);
+    }
+
+    #[test]
+    fn older_proxy_cannot_load_an_enforced_rule_with_paths() {
+        use sealane_proto::agent::v1::{AccessPolicy, AccessRule, MeshConfig};
+        for (mode, is_loaded_by_older) in [(AccessMode::Audit, true), (AccessMode::Enforce, false)] {
+            let rules = vec![AccessRule { paths: vec!["/a".to_owned()], ..AccessRule::default() }];
+            let access = vec![AccessPolicy { name: "shop/cart".to_owned(), mode: mode.into(), rules }];
+            let delta = ProxyDelta {
+                mesh: Some(MeshConfig { access, ..MeshConfig::default() }),
+                ..ProxyDelta::default()
+            };
+            let bytes = encode(&ProxyWelcome::default(), &delta);
+            assert_eq!(sealane_trust::sha256(&bytes[32..]) == bytes[..32], is_loaded_by_older);
+            assert_eq!(decode(&bytes), Some((ProxyWelcome::default(), delta)));
+        }
     }
 }

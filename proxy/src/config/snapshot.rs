@@ -11,6 +11,7 @@ pub(crate) mod routing;
 
 use crate::authz::peer::PeerCluster;
 use crate::authz::policy::{AccessPolicy, MtlsMode};
+use crate::authz::rate_limit::RateLimit;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::AppProtocol;
 use crate::config::subscriptions::Subscriptions;
@@ -291,6 +292,8 @@ pub(crate) struct Backend {
     pub(crate) ready: bool,
     /// The access policies that apply to the backend.
     pub(crate) access: Vec<Arc<AccessPolicy>>,
+    /// The rate limit of the backend's port.
+    pub(crate) rate_limit: Option<Arc<RateLimit>>,
     /// The number of open connections from this proxy.
     pub(crate) load: Arc<AtomicU32>,
     /// The outlier detection state.

@@ -117,7 +117,7 @@ pub(crate) async fn forward_or_reject(
         return connection
             .end(ConnectionResult::Refused, "the pod's policy requires mTLS, and the caller has no proxy");
     }
-    match HttpHandler::of(context, to) {
+    match HttpHandler::of(context, &connection, to, None) {
         // Box the future, so that opaque connections do not need its memory.
         Some(http) => Box::pin(http.serve_plaintext(stream, connection)).await,
         None => forward_plain(context, stream, to, connection).await,

@@ -1,15 +1,20 @@
-//! HTTP handling at the called sidecar, on the application ports that ask for it.
+//! HTTP handling at the called proxy, on the application ports with the identity header, an access rule with methods or
+//! paths, or a rate limit.
 //!
 //! Callers never share a connection to the application. An HTTP/1 caller has exactly one, and ends with it, so the calling
 //! proxy sees the application's close as on any other port. The connection log and the byte counts record the caller's
 //! connection, as on any other port.
 //!
 //! Invariant: on these ports the application gets only parsed requests, and the data that follows an upgrade that it accepted.
+//! The exception is a port that only an audit policy names.
 
 mod caller;
 mod dispatch;
+mod enforcer;
 mod upstream;
 
+use super::port_policy::{PolicyScope, PortPolicy};
+use crate::config::snapshot::Backend;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::plaintext::PlaintextStream;
@@ -18,11 +23,12 @@ use crate::io::relay::final_flush::CloseKind;
 use crate::io::relay::wait_client_reset;
 use crate::io::tcp_stream::PeerStream;
 use crate::telemetry::connection_stats::ConnectFailure;
-use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
+use crate::telemetry::connections::{ConnectionGuard, POLICY_REVOKED, RevocationReason};
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
 use crate::tls::error_text;
 use caller::CallerStream;
 use dispatch::{InboundClient, InboundDispatch};
+use enforcer::PolicyEnforcer;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_http::http1::ConnectionEnd;
 use sealane_http::{ClientProtocol, UpstreamStream, http1, http2, read_protocol};
@@ -30,24 +36,25 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use upstream::{AppConnector, AppStream};
+use upstream::AppStream;
 
 /// A draining proxy closes a connection that has been idle for this long. It exceeds the idle timeout of the callers' HTTP/1
 /// pools, so that the close meets no request.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason in the connection log for a caller that does not speak HTTP.
-const NOT_HTTP_MESSAGE: &str =
-    "the port is in --identity-header-ports and accepts only HTTP, but the caller sent other bytes";
+const NOT_HTTP_MESSAGE: &str = "the port accepts only HTTP, because of the identity header, an access rule or a rate \
+     limit, but the caller sent other bytes";
 
 /// Serves one caller connection as HTTP.
 pub(super) struct HttpHandler {
     context: Arc<ProxyContext>,
     application: SocketAddr,
+    client: InboundClient,
 }
 
 /// How the requests of a connection ended.
@@ -60,10 +67,30 @@ enum RequestsEnd {
 }
 
 impl HttpHandler {
-    /// The handler for a connection to this application; `None` if its port is opaque TCP.
-    pub(super) fn of(context: &Arc<ProxyContext>, application: SocketAddr) -> Option<Box<Self>> {
-        let is_http = context.identity_header_ports.contains(&application.port());
-        is_http.then(|| Box::new(HttpHandler { context: Arc::clone(context), application }))
+    /// The handler for a connection to this application; `None` if its port is opaque TCP. `backend` is `None` for a
+    /// plaintext caller. Other callers must be in the connection's record.
+    pub(super) fn of(
+        context: &Arc<ProxyContext>,
+        connection: &ConnectionGuard,
+        application: SocketAddr,
+        backend: Option<&Backend>,
+    ) -> Option<Box<Self>> {
+        let mut enforcer = None;
+        // Decide under the record's lock: a later change of the configuration then finds the opaque connection.
+        connection.update(|info| {
+            let (snapshot, port) = (context.current.load(), application.port());
+            let scope = PolicyScope::of(info.is_local, info.service.as_ref());
+            let found = PortPolicy::find(&snapshot, &scope, application);
+            let policy = found.or(backend.map(PortPolicy::of)).unwrap_or_default();
+            if policy.needs_http(port) || context.identity_header_ports.contains(&port) {
+                enforcer =
+                    Some(PolicyEnforcer::new(context, info, (connection.source().ip(), application), policy));
+            } else {
+                info.opaque_to = Some(application);
+            }
+        });
+        let client = InboundClient::new(context, application, enforcer?);
+        Some(Box::new(HttpHandler { context: Arc::clone(context), application, client }))
     }
 
     /// Serves a captured plaintext caller.
@@ -85,7 +112,7 @@ impl HttpHandler {
     }
 
     /// Serves an authorized caller, and records the end of its connection. The first request uses the `dialled` connection to
-    /// the application. The caller's identity is the one in the connection's record, which access policies also judge.
+    /// the application.
     pub(super) async fn serve(
         &self,
         stream: &mut impl PeerStream,
@@ -93,13 +120,10 @@ impl HttpHandler {
         cluster_removed: &CancellationToken,
         connection: ConnectionGuard,
     ) {
-        let mut identity = None;
-        connection.update(|info| identity.clone_from(&info.peer));
-        let connector = Arc::new(AppConnector::new(self.application, self.context.mark));
-        let client = InboundClient::new(&self.context, Arc::clone(&connector), identity.as_ref());
-        let caller = CallerStream::new(stream, connection.traffic(), identity.is_none());
+        let client = &self.client;
+        let caller = CallerStream::new(stream, connection.traffic(), client.enforcer.identity().is_none());
         let serving = async {
-            let end = caller.supervise(self.forward(&caller, &client, dialled)).await;
+            let end = caller.supervise(self.forward(&caller, client, dialled)).await;
             let end = end.unwrap_or_else(|error| {
                 RequestsEnd::Reset(format!("the connection to the caller broke: {}", error_text(&error)))
             });
@@ -108,7 +132,7 @@ impl HttpHandler {
             end
         };
         let ended = until(serving, connection.wait_revoked(cluster_removed)).await;
-        match (ended, connector.failure()) {
+        match (ended, client.connector.failure()) {
             (Err(RevocationReason { why, reason }), _) => {
                 stream.abort();
                 connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
@@ -136,9 +160,10 @@ impl HttpHandler {
         let requests = self.forward_requests(caller, client, dialled);
         match until(requests, self.wait_drained(caller, client)).await.unwrap_or(RequestsEnd::Close) {
             RequestsEnd::Upgrade(mut upstream) => {
-                match copy_bidirectional(&mut upstream, &mut caller).await {
-                    Ok(_) => RequestsEnd::Close,
-                    Err(error) => {
+                match until(copy_bidirectional(&mut upstream, &mut caller), self.wait_tunnel_denied()).await {
+                    Ok(Ok(_)) => RequestsEnd::Close,
+                    Err(()) => RequestsEnd::Reset(POLICY_REVOKED.why.to_owned()),
+                    Ok(Err(error)) => {
                         RequestsEnd::Reset(format!("the upgraded connection broke: {}", error_text(&error)))
                     }
                 }
@@ -164,7 +189,19 @@ impl HttpHandler {
         let (limits, dispatch) = (client.limits(), || InboundDispatch::new(client));
         match protocol {
             ClientProtocol::Opaque if first_bytes.is_empty() => RequestsEnd::Close,
-            ClientProtocol::Opaque => RequestsEnd::NotHttp,
+            ClientProtocol::Opaque if client.wants_identity || !client.enforcer.allows_opaque() => {
+                RequestsEnd::NotHttp
+            }
+            ClientProtocol::Opaque => {
+                let mut application = Box::new(AppStream::new(dialled));
+                match application.write_all(&first_bytes).await {
+                    Ok(()) => RequestsEnd::Upgrade(application),
+                    Err(error) => RequestsEnd::Reset(format!(
+                        "the application's connection broke: {}",
+                        error_text(&error)
+                    )),
+                }
+            }
             ClientProtocol::Http1 => {
                 let application = Box::new(AppStream::new(dialled));
                 match http1::serve_pinned(&mut caller, first_bytes, limits, application, dispatch).await {
@@ -182,6 +219,16 @@ impl HttpHandler {
                     // After a protocol error, a reset could destroy the GOAWAY frame that explains it.
                     Ok(()) | Err(_) => RequestsEnd::Close,
                 }
+            }
+        }
+    }
+
+    /// Waits until the policies would no longer accept the connection's tunnel.
+    async fn wait_tunnel_denied(&self) {
+        let mut changes = self.context.current.changes();
+        while self.client.enforcer.allows_open_tunnel() {
+            if changes.changed().await.is_err() {
+                pending::<()>().await;
             }
         }
     }

@@ -6,13 +6,17 @@
 //!
 //! A session whose backend is no longer ready gets GOAWAY. Its streams go on, but callers stop pooling them for new requests.
 
+mod opaque;
+
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::imports;
 use crate::authz::peer::PeerCluster;
 use crate::authz::policy::{AccessDecision, AccessPolicy, CallerIdentity, MtlsMode, evaluate};
 use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
-use crate::telemetry::connections::{EXPORT_REVOKED, MESH_REVOKED, OpenConnection, POLICY_REVOKED};
+use crate::telemetry::connections::{
+    EXPORT_REVOKED, MESH_REVOKED, OPAQUE_REVOKED, OpenConnection, POLICY_REVOKED,
+};
 use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
@@ -28,32 +32,40 @@ use tokio_util::sync::CancellationToken;
 /// Bounds of the interval between revocation checks. A revocation may be late by one interval.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an opaque connection may stay open once its port has a rate limit, so that requests in flight can finish.
+const RATE_LIMIT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Forever terminates connections that have been unauthorized for `grace`, and those that access policies deny.
 pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) {
-    let mut revoked = RevocationTimers::default();
+    let (mut revoked, mut unlimited) = (RevocationTimers::default(), RevocationTimers::default());
     let mut ticks = interval((grace / 20).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut changes = context.current.changes();
-    let mut last_checked = (OrdMap::new(), MtlsMode::default(), Vec::new());
+    let mut last_checked = (OrdMap::new(), MtlsMode::default(), None);
     loop {
         let is_change = tokio::select! {
             _ = ticks.tick() => false,
             Ok(()) = changes.changed() => true,
         };
         let snapshot = context.current.load();
-        // Skip config changes that leave the inbound services, the mTLS mode and the pod's policies as they are. Most
+        // Skip config changes that leave the inbound services, the mTLS mode and the pod's configuration as they are. Most
         // changes affect only imports, and revoke no connection.
         if is_change
             && snapshot.inbound.ptr_eq(&last_checked.0)
             && snapshot.mtls == last_checked.1
-            && pod_policies(&snapshot) == last_checked.2
+            && snapshot.mesh.as_ref().map(Arc::as_ptr) == last_checked.2.as_ref().map(Arc::as_ptr)
         {
             continue;
         }
         retire_sessions(&context, &last_checked.0, &snapshot.inbound);
-        last_checked = (snapshot.inbound.clone(), snapshot.mtls, pod_policies(&snapshot).to_vec());
+        last_checked = (snapshot.inbound.clone(), snapshot.mtls, snapshot.mesh.clone());
         revoke_denied(&context, &snapshot);
+        let opaque = opaque::retire(&context, &snapshot);
+        for connection in
+            unlimited.expired(&opaque, |_| false, grace.min(RATE_LIMIT_GRACE_PERIOD), Instant::now())
+        {
+            connection.revoked.revoke(OPAQUE_REVOKED);
+        }
         if is_change {
             continue;
         }
@@ -217,6 +229,7 @@ mod tests {
             service: Some(service()),
             peer,
             application: None,
+            opaque_to: None,
             is_local: false,
             revoked,
         }

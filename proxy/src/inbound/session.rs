@@ -483,7 +483,7 @@ impl NewStream {
             open,
             own,
         );
-        let http = HttpHandler::of(context, dialled.backend.application());
+        let http = dialled.http_handler(context, &connection);
         Some(Box::new(AcceptedStream {
             stream,
             connection,

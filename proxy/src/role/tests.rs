@@ -65,6 +65,7 @@ fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: D
         own_addresses,
         memory_budget: Arc::default(),
         pending_migrations: Arc::default(),
+        rate_limiters: Default::default(),
         max_outbound: 1000,
         http_limits: sealane_http::Limits::default(),
         identity_header_ports: Vec::new(),
@@ -265,6 +266,7 @@ pub(crate) fn target(endpoint: &str, inbound: Option<SocketAddr>, app: SocketAdd
         inbound_port: inbound.map(|a| a.port()),
         ready: true,
         access: Vec::new(),
+        rate_limit: None,
     }
 }
 

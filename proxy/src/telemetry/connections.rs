@@ -59,6 +59,10 @@ pub(crate) const MESH_REVOKED: RevocationReason =
 pub(crate) const POLICY_REVOKED: RevocationReason =
     RevocationReason::not_allowed("the pod's access policies no longer allow the caller");
 
+/// The connection is relayed as opaque TCP, and a new policy applies to each request on its port.
+pub(crate) const OPAQUE_REVOKED: RevocationReason =
+    RevocationReason::not_allowed("the port has a new access rule or rate limit for requests: reconnect");
+
 /// The peer's cluster has left the federation.
 const CLUSTER_REMOVED: RevocationReason = RevocationReason::not_allowed("the peer's cluster was removed");
 
@@ -103,6 +107,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) upstream: Option<String>,
     /// The local application that the connection reached.
     pub(crate) application: Option<SocketAddr>,
+    /// The local application, if the proxy relays the caller's bytes to it without parsing them.
+    pub(crate) opaque_to: Option<SocketAddr>,
     /// Whether this is an inbound local call, which needs no export.
     pub(crate) is_local: bool,
     /// For an inbound stream: makes its session send GOAWAY.
@@ -185,6 +191,8 @@ pub(crate) struct OpenConnection {
     pub(crate) peer: Option<SpiffeId>,
     /// The local application, once connected.
     pub(crate) application: Option<SocketAddr>,
+    /// The local application, if the proxy relays the caller's bytes to it without parsing them.
+    pub(crate) opaque_to: Option<SocketAddr>,
     /// Whether this is an inbound local call, which needs no export.
     pub(crate) is_local: bool,
     /// For an inbound stream: makes its session send GOAWAY.
@@ -268,6 +276,7 @@ impl ConnectionLog {
                 service: info.service.clone(),
                 peer: info.peer.clone(),
                 application: info.application,
+                opaque_to: info.opaque_to,
                 is_local: info.is_local,
                 session_goaway: info.session_goaway.clone(),
                 revoked: Arc::clone(&entry.revoked),
@@ -339,6 +348,11 @@ impl ConnectionGuard {
     /// The connection's byte counters.
     pub(crate) fn traffic(&self) -> &ByteCounters {
         &self.entry.traffic
+    }
+
+    /// The source address.
+    pub(crate) fn source(&self) -> SocketAddr {
+        self.entry.from
     }
 
     /// The signal that fires when the connection's authorization is revoked.

@@ -178,6 +178,8 @@ pub(crate) struct ProxyMetrics {
     pub(crate) agent_connected: Gauge,
     /// The calls that violate access policies.
     pub(crate) authz_audit: AuthzAudit,
+    /// The inbound requests that a rate limit refused.
+    pub(crate) rate_limited: Counter,
     /// The calls whose destination could not be looked up.
     pub(crate) unresolved_calls: UnresolvedCalls,
     /// The undeclared ports that received HTTP.
@@ -208,6 +210,7 @@ impl ProxyMetrics {
             certificate_expired: Gauge::default(),
             agent_connected: Gauge::default(),
             authz_audit: AuthzAudit::default(),
+            rate_limited: Counter::default(),
             unresolved_calls: UnresolvedCalls::default(),
             undeclared_http: UndeclaredHttp::default(),
             capture_test: CaptureTest::default(),
@@ -264,6 +267,8 @@ impl ProxyMetrics {
         registry.register("unresolved_calls", help, metrics.unresolved_calls.total.clone());
         metrics.sessions.register(registry);
         metrics.requests.register(registry);
+        let help = "Inbound HTTP requests refused by the rate limit of a TrafficPolicy";
+        registry.register("requests_rate_limited", help, metrics.rate_limited.clone());
         let refused = metrics.authz_audit.refused.clone();
         registry.register("policy_refused", "Calls denied or terminated by an access policy", refused);
         registry.register(

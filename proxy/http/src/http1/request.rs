@@ -85,7 +85,7 @@ impl<'a> RequestForwarder<'a> {
         if let Some(identity) = identity {
             if head.is_connect {
                 // Many servers answer it with 200 like any request, and then read the tunnel's bytes as further requests.
-                let details = "CONNECT is not allowed on a port with an identity header";
+                let details = "CONNECT is not allowed on this port";
                 return Err(ProxyError::new(ProxyErrorKind::Denied, details));
             }
             replace_header(&mut buffer.bytes, &mut head, &identity.name, identity.value.as_ref());

@@ -54,6 +54,7 @@ fn each_list_of_a_rule_needs_one_match() {
         clusters: texts(&["west", "east"]),
         namespaces: texts(&["pay", "shop"]),
         ports: vec![80, 8080],
+        ..AccessRule::default()
     };
     let names = |rule: &AccessRule, caller: &CallerIdentity| rule.allows(caller, 8080);
     assert!(names(&all, &web()) && names(&AccessRule::default(), &web()));
@@ -92,7 +93,7 @@ fn a_star_stands_for_any_run_of_characters() {
         ("b*", "abc", false),
         ("a*b", "abc", false),
     ] {
-        assert_eq!(matches(pattern, text), expected, "{pattern:?} {text:?}");
+        assert_eq!(matches_identity(pattern, text), expected, "{pattern:?} {text:?}");
     }
 }
 
@@ -125,7 +126,7 @@ fn policies() -> impl Strategy<Value = Vec<Arc<AccessPolicy>>> {
 proptest! {
     #[test]
     fn pattern_matching_agrees_with_the_model(pattern in "[ab*]{0,6}", text in "[ab]{0,8}") {
-        prop_assert_eq!(matches(&pattern, &text), reference_match(pattern.as_bytes(), text.as_bytes()));
+        prop_assert_eq!(matches_identity(&pattern, &text), reference_match(pattern.as_bytes(), text.as_bytes()));
     }
 
     #[test]

@@ -58,8 +58,16 @@ impl SnapshotBuilder {
         for (&app_port, service) in &item.ports {
             let backend = |&address| {
                 let (endpoint, access) = (pod_endpoint_id()?, item.access.clone());
-                let target =
-                    TargetItem { endpoint, address, app_port, inbound_port: None, ready: true, access };
+                let rate_limit = item.rate_limits.get(&app_port).cloned();
+                let target = TargetItem {
+                    endpoint,
+                    address,
+                    app_port,
+                    inbound_port: None,
+                    ready: true,
+                    access,
+                    rate_limit,
+                };
                 Some(self.backend(cluster.as_ref(), service, app_port, &target))
             };
             let backends = item.addresses.iter().filter_map(backend).collect();

@@ -2,6 +2,7 @@
 
 use super::policy;
 use crate::authz::policy::AccessPolicy;
+use crate::authz::rate_limit::RateLimit;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::service::{Port, Protocol, SessionAffinity};
 use sealane_core::name::ServiceKey;
@@ -23,6 +24,8 @@ pub(crate) struct MeshItem {
     pub(crate) access: Vec<Arc<AccessPolicy>>,
     /// The Service that leads to each application port.
     pub(crate) ports: BTreeMap<u16, ServiceKey>,
+    /// The rate limits, by application port.
+    pub(crate) rate_limits: BTreeMap<u16, Arc<RateLimit>>,
     /// The ranges of the cluster's Service and pod addresses.
     pub(crate) lookup_ranges: Vec<Cidr>,
     /// Whether a call whose destination cannot be looked up is refused.
@@ -123,7 +126,11 @@ fn valid_mesh(message: wire::MeshConfig) -> Result<MeshItem, InvalidMessage> {
     let range = |text: &String| {
         text.parse().map_err(|_| InvalidMessage::new("lookup_ranges", "must contain only CIDRs"))
     };
+    let limit = |port: &wire::PodPort| {
+        Some((port.app_port.try_into().ok()?, RateLimit::from_wire(port.rate_limit.clone())?))
+    };
     Ok(MeshItem {
+        rate_limits: message.ports.iter().filter_map(limit).collect(),
         addresses: message.addresses.iter().map(|a| pod_address(a, "addresses")).collect::<Result<_, _>>()?,
         access: message.access.into_iter().map(policy).collect::<Result<_, _>>()?,
         ports: message.ports.into_iter().map(port).collect::<Result<_, InvalidMessage>>()?,

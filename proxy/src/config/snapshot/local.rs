@@ -56,6 +56,7 @@ impl MeshConfig {
                 inbound_port: None,
                 ready: true,
                 access: self.access.clone(),
+                rate_limit: None,
                 load: Arc::default(),
                 health: Arc::default(),
                 preauth: Arc::default(),

@@ -1,15 +1,17 @@
-//! One inbound HTTP request: its identity header, and its attempts at the application.
+//! One inbound HTTP request: its policies, its identity header, and its attempts at the application.
 
+use super::enforcer::PolicyEnforcer;
 use super::upstream::AppConnector;
 use crate::context::ProxyContext;
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
-use sealane_core::identity::SpiffeId;
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_http::{
     AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, Limits, PeerBucket, ProxyError,
-    ProxyErrorKind, RequestLimiter, RequestPermit,
+    ProxyErrorKind, RequestLimiter, RequestPermit, RequestPlan,
 };
+use sealane_route::matches::RouteRequest;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -24,41 +26,48 @@ const MAX_PEER_REQUESTS: usize = 4096;
 
 static REQUEST_LIMITER: RequestLimiter = RequestLimiter::new(MAX_REQUESTS, MAX_PEER_REQUESTS);
 
-/// The name under which all plaintext callers count in the budgets and the request limit.
-const PLAINTEXT_PEER: &str = "plaintext";
+/// The header that the proxy owns on a port without the identity header. Owning any header removes offers of `h2c` and denies
+/// CONNECT, and no server may upgrade to `h2c` without this one.
+const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");
 
 /// What the requests of one caller connection share.
 pub(super) struct InboundClient {
     context: Arc<ProxyContext>,
     pub(super) connector: Arc<AppConnector>,
     pool: Arc<ConnectionPool>,
-    /// The caller's name in the memory budget.
-    peer: Arc<str>,
+    pub(super) enforcer: PolicyEnforcer,
     bucket: PeerBucket,
     limiter: &'static RequestLimiter,
-    identity_header: IdentityHeader,
+    owned_header: IdentityHeader,
+    /// Whether the application asked for the identity header.
+    pub(super) wants_identity: bool,
     in_flight: AtomicUsize,
 }
 
 impl InboundClient {
-    /// `identity` is `None` for a plaintext caller.
     pub(super) fn new(
         context: &Arc<ProxyContext>,
-        connector: Arc<AppConnector>,
-        identity: Option<&SpiffeId>,
+        application: SocketAddr,
+        enforcer: PolicyEnforcer,
     ) -> Self {
-        let identity = identity.map(ToString::to_string);
-        // A SPIFFE ID is printable ASCII, and so always a valid header value.
-        let value = identity.as_deref().and_then(|identity| HeaderValue::from_str(identity).ok());
-        let peer: Arc<str> = identity.as_deref().unwrap_or(PLAINTEXT_PEER).into();
+        let wants_identity = context.identity_header_ports.contains(&application.port());
+        let owned_header = match wants_identity {
+            true => {
+                // A SPIFFE ID is printable ASCII, and so always a valid header value.
+                let value = enforcer.identity().and_then(|identity| HeaderValue::from_str(identity).ok());
+                IdentityHeader { name: HeaderName::from_static(IDENTITY_HEADER), value }
+            }
+            false => IdentityHeader { name: HTTP2_SETTINGS, value: None },
+        };
         InboundClient {
             context: Arc::clone(context),
-            connector,
+            connector: Arc::new(AppConnector::new(application, context.mark)),
             pool: Arc::default(),
-            bucket: PeerBucket::of(&peer),
-            peer,
+            bucket: PeerBucket::of(&enforcer.peer),
+            enforcer,
             limiter: &REQUEST_LIMITER,
-            identity_header: IdentityHeader { name: HeaderName::from_static(IDENTITY_HEADER), value },
+            owned_header,
+            wants_identity,
             in_flight: AtomicUsize::new(0),
         }
     }
@@ -85,6 +94,8 @@ pub(super) struct InboundDispatch<'a> {
     client: &'a InboundClient,
     permit: Result<RequestPermit<'static>, ProxyError>,
     attempts: usize,
+    /// Whether the request is a CONNECT that only an audit policy objects to.
+    may_connect: bool,
     /// Why the application refused the last attempt.
     refusal: Option<ProxyError>,
 }
@@ -96,6 +107,7 @@ impl<'a> InboundDispatch<'a> {
             client,
             permit: client.limiter.try_acquire(client.bucket),
             attempts: 0,
+            may_connect: false,
             refusal: None,
         }
     }
@@ -114,6 +126,13 @@ impl Dispatch for InboundDispatch<'_> {
         self.permit.as_ref().map(|_| ()).map_err(ProxyError::clone)
     }
 
+    fn route(&mut self, request: &impl RouteRequest) -> Option<Box<RequestPlan>> {
+        let InboundClient { enforcer, wants_identity, .. } = self.client;
+        let plan = enforcer.check(request);
+        self.may_connect = !wants_identity && request.method() == b"CONNECT" && !enforcer.accepts_only_http();
+        plan
+    }
+
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, ()), ProxyError> {
         self.attempts += 1;
         if self.attempts > MAX_ATTEMPTS {
@@ -129,7 +148,7 @@ impl Dispatch for InboundDispatch<'_> {
     }
 
     fn identity_header(&self) -> Option<&IdentityHeader> {
-        Some(&self.client.identity_header)
+        (!self.may_connect).then_some(&self.client.owned_header)
     }
 
     fn repeats_idempotent_http2(&self) -> bool {
@@ -141,7 +160,11 @@ impl Dispatch for InboundDispatch<'_> {
     }
 
     fn track_buffer(&self, flow: h2::FlowControl) -> BoxFuture<'static, ()> {
-        self.client.context.memory_budget.track_until_revoked(Arc::clone(&self.client.peer), false, flow)
+        self.client.context.memory_budget.track_until_revoked(
+            Arc::clone(&self.client.enforcer.peer),
+            false,
+            flow,
+        )
     }
 
     fn on_sent(&mut self, _: Duration) {}
@@ -171,8 +194,10 @@ mod tests {
         static LIMITER: RequestLimiter = RequestLimiter::new(10, 1);
         let context = context(Vec::new());
         let connect = || {
-            let connector = Arc::new(AppConnector::new((LOCALHOST, 1).into(), None));
-            let mut client = InboundClient::new(&context, connector, None);
+            let app = (LOCALHOST, 1).into();
+            let enforcer =
+                PolicyEnforcer::new(&context, &Default::default(), (LOCALHOST, app), Default::default());
+            let mut client = InboundClient::new(&context, app, enforcer);
             client.limiter = &LIMITER;
             client
         };

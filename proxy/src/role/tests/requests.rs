@@ -20,6 +20,7 @@ mod identity_header;
 mod limits;
 mod outliers;
 mod picking;
+mod policies;
 mod routes;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);

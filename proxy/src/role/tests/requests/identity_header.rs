@@ -45,7 +45,7 @@ async fn unmeshed(app: SocketAddr, mode: MultiplexMode) -> TestMesh {
 }
 
 /// Opens a plaintext connection that the called sidecar treats as captured.
-async fn connect_plaintext(mesh: &TestMesh) -> RawConn {
+pub(super) async fn connect_plaintext(mesh: &TestMesh) -> RawConn {
     let (listener, address) = listener().await;
     let client = TcpStream::connect(address).await.unwrap();
     let (stream, from) = listener.accept().await.unwrap();
