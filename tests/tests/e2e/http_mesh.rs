@@ -9,6 +9,8 @@ mod grpc_interop;
 mod h2spec;
 #[path = "http_mesh/opaque_port.rs"]
 mod opaque_port;
+#[path = "http_mesh/policies.rs"]
+mod policies;
 #[path = "http_mesh/rollout.rs"]
 mod rollout;
 #[path = "http_mesh/rotation.rs"]

@@ -3,8 +3,11 @@
 
 use crate::agent_fixture::AgentFixture;
 use anyhow::{Context, Result, ensure};
+use sealane_demo::harness::wait;
 use sealane_tests::charts::path;
 use sealane_tests::control_plane::with_plane;
+use sealane_tests::previous_release::{self, ReleaseChoice};
+use sealane_tests::{WAIT_TIMEOUT, skip};
 use serde_json::{Value, json};
 
 fn policy(name: &str, spec: &Value) -> Value {
@@ -48,6 +51,17 @@ fn a_mistake_in_a_policy_is_refused_or_named() {
             ("/spec/rules/0", "namespaces", json!(null), unknown),
             ("/spec/rules/0", "namespace", json!(["web"]), unknown),
             ("/spec/rules/0", "namespaces", json!([]), "at least 1"),
+            ("/spec/rules/0", "paths", json!(["/a"]), unknown),
+            ("/spec/rules/0", "http", json!({"ports": [80], "paths": ["/a"]}), "the only field of its rule"),
+            ("/spec", "rules", json!([{"http": {"paths": ["/a"]}}]), "needs ports"),
+            ("/spec", "rules", json!([{"http": {"ports": [80]}}]), "needs methods or paths"),
+            (
+                "/spec",
+                "rules",
+                json!([{"http": {"ports": [80], "methods": ["GET"], "paths": null}}]),
+                unknown,
+            ),
+            ("/spec", "rules", json!([{"http": {"ports": [80], "paths": ["/a/../b"]}}]), "should match"),
             ("/spec", "rules", json!(null), unknown),
             ("/spec", "mtls", json!(null), "mtls"),
             ("/spec", "podSelector", json!(null), unknown),
@@ -97,5 +111,52 @@ fn a_mistake_in_a_policy_is_refused_or_named() {
         })
         .await?;
         Ok(())
+    });
+}
+
+/// Waits until an agent reports that the policy's first rule makes it admit nobody.
+async fn wait_until_closed(east: &AgentFixture, what: &str, replica: &str, cause: &str) -> Result<()> {
+    let is_closed = |problem: &Value| {
+        let reason = problem["reason"].as_str().unwrap_or_default();
+        problem["field"] == "spec.rules[0]" && reason.contains(cause) && reason.ends_with("admits nobody")
+    };
+    let has_problem =
+        |status: &Value| status["source"]["problems"].as_array().into_iter().flatten().any(is_closed);
+    east.until(what, replica, has_problem).await.map(drop)
+}
+
+#[test]
+fn http_rule_admits_nobody_after_a_rollback() {
+    const TEST_NAME: &str = "http_rule_admits_nobody_after_a_rollback";
+    if let Some(reason) = previous_release::missing(ReleaseChoice::Latest) {
+        return skip(TEST_NAME, &reason);
+    }
+    with_plane(TEST_NAME, async |lab| {
+        let release = tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::Latest)).await??;
+        let mut east = AgentFixture::with_crds(lab).await?;
+        let crd =
+            |chart: std::path::PathBuf| std::fs::read_to_string(chart.join("files/accesspolicies.yaml"));
+        east.plane.apply(&crd(path("sealane-crds"))?).await?;
+        east.plane
+            .kubectl(&["wait", "--for=condition=Established", "crd/accesspolicies.sealane.dev"])
+            .await?;
+        let paths = ["/", "/*", "/.well-known/*", "/shop.Cart/Get"];
+        let http = json!({"namespaces": ["web"], "ports": [80], "methods": ["GET"], "paths": paths});
+        east.plane.apply(&policy("cart", &json!({"rules": [{"http": http}]})).to_string()).await?;
+        east.start_binary(&release.binary, "a", None)?;
+        wait_until_closed(&east, "the released agent rejects the rule", "a", "http").await?;
+
+        east.plane.apply(&crd(release.charts.join("sealane-crds"))?).await?;
+        wait::until_true("the released CRD prunes the whole rule", WAIT_TIMEOUT, async || {
+            let stored = east
+                .plane
+                .kubectl(&["get", "accesspolicy/cart", "--namespace=shop", "--output=json"])
+                .await?;
+            Ok(serde_json::from_str::<Value>(&stored)?["spec"]["rules"] == json!([{}]))
+        })
+        .await?;
+        wait_until_closed(&east, "the released agent rejects the pruned rule", "a", "names nobody").await?;
+        east.start("b", None)?;
+        wait_until_closed(&east, "this agent rejects the pruned rule", "b", "an older CRD").await
     });
 }

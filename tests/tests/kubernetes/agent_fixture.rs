@@ -167,6 +167,17 @@ impl AgentFixture {
 
     /// Starts a replica with this kubeconfig, or as the cluster's admin.
     pub(crate) fn start(&mut self, replica: &'static str, kubeconfig: Option<&Path>) -> Result<()> {
+        let binary = self.lab.launcher().binary().to_owned();
+        self.start_binary(&binary, replica, kubeconfig)
+    }
+
+    /// Starts a replica of this `sealane` binary.
+    pub(crate) fn start_binary(
+        &mut self,
+        binary: &Path,
+        replica: &'static str,
+        kubeconfig: Option<&Path>,
+    ) -> Result<()> {
         let kubeconfig = kubeconfig.unwrap_or_else(|| self.plane.kubeconfig()).display().to_string();
         let directory = self.lab.path().join(format!("east-{replica}")).display().to_string();
         let listen = self.address(replica, 7450).to_string();
@@ -191,7 +202,7 @@ impl AgentFixture {
         ];
         let arguments: Vec<&str> =
             arguments.into_iter().chain(self.join_args.iter().map(String::as_str)).collect();
-        let process = self.lab.launcher().start(&format!("east-{replica}"), &arguments)?;
+        let process = self.lab.launcher().of(binary).start(&format!("east-{replica}"), &arguments)?;
         self.replicas.insert(replica, process);
         Ok(())
     }
