@@ -221,6 +221,95 @@ data:
                           nullable: true
                           type: array
                           x-kubernetes-list-type: atomic
+                        http:
+                          description: A rule for HTTP and gRPC requests. It matches if
+                            each of its lists has a matching item.
+                          nullable: true
+                          properties:
+                            clusters:
+                              description: The callers' clusters.
+                              items:
+                                maxLength: 63
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            identities:
+                              description: The callers' SPIFFE IDs. The wildcard * matches
+                                any characters.
+                              items:
+                                maxLength: 2048
+                                pattern: ^(spiffe://[A-Za-z0-9._/*-]|\*)[A-Za-z0-9._/*-]*$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            methods:
+                              description: The request's method, such as GET.
+                              items:
+                                maxLength: 32
+                                pattern: ^[A-Z][A-Z_-]*$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            namespaces:
+                              description: The callers' namespaces.
+                              items:
+                                maxLength: 63
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            paths:
+                              description: 'The request''s path: exact, or a prefix such
+                                as /public/*. For gRPC, /package.Service/Method or /package.Service/*.'
+                              items:
+                                maxLength: 1024
+                                minLength: 1
+                                pattern: ^(/\.*[A-Za-z0-9_~!$&'()+,=:@-][A-Za-z0-9._~!$&'()+,=:@-]*)*(/\*?)?$
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                            ports:
+                              description: Ports of the called pod. They accept only HTTP.
+                              items:
+                                format: int32
+                                maximum: 65535
+                                minimum: 1
+                                type: integer
+                              maxItems: 64
+                              minItems: 1
+                              nullable: true
+                              type: array
+                              x-kubernetes-list-type: atomic
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                          x-kubernetes-validations:
+                          - message: has an unknown field, or a field without a value;
+                              its fields are identities, clusters, namespaces, ports,
+                              methods, paths
+                            rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) +
+                              (has(self.clusters) ? 1 : 0) + (has(self.namespaces) ? 1
+                              : 0) + (has(self.ports) ? 1 : 0) + (has(self.methods) ?
+                              1 : 0) + (has(self.paths) ? 1 : 0)'
+                          - message: needs ports
+                            rule: has(self.ports)
+                          - message: needs methods or paths
+                            rule: has(self.methods) || has(self.paths)
                         identities:
                           description: The callers' SPIFFE IDs. The wildcard * matches
                             any characters.
@@ -264,14 +353,17 @@ data:
                       x-kubernetes-preserve-unknown-fields: true
                       x-kubernetes-validations:
                       - message: has an unknown field, or a field without a value; its
-                          fields are identities, clusters, namespaces, ports
+                          fields are identities, clusters, namespaces, ports, http
                         rule: 'size(dyn(self)) == (has(self.identities) ? 1 : 0) + (has(self.clusters)
                           ? 1 : 0) + (has(self.namespaces) ? 1 : 0) + (has(self.ports)
-                          ? 1 : 0)'
+                          ? 1 : 0) + (has(self.http) ? 1 : 0)'
+                      - message: http must be the only field of its rule; move the other
+                          fields into it
+                        rule: '!has(self.http) || size(dyn(self)) == 1'
                       - message: 'a rule must say whom it admits; a rule for every caller
                           is identities: ["*"]'
                         rule: has(self.identities) || has(self.clusters) || has(self.namespaces)
-                          || has(self.ports)
+                          || has(self.ports) || has(self.http)
                     maxItems: 64
                     nullable: true
                     type: array
@@ -332,7 +424,8 @@ data:
                           - Unknown
                           type: string
                         type:
-                          description: The condition type (Accepted, Enforced, CallersRefused).
+                          description: The condition type (Accepted, Enforced, CallersRefused,
+                            Shadowed).
                           maxLength: 316
                           type: string
                       required:
@@ -1786,7 +1879,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-0b15dbe5ad
+  name: sealane-crds-05e955fd19
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
