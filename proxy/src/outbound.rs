@@ -59,24 +59,25 @@ pub(crate) async fn serve(
     from: SocketAddr,
     destination: OutboundDestination,
 ) {
-    let mut server_name = Ok(None);
-    let mut replay = match inspection(&context, &destination) {
-        Inspection::Opaque(replay) => replay,
-        Inspection::ClientHello => {
-            let mut replay = ReplayBuffer::default();
-            server_name = Box::pin(read_server_name(&mut client, &mut replay)).await;
-            replay
+    let mut replay = ReplayBuffer::default();
+    // The block keeps the server name out of an open connection's future.
+    let Some((ConnectionRoute { port, affinity_hash }, connection)) = ({
+        let mut server_name = Ok(None);
+        match inspection(&context, &destination) {
+            Inspection::Opaque(observed) => replay = observed,
+            Inspection::ClientHello => {
+                server_name = Box::pin(read_server_name(&mut client, &mut replay)).await
+            }
+            Inspection::Http(service) => {
+                // Box the future, so that an opaque connection does not need its memory.
+                let serving =
+                    Box::pin(http::serve(&context, &mut client, from, (&destination, service), None));
+                let Some(first_bytes) = serving.await else { return };
+                replay = ReplayBuffer::with_first_bytes(first_bytes);
+            }
         }
-        Inspection::Http(service) => {
-            // Box the future, so that an opaque connection does not need its memory.
-            let serving = Box::pin(http::serve(&context, &mut client, from, (&destination, service), None));
-            let Some(first_bytes) = serving.await else { return };
-            ReplayBuffer::with_first_bytes(first_bytes)
-        }
-    };
-    let Some((ConnectionRoute { port, affinity_hash }, connection)) =
         admit(&context, from, &destination, server_name)
-    else {
+    }) else {
         return reset_on_drop(&client);
     };
     let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };

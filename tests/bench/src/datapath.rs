@@ -19,6 +19,7 @@ mod load;
 mod namespace;
 mod peer;
 mod results;
+mod rules;
 mod sealane;
 mod services;
 mod slow_pod;
@@ -175,6 +176,8 @@ pub(crate) enum LoadKind {
     Grpc,
     /// Open loop over ten pods behind a gateway, of which one is slow.
     SlowPod,
+    /// Closed loop through an HTTPRoute with one rule, and with 500.
+    Rules,
     /// A sidecar's memory with 100 and with 10,000 local Services, of which it calls ten.
     Services,
 }
@@ -209,6 +212,7 @@ pub(crate) struct Repetition {
     loads: BTreeMap<(LoadKind, Contender), LoadResult>,
     memory: BTreeMap<Contender, HopMemory>,
     slow_pod: Option<slow_pod::SlowPodResult>,
+    rules: Option<rules::RuleCosts>,
     services: Option<[services::SidecarMemory; 2]>,
 }
 
@@ -225,7 +229,7 @@ pub(crate) async fn run(args: DatapathArgs) -> Result<BenchReport> {
         Some(folder) => {
             ensure!(
                 args.only.iter().all(|load| LOADS.contains(load)),
-                "grpc, slow-pod and services do not run with --clusters"
+                "grpc, slow-pod, rules and services do not run with --clusters"
             );
             clusters::run(DatapathArgs { idle: 0, ..args }, &folder).await
         }
@@ -264,6 +268,9 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
             if needs_chains { repeat(&args, &programs, number.into()).await? } else { Repetition::default() };
         if args.includes_load(LoadKind::SlowPod) {
             repetition.slow_pod = Some(slow_pod::measure(&args, &programs).await?);
+        }
+        if args.includes_load(LoadKind::Rules) {
+            repetition.rules = Some(rules::measure(&args, &programs).await?);
         }
         repetitions.push(repetition);
     }
@@ -426,7 +433,7 @@ fn measure(
 fn apply(load: LoadKind, args: &DatapathArgs, target: &LoadTarget) -> Result<LoadResult> {
     let span = Duration::from_secs(args.seconds);
     target.in_client_network(|| match load {
-        LoadKind::Requests => target.requests(args.clients, span),
+        LoadKind::Requests | LoadKind::Rules => target.requests(args.clients, span),
         LoadKind::Paced | LoadKind::SlowPod => target.paced(args.rate, span),
         LoadKind::Upload => target.upload(span),
         LoadKind::Download => target.download(span),

@@ -5,6 +5,8 @@
 //! in `east`. The clock starts before the file is written. It stops when this process, acting as a proxy of `east` (see
 //! [`crate::simulated_proxy`]), receives the delta with that weight. A plain file watch on the same directory gives the
 //! baseline ("floor"). The benchmark never waits for the system to go idle: background changes continue throughout.
+//!
+//! With `--change route`, each change sets the weight in an HTTPRoute that travels with the export.
 
 mod load;
 mod manifests;
@@ -12,7 +14,7 @@ mod manifests;
 use crate::agents::binary;
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
-use crate::simulated_proxy::{self, SimulatedProxy};
+use crate::simulated_proxy::{self, ChangeKind, SimulatedProxy};
 use anyhow::{Context, Result, ensure};
 use load::{BackgroundChanges, LoadGenerator};
 use manifests::BenchManifests;
@@ -35,6 +37,9 @@ const GOAL_P99_DELAY_MS: f64 = 30.0;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PropagationArgs {
+    /// What the measured changes modify.
+    #[arg(long, value_enum, default_value_t)]
+    change: ChangeKind,
     /// The number of changes to measure under each load.
     #[arg(long, default_value_t = 200)]
     changes: u32,
@@ -76,9 +81,8 @@ pub(crate) async fn run(args: PropagationArgs) -> Result<BenchReport> {
     world.populate().await?;
     let manifests = BenchManifests::new(args.services, args.endpoints);
     manifests.begin(&world.west)?;
-    let mut listener =
-        SimulatedProxy::open(&world.east.workload_token("listener", &simulated_proxy::IDENTITY_ARGS).await?)
-            .await?;
+    let token = world.east.workload_token("listener", &simulated_proxy::IDENTITY_ARGS).await?;
+    let mut listener = SimulatedProxy::open_for(&token, args.change).await?;
     eprintln!("{} services are on their way to east", args.services + 1);
     listener.until_known(args.services + 1, CHANGE_TIMEOUT).await?;
     let mut floor = BaselineWatch::watch(world.west.root().join("manifests"))?;
@@ -117,7 +121,10 @@ async fn measure(
         let pause = args.pause / 2 + u64::from(number.wrapping_mul(7919)) % args.pause.max(1);
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let ready = work.manifests.ready();
-        let change = work.manifests.probe(ready);
+        let change = match args.change {
+            ChangeKind::Endpoints => work.manifests.probe(ready),
+            ChangeKind::Route => manifests::probe_route(ready),
+        };
         let path = change.path(&world.west);
         floor.clear();
         listener.expect(ready);
@@ -196,7 +203,7 @@ fn report(args: &PropagationArgs, all: &[PropagationMeasurement]) -> BenchReport
         args.changes, args.pause, args.services, args.endpoints
     ));
     report.notes.push(
-        "A change writes an EndpointSlice whole and renames it into place. It counts as arrived when this process, \
+        "A change writes an EndpointSlice, or with --change route an HTTPRoute, whole and renames it into place. It counts as arrived when this process, \
          which is a proxy of east by a workload token, has received the delta that carries the new weight. Over the \
          floor: less the moment at which a bare inotify watch of this process told of the same change."
             .to_owned(),

@@ -14,6 +14,7 @@ use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::hello;
 use sealane_proto::types::v1::{Import, candidate};
+use sealane_route::table::Routing;
 use sealane_runtime::file;
 use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_trust::bundle::Bundle;
@@ -45,6 +46,16 @@ const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// The minimum interval between acknowledgements, as in a real sidecar.
 const ACK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Which weight of the measured service changes.
+#[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
+pub(crate) enum ChangeKind {
+    /// The number of ready endpoints.
+    #[default]
+    Endpoints,
+    /// The weight in a route that travels.
+    Route,
+}
+
 /// Receives configuration until it is dropped.
 pub(crate) struct SimulatedProxy {
     seen: Arc<ImportCounters>,
@@ -74,10 +85,17 @@ struct TokenFile {
 impl SimulatedProxy {
     /// Connects to the agent with a workload token.
     pub(crate) async fn open(token: &Path) -> Result<Self> {
+        Self::open_for(token, ChangeKind::Endpoints).await
+    }
+
+    /// Like [`Self::open`], and reports the arrivals of this kind of change.
+    pub(crate) async fn open_for(token: &Path, change: ChangeKind) -> Result<Self> {
         let channel = authenticated_channel(token).await?;
         let (requests, outgoing) = mpsc::channel(8);
+        let mut hello = hello::hello(None);
+        hello.features.push(hello::FEATURE_ROUTES.to_owned());
         let hello = wire::ProxyHello {
-            hello: Some(hello::hello(None)),
+            hello: Some(hello),
             role: wire::Role::Sidecar.into(),
             inbound_address: "127.0.0.1:1".to_owned(),
             ..Default::default()
@@ -87,7 +105,7 @@ impl SimulatedProxy {
         let replies = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
         let (seen, (arrival_sender, arrivals)) = (Arc::<ImportCounters>::default(), mpsc::channel(256));
         let mut stream = JoinSet::new();
-        stream.spawn(listen(replies, requests, seen.clone(), arrival_sender));
+        stream.spawn(listen(replies, requests, seen.clone(), (change, arrival_sender)));
         Ok(SimulatedProxy { seen, arrivals, wanted: 0, stream })
     }
 
@@ -142,7 +160,7 @@ async fn listen(
     mut replies: Streaming<wire::ProxyReply>,
     requests: mpsc::Sender<wire::ProxyRequest>,
     seen: Arc<ImportCounters>,
-    arrival_sender: mpsc::Sender<(u32, Instant)>,
+    (change, arrival_sender): (ChangeKind, mpsc::Sender<(u32, Instant)>),
 ) -> Result<()> {
     let mut services_seen = std::collections::BTreeSet::new();
     let mut last_ack = None;
@@ -151,15 +169,19 @@ async fn listen(
         let now = Instant::now();
         let Some(Reply::Delta(delta)) = reply.kind else { continue };
         let outbound = delta.upserts.into_iter().filter_map(|item| match item.kind {
-            Some(Item::Outbound(outbound)) => outbound.import,
+            Some(Item::Outbound(outbound)) => Some((outbound.import?, outbound.routing)),
             _ => None,
         });
-        for import in outbound {
+        for (import, routing) in outbound {
             let Some((name, weight)) = import.service.as_ref().map(|s| s.name.clone()).zip(weight(&import))
             else {
                 continue;
             };
             if name == PROBE_SERVICE {
+                let weight = match change {
+                    ChangeKind::Endpoints => weight,
+                    ChangeKind::Route => routing.as_ref().and_then(route_weight).unwrap_or(0),
+                };
                 arrival_sender.send((weight, now)).await?;
             } else {
                 seen.others.fetch_add(1, Ordering::Relaxed);
@@ -187,6 +209,12 @@ fn weight(import: &Import) -> Option<u32> {
     };
     let weights: Vec<u32> = import.candidates.iter().filter_map(|c| c.path.as_ref()).map(of).collect();
     (!weights.is_empty()).then(|| weights.iter().sum())
+}
+
+/// The weight of the first backend of the first rule.
+fn route_weight(routing: &wire::Routing) -> Option<u32> {
+    let (_, routes) = Routing::decode(&routing.table).ok()?.ports.pop_first()?;
+    Some(routes.rules.first()?.backends.first()?.weight)
 }
 
 /// Gets an SVID with the token, and returns an mTLS channel to the agent.

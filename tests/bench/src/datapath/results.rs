@@ -5,7 +5,8 @@ use super::figure::RepeatedMeasurement;
 use super::hop::{BenchRoute, HOPS, KernelUsage};
 use super::load::LoadResult;
 use super::{
-    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, envoy, namespace, services, slow_pod,
+    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, envoy, namespace, rules, services,
+    slow_pod,
 };
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
@@ -42,6 +43,7 @@ pub(crate) fn report(
     report.tables.extend(slow_pod::table(found, args.rate));
     report.tables.extend(Some(memory(found, args.idle)).filter(|table| !table.rows.is_empty()));
     report.tables.extend(services::table(found));
+    report.ratios.extend(rules::ratios(found));
     report.notes = notes(args, haproxy, outside);
     report
         .notes
@@ -253,7 +255,9 @@ fn total_cpu(done: &LoadResult) -> Option<f64> {
 
 fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str) -> ReportTable {
     let (what, unit) = match load {
-        LoadKind::Requests | LoadKind::Paced | LoadKind::SlowPod | LoadKind::Services => ("requests/s", 1.0),
+        LoadKind::Requests | LoadKind::Paced | LoadKind::SlowPod | LoadKind::Rules | LoadKind::Services => {
+            ("requests/s", 1.0)
+        }
         LoadKind::Grpc => ("calls/s", 1.0),
         LoadKind::Upload | LoadKind::Download => ("Gbit/s", MEGABYTE),
         LoadKind::Connects => ("connections/s", 1.0),

@@ -154,6 +154,11 @@ impl SealaneChain {
         Ok(())
     }
 
+    /// Writes a manifest in the caller's cluster.
+    pub(crate) fn apply_at_caller(&self, name: &str, manifest: &str) -> Result<()> {
+        self.east.apply(name, manifest)
+    }
+
     /// The number of requests that the caller's sidecar has counted.
     pub(crate) async fn requests_total(&self) -> Result<u64> {
         inspect::requests_total(self.east.pod("client")?.admin).await

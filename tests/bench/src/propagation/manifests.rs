@@ -90,6 +90,17 @@ impl BenchManifests {
     }
 }
 
+/// An HTTPRoute that travels with the measured service, and whose only backend has this weight.
+pub(super) fn probe_route(weight: u32) -> ManifestWrite {
+    let text = format!(
+        "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata:\n  name: {PROBE_SERVICE}\n  namespace: \
+         {NAMESPACE}\n  annotations: {{sealane.dev/scope: federation}}\nspec:\n  parentRefs:\n  - {{group: \
+         multicluster.x-k8s.io, kind: ServiceImport, name: {PROBE_SERVICE}}}\n  rules:\n  - backendRefs: [{{name: \
+         {PROBE_SERVICE}, port: {PORT}, weight: {weight}}}]\n"
+    );
+    ManifestWrite { name: format!("{PROBE_SERVICE}.route"), text }
+}
+
 /// The path of a manifest in a lab cluster's directory.
 fn manifest_path(root: &Path, name: &str) -> PathBuf {
     root.join("manifests").join(format!("{name}.yaml"))
