@@ -12,6 +12,7 @@ mod loops;
 mod maintenance;
 mod node_outage;
 mod platform;
+mod route_status;
 mod shutdown;
 mod source;
 mod tasks;
@@ -341,7 +342,7 @@ impl Agent {
         tasks.outcome()
     }
 
-    /// Spawns the loop that builds the shared proxy configuration.
+    /// Spawns the loops that build the shared proxy configuration and the status of routes.
     fn spawn_local(&self, tasks: &TaskSupervisor, stop: &CancellationToken, addressing: AddressSource) {
         let c = &self.channels;
         tasks.spawn(loops::run_shared_config_builder(
@@ -359,6 +360,7 @@ impl Agent {
             c.common.clone(),
             stop.clone(),
         ));
+        tasks.spawn(route_status::RouteStatusBuilder::new(c).run(stop.clone()));
     }
 
     /// Spawns the loops that write the output directory.
@@ -372,6 +374,7 @@ impl Agent {
         let c = &self.channels;
         tasks.spawn(loops::write_output(
             loops::OutputInputs {
+                routes: c.route_statuses.subscribe(),
                 cached_view: c.cached_view.subscribe(),
                 common: c.common.subscribe(),
                 refused: c.catalog_stream.refused(),
@@ -484,6 +487,13 @@ impl Agent {
                     stop.clone(),
                 );
                 tasks.spawn(writers.track_future(run));
+                let routes = sealane_agent_sink::kubernetes::routes::run_route_status_reconciler(
+                    client.clone(),
+                    c.route_statuses.subscribe(),
+                    parts.leadership.clone(),
+                    stop.clone(),
+                );
+                tasks.spawn(writers.track_future(routes));
                 let membership = self.store.membership();
                 let inputs = sealane_agent_sink::kubernetes::KubernetesSinkInputs {
                     cluster: membership.cluster.clone(),

@@ -1,19 +1,24 @@
 //! Routes and TrafficPolicies in this cluster: what each caller gets, and the conditions of each object. Pure.
 //!
 //! [`RoutingObjects`] holds the cluster's own objects. [`RouteTables`] joins them with the imports and exports, and compiles
-//! only the parents that a change affects. [`SentRoutes`] adds the result to one proxy's configuration.
+//! only the parents that a change affects. [`SentRoutes`] adds the result to one proxy's configuration, and
+//! [`RouteStatuses`] reports it to the objects' authors.
 
+mod coverage;
 mod facts;
 mod federated;
 mod multimap;
 mod objects;
 mod parent;
 mod sent;
+mod status;
 mod wire;
 
+pub use coverage::ENFORCED_CONDITION;
 pub use federated::FEDERATED_CONDITION;
 pub use objects::RoutingObjects;
 pub use sent::SentRoutes;
+pub use status::{RouteStatuses, RouteSupport};
 
 use crate::index::{ClusterIndex, IndexedRoute};
 use crate::proxy_config::ProxyConfigInputs;
@@ -157,5 +162,7 @@ impl RouteTables {
     }
 }
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;

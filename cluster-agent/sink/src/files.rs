@@ -5,6 +5,7 @@
 //! difference.
 
 mod diff;
+mod routes;
 mod transitions;
 mod writer;
 
@@ -17,6 +18,7 @@ use sealane_agent_model::desired::{
     importable_metadata, shorten, slices, with_notes,
 };
 use sealane_agent_model::proxy_config::OutboundService;
+use sealane_agent_model::routing::RouteStatuses;
 use sealane_core::compute::reachability::{ImportDataplane, ReachContext, UnreachableImport, reach};
 use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 use sealane_core::model::service::{IpFamily, ServiceType};
@@ -27,8 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The first line of every managed file. The agent does not touch files without it.
 pub const MANAGED_FILE_HEADER: &str = "# Written by sealane-agent. Changes are lost.\n";
-/// The output directory's subdirectories, one for each object kind.
-pub const OUTPUT_FOLDERS: [&str; 3] = ["serviceimports", "endpointslices", "serviceexports"];
+/// The output directory's subdirectories.
+pub const OUTPUT_FOLDERS: [&str; 4] = ["serviceimports", "endpointslices", "serviceexports", "routes"];
 /// The `apiVersion` of ServiceImports and ServiceExports.
 const MCS_API_VERSION: &str = "multicluster.x-k8s.io/v1beta1";
 
@@ -55,6 +57,7 @@ impl ConditionStamper<'_> {
 #[derive(Debug, Default)]
 pub struct DesiredFiles {
     sources: DesiredInputs,
+    routes: RouteStatuses,
     output: OutputFiles,
     /// The output file paths of each import or export that has files.
     paths: BTreeMap<ReconcileKey, Vec<String>>,

@@ -20,6 +20,7 @@ pub mod plan;
 pub mod policies;
 mod preflight;
 mod reconciler;
+pub mod routes;
 pub mod schema;
 mod status_owner;
 mod timers;

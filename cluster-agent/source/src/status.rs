@@ -18,6 +18,8 @@ pub struct SourceSyncState {
     unavailable: UnreadableKinds,
     /// The objects with errors.
     problems: Vec<SourceProblem>,
+    /// The routes and TrafficPolicies that do not apply as written.
+    route_problems: Vec<InvalidObjectReport>,
 }
 
 /// The source's errors, as they are reported to the servers.
@@ -43,6 +45,9 @@ pub struct SourceReport {
     pub unreadable: BTreeSet<&'static str>,
     /// The objects with errors.
     pub problems: Vec<SourceProblem>,
+    /// The routes and TrafficPolicies that do not apply as written, each with the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub routes: BTreeMap<String, String>,
 }
 
 /// The channels on which the source publishes its status.
@@ -98,6 +103,13 @@ impl SourceStatusPublisher {
         self.publish_errors();
     }
 
+    /// Publishes the routes and TrafficPolicies that do not apply as written.
+    pub fn route_problems(&self, problems: Vec<InvalidObjectReport>) {
+        self.sync_state.send_if_modified(|sync_state| {
+            replace(&mut sync_state.route_problems, problems) != sync_state.route_problems
+        });
+    }
+
     fn publish_errors(&self) {
         let errors = Arc::new(SourceErrors::of(&self.sync_state.borrow()));
         sealane_runtime::watch_ext::send_if_changed(&self.errors, errors);
@@ -145,6 +157,7 @@ impl SourceSyncState {
             unavailable: self.unavailable(),
             unreadable: self.unavailable.keys().copied().collect(),
             problems: self.problems.clone(),
+            routes: self.route_problems.iter().map(|p| (p.subject.clone(), p.why.clone())).collect(),
         }
     }
 
@@ -163,6 +176,7 @@ impl SourceSyncState {
                 subject: truncate_text(&subject),
                 why: truncate_text(&why),
             })
+            .chain(self.route_problems.iter().cloned())
             .collect()
     }
 

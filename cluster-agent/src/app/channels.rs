@@ -18,6 +18,7 @@ use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
 use sealane_agent_model::gateway_state::GatewayLiveness;
 use sealane_agent_model::lanes::{LaneTracker, LaneVerdicts};
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
+use sealane_agent_model::routing::RouteStatuses;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_sink::SinkStatus;
 use sealane_agent_source::SourceStatusPublisher;
@@ -35,6 +36,8 @@ pub(super) struct AgentChannels {
     pub(super) lanes: watch::Sender<Arc<LaneTracker>>,
     pub(super) verdicts: watch::Sender<Arc<LaneVerdicts>>,
     pub(super) common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
+    /// The status of routes and TrafficPolicies; `None` until `common` is known.
+    pub(super) route_statuses: watch::Sender<Option<RouteStatuses>>,
     pub(super) catalog_stream: CatalogStreamPublisher,
     pub(super) removal: RemovalSignal,
     pub(super) standing: watch::Sender<CertificateStanding>,
@@ -89,6 +92,7 @@ impl AgentChannels {
             lanes: watch::Sender::default(),
             verdicts: watch::Sender::default(),
             common: watch::Sender::default(),
+            route_statuses: watch::Sender::default(),
             catalog_stream: CatalogStreamPublisher::default(),
             removal: RemovalSignal::new(removed),
             standing: watch::Sender::default(),

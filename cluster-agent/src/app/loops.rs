@@ -13,6 +13,7 @@ use sealane_agent_model::desired::{AcknowledgedExports, ConfirmedExports, Desire
 use sealane_agent_model::gateway_ports::GatewayPortMap;
 use sealane_agent_model::lanes::{LaneEvent, LaneTracker, LaneVerdicts, ProbeTime};
 use sealane_agent_model::proxy_config::{ProxyConfigChanges, ProxyConfigInputs, SharedProxyConfig};
+use sealane_agent_model::routing::RouteStatuses;
 use sealane_agent_model::view::{CachedView, ViewOrigin};
 use sealane_agent_sink::SinkStatus;
 use sealane_agent_sink::files::{self, DesiredFiles, OutputWriter};
@@ -130,6 +131,7 @@ impl SharedConfigInputs {
 pub(super) struct OutputInputs {
     pub(super) cached_view: watch::Receiver<Arc<CachedView>>,
     pub(super) common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
+    pub(super) routes: watch::Receiver<Option<RouteStatuses>>,
     pub(super) refused: watch::Receiver<Arc<BTreeMap<ServiceKey, Refusal>>>,
     pub(super) acknowledged: watch::Receiver<AcknowledgedExports>,
     pub(super) confirmed: ConfirmedExports,
@@ -156,15 +158,16 @@ pub(super) async fn write_output(
         let confirmed = inputs.confirmed.update(&acknowledged, cached_view.revision);
         let refused = inputs.refused.borrow_and_update().clone();
         let common = inputs.common.borrow_and_update().clone();
+        let routes = inputs.routes.borrow_and_update().clone();
         let (mut retry, mut took) = (None, Duration::ZERO);
-        if let Some(common) = common {
+        if let Some((common, routes)) = common.zip(routes) {
             let sources = DesiredInputs { common, exports: cached_view.items.clone(), refused, confirmed };
             let task = tokio::task::spawn_blocking(move || {
                 if resync {
                     writer.detect_deleted();
                 }
                 let began = Instant::now();
-                let result = write_once(&mut writer, &mut desired, sources);
+                let result = write_once(&mut writer, &mut desired, sources, routes);
                 (writer, desired, result, began.elapsed())
             });
             let result;
@@ -183,6 +186,7 @@ pub(super) async fn write_output(
             () = tokio::time::sleep(WRITE_RETRY_DELAY), if retry.is_some() => Ok(()),
             () = tokio::time::sleep(OUTPUT_RESYNC_INTERVAL.saturating_sub(last_resync.elapsed())) => Ok(()),
             changed = inputs.common.changed() => changed,
+            changed = inputs.routes.changed() => changed,
             changed = inputs.refused.changed() => changed,
             changed = inputs.acknowledged.changed() => changed,
             changed = inputs.cached_view.changed() => changed,
@@ -201,8 +205,11 @@ fn write_once(
     writer: &mut OutputWriter,
     desired: &mut DesiredFiles,
     sources: DesiredInputs,
+    routes: RouteStatuses,
 ) -> Result<Vec<String>, String> {
-    let touched = desired.update(sources, writer.transitions(), clock::now()).map_err(|e| e.to_string())?;
+    let (history, now) = (writer.transitions(), clock::now());
+    let mut touched = desired.update(sources, history, now).map_err(|e| e.to_string())?;
+    touched.extend(desired.update_routes(routes, history, now).map_err(|e| e.to_string())?);
     writer.apply(desired.output(), touched).map_err(|e| e.to_string())
 }
 

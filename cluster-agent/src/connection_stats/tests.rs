@@ -27,7 +27,7 @@ fn proxy(pod: &str, sent: u64, applied: u64) -> ProxyStatus {
         unreached: None,
         uncaptured: None,
         bypassed: None,
-        lacks_request_policies: false,
+        is_outdated: false,
         judged: Vec::new(),
     }
 }

@@ -174,7 +174,7 @@ impl Config for ConfigService {
                 unreached: None,
                 uncaptured: None,
                 bypassed: None,
-                lacks_request_policies: !proxy.supports_request_policies,
+                is_outdated: !proxy.supports_request_policies,
                 judged: Vec::new(),
             },
         );

@@ -27,7 +27,7 @@ fn proxy() -> ProxyStatus {
         unreached: Some("it listens elsewhere".to_owned()),
         uncaptured: Some("it runs without --capture-inbound".to_owned()),
         bypassed: Some("the network leads them elsewhere".to_owned()),
-        lacks_request_policies: false,
+        is_outdated: false,
         judged: vec![],
     }
 }

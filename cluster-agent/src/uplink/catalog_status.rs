@@ -36,6 +36,8 @@ pub struct CatalogStreamState {
     since: Millis,
     last_received: Option<Millis>,
     synced: bool,
+    /// Whether the server of the last session cannot store routes.
+    is_outdated: bool,
     acknowledged: Revision,
     /// Rejected changes that belong to no service, by catalog part.
     refused: BTreeMap<&'static str, String>,
@@ -77,6 +79,7 @@ impl Default for CatalogStreamState {
             since: clock::now(),
             last_received: None,
             synced: false,
+            is_outdated: false,
             acknowledged: Revision::default(),
             refused: BTreeMap::new(),
         }
@@ -89,6 +92,12 @@ impl CatalogStreamState {
             self.since = clock::now();
         }
         (self.state, self.synced) = (state, false);
+    }
+
+    /// Whether the server of the last session cannot store routes.
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated
     }
 
     /// The rejected changes that belong to no service.
@@ -161,8 +170,9 @@ impl CatalogStreamPublisher {
         sealane_runtime::watch_ext::send_if_changed(&self.holders, Some(BundleHolders { sequence, missing }));
     }
 
-    pub(super) fn opened(&self, session: SessionId) {
+    pub(super) fn opened(&self, session: SessionId, stores_routes: bool) {
         self.stream.send_modify(|stream| {
+            stream.is_outdated = !stores_routes;
             stream.set_state(CatalogSessionState::Open { session });
             stream.last_received = Some(clock::now());
             stream.refused.clear();

@@ -233,7 +233,7 @@ impl ExportLoop {
         let (replies, session, server) = timeout(STREAM_OPEN_TIMEOUT, opening)
             .await
             .unwrap_or(Err(UplinkError::Timeout(STREAM_OPEN_TIMEOUT)))?;
-        self.publisher.opened(id);
+        self.publisher.opened(id, hello::has_feature(&server, hello::FEATURE_ROUTES));
         self.removal.clear();
         tracing::info!(session = %id, "the session with the federation is open");
         self.run_session(session, server, sender, replies).await

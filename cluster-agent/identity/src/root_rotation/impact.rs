@@ -139,7 +139,7 @@ mod tests {
             unreached: None,
             uncaptured: None,
             bypassed: None,
-            lacks_request_policies: false,
+            is_outdated: false,
             judged: Vec::new(),
         }
     }

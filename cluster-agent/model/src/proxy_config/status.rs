@@ -37,9 +37,9 @@ pub struct ProxyStatus {
     /// Why the pod's outbound traffic bypasses the sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bypassed: Option<String>,
-    /// Whether the proxy is too old for access rules with methods or paths, and for rate limits.
+    /// Whether the proxy is too old for routes, TrafficPolicies, and access rules with methods or paths.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_request_policies: bool,
+    pub is_outdated: bool,
     /// The callers that policies denied, or would deny.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub judged: Vec<DeniedCalls>,
@@ -80,7 +80,7 @@ impl OutdatedProxies {
     /// Finds them among `proxies`.
     pub fn of<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>) -> Self {
         let mut outdated = OutdatedProxies::default();
-        for proxy in proxies.filter(|proxy| proxy.lacks_request_policies) {
+        for proxy in proxies.filter(|proxy| proxy.is_outdated) {
             outdated.pods.extend(proxy.pod.clone());
             outdated.has_gateway |= proxy.role == "gateway";
         }

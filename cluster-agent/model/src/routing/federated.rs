@@ -2,6 +2,7 @@
 //!
 //! Invariant: a received object has only the import that carried it as a parent, and only backends in that import's namespace.
 
+use super::coverage::name_list;
 use super::{RoutingInputs, RoutingObjects, import_target};
 use crate::index::is_object_name;
 use sealane_core::model::routing::{FederatedObject, FederatedRouting, MAX_FEDERATED_BYTES};
@@ -19,8 +20,6 @@ use std::sync::Arc;
 pub const FEDERATED_CONDITION: &str = "sealane.dev/Federated";
 /// The longest summary of an object, in bytes.
 const MAX_SUMMARY_BYTES: usize = 200;
-/// The most clusters that a condition names.
-const MAX_NAMED_CLUSTERS: usize = 10;
 
 /// Whether an object asks to travel with the export of `parent`, and may do so.
 pub(super) fn travels_with(object: &RoutingObject, parent: &Target) -> bool {
@@ -121,6 +120,12 @@ impl ReceivedObjects {
         self.sent.cluster == sent.cluster && self.sent.objects == sent.objects
     }
 
+    /// Says how many objects were dropped, if any.
+    pub(super) fn parse_problem(&self) -> Option<String> {
+        let (sent, dropped) = (self.sent.objects.len(), self.sent.objects.len() - self.objects.len());
+        (dropped > 0).then(|| format!("{dropped} of {sent} objects cannot be read"))
+    }
+
     pub(super) fn sender(&self) -> &ClusterName {
         &self.sent.cluster
     }
@@ -186,14 +191,10 @@ pub(super) fn backend_condition(inputs: &RoutingInputs, parent: &Target) -> Opti
             return (!is_shared).then(|| federated(false, "BackendNotExported", message));
         };
         let missing = importers.difference(&status.importers).filter(|cluster| **cluster != export.cluster);
-        let missing: Vec<&str> = missing.map(ClusterName::as_str).collect();
-        let mut names = missing[..missing.len().min(MAX_NAMED_CLUSTERS)].join(", ");
-        if missing.len() > MAX_NAMED_CLUSTERS {
-            names += &format!(" and {} more", missing.len() - MAX_NAMED_CLUSTERS);
-        }
+        let names = name_list(missing.map(ClusterName::as_str));
         let message =
             format!("May not hold in {names}: the export of the backend {backend} does not admit them");
-        (!missing.is_empty()).then(|| federated(false, "BackendNotImported", message))
+        (!names.is_empty()).then(|| federated(false, "BackendNotImported", message))
     })
 }
 

@@ -156,6 +156,11 @@ impl RoutingObjects {
         }
     }
 
+    /// The objects whose content or stored status differs from that in `old`.
+    pub(super) fn changed_objects<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a ObjectKey> {
+        shared_map::changed(&old.objects, &self.objects).chain(shared_map::changed(&old.stored, &self.stored))
+    }
+
     /// The Services whose endpoints may differ from those at `old`.
     pub(super) fn changed_endpoints<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a ServiceKey> {
         shared_map::changed(&old.endpoint_versions, &self.endpoint_versions)

@@ -1,6 +1,7 @@
 //! Compiles the routes and the policy of one Service or import, for each group of callers.
 
 use super::RoutingInputs;
+use super::coverage::coverage_condition;
 use super::federated::{self, own_backends, travels_with};
 use sealane_core::model::service::{Port, Protocol, ServiceKind};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
@@ -25,6 +26,14 @@ impl Table {
     }
 }
 
+/// What became of the objects that another cluster sent.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ReceivedStatus {
+    pub(super) sender: ClusterName,
+    /// Why they do not apply as written.
+    pub(super) problems: Vec<String>,
+}
+
 /// The compiled objects of one parent.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ParentRoutes {
@@ -36,6 +45,8 @@ pub(super) struct ParentRoutes {
     pub(super) rate_limit_policy: Option<ActivePolicy>,
     /// The conditions of the cluster's own objects.
     pub(super) statuses: Vec<ParentStatus>,
+    /// The status of another cluster's objects, unless they are replaced, refused or have lapsed.
+    pub(super) received: Option<ReceivedStatus>,
     /// The Services and imports that the objects name as backends.
     pub(super) backends: BTreeSet<ServiceKey>,
 }
@@ -46,7 +57,7 @@ impl ParentRoutes {
         let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import);
         let received = import.iter().flat_map(|import| &import.received).flat_map(|sent| &sent.objects);
         let all: Vec<&RoutingObject> = inputs.objects.of_parent(parent).chain(received).collect();
-        if all.is_empty() {
+        if all.is_empty() && import.is_none_or(|import| import.received.is_none()) {
             return None;
         }
         let compiler = ParentCompiler { inputs, parent };
@@ -54,7 +65,7 @@ impl ParentRoutes {
         for object in inputs.objects.of_parent(parent) {
             groups.entry(&object.meta.key.namespace).or_default().push(object);
         }
-        let CompiledRouting { routing, mut statuses } =
+        let (CompiledRouting { routing, mut statuses }, received) =
             compiler.producer(groups.remove(&parent.service.namespace).unwrap_or_default());
         let mut consumers = BTreeMap::new();
         for (namespace, objects) in groups {
@@ -65,15 +76,16 @@ impl ParentRoutes {
                 consumers.extend(table.map(|table| (namespace.clone(), table)));
             }
         }
-        compiler.add_federated_conditions(&mut statuses);
         let has_pods = parent.kind == TargetKind::Service || inputs.exports.contains_key(&parent.service);
         let rate_limit_policy =
             routing.policy.clone().filter(|policy| has_pods && policy.spec.rate_limit.is_some());
         let producer = Table::of(routing);
         let gateway =
             producer.as_ref().filter(|_| import.is_some()).and_then(|table| compiler.for_gateways(table));
+        compiler.add_coverage_conditions(&mut statuses, gateway.as_deref());
+        compiler.add_federated_conditions(&mut statuses);
         let backends = all.iter().flat_map(|object| object.backends()).map(|b| b.service.clone()).collect();
-        Some(ParentRoutes { producer, consumers, gateway, rate_limit_policy, statuses, backends })
+        Some(ParentRoutes { producer, consumers, gateway, rate_limit_policy, statuses, received, backends })
     }
 
     pub(super) fn table_for(&self, caller: Option<&Namespace>) -> Option<&Arc<Table>> {
@@ -128,7 +140,7 @@ impl<'a> ParentCompiler<'a> {
     }
 
     /// Compiles the objects of the parent's own namespace. Where they have no route or no policy, those of another cluster apply.
-    fn producer(&self, objects: Vec<&RoutingObject>) -> CompiledRouting {
+    fn producer(&self, objects: Vec<&RoutingObject>) -> (CompiledRouting, Option<ReceivedStatus>) {
         let ParentCompiler { inputs, parent } = *self;
         let export = inputs.exports.get(&parent.service);
         let owner = export.and_then(|export| export.other_owner());
@@ -143,12 +155,7 @@ impl<'a> ParentCompiler<'a> {
             compiled.statuses.extend(compile(parent, Err(&conflict), conflicted, resolve).statuses);
         }
         let routing = &mut compiled.routing;
-        if let Some(received) = self.compile_received() {
-            if routing.ports.is_empty() {
-                routing.ports = received.ports;
-            }
-            routing.policy = routing.policy.take().or(received.policy);
-        }
+        let received = self.add_received(routing);
         if let Some(policy) = routing.policy.as_mut().filter(|p| p.spec.spill_below_healthy_percent.is_some())
         {
             let others = inputs.imports.get(&parent.service).into_iter().flat_map(|import| &import.unready);
@@ -156,7 +163,7 @@ impl<'a> ParentCompiler<'a> {
             policy.unready = counts.map(|(cluster, count)| (cluster.to_string(), *count)).collect();
             policy.unready.retain(|_, count| *count > 0);
         }
-        compiled
+        (compiled, received)
     }
 
     fn compile_own(&self, objects: Vec<&RoutingObject>) -> CompiledRouting {
@@ -166,25 +173,45 @@ impl<'a> ParentCompiler<'a> {
         })
     }
 
-    /// Compiles the objects that another cluster sent; `None` if they do not hold here.
-    fn compile_received(&self) -> Option<Routing> {
+    /// Adds the routes that another cluster sent if `routing` has none, and likewise the policy.
+    fn add_received(&self, routing: &mut Routing) -> Option<ReceivedStatus> {
         let ParentCompiler { inputs, parent } = *self;
         let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import)?;
         let received = import.received.as_ref()?;
         if import.is_sender_down || inputs.objects.refuses_federated(&parent.service.namespace) {
             return None;
         }
+        let is_policy = |object: &RoutingObject| object.meta.key.kind == ObjectKind::TrafficPolicy;
+        let is_replaced = |o: &RoutingObject| {
+            if is_policy(o) { routing.policy.is_some() } else { !routing.ports.is_empty() }
+        };
+        let mut objects: Vec<&RoutingObject> = received.objects.iter().filter(|o| !is_replaced(o)).collect();
+        let mut problems = Vec::from_iter(received.parse_problem());
+        if objects.is_empty() && problems.is_empty() {
+            return None;
+        }
         let exporter = |backend: &Target| (backend.kind == TargetKind::Service).then(|| received.sender());
+        let is_missing = |backend: &&Target| !self.is_imported(&backend.service, exporter(backend));
+        let missing = objects.iter().copied().flat_map(own_backends).find(is_missing);
         // If one route cannot hold, none does: the others would answer its requests with 404.
-        let mut backends = received.objects.iter().flat_map(own_backends);
-        let routes_hold = backends.all(|backend| self.is_imported(&backend.service, exporter(backend)));
-        let holds =
-            |object: &&RoutingObject| routes_hold || object.meta.key.kind == ObjectKind::TrafficPolicy;
+        if let Some(backend) = missing {
+            problems.push(format!(
+                "no route applies, because this cluster does not import the backend {backend}"
+            ));
+            objects.retain(|object| is_policy(object));
+        }
         let resolve = |object: &RoutingObject, backend: &Target, port| {
             check_own_namespace(object, backend)?;
             self.resolve_import(backend, port, exporter(backend))
         };
-        Some(compile(parent, self.ports().as_deref(), received.objects.iter().filter(holds), resolve).routing)
+        let compiled = compile(parent, self.ports().as_deref(), objects, resolve);
+        for status in &compiled.statuses {
+            let failed = status.conditions.iter().filter(|condition| condition.is_problem());
+            problems.extend(failed.map(|condition| format!("{}: {}", status.object, condition.message)));
+        }
+        routing.ports.extend(compiled.routing.ports);
+        routing.policy = routing.policy.take().or(compiled.routing.policy);
+        Some(ReceivedStatus { sender: received.sender().clone(), problems })
     }
 
     fn is_imported(&self, service: &ServiceKey, from: Option<&ClusterName>) -> bool {
@@ -251,6 +278,16 @@ impl<'a> ParentCompiler<'a> {
         match table.routing.backends().any(is_direct) {
             true => Table::of(Routing { ports: BTreeMap::new(), policy: table.routing.policy.clone() }),
             false => Some(table.clone()),
+        }
+    }
+
+    /// Says for each accepted object which callers it applies to.
+    fn add_coverage_conditions(&self, statuses: &mut [ParentStatus], gateway: Option<&Table>) {
+        for status in statuses.iter_mut().filter(|status| status.conditions[0].is_true) {
+            let in_gateways = gateway.is_some_and(|table| {
+                status.object.kind == ObjectKind::TrafficPolicy || !table.routing.ports.is_empty()
+            });
+            status.conditions.push(coverage_condition(self.inputs, self.parent, &status.object, in_gateways));
         }
     }
 

@@ -3,6 +3,7 @@
 mod federated;
 mod local;
 mod proxies;
+mod status;
 
 use super::*;
 use crate::catalog::LocalCatalog;

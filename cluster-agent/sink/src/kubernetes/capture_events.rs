@@ -119,7 +119,7 @@ mod tests {
             unreached: None,
             uncaptured: uncaptured.map(str::to_owned),
             bypassed: None,
-            lacks_request_policies: false,
+            is_outdated: false,
             judged: vec![],
         }
     }

@@ -204,6 +204,7 @@ pub(super) fn follow<T: SlimObject>(
         streaming_unsupported: false,
         pause: Duration::ZERO,
         was_listed: false,
+        was_forbidden: false,
         error_responses: 0,
         backoffs: ListWatchBackoffs::default(),
     };
@@ -233,6 +234,8 @@ struct ListWatcher<T> {
     pause: Duration,
     /// Whether a list of the kind has ever completed.
     was_listed: bool,
+    /// Whether the agent has logged that it may not list a routing kind.
+    was_forbidden: bool,
     /// The error responses so far, for a routing kind.
     error_responses: u32,
     backoffs: ListWatchBackoffs,
@@ -327,7 +330,11 @@ impl<T: SlimObject> ListWatcher<T> {
             Availability::Unknown => {}
             // The agent has objects that it can no longer follow. The list reports that.
             Availability::Forbidden if self.was_listed => {}
-            Availability::Forbidden | Availability::NotServed => {
+            absent @ (Availability::Forbidden | Availability::NotServed) => {
+                if absent == Availability::Forbidden && !std::mem::replace(&mut self.was_forbidden, true) {
+                    let resource = T::KIND.resource();
+                    tracing::warn!(resource, "the agent may not list these objects, and runs without them");
+                }
                 self.pause = self.backoffs.absent.next_delay();
                 return false;
             }

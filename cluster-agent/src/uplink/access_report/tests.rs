@@ -50,7 +50,7 @@ fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<DeniedCalls>) -> Pro
         judged,
         uncaptured: None,
         bypassed: None,
-        lacks_request_policies: false,
+        is_outdated: false,
     }
 }
 
@@ -180,7 +180,7 @@ fn http_rules_add_outdated_proxies_and_broader_rules() {
     let sidecar =
         proxy("sidecar", Some("shop/a"), vec![denied_calls(Some("shop/cart"), WEB, "shop/cart", false)]);
     let proxies =
-        [sidecar, proxy("gateway", None, vec![])].map(|p| ProxyStatus { lacks_request_policies: true, ..p });
+        [sidecar, proxy("gateway", None, vec![])].map(|p| ProxyStatus { is_outdated: true, ..p });
     let expected = [
         "refused every caller: the proxies of shop/a are too old for methods and paths",
         &format!("refused calls of {WEB}: no rule of shop/cart allowed them"),

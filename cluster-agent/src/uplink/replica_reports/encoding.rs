@@ -54,7 +54,7 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     let (mut calls, mut uncaptured) = (BTreeSet::new(), BTreeSet::new());
     let mut outdated = BTreeSet::new();
     for proxy in proxies {
-        if proxy.lacks_request_policies && (proxy.pod.is_some() || proxy.role == "gateway") {
+        if proxy.is_outdated && (proxy.pod.is_some() || proxy.role == "gateway") {
             outdated.insert(proxy.pod.clone());
         }
         calls.extend(proxy.judged.iter().map(|denied| ReportedCall::of(proxy, denied)));
@@ -103,7 +103,7 @@ pub(super) fn read(
                     |pod| ProxyStatus { uncaptured: Some(String::new()), ..proxy(false, Some(pod)) };
                 proxies.extend(report.uncaptured.into_iter().map(uncaptured));
                 let outdated = |pod: Option<String>| ProxyStatus {
-                    lacks_request_policies: true,
+                    is_outdated: true,
                     ..proxy(pod.is_none(), pod)
                 };
                 proxies.extend(report.outdated.into_iter().map(outdated));
@@ -152,7 +152,7 @@ fn proxy(gateway: bool, pod: Option<String>) -> ProxyStatus {
         unreached: None,
         uncaptured: None,
         bypassed: None,
-        lacks_request_policies: false,
+        is_outdated: false,
         judged: Vec::new(),
     }
 }
@@ -194,7 +194,7 @@ pub(super) mod tests {
         let gateway = ProxyStatus { judged: vec![refused], ..proxy(true, None) };
         let called = sidecar(vec![denied_calls("b", true, 1, TIME_ROUNDING_PERIOD_MS)]);
         let uncaptured = ProxyStatus { uncaptured: Some(String::new()), ..sidecar(vec![]) };
-        let outdated = |proxy| ProxyStatus { lacks_request_policies: true, ..proxy };
+        let outdated = |proxy| ProxyStatus { is_outdated: true, ..proxy };
         let all = [gateway, called, uncaptured, outdated(proxy(true, None)), outdated(sidecar(vec![]))];
         let text = write(all.iter(), NOW);
         assert_eq!(read_reports(text.clone(), "agent-0", NOW), all);

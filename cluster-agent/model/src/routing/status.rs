@@ -1,0 +1,179 @@
+//! The field `status` of routes and TrafficPolicies, and their problems for `sealane status`.
+
+use super::RouteTables;
+use super::coverage::{ENFORCED_CONDITION, name_list};
+use super::federated::FEDERATED_CONDITION;
+use crate::desired::{Condition, ConditionDraft, shorten};
+use crate::shared_map;
+use sealane_core::diagnostics::summary::{InvalidObjectReport, truncate_text};
+use sealane_core::name::Namespace;
+use sealane_core::time::Millis;
+use sealane_route::compile::{CONTROLLER_NAME, RouteCondition};
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::{ObjectKey, ParentRef, RoutingObject, Target, TargetKind};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Which other components cannot apply routes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RouteSupport {
+    /// Whether the servers cannot store the objects that travel.
+    pub are_servers_outdated: bool,
+    /// Whether the cluster was removed from the federation.
+    pub is_removed: bool,
+    /// The sidecars that do not support routes, by `namespace/pod` or identity.
+    pub outdated_sidecars: BTreeSet<String>,
+    /// The gateways that do not support routes.
+    pub outdated_gateways: BTreeSet<String>,
+}
+
+impl RouteSupport {
+    /// Names the outdated proxies that may call `parent`; `None` if there are none. With `consumer`, only that namespace counts.
+    fn outdated_callers(&self, parent: &Target, consumer: Option<&Namespace>) -> Option<String> {
+        let is_caller = |name: &&String| {
+            consumer.is_none_or(|namespace| {
+                name.starts_with(&format!("{namespace}/")) || name.contains(&format!("/ns/{namespace}/"))
+            })
+        };
+        let gateways =
+            self.outdated_gateways.iter().filter(|_| consumer.is_none() && parent.kind == TargetKind::Import);
+        let names =
+            name_list(gateways.chain(self.outdated_sidecars.iter().filter(is_caller)).map(String::as_str));
+        (!names.is_empty()).then(|| format!("These proxies are too old for routes, and ignore it: {names}"))
+    }
+}
+
+/// Everything that the status of routes and TrafficPolicies depends on. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct RouteStatuses {
+    /// The compiled objects.
+    pub tables: Arc<RouteTables>,
+    /// The components that cannot apply them.
+    pub support: Arc<RouteSupport>,
+}
+
+impl RouteStatuses {
+    /// The objects whose desired or stored status may differ from that in `before`, and the deleted ones.
+    #[must_use]
+    pub fn changed_since(&self, before: &RouteStatuses) -> BTreeSet<ObjectKey> {
+        let (old, new) = (before.tables.objects(), self.tables.objects());
+        let mut changed: BTreeSet<ObjectKey> = new.changed_objects(old).cloned().collect();
+        if self.support != before.support {
+            changed.extend(new.all().map(|object| object.meta.key.clone()));
+        }
+        for parent in shared_map::changed(&before.tables.parents, &self.tables.parents) {
+            changed.extend(new.of_parent(parent).map(|object| object.meta.key.clone()));
+        }
+        changed
+    }
+
+    /// The conditions of an object for each of its parents.
+    fn conditions<'a>(&self, object: &'a RoutingObject) -> Vec<(&'a ParentRef, Vec<RouteCondition>)> {
+        let key = &object.meta.key;
+        let mut all: Vec<(&ParentRef, Vec<RouteCondition>)> = Vec::new();
+        for mut status in self.tables.statuses(key) {
+            let parent = &object.parents[status.parent];
+            // Outside a federation, ServiceImports belong to no controller of ours.
+            let is_ours = !(self.support.is_removed && parent.target.kind == TargetKind::Import);
+            if !is_ours || all.iter().any(|(earlier, _)| earlier.written == parent.written) {
+                continue;
+            }
+            let consumer = Some(&key.namespace).filter(|own| **own != parent.target.service.namespace);
+            for condition in &mut status.conditions {
+                let outdated = match (condition.kind, condition.reason) {
+                    (ENFORCED_CONDITION, _) => self
+                        .support
+                        .outdated_callers(&parent.target, consumer)
+                        .map(|m| ("OutdatedProxies", m)),
+                    (FEDERATED_CONDITION, "Pending") if self.support.are_servers_outdated => Some((
+                        "OutdatedServers",
+                        "Holds only in this cluster: upgrade all federation servers to let it travel"
+                            .to_owned(),
+                    )),
+                    _ => None,
+                };
+                if let Some((reason, message)) = outdated {
+                    *condition = RouteCondition { kind: condition.kind, is_true: false, reason, message };
+                }
+            }
+            all.push((parent, status.conditions));
+        }
+        all
+    }
+
+    /// The field of `status` that the agent writes, as `{"parents": …}` or `{"conditions": …}`; `None` if the object is gone.
+    ///
+    /// `before` is the object's current `status`. Other controllers' entries and unchanged transition times come from it.
+    #[must_use]
+    pub fn status(&self, key: &ObjectKey, before: &Value, now: Millis) -> Option<Value> {
+        let object = self.tables.objects().get(key)?;
+        let generation = i64::try_from(object.meta.generation).ok().filter(|generation| *generation > 0);
+        let stamp = |conditions: Vec<RouteCondition>, before: &Value| -> Vec<Condition> {
+            let before = Vec::<Condition>::deserialize(&before["conditions"]).unwrap_or_default();
+            let stamp = |RouteCondition { kind, is_true, reason, message }| {
+                let status = if is_true { "True" } else { "False" };
+                ConditionDraft::new(kind, status, reason, shorten(message)).stamp(&before, generation, now)
+            };
+            conditions.into_iter().map(stamp).collect()
+        };
+        let mut parents = self.conditions(object);
+        if key.kind == ObjectKind::TrafficPolicy {
+            let conditions = match (parents.pop(), &object.content) {
+                (Some((_, conditions)), _) => conditions,
+                (None, Err(error)) => vec![RouteCondition::rejected("UnsupportedValue", error)],
+                (None, Ok(_)) => Vec::new(),
+            };
+            return Some(json!({"conditions": stamp(conditions, before)}));
+        }
+        let entry = |(parent, conditions): (&ParentRef, _), before: &Value| {
+            json!({
+                "parentRef": parent.written,
+                "controllerName": CONTROLLER_NAME,
+                "conditions": stamp(conditions, before),
+            })
+        };
+        // Keep the order of the entries, so that two controllers never undo each other's writes.
+        let mut entries = Vec::new();
+        for old in before["parents"].as_array().into_iter().flatten() {
+            if old["controllerName"] != CONTROLLER_NAME {
+                entries.push(old.clone());
+            } else if let Some(at) = parents.iter().position(|(parent, _)| parent.written == old["parentRef"])
+            {
+                entries.push(entry(parents.remove(at), old));
+            }
+        }
+        entries.extend(parents.into_iter().map(|parent| entry(parent, &Value::Null)));
+        Some(json!({"parents": entries}))
+    }
+
+    /// The cluster's objects that do not apply as written, and the received objects that do not apply here.
+    #[must_use]
+    pub fn problems(&self) -> Vec<InvalidObjectReport> {
+        let own =
+            self.tables.objects().all().map(|object| (object.meta.key.to_string(), self.problems_of(object)));
+        let received = self.tables.parents.iter().filter_map(|(parent, routes)| {
+            let received = routes.received.as_ref()?;
+            let outdated = self.support.outdated_callers(parent, None);
+            let subject = format!("the routes of {} for {parent}", received.sender);
+            Some((subject, received.problems.iter().cloned().chain(outdated).collect()))
+        });
+        let report = |(subject, problems): (String, Vec<String>)| InvalidObjectReport {
+            subject: truncate_text(&subject),
+            why: truncate_text(&problems.join("; ")),
+        };
+        own.chain(received).filter(|(_, problems)| !problems.is_empty()).map(report).collect()
+    }
+
+    fn problems_of(&self, object: &RoutingObject) -> Vec<String> {
+        let mut problems: Vec<String> = object.errors().map(ToString::to_string).collect();
+        for condition in self.conditions(object).into_iter().flat_map(|(_, conditions)| conditions) {
+            let is_listed = problems.iter().any(|problem| condition.message.ends_with(problem));
+            if condition.is_problem() && condition.reason != "Pending" && !is_listed {
+                problems.push(condition.message);
+            }
+        }
+        problems
+    }
+}

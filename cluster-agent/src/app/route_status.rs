@@ -1,0 +1,95 @@
+//! Joins the compiled routes with what the proxies and the servers support, for the sinks and for `sealane status`.
+
+use super::channels::AgentChannels;
+use crate::uplink::CatalogStreamState;
+use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
+use sealane_agent_model::routing::{RouteStatuses, RouteSupport};
+use sealane_agent_model::view::CachedView;
+use sealane_agent_source::SourceStatusPublisher;
+use sealane_runtime::watch_ext::next_change;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// The least time between two updates. Each scans all proxies, and all routes if one changed.
+const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The inputs and outputs of [`RouteStatusBuilder::run`].
+pub(super) struct RouteStatusBuilder {
+    common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
+    cached_view: watch::Receiver<Arc<CachedView>>,
+    catalog_stream: watch::Receiver<CatalogStreamState>,
+    proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
+    other_proxies: watch::Receiver<Vec<ProxyStatus>>,
+    statuses: watch::Sender<Option<RouteStatuses>>,
+    problems: SourceStatusPublisher,
+}
+
+impl RouteStatusBuilder {
+    pub(super) fn new(channels: &AgentChannels) -> Self {
+        RouteStatusBuilder {
+            common: channels.common.subscribe(),
+            cached_view: channels.cached_view.subscribe(),
+            catalog_stream: channels.catalog_stream.stream(),
+            proxies: channels.proxies.subscribe(),
+            other_proxies: channels.other_replica_proxies.subscribe(),
+            statuses: channels.route_statuses.clone(),
+            problems: channels.source_status.clone(),
+        }
+    }
+
+    pub(super) async fn run(mut self, stop: CancellationToken) {
+        loop {
+            self.update();
+            let is_started = self.statuses.borrow().is_some();
+            let changed = async {
+                if is_started {
+                    tokio::time::sleep(MIN_UPDATE_INTERVAL).await;
+                }
+                tokio::select! {
+                    () = next_change(&mut self.common) => {}
+                    () = next_change(&mut self.cached_view) => {}
+                    () = next_change(&mut self.catalog_stream) => {}
+                    () = next_change(&mut self.proxies) => {}
+                    () = next_change(&mut self.other_proxies) => {}
+                }
+            };
+            if stop.run_until_cancelled(changed).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    fn update(&mut self) {
+        let support = Arc::new(self.support());
+        let Some(tables) = self.common.borrow_and_update().as_ref().map(|common| common.routes.clone())
+        else {
+            return;
+        };
+        let is_same = |old: &RouteStatuses| Arc::ptr_eq(&old.tables, &tables) && old.support == support;
+        if self.statuses.borrow().as_ref().is_some_and(is_same) {
+            return;
+        }
+        let statuses = RouteStatuses { tables, support };
+        self.problems.route_problems(statuses.problems());
+        self.statuses.send_replace(Some(statuses));
+    }
+
+    fn support(&mut self) -> RouteSupport {
+        let are_servers_outdated = self.catalog_stream.borrow_and_update().is_outdated();
+        let is_removed = self.cached_view.borrow_and_update().is_removed();
+        let (own, others) = (self.proxies.borrow_and_update(), self.other_proxies.borrow_and_update());
+        let outdated = |role: &str| {
+            let all = own.values().chain(others.iter());
+            all.filter(|proxy| proxy.is_outdated && proxy.role == role).map(ProxyStatus::name).collect()
+        };
+        RouteSupport {
+            are_servers_outdated,
+            is_removed,
+            outdated_sidecars: outdated("sidecar"),
+            outdated_gateways: outdated("gateway"),
+        }
+    }
+}
