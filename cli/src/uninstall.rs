@@ -2,12 +2,13 @@
 //!
 //! Invariant: only objects that Sealane manages are touched, which needs both Sealane's label and its entry in
 //! `managedFields`. For objects with fixed names in Sealane's namespace the label is enough, because people may restore them
-//! from a copy. Users' objects (ServiceExports, AccessPolicies, the join token) stay. The command is idempotent and needs no
+//! from a copy. Users' objects (ServiceExports, routes, policies, the join token) stay. The command is idempotent and needs no
 //! working agent. The agents are stopped first, because they would recreate everything.
 
 mod kinds;
 mod ownership;
 mod pagination;
+mod routes;
 
 use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result, bail};
@@ -83,6 +84,7 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
         cleaner.delete_labelled(kind, label).await?;
     }
     cleaner.remove_conditions().await?;
+    cleaner.remove_route_statuses().await?;
     for (kind, name, proof) in &FIXED_NAME_OBJECTS {
         cleaner.delete_named(kind, name, *proof).await?;
     }

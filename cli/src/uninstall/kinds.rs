@@ -71,6 +71,20 @@ pub(super) const LABELLED_KINDS: [(UninstallKind, &str); 4] = [
 /// The kinds of user-owned objects on which agents write status conditions.
 pub(super) const WITH_OUR_CONDITIONS: [UninstallKind; 2] = [SERVICE_EXPORT, ACCESS_POLICY];
 
+const fn route(kind: &'static str, plural: &'static str) -> UninstallKind {
+    let versions = &["v1", "v1alpha3", "v1alpha2"];
+    UninstallKind { group: sealane_route::object::GATEWAY_GROUP, versions, kind, plural, name: None }
+}
+
+/// The kinds of user-owned objects whose status the agents write by merge patch.
+pub(super) const WITH_ROUTE_STATUS: [UninstallKind; 5] = [
+    route("HTTPRoute", "httproutes"),
+    route("GRPCRoute", "grpcroutes"),
+    route("TLSRoute", "tlsroutes"),
+    route("TCPRoute", "tcproutes"),
+    UninstallKind { kind: "TrafficPolicy", plural: "trafficpolicies", ..ACCESS_POLICY },
+];
+
 /// The objects that `sealane uninstall` finds by name, each with the check that Sealane owns it.
 pub(super) const FIXED_NAME_OBJECTS: [(UninstallKind, &str, OwnershipCheck); 5] = [
     (CLUSTER_PROPERTY, "clusterset.k8s.io", OwnershipCheck::Written),
