@@ -5,6 +5,7 @@
 //! directory is removed with the lab, or by a guard process if the run is killed. The assertions are in the demo and
 //! the end-to-end tests.
 
+pub mod canary;
 pub mod cleanup;
 pub mod cluster;
 pub mod federation;

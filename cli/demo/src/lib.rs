@@ -114,6 +114,7 @@ pub async fn steps(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Re
     steps::cross_cluster::ciphertext_only(world, console).await?;
     steps::networks::direct_and_overlapping(world, console).await?;
     steps::balancing::per_request(world, console).await?;
+    steps::canary::across_clusters(world, console).await?;
     steps::failover::local_first(world, console).await?;
     steps::store::leader_killed(world, console).await?;
     steps::store::all_servers_down(world, console).await?;

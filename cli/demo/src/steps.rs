@@ -1,6 +1,7 @@
 //! The demo's steps. Each proves one claim, and also runs as an end-to-end test.
 
 pub mod balancing;
+pub mod canary;
 pub mod cross_cluster;
 pub mod enrollment;
 pub mod failover;

@@ -28,6 +28,8 @@ const SEARCH: u16 = 18_004;
 
 /// The pods of `shop/search`, in `west` and in `edge`.
 pub const SEARCH_PODS: [&str; 2] = ["search-1", "search-2"];
+/// The Services of the stable version and the canary of `shop/search` in `west`, each with its pod.
+pub const SEARCH_VERSIONS: [(&str, &str); 2] = [("search-v1", SEARCH_PODS[0]), ("search-v2", SEARCH_PODS[1])];
 /// The meshed pod in `east` that calls `shop/search`.
 pub const MESHED_CLIENT: &str = "meshed-client";
 
@@ -119,6 +121,19 @@ impl DemoEnvironment {
             deploy(&mut self.edge, EDGE_PODS),
             self.east.start_pod(client.meshed().calling("search", 80, SEARCH)),
         )?;
+        Ok(())
+    }
+
+    /// Exports one Service for each version of `shop/search` in `west`.
+    ///
+    /// # Errors
+    /// Fails if the pods are not running, or on a write error.
+    pub fn deploy_search_versions(&self) -> Result<()> {
+        for (service, pod) in SEARCH_VERSIONS {
+            self.west.serve("shop", service, 80)?;
+            self.west.add_endpoint(service, pod, 8080)?;
+            self.west.export("shop", service)?;
+        }
         Ok(())
     }
 

@@ -4,6 +4,8 @@
 
 #[path = "gateway_ports/agent.rs"]
 mod agent;
+#[path = "gateway_ports/canary.rs"]
+mod canary;
 
 use anyhow::{Result, ensure};
 use sealane_core::identity::SpiffeId;
@@ -23,6 +25,7 @@ use sealane_tests::faults::forge;
 use sealane_tests::{ClusterPair, WAIT_TIMEOUT, in_lab};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use tokio::sync::watch;
 
 /// The numbers of two test lab subnets: one for the gateway and its agent, and one for the callers.
 const GATEWAY_NETWORK: u8 = 5;
@@ -46,7 +49,8 @@ fn gateway_port_accepts_only_pods() {
             ..Default::default()
         };
         let authority = forge::authority(&pair.east)?;
-        let _agent = agent::serve(lab.socket(GATEWAY_NETWORK, 2, 15_000), "east", authority, delta).await?;
+        let (_, deltas) = watch::channel(delta);
+        let _agent = agent::serve(lab.socket(GATEWAY_NETWORK, 2, 15_000), "east", authority, deltas).await?;
         let [inbound, admin, gateway_port] =
             [15_443, 15_100, GATEWAY_PORT].map(|port| lab.socket(GATEWAY_NETWORK, 1, port));
         let _gateway = gateway(lab, &pair.east, inbound, admin).await?;

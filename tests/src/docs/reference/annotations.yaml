@@ -124,6 +124,21 @@ sections:
         values: a port, usually `15008`
         description: The port on which the pod's sidecar accepts mTLS connections. Injection sets it. Set it yourself only for a sidecar that you add manually.
 
+  - title: Routes
+    introduction: |
+      These control the routes and TrafficPolicies that travel between clusters.
+    keys:
+      - name: scope
+        kind: annotation
+        objects: HTTPRoute, GRPCRoute, TCPRoute, TLSRoute, TrafficPolicy
+        values: "`cluster` (default), `federation`"
+        description: With `federation`, the object holds in every cluster that imports its parent.
+      - name: federated-routes
+        kind: label
+        objects: Namespace
+        values: "`disabled`"
+        description: Refuses the routes and TrafficPolicies that other clusters send for this namespace's imports.
+
   - title: Set by Sealane
     introduction: Sealane and its charts set these. Do not change them. See also [the objects that the agent writes](objects.md).
     keys:

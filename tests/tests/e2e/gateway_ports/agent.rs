@@ -1,4 +1,4 @@
-//! A fake agent that accepts any ServiceAccount token as a gateway's, and serves one fixed configuration.
+//! A fake agent that accepts any ServiceAccount token as a gateway's, and serves the configurations that the test gives it.
 
 use anyhow::Result;
 use sealane_core::identity::SpiffeId;
@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::Routes;
@@ -33,7 +33,7 @@ struct FakeAgent {
     authority: CertificateAuthority,
     domain: TrustDomain,
     cluster: String,
-    delta: wire::ProxyDelta,
+    deltas: watch::Receiver<wire::ProxyDelta>,
 }
 
 #[derive(Clone)]
@@ -44,7 +44,7 @@ pub(super) async fn serve(
     at: SocketAddr,
     cluster: &str,
     authority: CertificateAuthority,
-    delta: wire::ProxyDelta,
+    deltas: watch::Receiver<wire::ProxyDelta>,
 ) -> Result<DropGuard> {
     let domain = Bundle::from_roots(vec![authority.root_certificate().clone()])?.trust_domain().clone();
     let identity = forge::identity(&authority, &SpiffeId::cluster_agent(&domain).to_string(), &[])?;
@@ -57,7 +57,7 @@ pub(super) async fn serve(
         shutdown: stop.clone(),
     };
     let service =
-        FakeAgentService(Arc::new(FakeAgent { authority, domain, cluster: cluster.to_owned(), delta }));
+        FakeAgentService(Arc::new(FakeAgent { authority, domain, cluster: cluster.to_owned(), deltas }));
     let routes = Routes::new(IdentityServer::new(service.clone())).add_service(ConfigServer::new(service));
     tokio::spawn(sealane_runtime::grpc::serve(acceptor, routes));
     Ok(stop.drop_guard())
@@ -123,14 +123,25 @@ impl Config for FakeAgentService {
         };
         // These sends do not block: the channel has room for both messages.
         let (sender, replies) = mpsc::channel(2);
-        for kind in [Kind::Welcome(welcome), Kind::Delta(self.0.delta.clone())] {
+        let mut deltas = self.0.deltas.clone();
+        let first = deltas.borrow_and_update().clone();
+        for kind in [Kind::Welcome(welcome), Kind::Delta(first)] {
             let reply = wire::ProxyReply { kind: Some(kind) };
             sender.send(Ok(reply)).await.map_err(|_| Status::cancelled("nobody listens"))?;
         }
         let mut requests = request.into_inner();
         tokio::spawn(async move {
-            while let Ok(Some(_)) = requests.message().await {}
-            drop(sender);
+            loop {
+                tokio::select! {
+                    request = requests.message() => if !matches!(request, Ok(Some(_))) { return },
+                    Ok(()) = deltas.changed() => {
+                        let kind = Some(Kind::Delta(deltas.borrow_and_update().clone()));
+                        if sender.send(Ok(wire::ProxyReply { kind })).await.is_err() {
+                            return;
+                        }
+                    }
+                }
+            }
         });
         Ok(Response::new(ReceiverStream::new(replies)))
     }
