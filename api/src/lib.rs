@@ -2,11 +2,13 @@
 //!
 //! Times are RFC 3339 in UTC; ages and durations are in milliseconds; a revision is `GENERATION.INDEX`.
 
+pub mod agent_routes;
 pub mod ask;
 mod events;
 mod history;
 mod observations;
 mod problems;
+pub mod routes;
 mod traffic;
 mod trust;
 mod what_if;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// The response of `GET` and `POST /api/v1/what-if`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct WhatIf {
     /// How up to date this response is.
     #[serde(flatten)]
@@ -16,6 +16,12 @@ pub struct WhatIf {
     /// The number of imports that were not simulated because of the limit on imports per request. Imports of services with
     /// the most remaining exporters are skipped first.
     pub left_out: u32,
+    /// How the simulated routes and TrafficPolicies would change the shares of backends and clusters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shares: Vec<crate::routes::SharesChange>,
+    /// Invalid routes, backends without ready endpoints, and moves of the right to send routes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// How the simulated changes would reroute one cluster's callers of a service.
@@ -53,7 +59,7 @@ pub struct SupposedCluster {
     pub endpoints_not_ready: BTreeMap<String, Vec<String>>,
     /// The services that are assumed to be no longer exported.
     pub not_exported: Vec<String>,
-    /// Services and ServiceExports to add or replace, as Kubernetes objects.
+    /// Services, ServiceExports, routes and TrafficPolicies to add or replace, as Kubernetes objects.
     #[schema(value_type = Vec<Object>)]
     pub objects: Vec<serde_json::Value>,
 }

@@ -6,6 +6,7 @@ mod unused_globals;
 use crate::backup::{self, BackupArgs, RestoreFromArgs};
 use crate::commands::check::{self, CheckArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
+use crate::commands::explain::RequestArgs;
 use crate::commands::history::HistoryArgs;
 use crate::commands::problem;
 use crate::commands::proxies::{self, ProxiesArgs};
@@ -14,6 +15,7 @@ use crate::commands::status::StatusArgs;
 use crate::commands::token::TokenCommand;
 use crate::commands::ui::{self, UiArgs};
 use crate::commands::upgrade::UpgradeArgs;
+use crate::commands::wait::{self, WaitArgs};
 use crate::commands::watch::WatchArgs;
 use crate::commands::what_if::WhatIfArgs;
 use crate::completion::{self, Shell};
@@ -168,7 +170,8 @@ pub enum Command {
         #[command(flatten)]
         watch: WatchArgs,
     },
-    /// Explain the routing from one cluster to a service: every endpoint and gateway, used or not, with the reason.
+    /// Explain the routing from one cluster to a service: every endpoint and gateway, used or not, with the reason. Or show
+    /// which rule of its routes takes a request.
     #[command(after_help = examples::EXPLAIN)]
     Explain {
         /// The service, and the calling cluster.
@@ -177,6 +180,9 @@ pub enum Command {
         /// The watch options.
         #[command(flatten)]
         watch: WatchArgs,
+        /// The request to match.
+        #[command(flatten)]
+        request: RequestArgs,
     },
     /// Check the health of servers, clusters, services and certificates; test a call from a cluster to a service; run
     /// preflight checks on a machine or cluster; or preview what meshing a namespace would change.
@@ -188,10 +194,13 @@ pub enum Command {
     /// Show what changed in the federation, when, and by whom.
     #[command(after_help = examples::HISTORY)]
     History(HistoryArgs),
-    /// Simulate how calls would be routed if clusters were down, or if exports, gateways or endpoints changed. Changes
-    /// nothing.
+    /// Simulate how calls would be routed if clusters were down, or if routes, exports, gateways or endpoints changed.
+    /// Changes nothing.
     #[command(after_help = examples::WHAT_IF)]
     WhatIf(WhatIfArgs),
+    /// Wait until a route, a TrafficPolicy or a revision is in force in every cluster and proxy.
+    #[command(after_help = wait::HELP)]
+    Wait(WaitArgs),
     /// List the sidecars and gateways of a Kubernetes cluster with their versions, and show which are outdated.
     #[command(after_help = proxies::HELP, args = unused_globals::but_output())]
     Proxies(ProxiesArgs),
@@ -306,6 +315,7 @@ impl Command {
                 | Command::Explain { .. }
                 | Command::History(_)
                 | Command::WhatIf(_)
+                | Command::Wait(_)
                 | Command::Ui(_)
                 | Command::Token(_)
                 | Command::Reader(_)

@@ -12,10 +12,12 @@ pub mod raise_version;
 pub mod reader;
 pub mod remove;
 pub mod services;
+mod shares;
 pub mod status;
 pub mod token;
 pub mod ui;
 pub mod upgrade;
+pub mod wait;
 pub mod watch;
 pub mod what_if;
 

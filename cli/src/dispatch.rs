@@ -219,7 +219,8 @@ async fn once(client: StatusClient, command: &Command, format: OutputFormat) -> 
         Command::Endpoints { asked: what_if_args, .. } => {
             services::endpoints(&client, what_if_args, format).await
         }
-        Command::Explain { asked: what_if_args, .. } => explain::run(&client, what_if_args, format).await,
+        Command::Explain { asked, request, .. } => explain::run(&client, asked, request, format).await,
+        Command::Wait(args) => commands::wait::run(&client, args, format).await,
         Command::History(what_if_args) => history::run(&client, what_if_args, format).await,
         Command::WhatIf(what_if_args) => what_if::run(&client, what_if_args, format).await,
         _ => bail!("this is not a read-only command"),

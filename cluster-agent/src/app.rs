@@ -24,6 +24,7 @@ use crate::health::gateways::{self, ExternalAddressChannels, GatewayPortProber, 
 use crate::health::peer_probe;
 use crate::proxy_api::config_service::{ConfigService, PROBE_QUEUE_CAPACITY};
 use crate::proxy_api::listener::proxy_acceptor;
+use crate::route_queries::RouteQuerySources;
 use crate::status::StatusReporter;
 use crate::status::admin::{self, AdminState};
 use crate::status::metrics::AgentMetrics;
@@ -428,7 +429,11 @@ impl Agent {
                 index: index.clone(),
                 network: self.own.network.clone(),
             },
-            queries: diagnostics::QueryHandler::new(c.proxies.clone()),
+            queries: diagnostics::QueryHandler::new(c.proxies.clone()).with_routes(RouteQuerySources {
+                cluster: self.own.cluster.clone(),
+                common: c.common.subscribe(),
+                index: index.clone(),
+            }),
         };
         tasks.spawn(uplink::run_view_stream(watch, stop.clone()));
         tasks.spawn(uplink::persist(

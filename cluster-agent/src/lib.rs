@@ -11,6 +11,7 @@ pub mod connection_stats;
 pub mod dns;
 pub mod health;
 pub mod proxy_api;
+pub mod route_queries;
 pub mod status;
 pub mod uplink;
 

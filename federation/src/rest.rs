@@ -12,11 +12,14 @@ mod cluster;
 mod etag;
 mod events;
 mod explain;
+mod explain_request;
 mod history;
 mod introspection;
 mod openapi;
 mod pagination;
 pub(crate) mod problems;
+mod rollout;
+mod routes;
 mod service;
 mod status;
 mod traffic;
@@ -67,7 +70,8 @@ pub fn router(serving: ServerContext) -> Router {
         .route("/services", get(service::services))
         .route("/services/{namespace}/{name}", get(service::service))
         .route("/services/{namespace}/{name}/endpoints", get(service::endpoints))
-        .route("/explain/{namespace}/{name}", get(explain::explain))
+        .route("/explain/{namespace}/{name}", get(explain::explain).post(explain_request::explain_request))
+        .route("/rollout", post(rollout::rollout))
         .route("/history", get(history::history))
         .route("/what-if", get(what_if::down).post(what_if::suppose))
         .route("/traffic", get(traffic::traffic))

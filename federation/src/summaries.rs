@@ -12,11 +12,13 @@ mod merge;
 mod peer_cache;
 pub(crate) mod problem_cache;
 mod query_routing;
+mod route_queries;
 mod server_health;
 mod view_lag;
 
 pub(crate) use agent_connection::AgentConnection;
 pub use agent_queries::AgentQueryError;
+pub(crate) use route_queries::ReplicaAnswers;
 
 use crate::identity::pki::ServerPki;
 use crate::lease::LeaseManager;

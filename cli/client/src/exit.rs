@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 /// The list of exit codes in `--help`.
 pub const HELP: &str = "Exit codes: 0 success; 1 error; 2 usage error; 3 not found; 4 refused by the federation; 5 no server \
-     reachable; 6 the servers are busy; 7 the federation has problems (only `sealane status` with --wait \
-     or --fail-on).";
+     reachable; 6 the servers are busy; 7 the federation has problems (`sealane status` with --wait \
+     or --fail-on), or `sealane wait` timed out.";
 
 /// A failure with its own exit code.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum CommandFailure {
     /// The servers are overloaded.
     #[error("the servers are busy, so try again later: {0}")]
     Busy(String),
-    /// The federation has problems, and `--wait` or `--fail-on` was given.
+    /// The federation has problems, and `--wait` or `--fail-on` was given; or `sealane wait` timed out.
     #[error("{0}")]
     Unhealthy(String),
 }

@@ -11,6 +11,7 @@ use futures::stream::{self, Stream, StreamExt};
 use http::response::Parts;
 use http::{HeaderMap, StatusCode};
 use hyper::body::Bytes;
+use sealane_api::routes::{ExplainedRequest, RequestExplanation, Rollout, RolloutRequest};
 use sealane_api::{
     ApiError, Cluster, Clusters, Endpoints, ErrorCode, Explanation, History, LeaseState, OneCluster,
     OneService, Servers, Services, Status, WhatIf,
@@ -222,6 +223,28 @@ impl StatusClient {
     /// Fails if no server responds, or there is no such service or cluster.
     pub async fn explain(&self, service: &str, from: &str) -> Result<Explanation> {
         self.get(&format!("explain/{service}?from={from}")).await
+    }
+
+    /// POST /api/v1/explain/NAMESPACE/NAME?from=CLUSTER.
+    ///
+    /// # Errors
+    /// Fails if no server responds, or the cluster's agent cannot match the request.
+    pub async fn explain_request(
+        &self,
+        service: &str,
+        from: &str,
+        request: &ExplainedRequest,
+    ) -> Result<RequestExplanation> {
+        self.request(&format!("explain/{service}?from={from}"), Some(serde_json::to_vec(request)?.into()))
+            .await
+    }
+
+    /// POST /api/v1/rollout.
+    ///
+    /// # Errors
+    /// Fails if no server responds, or the request is invalid.
+    pub async fn rollout(&self, request: &RolloutRequest) -> Result<Rollout> {
+        self.request("rollout", Some(serde_json::to_vec(request)?.into())).await
     }
 
     /// GET /api/v1/history, with this query.

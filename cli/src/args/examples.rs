@@ -43,8 +43,10 @@ Examples:
 
 /// The examples of `sealane explain`.
 pub(super) const EXPLAIN: &str = "\
-Example:
-  sealane explain shop/cart --from east";
+Examples:
+  sealane explain shop/cart --from east
+  sealane explain shop/cart --from east --path /checkout            which rule takes this request
+  sealane explain shop/cart --from east -X POST --path /items -H x-canary:true";
 
 /// The examples of `sealane history`.
 pub(super) const HISTORY: &str = "\
@@ -63,6 +65,7 @@ Examples:
   sealane what-if --cluster-down west           who goes where, and who loses a service
   sealane what-if --cluster-down west,north
   sealane what-if -f shop.yaml --cluster east   as if east had these Services and ServiceExports
+  sealane what-if -f route.yaml --cluster west  the shares of backends and clusters, before and after
   sealane what-if -f facts.yaml                 with other facts, as in the example below
 
 A scenario file has any of these fields for each cluster:
@@ -73,7 +76,7 @@ A scenario file has any of these fields for each cluster:
       gateways_not_ready: [192.0.2.7:15443]   # all: every gateway
       endpoints_not_ready: {shop/cart: [all]}
       not_exported: [shop/pay]
-      objects: []                             # Services and ServiceExports";
+      objects: []                             # Services, ServiceExports, routes, TrafficPolicies";
 
 /// The examples of `sealane cluster expire-leases`.
 pub(super) const EXPIRE_LEASES: &str = "\

@@ -1,6 +1,10 @@
 //! `sealane explain`: shows every endpoint and gateway of a service, and why it was chosen or not. Also shows each exporting
 //! cluster's liveness evidence, and the callers that its policies deny.
 
+mod request;
+
+pub use request::RequestArgs;
+
 use crate::options::ServiceFromArgs;
 use anyhow::Result;
 use sealane_api::{CallSide, Cause, Decision, DecisionOutcome, Explanation, SeenFailure};
@@ -14,7 +18,15 @@ use std::time::Duration;
 ///
 /// # Errors
 /// Fails if no server responds or there is no such cluster. Also fails, after printing, if no cluster exports the service.
-pub async fn run(client: &StatusClient, query: &ServiceFromArgs, format: OutputFormat) -> Result<()> {
+pub async fn run(
+    client: &StatusClient,
+    query: &ServiceFromArgs,
+    request: &RequestArgs,
+    format: OutputFormat,
+) -> Result<()> {
+    if *request != RequestArgs::default() {
+        return request::run(client, query, request, format).await;
+    }
     let answer = client.explain(&query.service.to_string(), query.from.as_str()).await?;
     output::print(format, &answer, text)?;
     if answer.exports.is_empty() {

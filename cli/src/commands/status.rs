@@ -93,7 +93,7 @@ pub async fn run(mut client: StatusClient, args: StatusArgs, format: OutputForma
 }
 
 /// Whether the error is transient, so that a retry may succeed: the servers are unreachable or busy.
-fn is_transient(error: &anyhow::Error) -> bool {
+pub(super) fn is_transient(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(CommandFailure::Unreachable(_) | CommandFailure::Busy(_)))
 }
 

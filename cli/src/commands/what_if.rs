@@ -8,6 +8,7 @@ use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ClusterName;
 use sealane_core::text::encoding::decode_strict;
+use sealane_core::text::one_line;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -22,10 +23,11 @@ pub struct WhatIfArgs {
     /// Assume that this cluster is down. For several clusters, separate them by commas or repeat the option.
     #[arg(long, value_name = "CLUSTER", value_delimiter = ',')]
     pub cluster_down: Vec<ClusterName>,
-    /// A YAML or JSON file with the assumed changes, or with Services and ServiceExports; `-` reads standard input.
+    /// A YAML or JSON file with the assumed changes, or with Services, ServiceExports, routes and TrafficPolicies; `-` reads
+    /// standard input.
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// The cluster that is assumed to have the Services and ServiceExports of the file.
+    /// The cluster that is assumed to have the objects of the file.
     #[arg(long, value_name = "CLUSTER", requires = "file")]
     pub cluster: Option<ClusterName>,
 }
@@ -67,7 +69,7 @@ fn names(clusters: &[ClusterName]) -> String {
     clusters.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn read(path: &Path) -> Result<Bytes> {
+pub(super) fn read(path: &Path) -> Result<Bytes> {
     let source: Box<dyn Read> = match path.as_os_str() == "-" {
         true => Box::new(io::stdin()),
         false => Box::new(File::open(path).with_context(|| format!("cannot open {}", path.display()))?),
@@ -85,6 +87,7 @@ fn read(path: &Path) -> Result<Bytes> {
 
 fn text(answer: &WhatIf) -> String {
     let mut text = match answer.changes.is_empty() {
+        true if !answer.shares.is_empty() => String::new(),
         true => "nothing changes: all callers keep their current routes".to_owned(),
         false => output::table(
             ["service", "callers in", "current target", "new target"],
@@ -98,7 +101,10 @@ fn text(answer: &WhatIf) -> String {
             answer.left_out
         ));
     }
-    text
+    let warnings: Vec<String> =
+        answer.warnings.iter().map(|text| one_line(format!("warning: {text}"))).collect();
+    let parts = [text].into_iter().chain(answer.shares.iter().map(super::shares::change_text));
+    parts.chain([warnings.join("\n")]).filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n\n")
 }
 
 fn row(moved: &CallersMoved) -> [String; 4] {
@@ -136,7 +142,13 @@ mod tests {
             loses: after.is_empty(),
         };
         let freshness = Freshness { revision: "1.9".to_owned(), age_ms: Some(0), leader: Some(1) };
-        let mut answer = WhatIf { freshness, changes: vec![moved(&[]), moved(&["north"])], left_out: 0 };
+        let mut answer = WhatIf {
+            freshness,
+            changes: vec![moved(&[]), moved(&["north"])],
+            left_out: 0,
+            shares: Vec::new(),
+            warnings: Vec::new(),
+        };
         let table = "SERVICE    CALLERS IN  CURRENT TARGET  NEW TARGET\n\
                      shop/cart  east        west            no endpoints\n\
                      shop/cart  east        west            north";

@@ -4,9 +4,11 @@ use crate::args::{ClusterCommand, Command};
 use crate::backup::{BackupLocation, VerifyingWriter, refuse_terminal};
 use crate::commands::token::TokenCommand;
 use crate::k8s::hub::{HubCluster, KUBECTL_EXEC_ARGS, SEALANE_COMMAND_ARGS};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 /// The option that selects the Kubernetes cluster of the federation servers.
@@ -42,13 +44,18 @@ impl HubCluster {
             refuse_terminal()?;
             backup = Some(VerifyingWriter::new(io::stdout().lock()));
         }
-        let exec_args = KUBECTL_EXEC_ARGS
-            .iter()
-            .chain(&SEALANE_COMMAND_ARGS)
+        // The pod reads the file of `sealane wait` from standard input. The last `--file` counts.
+        let file = if let Command::Wait(args) = command { args.file.as_deref() } else { None };
+        let open = |path: &Path| File::open(path).with_context(|| format!("cannot open {}", path.display()));
+        let input = file.filter(|path| path.as_os_str() != "-").map(open).transpose()?;
+        let exec_args = (KUBECTL_EXEC_ARGS.into_iter().chain(file.map(|_| "--stdin")))
+            .chain(SEALANE_COMMAND_ARGS)
             .map(OsString::from)
-            .chain(released_spelling(command, pod_arguments(arguments)));
+            .chain(released_spelling(command, pod_arguments(arguments)))
+            .chain(file.map(|_| "--file=-".into()));
         let through = backup.as_mut().map(|backup| backup as &mut dyn Write);
-        let ended = self.cluster().run_attached(exec_args, |stderr| self.rewrite_stderr(stderr), through)?;
+        let ended =
+            self.cluster().run_attached(exec_args, input, |stderr| self.rewrite_stderr(stderr), through)?;
         if let Some(backup) = backup.filter(|_| ended.success()) {
             backup.finish()?;
         }

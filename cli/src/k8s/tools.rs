@@ -111,11 +111,15 @@ impl KubectlCluster {
     pub(crate) fn run_attached(
         &self,
         args: impl IntoIterator<Item = OsString>,
+        input: Option<std::fs::File>,
         rewrite: impl Fn(&str) -> Option<String> + Send,
         through: Option<&mut dyn Write>,
     ) -> Result<ExitStatus> {
         let mut command = self.command();
         command.args(args).stderr(Stdio::piped());
+        if let Some(input) = input {
+            command.stdin(input);
+        }
         if through.is_some() {
             command.stdout(Stdio::piped());
         }

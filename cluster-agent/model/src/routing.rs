@@ -7,6 +7,7 @@
 mod coverage;
 mod facts;
 mod federated;
+mod inspect;
 mod multimap;
 mod objects;
 mod parent;
@@ -16,6 +17,7 @@ mod wire;
 
 pub use coverage::ENFORCED_CONDITION;
 pub use federated::FEDERATED_CONDITION;
+pub use inspect::{ReceivedEffect, ReceivedStatus};
 pub use objects::RoutingObjects;
 pub use sent::SentRoutes;
 pub use status::{RouteStatuses, RouteSupport};

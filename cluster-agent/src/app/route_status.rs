@@ -78,7 +78,7 @@ impl RouteStatusBuilder {
     }
 
     fn support(&mut self) -> RouteSupport {
-        let are_servers_outdated = self.catalog_stream.borrow_and_update().is_outdated();
+        let are_servers_outdated = self.catalog_stream.borrow_and_update().lacks_routes();
         let is_removed = self.cached_view.borrow_and_update().is_removed();
         let (own, others) = (self.proxies.borrow_and_update(), self.other_proxies.borrow_and_update());
         let outdated = |role: &str| {

@@ -430,6 +430,7 @@ impl ConfigService {
             } else {
                 drop(permit);
             }
+            self.record_routes(proxy, version, &now);
             if origins_sync.is_behind() {
                 continue;
             }
@@ -441,6 +442,14 @@ impl ConfigService {
                 () = Subscriber::changed(proxy.subscriber.as_ref()) => {}
                 () = sender.closed() => return Ok(()),
             }
+        }
+    }
+
+    /// Records that a proxy has the routes of `now` once it acknowledges `version`, unless a part is still unsent.
+    fn record_routes(&self, proxy: &ConnectedProxy, version: u64, now: &SharedProxyConfig) {
+        if !proxy.subscriber.as_ref().is_some_and(Subscriber::is_behind) {
+            let supports_routes = hello::has_feature(&proxy.hello, hello::FEATURE_ROUTES);
+            self.proxies.routes().sent(proxy.id, supports_routes, version, &now.routes);
         }
     }
 

@@ -145,6 +145,11 @@ impl Subscriber {
         Ok(())
     }
 
+    /// Whether a further delta is due.
+    pub(super) fn is_behind(&self) -> bool {
+        lock(&self.stream.state).is_behind()
+    }
+
     /// Computes the next delta. If it cannot hold everything, [`Subscriber::changed`] returns at once.
     pub(super) fn next_delta(
         &self,

@@ -1,5 +1,6 @@
 //! The connected proxies, as `/status` shows them.
 
+use super::applied_routes::{AppliedRoutes, ProxyRoutes};
 use super::diagnostics::ProxyQueries;
 use sealane_agent_model::proxy_config::{DeniedCalls, ProxyStatus};
 use sealane_core::time::Revision;
@@ -12,7 +13,15 @@ use tonic::Status as Refusal;
 
 /// The connected proxies, by connection ID.
 #[derive(Debug, Clone, Default)]
-pub struct ProxyRegistry(watch::Sender<BTreeMap<u64, ProxyStatus>>, ProxyQueries);
+pub struct ProxyRegistry(watch::Sender<BTreeMap<u64, ProxyStatus>>, ProxyQueries, AppliedRoutes);
+
+/// A connected proxy, and the routes that it has applied.
+#[derive(Debug)]
+pub(crate) struct ProxyWithRoutes {
+    pub(crate) name: String,
+    pub(crate) status: ProxyStatus,
+    pub(crate) routes: ProxyRoutes,
+}
 
 impl ProxyRegistry {
     /// Subscribes to changes of the connected proxies.
@@ -68,6 +77,20 @@ impl ProxyRegistry {
         askable.into_iter().map(|(id, proxy)| (*id, name(*id, proxy))).collect()
     }
 
+    /// All connected proxies, with the routes that they have applied.
+    pub(crate) fn with_routes(&self) -> Vec<ProxyWithRoutes> {
+        let proxy = |(id, status): (&u64, &ProxyStatus)| ProxyWithRoutes {
+            name: self.1.pod(*id).unwrap_or_else(|| status.name()),
+            status: status.clone(),
+            routes: self.2.get(*id),
+        };
+        self.0.borrow().iter().map(proxy).collect()
+    }
+
+    pub(super) fn routes(&self) -> &AppliedRoutes {
+        &self.2
+    }
+
     /// Sends a diagnostic query to the proxy with this connection ID.
     pub(crate) fn query_connection(&self, id: u64, ask: Ask) -> Result<mpsc::Receiver<Answer>, String> {
         self.1.send_query(id, ask)
@@ -108,6 +131,8 @@ impl ProxyRegistry {
             let reason = |text: &str| (!text.is_empty()).then(|| shortened(text));
             (proxy.uncaptured, proxy.bypassed) = (reason(&applied.capture), reason(&applied.bypass));
         });
+        // Record this after the error, so that a rejected configuration never looks applied.
+        self.2.acknowledged(id, applied.version);
     }
 
     /// Records why no connection reaches the proxy; `None` if it is reachable.
@@ -128,6 +153,7 @@ impl ProxyRegistry {
 
     pub(crate) fn disconnected(&self, id: u64) {
         self.1.disconnected(id);
+        self.2.remove(id);
         self.0.send_modify(|proxies| drop(proxies.remove(&id)));
     }
 

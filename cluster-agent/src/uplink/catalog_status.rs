@@ -37,7 +37,7 @@ pub struct CatalogStreamState {
     last_received: Option<Millis>,
     synced: bool,
     /// Whether the server of the last session cannot store routes.
-    is_outdated: bool,
+    lacks_routes: bool,
     acknowledged: Revision,
     /// Rejected changes that belong to no service, by catalog part.
     refused: BTreeMap<&'static str, String>,
@@ -79,7 +79,7 @@ impl Default for CatalogStreamState {
             since: clock::now(),
             last_received: None,
             synced: false,
-            is_outdated: false,
+            lacks_routes: false,
             acknowledged: Revision::default(),
             refused: BTreeMap::new(),
         }
@@ -96,8 +96,8 @@ impl CatalogStreamState {
 
     /// Whether the server of the last session cannot store routes.
     #[must_use]
-    pub fn is_outdated(&self) -> bool {
-        self.is_outdated
+    pub fn lacks_routes(&self) -> bool {
+        self.lacks_routes
     }
 
     /// The rejected changes that belong to no service.
@@ -172,7 +172,7 @@ impl CatalogStreamPublisher {
 
     pub(super) fn opened(&self, session: SessionId, stores_routes: bool) {
         self.stream.send_modify(|stream| {
-            stream.is_outdated = !stores_routes;
+            stream.lacks_routes = !stores_routes;
             stream.set_state(CatalogSessionState::Open { session });
             stream.last_received = Some(clock::now());
             stream.refused.clear();

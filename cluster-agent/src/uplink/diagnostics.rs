@@ -1,10 +1,11 @@
-//! Handles diagnostic queries that operators send through the federation servers: logs and test calls.
+//! Handles diagnostic queries that operators send through the federation servers: logs, test calls and routes.
 //!
-//! The agent returns its own log and forwards other queries to its proxies.
+//! The agent answers for its own log and for routes, and forwards other queries to its proxies.
 //!
 //! Invariant: every query gets an answer or an error within the timeout. Concurrency is limited.
 
 use crate::proxy_api::registry::ProxyRegistry;
+use crate::route_queries::RouteQuerySources;
 use futures::stream::{self, StreamExt};
 use sealane_core::text::one_line;
 use sealane_proto::answer_chunks::{log, refused};
@@ -40,6 +41,7 @@ const TRUNCATED_ANSWER_ERROR: &str =
 #[derive(Debug, Clone)]
 pub struct QueryHandler {
     proxies: ProxyRegistry,
+    routes: Option<RouteQuerySources>,
     permits: Arc<Semaphore>,
 }
 
@@ -47,7 +49,21 @@ impl QueryHandler {
     /// Creates a handler that forwards queries to `proxies`.
     #[must_use]
     pub fn new(proxies: ProxyRegistry) -> Self {
-        QueryHandler { proxies, permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)) }
+        QueryHandler { proxies, routes: None, permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)) }
+    }
+
+    /// Also answers queries about routes.
+    #[must_use]
+    pub fn with_routes(self, routes: RouteQuerySources) -> Self {
+        QueryHandler { routes: Some(routes), ..self }
+    }
+
+    /// Runs on a blocking thread, because compiling routes takes a while.
+    async fn answer_routes(&self, query: Vec<u8>) -> Result<Vec<u8>, String> {
+        let (routes, proxies) =
+            (self.routes.clone().ok_or("this agent has no routes")?, self.proxies.clone());
+        let answer = tokio::task::spawn_blocking(move || routes.answer(&query, &proxies));
+        answer.await.map_err(|error| error.to_string())?
     }
 
     /// Handles a query. The answer has one or more parts, and is dropped silently if the receiver is closed.
@@ -95,7 +111,12 @@ impl QueryHandler {
                 let proxy = Some(call.proxy.clone()).filter(|proxy| !proxy.is_empty());
                 self.forward_to_proxy(proxy.as_deref(), ask, reply).await
             }
-            Some(Asked::Routes(_)) | None => {
+            Some(Asked::Routes(query)) => {
+                let kind =
+                    Some(self.answer_routes(query.clone()).await.map_or_else(Said::Refused, Said::Routes));
+                send(reply, Answer { number, more: false, kind }).await
+            }
+            None => {
                 let why = "this agent version does not support the query: upgrade the chart sealane-cluster, or the agent";
                 send(reply, refused(number, why)).await
             }

@@ -42,6 +42,8 @@ pub(super) struct ConsistentParam {
         service::service,
         service::endpoints,
         explain::explain,
+        super::explain_request::explain_request,
+        super::rollout::rollout,
         traffic::traffic,
         trust::trust,
         events::events,

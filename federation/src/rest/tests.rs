@@ -23,6 +23,7 @@ fn the_document_names_every_route_and_type() {
             "/api/v1/log",
             "/api/v1/metrics",
             "/api/v1/problems",
+            "/api/v1/rollout",
             "/api/v1/servers",
             "/api/v1/services",
             "/api/v1/services/{namespace}/{name}",

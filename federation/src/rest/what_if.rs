@@ -2,6 +2,9 @@
 
 mod objects;
 mod parse;
+mod route_shares;
+
+pub(super) use parse::parse_documents;
 
 use super::{ApiErrorResponse, ApiJson, ReadContext, count};
 use crate::context::ServerContext;
@@ -38,7 +41,7 @@ pub(super) struct ClusterDownQuery {
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ObjectClusterQuery {
-    /// The cluster assumed to have the Services and ServiceExports, if the body has only such objects.
+    /// The cluster assumed to have the Kubernetes objects of the body.
     cluster: Option<String>,
 }
 
@@ -61,7 +64,7 @@ pub(super) async fn down(
 /// Simulates the assumptions in the body, given as YAML or JSON.
 #[utoipa::path(post, path = "/api/v1/what-if", params(ClusterDownQuery, ObjectClusterQuery, super::openapi::ConsistentParam),
     request_body(content = api::Supposition, content_type = "application/yaml",
-                 description = "The assumptions, or Services and ServiceExports of the cluster that the parameter names"),
+                 description = "The assumptions, or Services, ServiceExports, routes and TrafficPolicies of the cluster that the parameter names"),
     responses((status = 200, body = api::WhatIf), (status = "4XX", body = api::ApiError),
               (status = 503, body = api::ApiError)))]
 pub(super) async fn suppose(
@@ -79,7 +82,7 @@ pub(super) async fn suppose(
     request.down.extend(parse_down_clusters(&query)?);
     if request.is_empty() {
         return Err(ApiErrorResponse::invalid(
-            "nothing to simulate: the body names no cluster, Service or ServiceExport",
+            "nothing to simulate: the body names no cluster, Service, ServiceExport, route or TrafficPolicy",
         ));
     }
     run_what_if(ReadContext::begin(&serving, &uri).await?, request).await
@@ -139,10 +142,29 @@ async fn run_what_if(
     reading: ReadContext,
     request: WhatIfRequest,
 ) -> Result<ApiJson<api::WhatIf>, ApiErrorResponse> {
+    let (serving, state) = (reading.serving.clone(), reading.state.clone());
+    let mut routes = Vec::new();
+    for (cluster, objects) in request.objects.iter().filter(|(_, objects)| !objects.routes.is_empty()) {
+        routes.push((super::cluster::find_cluster(&reading, cluster.as_str())?, objects.routes.clone()));
+    }
+    if routes.len() > 1 {
+        return Err(ApiErrorResponse::invalid(
+            "routes and TrafficPolicies can be simulated for one cluster at a time",
+        ));
+    }
+    let has_outage = !request.down.is_empty() || !request.facts.is_empty();
     let (difference, freshness) = reading.compute(move |reading| request.compare(&reading.state)).await?;
-    let WhatIfDiff { shifts, skipped, .. } = difference?;
+    let WhatIfDiff { shifts, skipped, owner_changes } = difference?;
     let changes = shifts.iter().map(to_api_shift).collect();
-    Ok(ApiJson(api::WhatIf { changes, left_out: count(skipped), freshness }))
+    let (mut shares, mut warnings) =
+        (Vec::new(), Vec::from_iter(owner_changes.iter().map(route_shares::owner_warning)));
+    if let Some((cluster, objects)) = routes.pop() {
+        let simulated = route_shares::simulate(&serving, &state, &cluster, objects).await?;
+        shares = simulated.changes;
+        warnings.extend(simulated.warnings);
+        warnings.extend(has_outage.then(|| "the shares ignore the assumed outages".to_owned()));
+    }
+    Ok(ApiJson(api::WhatIf { changes, left_out: count(skipped), freshness, shares, warnings }))
 }
 
 fn to_api_shift(shift: &TrafficShift) -> CallersMoved {

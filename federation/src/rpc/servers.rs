@@ -159,8 +159,15 @@ impl Servers for ServersService {
 
     async fn ask(&self, request: Request<pb::AskAgent>) -> Result<Response<Self::AskStream>, Status> {
         self.serving.server(&request)?;
-        let pb::AskAgent { cluster, ask, .. } = request.into_inner();
+        let pb::AskAgent { cluster, ask, all_replicas } = request.into_inner();
         let ask = ask.ok_or_else(|| Status::invalid_argument("ask: is missing"))?;
+        if all_replicas {
+            let parts = self.serving.summaries.ask_local_replicas(ClusterId(cluster), &ask).await;
+            let (sender, receiver) = tokio::sync::mpsc::channel(parts.len().max(1));
+            // The channel has room for all parts.
+            parts.into_iter().for_each(|part| drop(sender.try_send(part)));
+            return Ok(Response::new(ReceiverStream::new(receiver)));
+        }
         let answer = self.serving.summaries.ask_local_agent(ClusterId(cluster), ask);
         answer.map(Response::new).map_err(|error| match error {
             AgentQueryError::Busy => Status::resource_exhausted(error.to_string()),

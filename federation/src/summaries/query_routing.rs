@@ -65,6 +65,14 @@ impl SummaryService {
         ask: Ask,
     ) -> Result<ReceiverStream<QueryResponsePart>, AgentQueryError> {
         let to = self.connection_to(cluster, target_pod(&ask)).ok_or(AgentQueryError::NoAgent)?;
+        self.ask_connection(to, ask)
+    }
+
+    pub(super) fn ask_connection(
+        &self,
+        to: AgentConnectionKey,
+        ask: Ask,
+    ) -> Result<ReceiverStream<QueryResponsePart>, AgentQueryError> {
         let (number, parts) = self.0.queries().ask(to, ask)?;
         let question = AgentQueryGuard { summaries: self.clone(), number };
         Ok(relay_answer(ReceiverStream::new(parts).boxed(), ANSWER_TIMEOUT, question))

@@ -12,12 +12,11 @@ use std::sync::Arc;
 /// The loopback addresses, directory and launcher of one run. Clones share them, and dropping the last removes the
 /// directory.
 #[derive(Debug, Clone)]
-pub struct LocalLab(Arc<LabResources>);
+pub struct LocalLab(Arc<LabResources>, Arc<ProcessLauncher>);
 
 #[derive(Debug)]
 struct LabResources {
     // The fields' drop order matters: the run's loopback addresses are released only after its directory is removed.
-    launcher: ProcessLauncher,
     directory: RunDirectory,
     _guard: CleanupGuard,
     block: LoopbackBlock,
@@ -48,13 +47,19 @@ impl LocalLab {
         std::fs::create_dir(&logs).context("cannot create the log directory")?;
         let guard = CleanupGuard::start(&binary, directory.path())?;
         let launcher = ProcessLauncher::new(binary, logs, filter).with(variables);
-        Ok(LocalLab(Arc::new(LabResources { launcher, directory, _guard: guard, block })))
+        Ok(LocalLab(Arc::new(LabResources { directory, _guard: guard, block }), Arc::new(launcher)))
+    }
+
+    /// The same directory and addresses, for processes of another binary.
+    #[must_use]
+    pub fn with_binary(&self, binary: &Path) -> Self {
+        LocalLab(self.0.clone(), Arc::new(self.1.of(binary)))
     }
 
     /// The launcher that starts processes and runs commands.
     #[must_use]
     pub fn launcher(&self) -> &ProcessLauncher {
-        &self.0.launcher
+        &self.1
     }
 
     /// The run's directory.

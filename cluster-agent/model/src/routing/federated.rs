@@ -126,6 +126,13 @@ impl ReceivedObjects {
         (dropped > 0).then(|| format!("{dropped} of {sent} objects cannot be read"))
     }
 
+    /// The `spec` of an object as it was sent.
+    pub(super) fn sent_spec(&self, key: &ObjectKey) -> Option<&Arc<str>> {
+        let sent =
+            self.sent.objects.iter().find(|sent| sent.kind == key.kind.as_str() && sent.name == key.name);
+        sent.map(|sent| &sent.spec)
+    }
+
     pub(super) fn sender(&self) -> &ClusterName {
         &self.sent.cluster
     }

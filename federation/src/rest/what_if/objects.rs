@@ -1,6 +1,7 @@
 //! Parses Services and ServiceExports from manifests, as far as they affect other clusters. An agent reads the same fields,
 //! with more detailed errors.
 
+use sealane_api::agent_routes::RoutingDocument;
 use sealane_core::diagnostics::what_if::WhatIfAssumption;
 use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceFacts, ServiceKind,
@@ -24,6 +25,8 @@ const IMPORTERS_ANNOTATION: &str = "sealane.dev/importers";
 pub(super) struct WhatIfObjects {
     services: BTreeMap<ServiceKey, ServiceFacts>,
     exports: BTreeMap<ServiceKey, ParsedServiceExport>,
+    /// The routes and TrafficPolicies, which the cluster's agent simulates.
+    pub(super) routes: Vec<RoutingDocument>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -91,11 +94,10 @@ struct PortFields {
 
 impl WhatIfObjects {
     pub(super) fn is_empty(&self) -> bool {
-        self.services.is_empty() && self.exports.is_empty()
+        self.services.is_empty() && self.exports.is_empty() && self.routes.is_empty()
     }
 
-    /// Adds a Service, a ServiceExport, or the items of a `List`. Other kinds are ignored, because they do not affect other
-    /// clusters.
+    /// Adds a Service, a ServiceExport, a route, a TrafficPolicy, or the items of a `List`. Other kinds are ignored.
     pub(super) fn add(&mut self, mut object: Value) -> Result<(), String> {
         let kind = object.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
         match kind.as_str() {
@@ -121,7 +123,7 @@ impl WhatIfObjects {
                 self.exports.insert(key, declared);
                 Ok(())
             }
-            _ => Ok(()),
+            _ => crate::rest::routes::document(&object).map(|route| self.routes.extend(route)),
         }
     }
 
@@ -141,7 +143,7 @@ impl WhatIfObjects {
                 facts.push(WhatIfAssumption::Exported(service.clone(), export));
             }
         }
-        if facts.is_empty() && !self.is_empty() {
+        if facts.is_empty() && self.routes.is_empty() && !self.is_empty() {
             return Err(format!(
                 "cluster {cluster} exports none of these Services, so nothing would change: add their ServiceExports"
             ));

@@ -9,10 +9,8 @@ use serde_json::Value;
 
 /// Parses YAML or JSON. Top-level Kubernetes objects belong to `cluster`.
 pub(super) fn parse_body(text: &str, cluster: Option<&ClusterName>) -> Result<WhatIfRequest, String> {
-    let documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options())
-        .map_err(|error| format!("the body is not valid YAML or JSON: {error}"))?;
     let mut request = WhatIfRequest::default();
-    for document in documents {
+    for document in parse_documents(text)? {
         if document.get("clusters").is_some() {
             let supposition: Supposition =
                 serde_json::from_value(document).map_err(|error| format!("invalid assumptions: {error}"))?;
@@ -34,6 +32,11 @@ pub(super) fn parse_body(text: &str, cluster: Option<&ClusterName>) -> Result<Wh
         }
     }
     Ok(request)
+}
+
+pub(in crate::rest) fn parse_documents(text: &str) -> Result<Vec<Value>, String> {
+    serde_saphyr::from_multiple_with_options(text, options())
+        .map_err(|error| format!("the body is not valid YAML or JSON: {error}"))
 }
 
 fn add_assumptions(

@@ -1,0 +1,163 @@
+//! The queries about routes that a server sends to an agent, and their answers. They travel as JSON in `Ask` and `Answer`.
+//!
+//! Unknown fields are ignored, so a later version may add optional ones.
+
+use crate::routes::{ExplainedRequest, LaggingProxies, MatchedRoutes, SharesChange};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A query. It changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RouteQuery {
+    /// Which objects and which revision have the agent replica and its proxies applied?
+    Rollout {
+        /// The objects.
+        objects: Vec<RoutingDocument>,
+        /// The revision.
+        revision: Option<String>,
+    },
+    /// Which rule takes this request?
+    Explain {
+        /// The called service, as `NAMESPACE/NAME`.
+        service: String,
+        /// The request.
+        request: ExplainedRequest,
+    },
+    /// How would these objects change the traffic?
+    Simulate {
+        /// Objects that are added to the agent's own cluster.
+        objects: Vec<RoutingDocument>,
+        /// Objects that other clusters would send.
+        received: Vec<SentObjects>,
+    },
+}
+
+/// The answer to the [`RouteQuery`] of the same name.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RouteAnswer {
+    /// The state of one agent replica.
+    Rollout(ReplicaRollout),
+    /// The verdict of each rule.
+    Explain(MatchedRoutes),
+    /// The simulated traffic.
+    Simulate(Simulation),
+}
+
+/// A route or a TrafficPolicy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoutingDocument {
+    /// The kind, such as `HTTPRoute`.
+    pub kind: String,
+    /// The namespace.
+    pub namespace: String,
+    /// The name.
+    pub name: String,
+    /// The annotation `sealane.dev/scope`.
+    pub scope: Option<String>,
+    /// The `spec`; `None` means any content.
+    pub spec: Option<serde_json::Value>,
+}
+
+impl std::fmt::Display for RoutingDocument {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}/{}", self.kind, self.namespace, self.name)
+    }
+}
+
+/// What one agent replica and its proxies have applied.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ReplicaRollout {
+    /// The revision of the replica's view.
+    pub revision: String,
+    /// The number of connected proxies.
+    pub proxies: u32,
+    /// The proxies that have not applied the revision of the query.
+    pub behind_revision: LaggingProxies,
+    /// The objects, in the order of the query.
+    pub objects: Vec<ObjectRollout>,
+}
+
+/// What one agent replica has of one object.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ObjectRollout {
+    /// The cluster's own object of this name.
+    pub own: Option<OwnObject>,
+    /// The objects of this name that other clusters sent.
+    pub received: Vec<ReceivedObject>,
+    /// The proxies that have another version than the replica.
+    pub lagging: LaggingProxies,
+}
+
+/// An object of the agent's own cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnObject {
+    /// Its `metadata.generation`.
+    pub generation: u64,
+    /// The SHA-256 of its `spec` as it travels.
+    pub digest: [u8; 32],
+    /// Whether it has the content of the query's document.
+    pub has_content: bool,
+    /// Why it does not apply in full.
+    pub obstacle: Option<Obstacle>,
+    /// The services with whose exports it travels.
+    pub travels_with: Vec<String>,
+}
+
+/// An object that another cluster sent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReceivedObject {
+    /// The import that carried it.
+    pub service: String,
+    /// The SHA-256 of its `spec` as it travels.
+    pub digest: [u8; 32],
+    /// Why it does not apply.
+    pub obstacle: Option<Obstacle>,
+}
+
+/// Why an object does not apply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Obstacle {
+    /// What this means for a rollout.
+    pub state: crate::routes::RolloutState,
+    /// The reason.
+    pub reason: String,
+}
+
+/// All objects that travel with one export.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentObjects {
+    /// The service, as `NAMESPACE/NAME`.
+    pub service: String,
+    /// The exporting cluster.
+    pub cluster: String,
+    /// The objects.
+    pub objects: Vec<SentObject>,
+    /// How many endpoints of each exporting cluster are not ready.
+    pub unready: BTreeMap<String, u32>,
+}
+
+/// One object that travels.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentObject {
+    /// The kind.
+    pub kind: String,
+    /// The name.
+    pub name: String,
+    /// Its creation time, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// Its `spec`, as JSON.
+    pub spec: String,
+}
+
+/// How simulated objects change one cluster's traffic.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Simulation {
+    /// The ports whose shares change.
+    pub changes: Vec<SharesChange>,
+    /// Invalid objects, and backends without ready endpoints.
+    pub warnings: Vec<String>,
+    /// The exports whose objects would change.
+    pub sent: Vec<SentObjects>,
+}

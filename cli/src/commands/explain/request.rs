@@ -1,0 +1,83 @@
+//! `sealane explain` for one request: the rule that takes it, and why the others do not.
+
+use crate::commands::shares::share_rows;
+use crate::options::ServiceFromArgs;
+use anyhow::Result;
+use sealane_api::routes::{ExplainedRequest, RequestExplanation, RuleVerdict};
+use sealane_client::output::{self, OutputFormat};
+use sealane_client::rest::StatusClient;
+use sealane_core::name::Namespace;
+use sealane_core::text::one_line;
+
+/// The options that describe a request. With any of them, `explain` shows the routes instead of the endpoints.
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
+#[command(next_help_heading = "Match a request against the routes")]
+pub struct RequestArgs {
+    /// The request's method [default: GET].
+    #[arg(short = 'X', long, value_name = "METHOD")]
+    method: Option<String>,
+    /// The request's path, with its query [default: /].
+    #[arg(long, value_name = "PATH")]
+    path: Option<String>,
+    /// A header of the request, as `NAME: VALUE`. Repeat the option for several.
+    #[arg(short = 'H', long, value_name = "HEADER", value_parser = parse_header)]
+    header: Vec<(String, String)>,
+    /// The Service port [default: every port that has routes].
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// The caller's namespace, which may have consumer routes.
+    #[arg(long, value_name = "NAMESPACE")]
+    caller_namespace: Option<Namespace>,
+    /// The caller calls its cluster's own Service, not the ServiceImport.
+    #[arg(long)]
+    local: bool,
+}
+
+fn parse_header(text: &str) -> Result<(String, String), String> {
+    let header = text.split_once(':').filter(|(name, _)| !name.trim().is_empty());
+    let (name, value) = header.ok_or("write a header as NAME: VALUE")?;
+    Ok((name.trim().to_owned(), value.trim().to_owned()))
+}
+
+pub(super) async fn run(
+    client: &StatusClient,
+    query: &ServiceFromArgs,
+    args: &RequestArgs,
+    format: OutputFormat,
+) -> Result<()> {
+    let request = ExplainedRequest {
+        method: args.method.as_deref().unwrap_or("GET").to_uppercase(),
+        path: args.path.clone().unwrap_or_else(|| "/".to_owned()),
+        headers: args.header.clone(),
+        port: args.port,
+        caller_namespace: args.caller_namespace.as_ref().map(ToString::to_string),
+        local: args.local,
+    };
+    let answer = client.explain_request(&query.service.to_string(), query.from.as_str(), &request).await?;
+    output::print(format, &answer, |answer| text(&request, answer))
+}
+
+fn text(request: &ExplainedRequest, answer: &RequestExplanation) -> String {
+    let RequestExplanation { from, routes, .. } = answer;
+    let mut lines = vec![format!("{} {} from {from} to {}", request.method, request.path, routes.parent)];
+    lines.extend(routes.notes.iter().cloned());
+    lines.extend(routes.policy.iter().map(|policy| format!("TrafficPolicy {policy} applies")));
+    if routes.ports.is_empty() {
+        lines.push("no route applies, so the request goes to the service's own endpoints".to_owned());
+    }
+    let mut text = lines.into_iter().map(one_line).collect::<Vec<_>>().join("\n");
+    let row = |verdict: &RuleVerdict| {
+        [if verdict.selected { "+" } else { "-" }.to_owned(), verdict.rule.clone(), verdict.reason.clone()]
+    };
+    for port in &routes.ports {
+        let rules = output::table(["", "rule", "why"], port.rules.iter().map(row));
+        text += &format!("\n\nport {}: {}\n{rules}", port.port, one_line(port.outcome.clone()));
+        if !port.backends.is_empty() {
+            text += &format!(
+                "\n\n{}",
+                output::table(["backend", "share", "clusters"], share_rows(&port.backends))
+            );
+        }
+    }
+    text
+}

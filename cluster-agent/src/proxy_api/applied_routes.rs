@@ -1,0 +1,90 @@
+//! Tracks which version of the route tables each proxy has acknowledged, for `sealane wait`.
+
+use sealane_agent_model::routing::RouteTables;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The most unacknowledged versions kept for one proxy. Further ones replace the newest.
+const MAX_PENDING_VERSIONS: usize = 8;
+
+/// The route tables of one proxy.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ProxyRoutes {
+    /// Whether the proxy is too old for routes.
+    pub(crate) is_unsupported: bool,
+    /// The tables behind the last configuration that the proxy acknowledged.
+    pub(crate) applied: Option<Arc<RouteTables>>,
+    acknowledged: u64,
+    /// The tables that the proxy has once it acknowledges a configuration version, oldest first.
+    pending: VecDeque<(u64, Arc<RouteTables>)>,
+}
+
+impl ProxyRoutes {
+    fn promote(&mut self) {
+        while self.pending.front().is_some_and(|(version, _)| *version <= self.acknowledged) {
+            self.applied = self.pending.pop_front().map(|(_, tables)| tables);
+        }
+    }
+}
+
+/// The route tables of all proxies, by connection ID. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AppliedRoutes(Arc<Mutex<BTreeMap<u64, ProxyRoutes>>>);
+
+impl AppliedRoutes {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, ProxyRoutes>> {
+        // A poisoned lock is safe: no update leaves partial state.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that the configuration `version` holds all that the proxy needs of `tables`.
+    pub(crate) fn sent(&self, proxy: u64, supports_routes: bool, version: u64, tables: &Arc<RouteTables>) {
+        let mut all = self.lock();
+        let routes = all.entry(proxy).or_default();
+        routes.is_unsupported = !supports_routes;
+        if routes.pending.len() == MAX_PENDING_VERSIONS {
+            routes.pending.pop_back();
+        }
+        routes.pending.push_back((version, tables.clone()));
+        routes.promote();
+    }
+
+    pub(crate) fn acknowledged(&self, proxy: u64, version: u64) {
+        let mut all = self.lock();
+        let routes = all.entry(proxy).or_default();
+        routes.acknowledged = version;
+        routes.promote();
+    }
+
+    pub(crate) fn get(&self, proxy: u64) -> ProxyRoutes {
+        self.lock().get(&proxy).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn remove(&self, proxy: u64) {
+        self.lock().remove(&proxy);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tables_count_only_after_their_version_is_acknowledged() {
+        let routes = AppliedRoutes::default();
+        let tables: Vec<Arc<RouteTables>> = (0..30).map(|_| Arc::default()).collect();
+        let applied = || routes.get(7).applied.and_then(|a| tables.iter().position(|t| Arc::ptr_eq(t, &a)));
+        routes.sent(7, true, 1, &tables[1]);
+        assert_eq!(applied(), None);
+        routes.acknowledged(7, 1);
+        assert_eq!(applied(), Some(1));
+        routes.sent(7, true, 1, &tables[0]);
+        assert_eq!(applied(), Some(0), "these tables needed no delta");
+        (2..30).for_each(|version| routes.sent(7, true, version as u64, &tables[version]));
+        assert_eq!(routes.get(7).pending.len(), MAX_PENDING_VERSIONS);
+        routes.acknowledged(7, 28);
+        assert_eq!(applied(), Some(8), "never a newer one than the proxy has");
+        routes.acknowledged(7, 29);
+        assert_eq!(applied(), Some(29));
+    }
+}

@@ -1,0 +1,102 @@
+//! Answers the servers' queries about routes, for `sealane wait`, `explain` and `what-if`.
+//!
+//! Invariant: a query changes nothing, and reads the same tables that the proxies get.
+
+mod explain;
+mod rollout;
+mod shares;
+mod simulate;
+
+use crate::proxy_api::registry::ProxyRegistry;
+use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_model::proxy_config::SharedProxyConfig;
+use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus};
+use sealane_api::agent_routes::{RouteAnswer, RouteQuery, RoutingDocument};
+use sealane_core::name::{ClusterName, Namespace};
+use sealane_core::time::Millis;
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::{ObjectKey, ObjectMetadata, RoutingObject};
+use shares::TrafficModel;
+use std::sync::{Arc, PoisonError, RwLock};
+use tokio::sync::watch;
+
+/// The size limit of an answer, well below that of a message to a server.
+const MAX_ANSWER_BYTES: usize = 1024 * 1024;
+
+/// What queries about routes read.
+#[derive(Debug, Clone)]
+pub struct RouteQuerySources {
+    /// This cluster.
+    pub cluster: ClusterName,
+    /// The proxies' shared configuration.
+    pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
+    /// The index of the cluster's objects.
+    pub index: Arc<RwLock<ClusterIndex>>,
+}
+
+impl RouteQuerySources {
+    /// Answers an encoded [`RouteQuery`] with an encoded [`RouteAnswer`], or with the reason for a refusal.
+    pub(crate) fn answer(&self, query: &[u8], proxies: &ProxyRegistry) -> Result<Vec<u8>, String> {
+        let query: RouteQuery = serde_json::from_slice(query)
+            .map_err(|error| format!("the agent does not support this query ({error}): upgrade it"))?;
+        let config = self.common.borrow().clone().ok_or("the agent has not read its cluster yet")?;
+        let index = || self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let (cluster, config, tables) = (&self.cluster, &*config, &*config.routes);
+        let answer = match query {
+            RouteQuery::Rollout { objects, revision } => RouteAnswer::Rollout(rollout::check(
+                config,
+                &proxies.with_routes(),
+                &objects,
+                revision.as_deref(),
+            )?),
+            RouteQuery::Explain { service, request } => {
+                let model = TrafficModel { cluster, config, index: &index(), tables };
+                RouteAnswer::Explain(explain::explain(model, &service, request)?)
+            }
+            RouteQuery::Simulate { objects, received } => {
+                // Parse before taking the index's lock, because regular expressions compile slowly.
+                let objects =
+                    objects.iter().map(|document| parse(document, config)).collect::<Result<_, _>>()?;
+                let model = TrafficModel { cluster, config, index: &index(), tables };
+                RouteAnswer::Simulate(simulate::simulate(model, objects, received)?)
+            }
+        };
+        let encoded = serde_json::to_vec(&answer).map_err(|error| error.to_string())?;
+        match encoded.len() {
+            ..=MAX_ANSWER_BYTES => Ok(encoded),
+            _ => Err("the response would be larger than 1 MiB: name fewer objects, or one port".to_owned()),
+        }
+    }
+}
+
+fn object_key(document: &RoutingDocument) -> Result<ObjectKey, String> {
+    Ok(ObjectKey {
+        kind: ObjectKind::parse(&document.kind).ok_or_else(|| format!("unknown kind {:?}", document.kind))?,
+        namespace: Namespace::parse(&document.namespace).map_err(|error| error.to_string())?,
+        name: document.name.clone(),
+    })
+}
+
+/// Parses a document as if it were applied now. An existing object keeps its age, and a new one is the youngest.
+fn parse(document: &RoutingDocument, config: &SharedProxyConfig) -> Result<RoutingObject, String> {
+    let key = object_key(document)?;
+    let created = config.routes.objects().get(&key).map_or(Millis(u64::MAX), |object| object.meta.created);
+    let meta = ObjectMetadata { key, generation: 0, created, scope: document.scope.clone() };
+    Ok(RoutingObject::parse(meta, document.spec.as_ref().unwrap_or(&serde_json::Value::Null)))
+}
+
+/// Why an object that another cluster sent does not apply; `None` if it does.
+fn why_not_applied(status: &ReceivedStatus) -> Option<String> {
+    Some(match &status.effect {
+        ReceivedEffect::Applied => return None,
+        ReceivedEffect::Refused => {
+            format!("the namespace {} refuses routes from other clusters", status.service.namespace)
+        }
+        ReceivedEffect::Replaced => "an object of this cluster replaces it".to_owned(),
+        ReceivedEffect::SenderDown => format!("{} is withdrawn or unreachable", status.sender),
+        ReceivedEffect::BackendNotImported(backend) => format!("the backend {backend} is not imported"),
+        ReceivedEffect::NotAccepted => {
+            "it is invalid in this cluster, or conflicts with another object".to_owned()
+        }
+    })
+}

@@ -1,0 +1,178 @@
+//! Reports which version of an object this agent replica has, and which of its proxies have another.
+
+use super::{object_key, parse, why_not_applied};
+use crate::proxy_api::registry::ProxyWithRoutes;
+use sealane_agent_model::proxy_config::SharedProxyConfig;
+use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus, RouteTables};
+use sealane_api::agent_routes::{
+    ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout, RoutingDocument,
+};
+use sealane_api::routes::{LaggingProxies, RolloutState};
+use sealane_core::time::Revision;
+use sealane_route::compile::{ParentStatus, RouteCondition};
+use sealane_route::object::{ObjectKey, ParentRef, RoutingObject, TargetKind};
+use sealane_trust::sha256;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The reasons of conditions that another object can clear, which may arrive a moment later. They do not end a wait.
+const TRANSIENT_REASONS: [&str; 7] = [
+    "NoMatchingParent",
+    "BackendNotFound",
+    "RefNotPermitted",
+    "Pending",
+    "NotExported",
+    "BackendNotExported",
+    "BackendNotImported",
+];
+
+/// All that one version of the tables says about an object.
+#[derive(PartialEq)]
+struct ObjectVersion {
+    own: Option<Arc<RoutingObject>>,
+    statuses: Vec<ParentStatus>,
+    received: Vec<ReceivedStatus>,
+}
+
+impl ObjectVersion {
+    fn of(tables: &RouteTables, key: &ObjectKey) -> Self {
+        let own = tables.objects().get(key).cloned();
+        ObjectVersion { own, statuses: tables.statuses(key), received: tables.received(key) }
+    }
+}
+
+pub(super) fn check(
+    config: &SharedProxyConfig,
+    proxies: &[ProxyWithRoutes],
+    documents: &[RoutingDocument],
+    revision: Option<&str>,
+) -> Result<ReplicaRollout, String> {
+    let wanted = revision.map(str::parse::<Revision>).transpose().map_err(|error| error.to_string())?;
+    let behind_revision = wanted.map(|wanted| {
+        lagging(proxies, |proxy| {
+            let applied: Revision = proxy.status.applied_revision.parse().unwrap_or_default();
+            (applied < wanted).then(|| format!("it has applied revision {applied}"))
+        })
+    });
+    Ok(ReplicaRollout {
+        revision: config.revision.to_string(),
+        proxies: u32::try_from(proxies.len()).unwrap_or(u32::MAX),
+        behind_revision: behind_revision.unwrap_or_default(),
+        objects: documents.iter().map(|d| check_object(config, proxies, d)).collect::<Result<_, _>>()?,
+    })
+}
+
+fn lagging(
+    proxies: &[ProxyWithRoutes],
+    mut reason: impl FnMut(&ProxyWithRoutes) -> Option<String>,
+) -> LaggingProxies {
+    let mut lagging = LaggingProxies::default();
+    for proxy in proxies {
+        let error = &proxy.status.error;
+        let error = (!error.is_empty()).then(|| format!("it cannot apply its configuration: {error}"));
+        if let Some(reason) = error.or_else(|| reason(proxy)) {
+            lagging.push(proxy.name.clone(), reason);
+        }
+    }
+    lagging
+}
+
+fn check_object(
+    config: &SharedProxyConfig,
+    proxies: &[ProxyWithRoutes],
+    document: &RoutingDocument,
+) -> Result<ObjectRollout, String> {
+    let key = object_key(document)?;
+    let current = ObjectVersion::of(&config.routes, &key);
+    // Most proxies share one version of the tables, so compare each version once.
+    let mut is_current: BTreeMap<*const RouteTables, bool> = BTreeMap::new();
+    let lagging = lagging(proxies, |proxy| {
+        if proxy.routes.is_unsupported {
+            return Some("its version does not support routes: upgrade it".to_owned());
+        }
+        let has_it = proxy.routes.applied.as_ref().is_some_and(|tables| {
+            *is_current
+                .entry(Arc::as_ptr(tables))
+                .or_insert_with(|| ObjectVersion::of(tables, &key) == current)
+        });
+        (!has_it).then(|| "it has not acknowledged the configuration".to_owned())
+    });
+    let wanted =
+        current.own.as_ref().and(document.spec.as_ref()).map(|_| parse(document, config)).transpose()?;
+    let own = current.own.as_ref().map(|object| {
+        let imports = object.parents.iter().map(|parent| &parent.target).filter(|parent| {
+            object.is_federated()
+                && parent.kind == TargetKind::Import
+                && parent.service.namespace == key.namespace
+        });
+        OwnObject {
+            generation: object.meta.generation,
+            digest: sha256(object.spec.as_bytes()),
+            has_content: wanted.is_none_or(|wanted| has_same_content(object, &wanted)),
+            obstacle: obstacle(object, &current.statuses),
+            travels_with: imports.map(|parent| parent.service.to_string()).collect(),
+        }
+    });
+    Ok(ObjectRollout { own, received: current.received.iter().map(received).collect(), lagging })
+}
+
+/// Compares the parsed objects, because an API server adds defaults to the `spec`.
+fn has_same_content(one: &RoutingObject, other: &RoutingObject) -> bool {
+    let parent = |parent: &ParentRef| (parent.target.clone(), parent.port, parent.section_name.clone());
+    one.content == other.content
+        && one.errors().eq(other.errors())
+        && one.is_federated() == other.is_federated()
+        && one.parents.iter().map(parent).eq(other.parents.iter().map(parent))
+}
+
+/// The worst fault of one of the cluster's own objects.
+pub(super) fn obstacle(object: &RoutingObject, statuses: &[ParentStatus]) -> Option<Obstacle> {
+    if let Some(error) = object.errors().next() {
+        return Some(Obstacle { state: RolloutState::Rejected, reason: error.to_string() });
+    }
+    let of = |condition: &RouteCondition| Obstacle {
+        state: match TRANSIENT_REASONS.contains(&condition.reason) {
+            true => RolloutState::Pending,
+            false => RolloutState::Rejected,
+        },
+        reason: format!("{}: {}", condition.reason, condition.message),
+    };
+    let problems = statuses.iter().flat_map(|status| &status.conditions).filter(|c| c.is_problem());
+    problems.map(of).min_by_key(|obstacle| std::cmp::Reverse(obstacle.state))
+}
+
+fn received(status: &ReceivedStatus) -> ReceivedObject {
+    let is_choice = matches!(status.effect, ReceivedEffect::Refused | ReceivedEffect::Replaced);
+    let state = if is_choice { RolloutState::Overridden } else { RolloutState::Pending };
+    ReceivedObject {
+        service: status.service.to_string(),
+        digest: sha256(status.spec.as_bytes()),
+        obstacle: why_not_applied(status).map(|reason| Obstacle { state, reason }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn route(spec: Value) -> RoutingObject {
+        let [kind, namespace, name] = ["HTTPRoute", "shop", "cart"].map(str::to_owned);
+        let document = RoutingDocument { kind, namespace, name, scope: None, spec: Some(spec) };
+        parse(&document, &SharedProxyConfig::default()).unwrap()
+    }
+
+    #[test]
+    fn defaults_of_the_api_server_are_no_other_content() {
+        let parents = json!([{"group": "", "kind": "Service", "name": "cart"}]);
+        let written =
+            route(json!({"parentRefs": parents, "rules": [{"backendRefs": [{"name": "v1", "port": 80}]}]}));
+        let stored = |weight: u32| {
+            route(json!({"parentRefs": parents, "rules": [{
+                "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
+                "backendRefs": [{"group": "", "kind": "Service", "name": "v1", "port": 80, "weight": weight}],
+            }]}))
+        };
+        assert_eq!([1, 2].map(|weight| has_same_content(&stored(weight), &written)), [true, false]);
+    }
+}

@@ -1,0 +1,148 @@
+//! Compiles assumed routes and policies on a copy of the tables, and compares the shares with the present ones.
+
+use super::rollout::obstacle;
+use super::shares::{TrafficModel, rule_name};
+use super::why_not_applied;
+use sealane_agent_model::routing::RouteTables;
+use sealane_api::agent_routes::{SentObject, SentObjects, Simulation};
+use sealane_api::routes::{RuleShares, SharesChange};
+use sealane_core::model::routing::{FederatedObject, FederatedRouting};
+use sealane_core::name::{NameError, Namespace, ServiceKey};
+use sealane_core::time::Millis;
+use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
+use std::collections::BTreeSet;
+
+/// A parent, and the callers' namespace if they have a consumer route.
+type Callers = (Target, Option<Namespace>);
+
+pub(super) fn simulate(
+    before: TrafficModel<'_>,
+    objects: Vec<RoutingObject>,
+    received: Vec<SentObjects>,
+) -> Result<Simulation, String> {
+    let (mut tables, mut callers) = (before.tables.clone(), BTreeSet::<Callers>::new());
+    let keys: Vec<ObjectKey> = objects.iter().map(|object| object.meta.key.clone()).collect();
+    for object in objects {
+        let (previous, namespace) =
+            (before.tables.objects().get(&object.meta.key), &object.meta.key.namespace);
+        for parent in object.parents.iter().chain(previous.into_iter().flat_map(|previous| &previous.parents))
+        {
+            let consumer =
+                Some(namespace.clone()).filter(|namespace| *namespace != parent.target.service.namespace);
+            callers.insert((parent.target.clone(), consumer));
+        }
+        tables = tables.with_object(object, before.index);
+    }
+    let mut simulation = Simulation { sent: sent(before, &tables, &callers), ..Simulation::default() };
+    for sent in received {
+        let (service, routing) = parse_sent(sent).map_err(|error| error.to_string())?;
+        tables = tables.with_received(&service, routing);
+        let statuses = tables.received_for(&service);
+        let unused = statuses
+            .iter()
+            .filter_map(|s| Some(format!("{} would not apply: {}", s.key, why_not_applied(s)?)));
+        simulation.warnings.extend(unused);
+        callers.insert((Target { kind: TargetKind::Import, service }, None));
+    }
+    simulation.warnings.extend(keys.iter().filter_map(|key| fault(&tables, key)));
+    let after = TrafficModel { tables: &tables, ..before };
+    for callers in &callers {
+        compare(before, after, callers, &mut simulation);
+    }
+    simulation.warnings.sort();
+    simulation.warnings.dedup();
+    Ok(simulation)
+}
+
+/// Why an assumed object would not apply in full. That the servers have not stored it is no fault.
+fn fault(tables: &RouteTables, key: &ObjectKey) -> Option<String> {
+    let (object, mut statuses) = (tables.objects().get(key)?, tables.statuses(key));
+    statuses
+        .iter_mut()
+        .for_each(|status| status.conditions.retain(|condition| condition.reason != "Pending"));
+    match obstacle(object, &statuses) {
+        Some(obstacle) => Some(format!("{key}: {}", obstacle.reason)),
+        None => {
+            object.parents.is_empty().then(|| format!("{key} has no Service or ServiceImport as a parent"))
+        }
+    }
+}
+
+fn compare(
+    before: TrafficModel<'_>,
+    after: TrafficModel<'_>,
+    callers: &Callers,
+    simulation: &mut Simulation,
+) {
+    let (parent, namespace) = callers;
+    for port in before.ports(parent).into_iter().flatten().map(|port| port.port) {
+        let [old, new] = [before, after].map(|model| rules(model, callers, port));
+        let empty =
+            new.iter().flat_map(|rule| &rule.backends).filter(|b| b.percent > 0.0 && b.clusters.is_empty());
+        simulation.warnings.extend(empty.map(|share| {
+            format!(
+                "{} has no ready endpoint, but would get {}% of a rule's calls",
+                share.backend, share.percent
+            )
+        }));
+        if old != new {
+            simulation.changes.push(SharesChange {
+                cluster: before.cluster.to_string(),
+                caller_namespace: namespace.as_ref().map(ToString::to_string),
+                parent: parent.to_string(),
+                port,
+                before: old,
+                after: new,
+            });
+        }
+    }
+}
+
+fn rules(model: TrafficModel<'_>, (parent, namespace): &Callers, port: u16) -> Vec<RuleShares> {
+    let routing = model.tables.routing_for(parent, namespace.as_ref());
+    let Some(routes) = routing.and_then(|routing| routing.ports.get(&port)) else {
+        return vec![RuleShares { rule: None, backends: vec![model.of_parent(parent, port)] }];
+    };
+    let shares =
+        |rule| RuleShares { rule: Some(rule_name(routes.kind, rule)), backends: model.of_rule(rule) };
+    routes.rules.iter().map(shares).collect()
+}
+
+/// The exports of this cluster whose objects would change.
+fn sent(before: TrafficModel<'_>, after: &RouteTables, callers: &BTreeSet<Callers>) -> Vec<SentObjects> {
+    let objects = |tables: &RouteTables, service: &ServiceKey| -> Vec<SentObject> {
+        let encode = |FederatedObject { kind, name, created, spec, .. }| SentObject {
+            kind,
+            name,
+            created_ms: created.0,
+            spec: spec.to_string(),
+        };
+        tables.objects().federated(service).unwrap_or_default().into_iter().map(encode).collect()
+    };
+    let services: BTreeSet<&ServiceKey> = callers.iter().map(|(parent, _)| &parent.service).collect();
+    let exported = services.into_iter().filter(|service| before.config.catalog.shards.contains_key(*service));
+    let changed = exported.filter_map(|service| {
+        let objects = Some(objects(after, service)).filter(|new| *new != objects(before.tables, service))?;
+        let (service, cluster) = (service.to_string(), before.cluster.to_string());
+        Some(SentObjects { service, cluster, objects, unready: [].into() })
+    });
+    changed.collect()
+}
+
+fn parse_sent(sent: SentObjects) -> Result<(ServiceKey, FederatedRouting), NameError> {
+    let object = |SentObject { kind, name, created_ms, spec }| FederatedObject {
+        kind,
+        name,
+        generation: 0,
+        created: Millis(created_ms),
+        spec: spec.into(),
+        summary: String::new(),
+    };
+    let unready = sent.unready.iter().map(|(cluster, count)| Ok((cluster.parse()?, *count)));
+    let routing = FederatedRouting {
+        cluster: sent.cluster.parse()?,
+        unready: unready.collect::<Result<_, NameError>>()?,
+        objects: sent.objects.into_iter().map(object).collect(),
+    };
+    Ok((ServiceKey::parse(&sent.service)?, routing))
+}

@@ -1,0 +1,178 @@
+//! Decides from the agents' reports whether an object or a revision is in force. Pure.
+//!
+//! Invariant: a cluster counts only if every replica of its agent that answered, and every proxy, has the same version.
+
+use crate::summaries::ReplicaAnswers;
+use sealane_api::agent_routes::{Obstacle, OwnObject, ReplicaRollout, RouteAnswer, RoutingDocument};
+use sealane_api::routes::{LaggingProxies, RolloutCheck, RolloutState};
+use sealane_core::name::ClusterName;
+use sealane_core::time::Revision;
+use std::collections::BTreeMap;
+
+/// What one cluster reports.
+pub(super) struct ClusterReport {
+    /// The replicas' reports, each with one entry for each object; or why one is missing.
+    replicas: Result<Vec<ReplicaRollout>, String>,
+    /// The proxies that run without a connection to the agent.
+    disconnected: LaggingProxies,
+}
+
+impl ClusterReport {
+    pub(super) fn new(answers: ReplicaAnswers, objects: usize, disconnected: LaggingProxies) -> Self {
+        let replica = |answer| match answer {
+            RouteAnswer::Rollout(replica) if replica.objects.len() == objects => Ok(replica),
+            _ => Err("its agent sent a response to another query".to_owned()),
+        };
+        ClusterReport {
+            replicas: answers.and_then(|all| all.into_iter().map(replica).collect()),
+            disconnected,
+        }
+    }
+
+    /// The newest version of the cluster's own object.
+    fn own(&self, at: usize) -> Option<&OwnObject> {
+        let versions = self.replicas.iter().flatten().filter_map(|replica| replica.objects[at].own.as_ref());
+        versions.max_by_key(|own| (own.has_content, own.generation))
+    }
+
+    /// Checks the replicas, and then their proxies.
+    fn check(
+        &self,
+        (subject, cluster): (&str, &ClusterName),
+        obstacle: impl Fn(&ReplicaRollout) -> Option<Obstacle>,
+        lagging_of: impl Fn(&ReplicaRollout) -> &LaggingProxies,
+    ) -> RolloutCheck {
+        let replicas = || self.replicas.iter().flatten();
+        let silent = self.replicas.as_ref().err().map(pending);
+        let mut obstacle = silent.or_else(|| replicas().filter_map(obstacle).max_by_key(|o| o.state));
+        let mut lagging = LaggingProxies::default();
+        if obstacle.is_none() {
+            replicas().map(lagging_of).chain([&self.disconnected]).for_each(|more| lagging.merge(more));
+            obstacle = (lagging.count > 0).then(|| pending("not every proxy has applied it"));
+        }
+        RolloutCheck {
+            subject: subject.to_owned(),
+            cluster: Some(cluster.to_string()),
+            state: obstacle.as_ref().map_or(RolloutState::InForce, |obstacle| obstacle.state),
+            reason: obstacle.map(|obstacle| obstacle.reason),
+            proxies: replicas()
+                .map(|replica| replica.proxies)
+                .fold(self.disconnected.count, u32::saturating_add),
+            lagging,
+        }
+    }
+}
+
+fn pending(reason: impl ToString) -> Obstacle {
+    Obstacle { state: RolloutState::Pending, reason: reason.to_string() }
+}
+
+/// All that a verdict depends on.
+pub(super) struct RolloutFacts {
+    pub(super) reports: BTreeMap<ClusterName, ClusterReport>,
+    /// For each service, the cluster that may send its routes, and the other clusters that get them.
+    pub(super) receivers: BTreeMap<String, (ClusterName, Vec<ClusterName>)>,
+    /// The cluster that has the objects, if the request names one.
+    pub(super) source: Option<ClusterName>,
+    pub(super) generation: Option<u64>,
+    /// Whether the federation's command version allows routes.
+    pub(super) stores_routes: bool,
+}
+
+impl RolloutFacts {
+    pub(super) fn check_revision(&self, wanted: Revision) -> Vec<RolloutCheck> {
+        let subject = format!("revision {wanted}");
+        let obstacle = |replica: &ReplicaRollout| {
+            let applied: Revision = replica.revision.parse().unwrap_or_default();
+            (applied < wanted).then(|| pending(format!("its agent has revision {applied}")))
+        };
+        let check = |(cluster, report): (&ClusterName, &ClusterReport)| {
+            report.check((&subject, cluster), obstacle, |replica| &replica.behind_revision)
+        };
+        self.reports.iter().map(check).collect()
+    }
+
+    /// Checks the object at position `at` of the query: in each cluster that has it, and in those that it travels to.
+    pub(super) fn check_object(&self, at: usize, document: &RoutingDocument) -> Vec<RolloutCheck> {
+        let (subject, mut checks) = (document.to_string(), Vec::new());
+        for (cluster, report) in &self.reports {
+            let own = report.own(at);
+            if !self.source.as_ref().map_or(own.is_some(), |source| source == cluster) {
+                continue;
+            }
+            let obstacle =
+                |replica: &ReplicaRollout| self.own_obstacle(replica.objects[at].own.as_ref(), own);
+            checks.push(report.check((&subject, cluster), obstacle, |replica| &replica.objects[at].lagging));
+            if let Some(own) = own.filter(|own| self.other_version(own).is_none()) {
+                checks.extend(self.check_receivers(at, (&subject, cluster), own));
+            }
+        }
+        if checks.is_empty() {
+            let silent = self.reports.iter().filter_map(|(name, r)| Some((name, r.replicas.as_ref().err()?)));
+            let silent: String = silent.take(3).map(|(name, why)| format!("; {name}: {why}")).collect();
+            let (reason, lagging) =
+                (Some(format!("no cluster reports it{silent}")), LaggingProxies::default());
+            let state = RolloutState::Pending;
+            checks.push(RolloutCheck { subject, cluster: None, state, reason, proxies: 0, lagging });
+        }
+        checks
+    }
+
+    /// Why this is not the version that the request asks for.
+    fn other_version(&self, own: &OwnObject) -> Option<Obstacle> {
+        if !own.has_content {
+            return Some(pending("its agent has other content than the file"));
+        }
+        let is_older = self.generation.is_some_and(|wanted| own.generation < wanted);
+        is_older.then(|| pending(format!("its agent has generation {}", own.generation)))
+    }
+
+    fn own_obstacle(&self, own: Option<&OwnObject>, newest: Option<&OwnObject>) -> Option<Obstacle> {
+        let Some((own, newest)) = own.zip(newest) else { return Some(pending("its agent does not have it")) };
+        let is_unsendable = !self.stores_routes && !own.travels_with.is_empty();
+        let rejection = own.obstacle.clone().filter(|obstacle| obstacle.state == RolloutState::Rejected);
+        self.other_version(own)
+            .or_else(|| (own.digest != newest.digest).then(|| pending("the replicas of its agent differ")))
+            .or(rejection)
+            .or_else(|| {
+                let reason = "routes cannot travel before `sealane server raise-version`".to_owned();
+                is_unsendable.then_some(Obstacle { state: RolloutState::Rejected, reason })
+            })
+            .or_else(|| own.obstacle.clone())
+    }
+
+    fn check_receivers(
+        &self,
+        at: usize,
+        (subject, source): (&str, &ClusterName),
+        own: &OwnObject,
+    ) -> Vec<RolloutCheck> {
+        let mut services: BTreeMap<&ClusterName, Vec<&String>> = BTreeMap::new();
+        for service in &own.travels_with {
+            let receivers = self.receivers.get(service).filter(|(owner, _)| owner == source);
+            for cluster in receivers.into_iter().flat_map(|(_, clusters)| clusters) {
+                services.entry(cluster).or_default().push(service);
+            }
+        }
+        let check = |(cluster, services): (&ClusterName, Vec<&String>)| {
+            let obstacle = |replica: &ReplicaRollout| {
+                let of_service = |service: &&String| match replica.objects[at]
+                    .received
+                    .iter()
+                    .find(|received| received.service == **service)
+                {
+                    Some(received) if received.digest == own.digest => received.obstacle.clone(),
+                    Some(_) => Some(pending("its agent has another version")),
+                    None => Some(pending(format!("its agent has not received it, or cannot reach {source}"))),
+                };
+                services.iter().filter_map(of_service).max_by_key(|obstacle| obstacle.state)
+            };
+            Some(
+                self.reports
+                    .get(cluster)?
+                    .check((subject, cluster), obstacle, |replica| &replica.objects[at].lagging),
+            )
+        };
+        services.into_iter().filter_map(check).collect()
+    }
+}

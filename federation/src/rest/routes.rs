@@ -1,0 +1,88 @@
+//! What the handlers about routes share: the documents of routes and TrafficPolicies, and queries to agents.
+
+use super::ApiErrorResponse;
+use crate::context::ServerContext;
+use crate::summaries::ReplicaAnswers;
+use axum::body::Bytes;
+use axum::extract::rejection::BytesRejection;
+use axum::http::StatusCode;
+use sealane_api::ErrorCode;
+use sealane_api::agent_routes::{RouteQuery, RoutingDocument};
+use sealane_core::compute::compute_item;
+use sealane_core::identity::ClusterId;
+use sealane_core::name::{Namespace, ServiceKey};
+use sealane_core::state::{Cluster, State};
+use sealane_core::view::{ViewItem, ViewKey};
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::SCOPE_ANNOTATION;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The most routes and policies in one request.
+const MAX_DOCUMENTS: usize = 64;
+/// The size limit of a query to an agent.
+const MAX_QUERY_BYTES: usize = 512 * 1024;
+
+pub(super) fn json_body<T: DeserializeOwned>(
+    body: Result<Bytes, BytesRejection>,
+) -> Result<T, ApiErrorResponse> {
+    let body = body.map_err(|rejection| ApiErrorResponse::invalid(rejection.body_text()))?;
+    serde_json::from_slice(&body).map_err(|error| ApiErrorResponse::invalid(format!("invalid body: {error}")))
+}
+
+/// Reads a route or a TrafficPolicy; `None` for an object of another kind.
+pub(super) fn document(object: &Value) -> Result<Option<RoutingDocument>, String> {
+    let Some(kind) = object["kind"].as_str().and_then(ObjectKind::parse) else { return Ok(None) };
+    let (kind, metadata) = (kind.as_str(), &object["metadata"]);
+    let name = metadata["name"].as_str().ok_or_else(|| format!("a {kind} has no metadata.name"))?;
+    let namespace = Namespace::parse(metadata["namespace"].as_str().unwrap_or("default"));
+    Ok(Some(RoutingDocument {
+        kind: kind.to_owned(),
+        namespace: namespace.map_err(|error| format!("{kind} {name}: {error}"))?.to_string(),
+        name: name.to_owned(),
+        scope: metadata["annotations"][SCOPE_ANNOTATION].as_str().map(str::to_owned),
+        spec: Some(
+            Some(&object["spec"])
+                .filter(|spec| spec.is_object())
+                .cloned()
+                .ok_or(format!("{kind} {name} has no spec"))?,
+        ),
+    }))
+}
+
+/// The other clusters that an export admits, and that import into its namespace.
+pub(super) fn importers<'a>(state: &'a State, service: &ServiceKey, exporter: ClusterId) -> Vec<&'a Cluster> {
+    let Some(ViewItem::Export(status)) = compute_item(state, exporter, &ViewKey::Export(service.clone()))
+    else {
+        return Vec::new();
+    };
+    status.importers.iter().filter_map(|name| Some(&**state.cluster_named(name)?)).collect()
+}
+
+/// Checks a query against the limits.
+pub(super) fn limited(query: RouteQuery) -> Result<Arc<RouteQuery>, ApiErrorResponse> {
+    let count = match &query {
+        RouteQuery::Rollout { objects, .. } | RouteQuery::Simulate { objects, .. } => objects.len(),
+        RouteQuery::Explain { .. } => 0,
+    };
+    if count > MAX_DOCUMENTS || serde_json::to_vec(&query).map_or(true, |bytes| bytes.len() > MAX_QUERY_BYTES)
+    {
+        return Err(ApiErrorResponse::invalid(format!(
+            "a request may have at most {MAX_DOCUMENTS} routes and policies, and {} KiB",
+            MAX_QUERY_BYTES / 1024
+        )));
+    }
+    Ok(Arc::new(query))
+}
+
+/// Sends each cluster's agent its query. Do not hold a read permit meanwhile, because an agent may be slow.
+pub(super) async fn ask_agents(
+    serving: &ServerContext,
+    queries: Vec<(ClusterId, Arc<RouteQuery>)>,
+) -> Result<BTreeMap<ClusterId, ReplicaAnswers>, ApiErrorResponse> {
+    let answers = serving.summaries.ask_routes(queries).await;
+    answers
+        .map_err(|busy| ApiErrorResponse(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy, busy.to_string()))
+}

@@ -1,0 +1,107 @@
+//! Simulates routes and TrafficPolicies: first in the agent of their own cluster, then in the clusters that they travel to.
+
+use crate::context::ServerContext;
+use crate::rest::ApiErrorResponse;
+use crate::rest::routes::{ask_agents, importers, limited};
+use crate::summaries::ReplicaAnswers;
+use sealane_api::agent_routes::{RouteAnswer, RouteQuery, RoutingDocument, SentObjects, Simulation};
+use sealane_api::routes::SharesChange;
+use sealane_core::compute::{RoutingOwnerChange, routing_owner};
+use sealane_core::identity::ClusterId;
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::state::{Cluster, State};
+use std::collections::BTreeMap;
+
+/// The most importing clusters that one request simulates.
+const MAX_SIMULATED_IMPORTERS: usize = 100;
+
+/// The simulated shares of all clusters.
+#[derive(Debug, Default)]
+pub(super) struct SimulatedShares {
+    pub(super) changes: Vec<SharesChange>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl SimulatedShares {
+    fn add(&mut self, cluster: &ClusterName, simulation: Simulation) {
+        let changes = simulation.changes.into_iter();
+        self.changes.extend(changes.map(|change| SharesChange { cluster: cluster.to_string(), ..change }));
+        self.warnings.extend(simulation.warnings.iter().map(|warning| format!("in {cluster}: {warning}")));
+    }
+}
+
+fn simulation(answers: Option<ReplicaAnswers>) -> Result<Simulation, String> {
+    match answers.transpose()?.and_then(|mut answers| answers.pop()) {
+        Some(RouteAnswer::Simulate(simulation)) => Ok(simulation),
+        _ => Err("its agent sent a response to another query".to_owned()),
+    }
+}
+
+/// Simulates that `source` has `objects`.
+pub(super) async fn simulate(
+    serving: &ServerContext,
+    state: &State,
+    source: &Cluster,
+    objects: Vec<RoutingDocument>,
+) -> Result<SimulatedShares, ApiErrorResponse> {
+    let query = limited(RouteQuery::Simulate { objects, received: Vec::new() })?;
+    let own = simulation(ask_agents(serving, vec![(source.id, query)]).await?.remove(&source.id));
+    let mut own =
+        own.map_err(|why| ApiErrorResponse::not_found(format!("cluster {}: {why}", source.name)))?;
+    let (sent, mut shares) = (std::mem::take(&mut own.sent), SimulatedShares::default());
+    shares.add(&source.name, own);
+    let mut received: BTreeMap<ClusterId, Vec<SentObjects>> = BTreeMap::new();
+    for sent in sent {
+        let Ok(service) = ServiceKey::parse(&sent.service) else { continue };
+        match routing_owner(state, &service).map(|owner| owner.cluster) {
+            Some(owner) if owner.id != source.id => shares.warnings.push(format!(
+                "the objects for {service} would not travel, and would show Conflicted: {} has the oldest export",
+                owner.name
+            )),
+            Some(_) if !serving.supports_routes() => shares.warnings.push(format!(
+                "the objects for {service} would not travel before `sealane server raise-version`"
+            )),
+            _ => {
+                for importer in importers(state, &service, source.id) {
+                    let (cluster, unready) = (source.name.to_string(), unready(state, &service, importer));
+                    received.entry(importer.id).or_default().push(SentObjects { cluster, unready, ..sent.clone() });
+                }
+            }
+        }
+    }
+    if let Some(skipped) = received.len().checked_sub(MAX_SIMULATED_IMPORTERS).filter(|skipped| *skipped > 0)
+    {
+        shares.warnings.push(format!("{skipped} more importing clusters were not simulated"));
+    }
+    let queries = received
+        .into_iter()
+        .take(MAX_SIMULATED_IMPORTERS)
+        .map(|(id, received)| Ok((id, limited(RouteQuery::Simulate { objects: Vec::new(), received })?)));
+    let queries = queries.collect::<Result<_, ApiErrorResponse>>()?;
+    for (id, answers) in ask_agents(serving, queries).await? {
+        let Some(name) = state.clusters.get(&id).map(|cluster| &cluster.name) else { continue };
+        match simulation(Some(answers)) {
+            Ok(simulation) => shares.add(name, simulation),
+            Err(why) => shares.warnings.push(format!("{name} was not simulated: {why}")),
+        }
+    }
+    Ok(shares)
+}
+
+/// The endpoints that are not ready, in the exports that admit `importer`.
+fn unready(state: &State, service: &ServiceKey, importer: &Cluster) -> BTreeMap<String, u32> {
+    let counts = state.shards_of(service).filter_map(|(id, shard)| {
+        let admits = shard.export.importers.as_ref().is_none_or(|names| names.contains(&importer.name));
+        let name = state.clusters.get(&id).filter(|_| admits)?.name.to_string();
+        Some((name, shard.endpoints.values().map(|endpoint| u32::from(!endpoint.ready)).sum()))
+    });
+    counts.collect()
+}
+
+pub(super) fn owner_warning(change: &RoutingOwnerChange) -> String {
+    let RoutingOwnerChange { service, before, after, objects_before, objects_after } = change;
+    format!(
+        "the right to send routes for {service} would move from {before} to {after} (objects that travel: \
+         {objects_before} from {before}, then {objects_after} from {after})"
+    )
+}
