@@ -25,6 +25,7 @@ use crate::install::cluster_add::AddArgs;
 use crate::install::{self, InstallArgs};
 use crate::options::{GlobalArgs, ServiceFromArgs};
 use crate::uninstall::UninstallArgs;
+use crate::validate::{self, ValidateArgs};
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
@@ -201,6 +202,9 @@ pub enum Command {
     /// Wait until a route, a TrafficPolicy or a revision is in force in every cluster and proxy.
     #[command(after_help = wait::HELP)]
     Wait(WaitArgs),
+    /// Check routes, policies and exports in files, and name the line and field of each error. Works offline.
+    #[command(after_help = validate::HELP, args = unused_globals::but_output())]
+    Validate(ValidateArgs),
     /// List the sidecars and gateways of a Kubernetes cluster with their versions, and show which are outdated.
     #[command(after_help = proxies::HELP, args = unused_globals::but_output())]
     Proxies(ProxiesArgs),
@@ -294,7 +298,11 @@ impl Command {
     pub fn has_format(&self) -> bool {
         match self {
             Command::Federation(args) => matches!(args.command, FederationCommand::Install(_)),
-            Command::Dns(_) | Command::Problem { .. } | Command::Proxies(_) | Command::Check(_) => true,
+            Command::Dns(_)
+            | Command::Problem { .. }
+            | Command::Proxies(_)
+            | Command::Check(_)
+            | Command::Validate(_) => true,
             _ => false,
         }
     }

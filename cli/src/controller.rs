@@ -18,6 +18,7 @@ mod reconciler;
 pub use bootstrap::enter;
 pub use crds::{CrdsArgs, crds};
 pub use pod::{ServerPod, ServerPodArgs};
+pub(crate) use reconciler::admission_error;
 pub use reconciler::{AttendArgs, attend};
 
 use crate::backup::{BackupLocation, CredentialArgs};

@@ -16,3 +16,4 @@ pub mod options;
 mod output_file;
 mod transcode;
 pub mod uninstall;
+pub mod validate;

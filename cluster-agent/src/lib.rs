@@ -19,6 +19,7 @@ pub use app::run;
 pub use args::Args;
 pub use sealane_agent_identity::roots_config_map;
 pub use sealane_agent_inject::preview as injection_preview;
+pub use sealane_agent_source::manifests::validate;
 
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]

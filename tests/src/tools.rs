@@ -1,9 +1,9 @@
-//! Third-party tools for tests: Kubernetes, etcd, CoreDNS, Helm, OpenTofu, kind, h2spec and gRPC's interop programs. They
+//! Third-party tools for tests: Kubernetes, etcd, CoreDNS, Helm, OpenTofu, kind and conformance suites. They
 //! are built once from Go modules, into a cache outside the checkout.
 //!
 //! Invariant: `tests/tools` pins what is built (go.mod, go.sum and our own Go files), the cache folder is named by their
 //! hash, and each tool is installed atomically. OpenTofu has its own module, `tests/tofu`, because it replaces a library.
-//! kind has `tests/kind`.
+//! kind has `tests/kind`, and the Gateway API suite `tests/gateway-api`.
 
 mod build;
 
@@ -31,6 +31,15 @@ enum GoModule {
     Tofu,
     /// The Go module in `tests/kind`.
     Kind,
+    /// The Go module in `tests/gateway-api`.
+    GatewayApi,
+}
+
+impl GoModule {
+    /// The value of `GOTOOLCHAIN`. Gateway API needs a newer Go than the others, which Go downloads as a module.
+    fn toolchain(self) -> &'static str {
+        if self == GoModule::GatewayApi { "auto" } else { "local" }
+    }
 }
 
 impl GoTool {
@@ -129,6 +138,22 @@ pub static GRPC_INTEROP_SERVER: GoTool = GoTool {
     module: GoModule::Tools,
 };
 
+/// Gateway API's conformance suite.
+pub static GATEWAY_API_SUITE: GoTool =
+    GoTool { name: "gateway-api-suite", package: "./suite", module: GoModule::GatewayApi };
+/// The server in the pods of Gateway API's mesh tests.
+pub static ECHO_SERVER: GoTool = GoTool {
+    name: "echo-server",
+    package: "istio.io/istio/pkg/test/echo/cmd/server",
+    module: GoModule::GatewayApi,
+};
+/// The client in the pods of Gateway API's mesh tests.
+pub static ECHO_CLIENT: GoTool = GoTool {
+    name: "echo-client",
+    package: "istio.io/istio/pkg/test/echo/cmd/client",
+    module: GoModule::GatewayApi,
+};
+
 /// Every tool that clusters need.
 pub static ALL: [&GoTool; 10] =
     [&ETCD, &API_SERVER, &KUBECTL, &CONTROLLERS, &SCHEDULER, &KUBELET, &KUBE_PROXY, &COREDNS, &PAUSE, &HELM];
@@ -138,7 +163,7 @@ pub static ALL: [&GoTool; 10] =
 /// # Errors
 /// Fails if Go is missing or the build fails.
 pub fn make(tools: &[&GoTool]) -> Result<()> {
-    for module in [GoModule::Tools, GoModule::Tofu, GoModule::Kind] {
+    for module in [GoModule::Tools, GoModule::Tofu, GoModule::Kind, GoModule::GatewayApi] {
         let tools: Vec<&GoTool> = tools.iter().copied().filter(|tool| tool.module == module).collect();
         let bin = bin(module)?;
         if !tools.iter().all(|tool| bin.join(tool.name).exists()) {
@@ -162,6 +187,17 @@ pub async fn ready(tools: &'static [&'static GoTool]) -> Result<()> {
 pub fn missing(tools: &[&'static GoTool]) -> Option<String> {
     let built = |tool: &&GoTool| tool.binary().is_ok_and(|binary| binary.exists());
     (!tools.iter().all(built) && !build::is_go_installed()).then(|| build::NO_GO.to_owned())
+}
+
+/// The files of Gateway API's Standard CRDs for routes and ReferenceGrants. Downloads their Go module, and builds nothing.
+///
+/// # Errors
+/// Fails if Go is missing or the download fails.
+pub fn gateway_api_crds() -> Result<Vec<PathBuf>> {
+    let module = GoModule::GatewayApi;
+    let folder = build::download("sigs.k8s.io/gateway-api", &sources(module), module.toolchain())?;
+    let file = |plural| folder.join(format!("config/crd/standard/gateway.networking.k8s.io_{plural}.yaml"));
+    Ok(["httproutes", "grpcroutes", "tcproutes", "tlsroutes", "referencegrants"].map(file).into())
 }
 
 /// A short hash of the tools' sources.
@@ -195,6 +231,7 @@ fn sources(module: GoModule) -> PathBuf {
         GoModule::Tools => "tools",
         GoModule::Tofu => "tofu",
         GoModule::Kind => "kind",
+        GoModule::GatewayApi => "gateway-api",
     };
     Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)
 }
@@ -253,8 +290,8 @@ mod tests {
 
     #[test]
     fn every_tool_is_pinned_by_its_module() {
-        for tool in ALL.into_iter().chain([&TOFU, &KIND, &H2SPEC, &GRPC_INTEROP_CLIENT, &GRPC_INTEROP_SERVER])
-        {
+        let others = [&TOFU, &KIND, &H2SPEC, &GRPC_INTEROP_CLIENT, &GRPC_INTEROP_SERVER];
+        for tool in ALL.into_iter().chain(others).chain([&GATEWAY_API_SUITE, &ECHO_SERVER, &ECHO_CLIENT]) {
             let sources = sources(tool.module);
             let module = std::fs::read_to_string(sources.join("go.mod")).unwrap();
             let stated = module.lines().any(|line| line.trim().trim_start_matches("tool ") == tool.package);

@@ -77,3 +77,5 @@ mod traffic;
 mod upgrade;
 #[path = "e2e/user_input.rs"]
 mod user_input;
+#[path = "e2e/validate.rs"]
+mod validate;

@@ -61,6 +61,8 @@ mod rbac;
 mod recording;
 #[path = "kubernetes/rendered.rs"]
 mod rendered;
+#[path = "kubernetes/routes.rs"]
+mod routes;
 #[path = "kubernetes/silent_nodes.rs"]
 mod silent_nodes;
 #[path = "kubernetes/sink.rs"]

@@ -8,6 +8,8 @@
 mod admissions;
 mod backup_identity;
 
+pub(crate) use admissions::admission_error;
+
 use super::{ServerPod, ServerPodArgs};
 use admissions::AdmissionReconciler;
 use anyhow::Result;

@@ -12,10 +12,12 @@ mod encoding;
 mod field;
 mod files;
 mod last_good;
+mod locate;
 mod mesh;
 mod policies;
 mod scan;
 mod split;
+pub mod validate;
 mod watch;
 mod yaml;
 

@@ -179,10 +179,13 @@ rules:
   - apiGroups: [sealane.dev]
     resources: [accesspolicies/status]
     verbs: [patch]
-  # Source: routes, the grants for their backends, and traffic policies. Sink: reads one before it writes its status.
+  # Source: routes, the grants for their backends, and traffic policies. The pre-delete Job gets each to remove its status.
   - apiGroups: [gateway.networking.k8s.io]
-    resources: [httproutes, grpcroutes, tcproutes, tlsroutes, referencegrants]
+    resources: [httproutes, grpcroutes, tcproutes, tlsroutes]
     verbs: [get, list, watch]
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [referencegrants]
+    verbs: [list, watch]
   - apiGroups: [sealane.dev]
     resources: [trafficpolicies]
     verbs: [get, list, watch]

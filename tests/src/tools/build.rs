@@ -6,7 +6,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -55,6 +55,18 @@ pub(super) fn build(tools: &[&GoTool], sources: &Path, bin: &Path) -> Result<()>
     Ok(())
 }
 
+/// Downloads a module in the version that the Go module in `sources` pins, and returns its folder.
+pub(super) fn download(module: &str, sources: &Path, toolchain: &str) -> Result<PathBuf> {
+    let mut command = Command::new("go");
+    command.current_dir(sources).envs([("GOTOOLCHAIN", toolchain), ("GOFLAGS", ""), ("GOWORK", "off")]);
+    let output = command.args(["mod", "download", "-json", module]).output().context(NO_GO)?;
+    let result: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let folder = result["Dir"].as_str().filter(|_| output.status.success()).map(PathBuf::from);
+    folder.with_context(|| {
+        format!("cannot download {module}: {result} {}", String::from_utf8_lossy(&output.stderr))
+    })
+}
+
 /// Takes the build lock, so that two processes do not do the same work.
 fn lock(path: &Path) -> Result<File> {
     let file = File::create(path).with_context(|| format!("can not make {}", path.display()))?;
@@ -96,7 +108,7 @@ fn go(tools: &[&GoTool], sources: &Path, folder: &Path, log: &Path) -> Result<Ch
     let mut command = Command::new("go");
     command
         .current_dir(sources)
-        .env("GOTOOLCHAIN", "local")
+        .env("GOTOOLCHAIN", tools.first().map_or("local", |tool| tool.module.toolchain()))
         .env("CGO_ENABLED", "0")
         .env("GOFLAGS", "")
         .env("GOWORK", "off")

@@ -47,6 +47,8 @@ const PLACEHOLDERS: [(&str, &str); 2] = [("--dir DIR", "--dir s1"), ("s1.example
 const HTTP_PROXY_PAGE: &str = "http-proxy.md";
 /// The pages with `kubectl` or `helm` commands that the kind lab does not run.
 const KIND_LAB_EXEMPT_PAGES: [&str; 4] = ["backup.md", "certificates.md", "members.md", "sessions.md"];
+/// The pages whose commands `kubernetes::routes::guides` runs.
+const ROUTE_GUIDES: [&str; 4] = ["canary.md", "rollouts.md", "ingress.md", "spill-over.md"];
 /// The exit code if a network namespace is unavailable.
 const UNSUPPORTED_EXIT_CODE: i32 = 77;
 
@@ -59,11 +61,11 @@ fn pages() -> Result<Vec<PathBuf>> {
     Ok(pages)
 }
 
-/// The pages in `docs` whose commands the kind lab does not run.
+/// The pages in `docs` whose commands neither the kind lab nor the test of the route guides runs.
 fn pages_outside_kind_lab() -> Result<Vec<PathBuf>> {
     let in_lab = kind_lab::pages()?;
     let mut pages = tools::files(&root().join("docs"), &["md"])?;
-    pages.retain(|page| !in_lab.contains(page));
+    pages.retain(|page| !in_lab.contains(page) && !ROUTE_GUIDES.iter().any(|name| page.ends_with(name)));
     Ok(pages)
 }
 

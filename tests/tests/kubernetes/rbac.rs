@@ -21,7 +21,7 @@ pub(crate) async fn grant(plane: &ControlPlane) -> Result<()> {
 }
 
 /// Grants the chart's permanent permissions, or those that it adds during an uninstall.
-async fn grant_for(plane: &ControlPlane, uninstall: bool) -> Result<()> {
+pub(crate) async fn grant_for(plane: &ControlPlane, uninstall: bool) -> Result<()> {
     let rendered = objects(&render("sealane-cluster", None, &[RELEASE])?)?;
     let rights = ["Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"];
     let wanted = |o: &Value| {
@@ -178,7 +178,7 @@ fn every_rbac_permission_is_used_and_none_is_missing() {
             .collect();
         ensure!(refused.is_empty(), "refused: {refused:#?}");
         let seldom = |right: &RbacPermission| {
-            // This cluster has no CRDs for routes and TrafficPolicies.
+            // `routes::status` uses these.
             right.resource.ends_with(".gateway.networking.k8s.io")
                 || right.resource.starts_with("trafficpolicies")
                 || UNEXERCISED_PERMISSIONS.iter().any(|(r, v, _)| right.resource == *r && right.verb == *v)

@@ -16,13 +16,14 @@ use kube::api::{ApiResource, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Api, Client};
 use sealane_agent_k8s::object::LenientObject;
 use sealane_agent_model::desired::{Condition, ConditionDraft};
+use sealane_agent_model::index::FieldError;
 use sealane_agent_model::index::last_applied::spec_with_nulls;
 use sealane_api::{Added, Clusters};
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::exit::CommandFailure;
 use sealane_client::rest::StatusClient;
-use sealane_core::name::Namespace;
+use sealane_core::name::{ClusterName, Namespace};
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
 use sealane_proto::federation::v1::{AddClusterRequest, EndAdmissionRequest, RemoveClusterRequest};
 use sealane_trust::bundle::RootHash;
@@ -189,6 +190,17 @@ fn parse_admission(object: LenientObject) -> Option<AdmissionObject> {
     let status = object.data["status"].clone();
     let conditions: Vec<Condition> = serde_json::from_value(status["conditions"].clone()).unwrap_or_default();
     Some(AdmissionObject { name, generation: object.metadata.generation, spec, conditions, status })
+}
+
+/// The first error of an Admission that shows without the servers.
+pub(crate) fn admission_error(object: &Value) -> Option<FieldError> {
+    if let Err(error) = ClusterName::parse(object["metadata"]["name"].as_str().unwrap_or_default()) {
+        return Some(FieldError::new("metadata.name", error));
+    }
+    let spec = AdmissionSpec::parse(&object["spec"]);
+    let is_complete = spec.issuer.is_some() || spec.jwks.is_some() || spec.removed;
+    let missing = (!is_complete).then(|| "needs an issuer, or its keys as jwks".to_owned());
+    spec.mistake.or(missing).map(|reason| FieldError::new("spec", reason))
 }
 
 /// The cluster's admission (its permission to join) as the servers store it, if any, and whether the cluster is a federation

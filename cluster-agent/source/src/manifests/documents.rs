@@ -137,7 +137,7 @@ pub(super) fn parse(name: &str, text: &str, max_documents: usize) -> Result<Vec<
 }
 
 /// Shifts the line number in an error from the document to the file, where the document starts `lines` further down.
-fn offset_line_number(reason: &str, lines: usize) -> String {
+pub(super) fn offset_line_number(reason: &str, lines: usize) -> String {
     let (before, rest) = reason.split_once("line ").unwrap_or((reason, ""));
     let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
     match rest[..digits].parse::<usize>() {
@@ -182,7 +182,7 @@ pub(super) fn effective_text(
 }
 
 /// Parses one document. In a JSON file, syntax errors are reported as JSON errors.
-fn parse_document(text: &str, is_json: bool) -> ParsedDocument {
+pub(super) fn parse_document(text: &str, is_json: bool) -> ParsedDocument {
     if let Some(reason) = encoding::encoding_error(text) {
         return recover_header(text).unwrap_or_default().invalid_document(FieldError::new("", reason));
     }

@@ -1,0 +1,134 @@
+//! `sealane validate`: checks files offline. This module reads the files and prints the result; the agent's parsers decide.
+
+use crate::controller::admission_error;
+use anyhow::{Result, anyhow, ensure};
+use clap::Args;
+use sealane_agent::validate::{MAX_MANIFEST_BYTES, ValidatedObject, manifest_files, validate};
+use sealane_agent_model::index::{FieldError, FieldErrors};
+use sealane_client::output::{self, OutputFormat};
+use sealane_core::text::one_line;
+use sealane_runtime::error_text::describe_io_error;
+use serde::Serialize;
+use serde_json::Value;
+use std::fmt;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+/// The examples of `sealane validate --help`.
+pub const HELP: &str = "\
+Examples:
+  sealane validate -f route.yaml
+  sealane validate -f manifests/ -o json         all YAML and JSON files, with subfolders
+  helm template shop ./shop | sealane validate -f -
+
+The exit code is 1 if an object is invalid, a file is unreadable, or the input has no objects.";
+
+/// Arguments of `sealane validate`.
+#[derive(Debug, Args)]
+pub struct ValidateArgs {
+    /// A YAML or JSON file, a folder, or `-` for standard input. Repeatable.
+    #[arg(short, long, visible_alias = "filename", value_name = "FILE", required = true, num_args = 1..)]
+    pub file: Vec<PathBuf>,
+}
+
+/// The result for all files.
+#[derive(Debug, Default, Serialize)]
+struct ValidationReport {
+    /// The number of objects that were checked, valid or not.
+    checked: usize,
+    /// The number of objects that belong to Kubernetes or to other controllers.
+    skipped: usize,
+    errors: Vec<ValidationError>,
+}
+
+#[derive(Debug, Serialize)]
+struct ValidationError {
+    file: String,
+    line: Option<usize>,
+    object: Option<String>,
+    field: Option<String>,
+    reason: String,
+}
+
+impl fmt::Display for ValidationError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.file)?;
+        self.line.iter().try_for_each(|line| write!(f, ":{line}"))?;
+        self.object.iter().chain(&self.field).chain([&self.reason]).try_for_each(|part| write!(f, ": {part}"))
+    }
+}
+
+impl ValidationReport {
+    fn add(&mut self, path: &Path, result: Result<Vec<ValidatedObject>, String>) {
+        let file = if path == Path::new("-") { "<stdin>".to_owned() } else { path.display().to_string() };
+        let objects = result.unwrap_or_else(|reason| {
+            self.errors.push(ValidationError {
+                file: file.clone(),
+                line: None,
+                object: None,
+                field: None,
+                reason,
+            });
+            Vec::new()
+        });
+        for ValidatedObject { object, errors } in objects {
+            *(if errors.is_some() { &mut self.checked } else { &mut self.skipped }) += 1;
+            for (line, FieldError { field, reason }) in errors.into_iter().flatten() {
+                let (file, object, field) =
+                    (file.clone(), object.clone(), Some(field).filter(|f| !f.is_empty()));
+                self.errors.push(ValidationError { file, line: Some(line), object, field, reason });
+            }
+        }
+    }
+
+    fn text(&self) -> String {
+        let count =
+            |number: usize, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
+        let summary = format!(
+            "{} checked, {} skipped, {}",
+            count(self.checked, "object"),
+            self.skipped,
+            count(self.errors.len(), "error")
+        );
+        let lines = self.errors.iter().map(|error| one_line(error.to_string()));
+        lines.chain([summary]).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Checks the files, and prints every error.
+///
+/// # Errors
+/// Fails if the input has no objects, which usually means that the program that wrote it failed.
+pub fn run(args: &ValidateArgs, format: OutputFormat) -> Result<ExitCode> {
+    let mut report = ValidationReport::default();
+    for path in &args.file {
+        let is_folder = path != Path::new("-") && path.is_dir();
+        let files = if is_folder { manifest_files(path) } else { Ok(vec![path.clone()]) };
+        for file in files.map_err(|reason| anyhow!("{}: {reason}", path.display()))? {
+            report.add(&file, read(&file).and_then(|bytes| validate(&file, bytes, check_admission)));
+        }
+    }
+    ensure!(report.checked + report.skipped + report.errors.len() > 0, "the input has no objects");
+    output::print(format, &report, ValidationReport::text)?;
+    Ok(if report.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Reads a file, a pipe or standard input.
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let unreadable = |error| format!("cannot be read: {}", describe_io_error(&error));
+    let input: Box<dyn Read> = match path == Path::new("-") {
+        true => Box::new(std::io::stdin()),
+        false => Box::new(std::fs::File::open(path).map_err(unreadable)?),
+    };
+    let mut bytes = Vec::new();
+    match input.take(MAX_MANIFEST_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64 {
+        size if size > MAX_MANIFEST_BYTES => Err(format!("is larger than {} MiB", MAX_MANIFEST_BYTES >> 20)),
+        _ => Ok(bytes),
+    }
+}
+
+fn check_admission(object: &Value) -> Option<FieldErrors> {
+    let is_admission = object["apiVersion"] == "sealane.dev/v1alpha1" && object["kind"] == "Admission";
+    is_admission.then(|| admission_error(object).into_iter().collect())
+}

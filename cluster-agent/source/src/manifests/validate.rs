@@ -1,0 +1,303 @@
+//! Checks a file's Sealane objects and routes with the agent's parsers, for `sealane validate`. It needs no cluster, so it
+//! does not check what a reference points to.
+
+use super::documents::{ParsedDocument, offset_line_number, parse_document};
+use super::locate::line_of;
+use super::split::{ObjectText, split_objects};
+use super::yaml::untyped;
+use super::{MAX_DOCUMENTS, MAX_FOLDERS, encoding, scan};
+use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, describe_parse_error};
+use sealane_core::text::is_likely_typo;
+use sealane_route::kind::ObjectKind;
+use sealane_route::object::{GATEWAY_GROUP, RoutingObject, SCOPE_ANNOTATION, TargetKind};
+use sealane_runtime::error_text::describe_io_error;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+
+pub use super::MAX_MANIFEST_BYTES;
+
+/// The Kubernetes kinds that the agent reads. Its rules for them apply only to manifest clusters, so they are skipped.
+const BUILT_IN_KINDS: [&str; 6] = ["Service", "Pod", "Node", "Namespace", "Endpoints", "EndpointSlice"];
+
+/// Checks an object that the agent does not read. Returns `None` to skip it.
+pub type ExtraCheck = fn(&Value) -> Option<FieldErrors>;
+
+/// The result for one object of a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ValidatedObject {
+    /// The kind, namespace and name, as far as they are readable.
+    pub object: Option<String>,
+    /// The errors with their lines in the file, from 1. `None` if the object was skipped.
+    pub errors: Option<Vec<(usize, FieldError)>>,
+}
+
+/// The YAML and JSON files in a folder and its subfolders, without hidden ones.
+///
+/// # Errors
+/// Fails if a folder cannot be listed.
+pub fn manifest_files(folder: &Path) -> Result<Vec<PathBuf>, String> {
+    let listing = scan::list(folder, Some(MAX_FOLDERS))
+        .map_err(|error| format!("cannot be listed: {}", describe_io_error(&error)))?;
+    match listing.unlisted.first_key_value() {
+        Some((name, reason)) => Err(format!("{name} {reason}")),
+        None => Ok(listing.names.iter().map(|name| folder.join(name)).collect()),
+    }
+}
+
+/// Checks all objects of a file.
+///
+/// # Errors
+/// Fails if the file has too many documents.
+pub fn validate(path: &Path, bytes: Vec<u8>, extra: ExtraCheck) -> Result<Vec<ValidatedObject>, String> {
+    let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
+    let text = encoding::decode(bytes);
+    let pieces = split_objects(&text, MAX_DOCUMENTS)
+        .ok_or_else(|| format!("holds more than {MAX_DOCUMENTS} documents"))?;
+    let validated = pieces.iter().map(|piece| {
+        let whole: Value = untyped(&piece.text).unwrap_or_default();
+        let errors = check(parse_document(&piece.text, is_json), &whole, extra);
+        let located = |errors: FieldErrors| errors.into_iter().map(|e| locate(&text, piece, e)).collect();
+        ValidatedObject { object: display_name(&whole), errors: errors.map(located) }
+    });
+    Ok(validated.collect())
+}
+
+fn display_name(whole: &Value) -> Option<String> {
+    let (kind, name) = (whole["kind"].as_str()?, whole["metadata"]["name"].as_str()?);
+    let namespace = whole["metadata"]["namespace"].as_str().map(|namespace| format!("{namespace}/"));
+    Some(format!("{kind} {}{name}", namespace.unwrap_or_default()))
+}
+
+/// The errors of one object, or `None` to skip it.
+fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<FieldErrors> {
+    let [version, kind] = ["apiVersion", "kind"].map(|name| whole[name].as_str().unwrap_or_default());
+    if matches!(version, "v1" | "discovery.k8s.io/v1") && BUILT_IN_KINDS.contains(&kind) {
+        return None;
+    }
+    match parsed {
+        ParsedDocument::Invalid { field, reason, .. } => Some(vec![FieldError { field, reason }]),
+        ParsedDocument::Valid(IndexedObject::Route(route), _) => Some(route_errors(&route.object)),
+        ParsedDocument::Valid(IndexedObject::Export(_, export), errors) => {
+            let notes = export.notes.iter().map(|note| {
+                let (field, reason) = note.split_once(": ").unwrap_or(("", note));
+                FieldError::new(field, reason)
+            });
+            Some(errors.into_iter().chain(notes).chain(unknown_export_fields(whole)).collect())
+        }
+        ParsedDocument::Valid(_, errors) => Some(errors),
+        ParsedDocument::Ignored { .. }
+            if version.starts_with(GATEWAY_GROUP) && ObjectKind::parse(kind).is_some() =>
+        {
+            ignored_route_error(version, &whole["spec"]).map(|error| vec![error])
+        }
+        ParsedDocument::Ignored { .. } => extra(whole),
+    }
+}
+
+fn unknown_export_fields(whole: &Value) -> impl Iterator<Item = FieldError> {
+    let names = whole["spec"].as_object().into_iter().flat_map(serde_json::Map::keys);
+    names.filter(|name| !["exportedLabels", "exportedAnnotations"].contains(&name.as_str())).map(|name| {
+        FieldError::new(format!("spec.{name}"), "is neither exportedLabels nor exportedAnnotations")
+    })
+}
+
+/// The agent ignores a route that has no Service or ServiceImport as a parent. Finds the typos that lead to that.
+fn ignored_route_error(version: &str, spec: &Value) -> Option<FieldError> {
+    let Some(parents) = spec["parentRefs"].as_array().filter(|parents| !parents.is_empty()) else {
+        let error = FieldError::new("spec.parentRefs", "must be a list with at least one parent");
+        return spec["useDefaultGateways"].is_null().then_some(error);
+    };
+    parents.iter().enumerate().find_map(|(at, parent)| {
+        let field = format!("spec.parentRefs[{at}].kind");
+        let Some(written) = parent["kind"].as_str() else {
+            let is_gateway = parent["group"].as_str().is_none_or(|group| group == GATEWAY_GROUP);
+            return (!is_gateway)
+                .then(|| FieldError::new(field, "is missing: write Service or ServiceImport"));
+        };
+        let kind = ["Service", "ServiceImport"]
+            .into_iter()
+            .find(|kind| is_likely_typo(&written.to_lowercase(), &kind.to_lowercase()))?;
+        Some(match written == kind {
+            true => FieldError::new("apiVersion", format!("{version} is not a version that Sealane reads")),
+            false => FieldError::new(field, format!("must be written {kind}")),
+        })
+    })
+}
+
+fn route_errors(object: &RoutingObject) -> FieldErrors {
+    let mut errors: FieldErrors = object
+        .errors()
+        .map(|error| FieldError::new(&error.field, describe_parse_error(&error.reason)))
+        .collect();
+    let namespace = &object.meta.key.namespace;
+    for rule in object.rules() {
+        for backend in rule.all_backends() {
+            let reason = match &backend.target {
+                Err(reason) => reason.as_str(),
+                Ok(target) if object.is_federated() && target.service.namespace != *namespace => {
+                    "a route with the scope federation needs backends in its own namespace"
+                }
+                Ok(_) => continue,
+            };
+            let at =
+                rule.backends.iter().position(|weighted| std::ptr::eq(&raw const weighted.backend, backend));
+            let place = at.map(|at| format!(".backendRefs[{at}]")).unwrap_or_default();
+            errors.push(FieldError::new(format!("spec.rules[{}]{place}", rule.index), reason));
+        }
+    }
+    let mut parents = object.parents.iter().map(|parent| &parent.target);
+    let can_travel = parents.any(|p| p.kind == TargetKind::Import && p.service.namespace == *namespace);
+    if object.is_federated() && !object.parents.is_empty() && !can_travel {
+        let reason = "federation needs a ServiceImport of the object's own namespace as a parent";
+        errors.push(FieldError::new(format!("metadata.annotations[{SCOPE_ANNOTATION}]"), reason));
+    }
+    errors
+}
+
+/// Finds an error's line in the file, and makes its field and reason relative to the file.
+fn locate(
+    file: &str,
+    piece: &ObjectText<'_>,
+    FieldError { field, reason }: FieldError,
+) -> (usize, FieldError) {
+    // A List with anchors or in flow style is converted to JSON, so its items have no lines of their own.
+    let is_converted = !piece.list_path.is_empty() && !piece.text.trim().contains('\n');
+    let in_list = || {
+        let list: String = file.split_inclusive('\n').skip(piece.lines).collect();
+        line_of(&list, &format!("{}.{field}", piece.list_path))
+    };
+    let first_line = || {
+        let has_content = |line: &str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
+        piece.text.lines().position(has_content).unwrap_or(0) + 1
+    };
+    let line = if is_converted { in_list() } else { parser_line(&reason) };
+    let line = line.or_else(|| line_of(&piece.text, &field)).unwrap_or_else(first_line);
+    let reason =
+        if parser_line(&reason).is_some() { offset_line_number(&reason, piece.lines) } else { reason };
+    (piece.lines + line, FieldError { field, reason })
+}
+
+/// The line that a syntax or encoding error states.
+fn parser_line(reason: &str) -> Option<usize> {
+    let rest = reason.strip_prefix("line ").or_else(|| Some(reason.rsplit_once("(line ")?.1))?;
+    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROUTE: &str = "\
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata:
+  name: cart
+  annotations: {sealane.dev/scope: cluster}
+spec:
+  parentRefs:
+  - {group: '', kind: Service, name: cart}
+  rules:
+  - backendRefs:
+    - name: cart-v1
+      port: 80
+";
+
+    /// The line and field of each error, or `None` if every object is skipped.
+    fn errors(bytes: impl Into<Vec<u8>>) -> Option<Vec<String>> {
+        let objects = validate(Path::new("-"), bytes.into(), |_| None).unwrap();
+        let errors = objects.into_iter().filter_map(|object| object.errors).reduce(|a, b| [a, b].concat())?;
+        Some(errors.iter().map(|(line, error)| format!("{line} {}", error.field)).collect())
+    }
+
+    #[test]
+    fn each_mistake_in_a_route_has_its_line_and_field() {
+        assert_eq!(errors(ROUTE), Some(vec![]));
+        for (old, new, expected) in [
+            ("port: 80", "port: http", "12 spec.rules[0].backendRefs[0].port"),
+            ("port: 80", "port: 80\n      wieght: 1", "13 spec.rules[0].backendRefs[0].wieght"),
+            ("      port: 80\n", "", "11 spec.rules[0].backendRefs[0].port"),
+            ("port: 80", "port: 80\n      kind: ServiceImport", "11 spec.rules[0].backendRefs[0]"),
+            ("port: 80", "port: 80\n      port: 81", "13 spec.rules[0].backendRefs[0].port"),
+            ("group: '', ", "", "8 spec.parentRefs[0]"),
+            ("kind: Service,", "kind: service,", "8 spec.parentRefs[0].kind"),
+            ("kind: Service,", "", "8 spec.parentRefs[0].kind"),
+            ("parentRefs", "parentRef", "6 spec.parentRefs"),
+            ("HTTPRoute", "HttpRoute", "2 kind"),
+            ("k8s.io/v1", "k8s.io/v2", "1 apiVersion"),
+            ("scope: cluster", "scope: federation", "5 metadata.annotations[sealane.dev/scope]"),
+        ] {
+            assert_eq!(errors(ROUTE.replace(old, new)), Some(vec![expected.to_owned()]), "{new}");
+        }
+    }
+
+    #[test]
+    fn objects_of_other_controllers_are_skipped() {
+        let gateway_route = ROUTE.replace("group: '', kind: Service, ", "");
+        let pod = "apiVersion: v1\nkind: Pod\nmetadata: {generateName: a-}\n";
+        assert_eq!(errors(format!("{gateway_route}---\n{pod}")), None);
+    }
+
+    #[test]
+    fn policies_exports_and_grants_are_checked() {
+        let text = "\
+apiVersion: sealane.dev/v1alpha1
+kind: TrafficPolicy
+metadata: {name: a}
+spec:
+  targetRef: {kind: Service, name: a}
+  retries: {budgetPercent: 101}
+---
+apiVersion: sealane.dev/v1alpha1
+kind: AccessPolicy
+metadata: {name: a}
+spec:
+  mtls: strict
+---
+apiVersion: multicluster.x-k8s.io/v1beta1
+kind: ServiceExport
+metadata:
+  name: a
+  annotations: {sealane.dev/traffic: near}
+spec: {exportedLabel: {}}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: ReferenceGrant
+metadata: {name: a}
+spec: {from: []}
+";
+        let expected = [
+            "6 spec.retries.budgetPercent",
+            "12 spec.mtls",
+            "18 metadata.annotations[sealane.dev/traffic]",
+            "19 spec.exportedLabel",
+            "24 spec",
+        ];
+        assert_eq!(errors(text).unwrap(), expected);
+    }
+
+    #[test]
+    fn lines_are_those_of_the_file_in_every_form() {
+        let route = ROUTE.replace("port: 80", "port: http");
+        let list = format!("apiVersion: v1\nkind: List\nitems:\n- {}", route.replace('\n', "\n  "));
+        let json = serde_json::to_string_pretty(&untyped::<Value>(&route).unwrap()).unwrap();
+        let forms = [
+            format!("{ROUTE}---\n{route}"),
+            list.replace("name: cart\n", "name: &name cart\n"),
+            list,
+            format!("{{\"apiVersion\": \"v1\", \"kind\": \"List\", \"items\": [\n{json}]}}"),
+            json,
+        ];
+        for text in forms {
+            let line = text.lines().position(|line| line.contains("http")).unwrap() + 1;
+            let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+            let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for bytes in [text.clone().into_bytes(), windows.into_bytes(), utf16] {
+                assert_eq!(
+                    errors(bytes).unwrap(),
+                    [format!("{line} spec.rules[0].backendRefs[0].port")],
+                    "{text}"
+                );
+            }
+        }
+    }
+}

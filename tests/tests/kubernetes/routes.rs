@@ -1,0 +1,40 @@
+//! Gateway API routes and TrafficPolicies on Kubernetes.
+
+#[path = "routes/guides.rs"]
+mod guides;
+#[path = "routes/mesh_suite.rs"]
+mod mesh_suite;
+#[path = "routes/status.rs"]
+mod status;
+
+use anyhow::Result;
+use sealane_tests::clusters::layout::{Topology, plan};
+use sealane_tests::clusters::{Environment, EnvironmentDir, Product};
+use sealane_tests::tools;
+use serde_json::json;
+
+/// Names running clusters to use instead of new ones. They need `injection.enabled`.
+const EXISTING_CLUSTERS_ENV_VAR: &str = "SEALANE_CONFORMANCE";
+
+/// The kubectl arguments that install Gateway API's CRDs, as a cluster's owner does.
+fn install_crds_args() -> Result<Vec<String>> {
+    let files = tools::gateway_api_crds()?.into_iter().map(|file| format!("--filename={}", file.display()));
+    Ok(["apply", "--server-side", "--validate=false"].map(str::to_owned).into_iter().chain(files).collect())
+}
+
+/// Starts clusters with sidecar injection. The last one then gets Gateway API's CRDs.
+async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topology) -> Result<Environment> {
+    let install_crds = install_crds_args()?;
+    let plans = plan(count, topology, &[]).map_err(anyhow::Error::msg)?;
+    let environment = if let Some(folder) = std::env::var_os(EXISTING_CLUSTERS_ENV_VAR) {
+        Environment::running(EnvironmentDir::at(folder.as_ref())?)?
+    } else {
+        let values = tempfile::NamedTempFile::new()?;
+        std::fs::write(&values, json!({"injection": {"enabled": true}}).to_string())?;
+        let values = vec![("sealane-cluster".to_owned(), values.path().to_owned())];
+        Environment::up_with(env_dir, &plans, &Product { values, ..Product::of_this_build().await? }).await?
+    };
+    let args: Vec<&str> = install_crds.iter().map(String::as_str).collect();
+    environment.kubectl(&plans.last().unwrap().name, &args).await?;
+    Ok(environment)
+}

@@ -1,0 +1,145 @@
+//! Follows the guides about routes on two clusters in separate networks. `west` exports `cart`, and `east` calls it. `east`
+//! does not have Gateway API's CRDs.
+
+#[path = "guides/load.rs"]
+mod load;
+#[path = "guides/page.rs"]
+mod page;
+#[path = "guides/workloads.rs"]
+mod workloads;
+
+use super::start_clusters;
+use crate::clusters::POD_START_TIMEOUT;
+use anyhow::{Context, Result, ensure};
+use load::{HttpConnection, SteadyLoad};
+use page::GuidePage;
+use sealane_demo::harness::wait::{until, until_true};
+use sealane_tests::clusters::layout::Topology;
+use sealane_tests::clusters::{Environment, Pod, in_clusters};
+use sealane_tests::oci::product::default_name;
+use std::net::SocketAddr;
+
+const PRIMARY: &str = "west/cart-primary";
+const CANARY: &str = "west/cart-canary";
+const CANARY_HEADER: &str = "x-canary: yes-please\r\n";
+/// Marks the last command of each step of a guide.
+const WAIT: &str = "sealane wait";
+
+#[test]
+fn canary_spill_over_and_ingress_work_across_networks() {
+    in_clusters("canary_spill_over_and_ingress_work_across_networks", async |env_dir| {
+        let environment = &start_clusters(env_dir, 2, Topology::Networks).await?;
+        tokio::try_join!(workloads::deploy(environment), workloads::load_nginx_image(environment))?;
+        let routes = async {
+            canary(environment).await.context("canary.md")?;
+            rollout_controllers(environment).await.context("rollouts.md")?;
+            ingress(environment).await.context("ingress.md")
+        };
+        let (routes, policy) = tokio::join!(routes, spill_over(environment));
+        routes.and(policy.context("spill-over.md"))
+    });
+}
+
+async fn pod(environment: &Environment, cluster: &str, app: &str) -> Result<Pod> {
+    environment
+        .pods(cluster, "shop", &format!("app={app}"))
+        .await?
+        .pop()
+        .with_context(|| format!("no pod {app}"))
+}
+
+/// Connects a pod of `east` to an import, once that responds.
+async fn connect(environment: &Environment, caller: &str, import: &str) -> Result<HttpConnection> {
+    let network = pod(environment, "east", caller).await?.network()?;
+    let get = ["get", "-nshop", "serviceimport", import, "-ojsonpath={.spec.ips[0]}"];
+    let what = format!("{caller} reaches {import}");
+    let connected = until(&what, POD_START_TIMEOUT, async || {
+        let address = SocketAddr::new(environment.kubectl("east", &get).await?.parse()?, 80);
+        let mut connection = HttpConnection::open(&network, address)?;
+        connection.get("").map(|_| Some(connection))
+    });
+    Ok(connected.await?.0)
+}
+
+/// Each caller keeps one connection through all steps. The shares are checked once, right after `sealane wait`.
+async fn canary(environment: &Environment) -> Result<()> {
+    let mut page = GuidePage::open(environment, "canary.md")?;
+    page.run_through(WAIT).await?;
+    let meshed = SteadyLoad::start(connect(environment, "meshed", "cart").await?);
+    let plain = SteadyLoad::start(connect(environment, "plain", "cart").await?);
+    for percent in [0, 10, 50, 100] {
+        if percent > 0 {
+            page.run_through(WAIT).await?;
+        }
+        let (meshed, plain) =
+            tokio::join!(meshed.expect_share(CANARY, percent), plain.expect_share(CANARY, percent));
+        meshed.context("with a sidecar").and(plain.context("without a sidecar"))?;
+    }
+    page.finish()
+}
+
+/// Applies the routes as Flagger and Argo Rollouts write them. The controllers do not run.
+async fn rollout_controllers(environment: &Environment) -> Result<()> {
+    let mut page = GuidePage::open(environment, "rollouts.md")?;
+    let load = SteadyLoad::start(connect(environment, "meshed", "cart").await?);
+    page.run_through(WAIT).await?;
+    load.expect_share(CANARY, 5).await?;
+    page.run_through(WAIT).await?;
+    load.expect_share(CANARY, 0).await?;
+    ensure!(connect(environment, "meshed", "cart").await?.get(CANARY_HEADER)? == CANARY);
+    page.finish()
+}
+
+/// Calls the ingress through its node port from the other cluster. The route is the last one of `rollouts.md`.
+async fn ingress(environment: &Environment) -> Result<()> {
+    let mut page = GuidePage::open(environment, "ingress.md")?;
+    page.run_through("rollout status").await?;
+    let node = environment
+        .kubectl("east", &["get", "nodes", "-ojsonpath={.items[0].status.addresses[0].address}"])
+        .await?;
+    let port = environment
+        .kubectl("east", &["get", "-ningress", "service/nginx", "-ojsonpath={.spec.ports[0].nodePort}"])
+        .await?;
+    let (outside, address) =
+        (pod(environment, "west", "stock").await?.network()?, format!("{node}:{port}").parse()?);
+    until_true("the ingress responds", POD_START_TIMEOUT, async || {
+        Ok(HttpConnection::open(&outside, address)?.get("")? == PRIMARY)
+    })
+    .await?;
+    ensure!(HttpConnection::open(&outside, address)?.get(CANARY_HEADER)? == CANARY);
+    let backend = SocketAddr::new(pod(environment, "west", "cart-primary").await?.address()?, 8080);
+    let plaintext = HttpConnection::open(&outside, backend).and_then(|mut connection| connection.get(""));
+    ensure!(plaintext.is_err(), "a plaintext caller reached a pod under mtls: Strict");
+    page.finish()
+}
+
+/// Kills three of four local pods. With a threshold of 70 %, the last one keeps 25 / 70 of the requests.
+async fn spill_over(environment: &Environment) -> Result<()> {
+    let mut page = GuidePage::open(environment, "spill-over.md")?;
+    page.run_through(WAIT).await?;
+    // An image that does not exist kills the container, and keeps it from restarting.
+    for (image, local_percent) in [(None, 100), (Some("missing".to_owned()), 36), (Some(default_name()), 100)]
+    {
+        if let Some(image) = image {
+            let set = [
+                "set",
+                "image",
+                "-nshop",
+                "pod/stock-1",
+                "pod/stock-2",
+                "pod/stock-3",
+                &format!("app={image}"),
+            ];
+            environment.kubectl("east", &set).await?;
+            let ready = format!("--for=condition=Ready={}", local_percent == 100);
+            let wait = [&["wait", &ready, "--timeout=55s"], &set[2..6]].concat();
+            environment.kubectl("east", &wait).await?;
+        }
+        until_true("the local share is right", POD_START_TIMEOUT, async || {
+            let load = SteadyLoad::start(connect(environment, "meshed", "stock").await?);
+            load.expect_share("east/stock", local_percent).await.map(|()| true)
+        })
+        .await?;
+    }
+    page.finish()
+}

@@ -1,0 +1,84 @@
+//! Steady HTTP load from a pod's network namespace, over one connection and without retries.
+
+use anyhow::{Context, Result, bail, ensure};
+use sealane_demo::echo_app::Greeting;
+use sealane_tests::clusters::PodNetwork;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The pause between requests while no sample is taken.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(25);
+/// The largest difference between a measured and an expected share, in percentage points.
+const TOLERANCE: f64 = 3.0;
+
+/// An HTTP/1.1 connection to the sample application.
+pub(super) struct HttpConnection(BufReader<TcpStream>);
+
+impl HttpConnection {
+    pub(super) fn open(network: &PodNetwork, address: SocketAddr) -> Result<Self> {
+        let stream = network.within(|| Ok(TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?))?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+        Ok(HttpConnection(BufReader::new(stream)))
+    }
+
+    /// Sends a request with extra header lines, and returns the name of the application that responds.
+    pub(super) fn get(&mut self, headers: &str) -> Result<String> {
+        self.0.get_mut().write_all(format!("GET / HTTP/1.1\r\nhost: shop\r\n{headers}\r\n").as_bytes())?;
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            ensure!(self.0.read_line(&mut head)? > 0, "the connection was closed");
+        }
+        let head = head.to_lowercase();
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+        let mut body = vec![0; length.with_context(|| head.clone())?.parse()?];
+        self.0.read_exact(&mut body)?;
+        ensure!(head.starts_with("http/1.1 200"), "{head}{}", String::from_utf8_lossy(&body));
+        Ok(serde_json::from_slice::<Greeting>(&body)?.name)
+    }
+}
+
+/// The number of requests in a sample, and where their responders go.
+type SampleRequest = (u32, oneshot::Sender<Result<Vec<String>>>);
+
+/// A thread that sends requests until this is dropped. A failed request fails the next sample.
+pub(super) struct SteadyLoad(mpsc::Sender<SampleRequest>);
+
+impl SteadyLoad {
+    pub(super) fn start(mut connection: HttpConnection) -> Self {
+        let (sender, samples) = mpsc::channel::<SampleRequest>();
+        std::thread::spawn(move || {
+            let mut failure = None;
+            loop {
+                match samples.recv_timeout(REQUEST_INTERVAL) {
+                    Ok((count, reply)) => {
+                        let sample = || (0..count).map(|_| connection.get("")).collect();
+                        drop(reply.send(failure.take().map_or_else(sample, Err)));
+                    }
+                    Err(RecvTimeoutError::Timeout) => failure = failure.or_else(|| connection.get("").err()),
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+            }
+        });
+        SteadyLoad(sender)
+    }
+
+    /// Checks the share of requests that the application `name` gets. 0 and 100 % must be exact.
+    pub(super) async fn expect_share(&self, name: &str, percent: u32) -> Result<()> {
+        // With this many requests, the tolerance is at least four standard deviations.
+        let count = 200 + 2 * percent * (100 - percent);
+        let (reply, sample) = oneshot::channel();
+        if self.0.send((count, reply)).is_err() {
+            bail!("the load has ended");
+        }
+        let hits = sample.await?.context("a request failed")?.iter().filter(|own| *own == name).count();
+        let share = 100.0 * f64::from(u32::try_from(hits)?) / f64::from(count);
+        let tolerance = if percent.is_multiple_of(100) { 0.0 } else { TOLERANCE };
+        eprintln!("{name} got {share:.1} % of {count} requests; expected {percent} %");
+        ensure!((share - f64::from(percent)).abs() <= tolerance, "{name} got {share:.1} %, not {percent} %");
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! Runs the commands of a guide in the test clusters.
+
+use anyhow::{Context, Result, ensure};
+use sealane_tests::charts::root;
+use sealane_tests::clusters::Environment;
+use sealane_tests::clusters::command::run;
+use sealane_tests::{binary, third_party::shell};
+use std::collections::VecDeque;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const GUIDE_COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A guide's remaining commands, and a folder with its files.
+pub(super) struct GuidePage<'a> {
+    environment: &'a Environment,
+    commands: VecDeque<String>,
+    folder: TempDir,
+}
+
+impl<'a> GuidePage<'a> {
+    /// Reads a guide, and saves each YAML block whose first line is a comment with a file name.
+    pub(super) fn open(environment: &'a Environment, name: &str) -> Result<Self> {
+        let (text, folder) =
+            (std::fs::read_to_string(root().join("docs/guides").join(name))?, TempDir::new()?);
+        for block in text.split("\n```yaml\n# ").skip(1).filter_map(|rest| rest.split("\n```").next()) {
+            let (file, content) = block.split_once('\n').context("an empty block")?;
+            std::fs::write(folder.path().join(file), content)?;
+        }
+        let commands = shell::entries(&text).into_iter().map(|entry| entry.text).collect();
+        Ok(GuidePage { environment, commands, folder })
+    }
+
+    /// Runs the next commands, up to and including the first one that contains `text`.
+    pub(super) async fn run_through(&mut self, text: &str) -> Result<()> {
+        loop {
+            let command = self.commands.pop_front().with_context(|| format!("no command has {text:?}"))?;
+            // The servers run in `east`.
+            let script = format!(
+                r#"sealane() {{ "$SEALANE" "$@"; }}; {}"#,
+                command.replace("-context hub", "-context east")
+            );
+            let mut shell = self.environment.command("bash")?;
+            shell.args(["-ec", &script]).env("SEALANE", binary::path()?).current_dir(&self.folder);
+            eprintln!("$ {command}\n{}", run(&mut shell.into(), GUIDE_COMMAND_TIMEOUT).await?.trim_end());
+            if command.contains(text) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Fails if a command has not run.
+    pub(super) fn finish(self) -> Result<()> {
+        ensure!(self.commands.is_empty(), "these commands did not run: {:#?}", self.commands);
+        Ok(())
+    }
+}

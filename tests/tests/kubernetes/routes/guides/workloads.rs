@@ -1,0 +1,100 @@
+//! The pods and Services that the guides assume.
+
+use crate::clusters::POD_START_TIMEOUT;
+use anyhow::Result;
+use sealane_core::labels::MESH_LABEL;
+use sealane_demo::harness::wait::until_true;
+use sealane_tests::clusters::{Environment, PAUSE_IMAGE, export};
+use sealane_tests::oci::layer::LayerTree;
+use sealane_tests::oci::product::{default_name, program};
+use sealane_tests::third_party::debian::with_libraries;
+use serde_json::{Value, json};
+
+/// The image that the ingress guide names. The test gives this name to Debian's nginx.
+const NGINX_IMAGE: &str = "docker.io/nginxinc/nginx-unprivileged:stable";
+
+/// A pod of the sample application, which responds with `CLUSTER/APP`.
+fn server(cluster: &str, app: &str, name: &str, mesh: &str) -> Value {
+    let container = json!({"name": "app", "image": default_name(), "imagePullPolicy": "Never",
+        "args": ["app", "--listen=0.0.0.0:8080", format!("--name={cluster}/{app}")]});
+    pod(name, &json!({"app": app, MESH_LABEL: mesh}), &container)
+}
+
+/// An idle pod. The test sends requests from its network namespace.
+fn caller(name: &str, mesh: &str) -> Value {
+    let container = json!({"name": "idle", "image": PAUSE_IMAGE, "imagePullPolicy": "Never"});
+    pod(name, &json!({"app": name, MESH_LABEL: mesh}), &container)
+}
+
+fn pod(name: &str, labels: &Value, container: &Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "shop", "labels": labels},
+        "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]}})
+}
+
+fn service(name: &str, app: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": "shop"},
+        "spec": {"selector": {"app": app}, "ports": [{"name": "http", "port": 80, "targetPort": 8080}]}})
+}
+
+/// `west` gets two meshed versions of `cart` under `mtls: Strict`, and one pod of `stock`. `east` gets four pods of `stock`,
+/// and a caller with and one without a sidecar.
+pub(super) async fn deploy(environment: &Environment) -> Result<()> {
+    let strict = json!({"apiVersion": "sealane.dev/v1alpha1", "kind": "AccessPolicy",
+        "metadata": {"name": "strict", "namespace": "shop"},
+        "spec": {"mtls": "Strict", "podSelector": {"matchLabels": {MESH_LABEL: "sidecar"}}}});
+    let mut west = vec![service("cart", "cart-primary"), server("west", "stock", "stock", "disabled")];
+    for name in ["cart-primary", "cart-canary"] {
+        west.extend([service(name, name), server("west", name, name, "sidecar")]);
+    }
+    let mut east = vec![caller("meshed", "sidecar"), caller("plain", "disabled")];
+    east.extend((0..4).map(|at| server("east", "stock", &format!("stock-{at}"), "disabled")));
+    tokio::try_join!(
+        deploy_in(environment, "west", Some(strict), west),
+        deploy_in(environment, "east", None, east)
+    )
+    .map(drop)
+}
+
+async fn deploy_in(
+    environment: &Environment,
+    cluster: &str,
+    policy: Option<Value>,
+    items: Vec<Value>,
+) -> Result<()> {
+    let list = |items: Vec<Value>| json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
+    let retry = async |what: &str, args: &[&str], expected: &str| {
+        let succeeds = async || Ok(environment.kubectl(cluster, args).await?.contains(expected));
+        until_true(&format!("{what} in {cluster}"), POD_START_TIMEOUT, succeeds).await.map(drop)
+    };
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
+    environment.apply(cluster, &list(vec![namespace, service("stock", "stock"), export("stock")])).await?;
+    // A pod's capture rules depend on the policy, so the policy comes first.
+    if let Some(policy) = policy {
+        environment.apply(cluster, &policy.to_string()).await?;
+        retry(
+            "the policy is accepted",
+            &["wait", "-nshop", "--for=condition=Accepted", "accesspolicy/strict"],
+            "",
+        )
+        .await?;
+    }
+    let label = format!("--labels={MESH_LABEL}=sidecar");
+    let trial = ["run", "-nshop", "trial", "--image=trial", &label, "--dry-run=server", "-oyaml"];
+    retry("a new pod would be meshed", &trial, "sealane.dev/injected-mesh: sidecar").await?;
+    environment.apply(cluster, &list(items)).await?;
+    retry("the pods are ready", &["wait", "-nshop", "--for=condition=Ready", "pods", "--all"], "").await
+}
+
+pub(super) async fn load_nginx_image(environment: &Environment) -> Result<()> {
+    let nginx = with_libraries("nginx", "nginx", "usr/sbin/nginx")?;
+    let mut image = program("nginx", &nginx.binary, vec![NGINX_IMAGE.to_owned()])?;
+    image.entrypoint.extend(["-e", "stderr", "-g", "daemon off;"].map(str::to_owned));
+    let configuration =
+        "pid /tmp/nginx.pid; events {} http { access_log off; include /etc/nginx/conf.d/*.conf; }";
+    let files =
+        LayerTree::new().file("etc/nginx/nginx.conf", 0o644, configuration).directory("var/lib/nginx", 0o777);
+    image.layers.push(files.into());
+    let archive = tempfile::NamedTempFile::new()?;
+    image.write(archive.path())?;
+    environment.load(archive.path()).await.map(drop)
+}

@@ -1,0 +1,114 @@
+//! Runs the unmodified mesh tests of Gateway API's conformance suite.
+
+use super::start_clusters;
+use crate::clusters::POD_START_TIMEOUT;
+use anyhow::{Context, Result, ensure};
+use sealane_demo::harness::wait::until_true;
+use sealane_tests::clusters::layout::Topology;
+use sealane_tests::clusters::{Environment, in_clusters};
+use sealane_tests::oci::OciImage;
+use sealane_tests::oci::layer::LayerTree;
+use sealane_tests::tools::{self, ECHO_CLIENT, ECHO_SERVER, GATEWAY_API_SUITE, GoTool};
+use serde_json::Value;
+use std::time::Duration;
+
+/// The image name in the suite's manifests.
+const ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/conformance/echo-advanced:v0.1.0";
+const SUITE_TIMEOUT: Duration = Duration::from_secs(1200);
+const MESH_TESTS: usize = 23;
+/// The extended features of the profile MESH-HTTP.
+const EXTENDED_FEATURES: [&str; 9] = [
+    "MeshClusterIPMatching",
+    "MeshConsumerRoute",
+    "MeshHTTPRouteBackendRequestHeaderModification",
+    "MeshHTTPRouteNamedRouteRule",
+    "MeshHTTPRouteQueryParamMatching",
+    "MeshHTTPRouteRedirectPath",
+    "MeshHTTPRouteRedirectPort",
+    "MeshHTTPRouteRewritePath",
+    "MeshHTTPRouteSchemeRedirect",
+];
+/// The core features, and those of the mesh tests that belong to no profile.
+const OTHER_FEATURES: &str = "Mesh,HTTPRoute,GRPCRoute,HTTPRouteResponseHeaderModification,HTTPRouteParentRefPort,\
+                              HTTPRoute303RedirectStatusCode,HTTPRoute307RedirectStatusCode,HTTPRoute308RedirectStatusCode";
+static PROGRAMS: [&GoTool; 3] = [&GATEWAY_API_SUITE, &ECHO_SERVER, &ECHO_CLIENT];
+
+#[test]
+fn gateway_api_mesh_suite_passes() {
+    in_clusters("gateway_api_mesh_suite_passes", async |env_dir| {
+        tools::ready(&PROGRAMS).await?;
+        let environment = start_clusters(env_dir, 1, Topology::Flat).await?;
+        load_echo_image(&environment).await?;
+        let trial = [
+            "run",
+            "trial",
+            "--image=trial",
+            "--labels=sealane.dev/mesh=sidecar",
+            "--dry-run=server",
+            "-oyaml",
+        ];
+        until_true("a new pod would be meshed", POD_START_TIMEOUT, async || {
+            Ok(environment.kubectl("east", &trial).await?.contains("sealane.dev/injected-mesh: sidecar"))
+        })
+        .await?;
+
+        let file = tempfile::NamedTempFile::new()?;
+        let mut suite =
+            tokio::process::Command::from(environment.command(&GATEWAY_API_SUITE.path()?.to_string_lossy())?);
+        suite.args([
+            "-test.v",
+            "-conformance-profiles=MESH-HTTP,MESH-GRPC",
+            "-namespace-labels=sealane.dev/mesh=sidecar",
+        ]);
+        suite.arg(format!("-supported-features={OTHER_FEATURES},{}", EXTENDED_FEATURES.join(",")));
+        suite.args([
+            "-organization=sealane",
+            "-project=sealane",
+            "-url=https://sealane.dev",
+            "-contact=sealane",
+        ]);
+        suite.arg(concat!("-version=v", env!("CARGO_PKG_VERSION")));
+        suite.arg(format!("-report-output={}", file.path().display())).kill_on_drop(true);
+        let output =
+            tokio::time::timeout(SUITE_TIMEOUT, suite.output()).await.context("the suite timed out")??;
+        let log = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.success(), "{log}\n{}", String::from_utf8_lossy(&output.stderr));
+
+        // A skipped test does not fail the suite, so count the passed ones.
+        let passed: Vec<&str> =
+            log.lines().filter(|line| line.starts_with("    --- PASS: TestConformance/Mesh")).collect();
+        let report = std::fs::read_to_string(&file)?;
+        eprintln!("{}\n{report}", passed.join("\n"));
+        ensure!(passed.len() == MESH_TESTS, "{} tests passed:\n{log}", passed.len());
+        let report: Value = serde_saphyr::from_str(&report)?;
+        let http = report["profiles"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|profile| profile["name"] == "MESH-HTTP");
+        let extended = &http.context("the report has no profile MESH-HTTP")?["extended"];
+        ensure!(extended["result"] == "success" && extended["unsupportedFeatures"].is_null(), "{extended}");
+        Ok(())
+    });
+}
+
+/// Builds the suite's image from the programs that the published one has.
+async fn load_echo_image(environment: &Environment) -> Result<()> {
+    let pair = rcgen::generate_simple_self_signed(["echo".to_owned()])?;
+    let files = LayerTree::new()
+        .copy("bin/server", 0o755, &ECHO_SERVER.path()?)?
+        .copy("bin/client", 0o755, &ECHO_CLIENT.path()?)?
+        .file("cert.crt", 0o644, pair.cert.pem())
+        .file("cert.key", 0o644, pair.signing_key.serialize_pem());
+    let image = OciImage {
+        names: vec![ECHO_IMAGE.to_owned()],
+        entrypoint: vec!["/bin/server".to_owned()],
+        user: "1338:1338".to_owned(),
+        environment: [("PATH".to_owned(), "/bin".to_owned())].into(),
+        layers: vec![files.into()],
+        ..OciImage::default()
+    };
+    let archive = tempfile::NamedTempFile::new()?;
+    image.write(archive.path())?;
+    environment.load(archive.path()).await.map(drop)
+}
