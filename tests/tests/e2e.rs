@@ -61,10 +61,10 @@ mod rejoin;
 mod released;
 #[path = "e2e/roots.rs"]
 mod roots;
-#[path = "e2e/routes.rs"]
-mod routes;
 #[path = "e2e/route_commands.rs"]
 mod route_commands;
+#[path = "e2e/routes.rs"]
+mod routes;
 #[path = "e2e/routing.rs"]
 mod routing;
 #[path = "e2e/sessions.rs"]

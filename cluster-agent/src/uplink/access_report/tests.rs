@@ -179,8 +179,7 @@ fn http_rules_add_outdated_proxies_and_broader_rules() {
     let index = index(&[("shop", "cart", json!({ "rules": rules }))]);
     let sidecar =
         proxy("sidecar", Some("shop/a"), vec![denied_calls(Some("shop/cart"), WEB, "shop/cart", false)]);
-    let proxies =
-        [sidecar, proxy("gateway", None, vec![])].map(|p| ProxyStatus { is_outdated: true, ..p });
+    let proxies = [sidecar, proxy("gateway", None, vec![])].map(|p| ProxyStatus { is_outdated: true, ..p });
     let expected = [
         "refused every caller: the proxies of shop/a are too old for methods and paths",
         &format!("refused calls of {WEB}: no rule of shop/cart allowed them"),

@@ -102,10 +102,8 @@ pub(super) fn read(
                 let uncaptured =
                     |pod| ProxyStatus { uncaptured: Some(String::new()), ..proxy(false, Some(pod)) };
                 proxies.extend(report.uncaptured.into_iter().map(uncaptured));
-                let outdated = |pod: Option<String>| ProxyStatus {
-                    is_outdated: true,
-                    ..proxy(pod.is_none(), pod)
-                };
+                let outdated =
+                    |pod: Option<String>| ProxyStatus { is_outdated: true, ..proxy(pod.is_none(), pod) };
                 proxies.extend(report.outdated.into_iter().map(outdated));
             }
             Err(error) => {

@@ -349,7 +349,11 @@ impl Dispatch for RequestDispatch<'_> {
 
     fn on_response(&mut self, status: u16) {
         self.status.http = status;
-        self.attempt.iter_mut().for_each(RequestAttempt::record_latency);
+        if let Some(attempt) = &mut self.attempt {
+            // A pod at its rate limit answers at once, and must not look fast for that.
+            attempt.latency_start.take_if(|_| status == 429);
+            attempt.record_latency();
+        }
     }
 
     fn on_grpc_status(&mut self, status: u8) {
