@@ -62,7 +62,11 @@ fn objects_in_the_guides_are_valid() -> Result<()> {
     for page in tools::files(&root().join("docs/guides"), &["md"])? {
         let text = std::fs::read_to_string(page)?;
         let blocks = text.split("\n```yaml\n").skip(1).filter_map(|rest| rest.split("\n```").next());
-        objects.extend(blocks.filter(|block| block.contains("apiVersion:")).map(str::to_owned));
+        objects.extend(
+            blocks
+                .filter(|block| block.lines().any(|line| line.starts_with("apiVersion:")))
+                .map(str::to_owned),
+        );
     }
     let (code, output) = validate(&root(), &["-f", "-"], &objects.join("\n---\n"))?;
     ensure!(code == Some(0) && !output.starts_with("0 "), "{output}");

@@ -9,10 +9,12 @@ use sealane_core::model::routing::{FederatedObject, FederatedRouting, MAX_FEDERA
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_route::compile::RouteCondition;
 use sealane_route::kind::ObjectKind;
+use sealane_route::limits::MAX_REGEXES_PER_PORT;
 use sealane_route::object::{
     BackendRef, ObjectContent, ObjectKey, ObjectMetadata, RoutingObject, Target, TargetKind,
 };
 use sealane_route::table::{Rule, WeightedBackend};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -99,7 +101,7 @@ impl ReceivedObjects {
     /// Parses untrusted objects in the namespace of `import`.
     pub(super) fn parse(import: &ServiceKey, sent: Arc<FederatedRouting>) -> Self {
         let parent = import_target(import);
-        let parse = |sent: &FederatedObject| {
+        let parse = |(sent, spec): (&FederatedObject, Value)| {
             let kind = ObjectKind::parse(&sent.kind).filter(|_| is_object_name(&sent.name))?;
             let meta = ObjectMetadata {
                 key: ObjectKey { kind, namespace: import.namespace.clone(), name: sent.name.clone() },
@@ -107,12 +109,18 @@ impl ReceivedObjects {
                 created: sent.created,
                 scope: Some("federation".to_owned()),
             };
-            let mut object = RoutingObject::parse(meta, &serde_json::from_str(&sent.spec).ok()?);
+            let mut object = RoutingObject::parse(meta, &spec);
             object.parents.retain(|reference| reference.target == parent);
             (!object.parents.is_empty()).then_some(object)
         };
         let fits = sent.objects.iter().map(FederatedObject::size).sum::<usize>() <= MAX_FEDERATED_BYTES;
-        let objects = sent.objects.iter().filter(|_| fits).filter_map(parse).collect();
+        let specs = sent.objects.iter().filter(|_| fits);
+        let specs: Vec<(_, Value)> =
+            specs.filter_map(|o| Some((o, serde_json::from_str(&o.spec).ok()?))).collect();
+        // Count before parsing, which compiles each expression into far more memory than its text has.
+        let regexes = specs.iter().map(|(_, spec)| spec.to_string().matches("\"RegularExpression\"").count());
+        let fits = regexes.sum::<usize>() <= MAX_REGEXES_PER_PORT;
+        let objects = specs.into_iter().filter(|_| fits).filter_map(parse).collect();
         ReceivedObjects { sent, objects }
     }
 
@@ -123,7 +131,7 @@ impl ReceivedObjects {
     /// Says how many objects were dropped, if any.
     pub(super) fn parse_problem(&self) -> Option<String> {
         let (sent, dropped) = (self.sent.objects.len(), self.sent.objects.len() - self.objects.len());
-        (dropped > 0).then(|| format!("{dropped} of {sent} objects cannot be read"))
+        (dropped > 0).then(|| format!("{dropped} of {sent} objects cannot be read or exceed a limit"))
     }
 
     /// The `spec` of an object as it was sent.

@@ -41,7 +41,7 @@ pub(super) struct ParentRoutes {
     producer: Option<Arc<Table>>,
     consumers: BTreeMap<Namespace, Arc<Table>>,
     pub(super) gateway: Option<Arc<Table>>,
-    /// The policy, if it has a rate limit and the parent has pods in this cluster.
+    /// The cluster's own policy, if it has a rate limit and the parent has pods in this cluster.
     pub(super) rate_limit_policy: Option<ActivePolicy>,
     /// The conditions of the cluster's own objects.
     pub(super) statuses: Vec<ParentStatus>,
@@ -77,8 +77,11 @@ impl ParentRoutes {
             }
         }
         let has_pods = parent.kind == TargetKind::Service || inputs.exports.contains_key(&parent.service);
+        // A rate limit also acts on local callers, and refuses what is not HTTP. So another cluster may not set one.
+        let is_own =
+            statuses.iter().any(|s| s.object.kind == ObjectKind::TrafficPolicy && s.conditions[0].is_true);
         let rate_limit_policy =
-            routing.policy.clone().filter(|policy| has_pods && policy.spec.rate_limit.is_some());
+            routing.policy.clone().filter(|policy| is_own && has_pods && policy.spec.rate_limit.is_some());
         let producer = Table::of(routing);
         let gateway =
             producer.as_ref().filter(|_| import.is_some()).and_then(|table| compiler.for_gateways(table));

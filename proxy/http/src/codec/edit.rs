@@ -66,6 +66,10 @@ fn split_absolute_form(target: &[u8]) -> (Option<&[u8]>, &[u8]) {
     };
     let (authority, rest) =
         rest.split_at(rest.iter().position(|b| b"/?#\\".contains(b)).unwrap_or(rest.len()));
+    // Some servers skip further slashes, and read the first segment of `http:///a/b` as the host.
+    if authority.is_empty() {
+        return (None, target);
+    }
     (Some(authority), if rest.is_empty() { b"/" } else { rest })
 }
 

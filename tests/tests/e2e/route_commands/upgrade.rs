@@ -63,7 +63,7 @@ fn routes_travel_only_after_the_version_is_raised_and_servers_can_go_back_until_
         replace_server(&mut federation, lab).await?;
         check_sync(&west, &east, "before-the-raise").await?;
         federation.sealane(&["server", "raise-version"]).await?;
-        let lagging = ["west in force", "east pending - this agent version does not support the query"];
+        let lagging = ["west in force", "east pending - this version of the agent does not know"];
         expect(lab, &federation, &format!("{WAIT} --timeout 1s"), 7, &lagging).await?;
         check_sync(&west, &east, "after-the-raise").await?;
 

@@ -156,3 +156,13 @@ fn the_condition_says_why_a_route_does_not_travel() {
     assert_eq!(cluster.problems(&route), ["Conflicted", "Conflicted"]);
     assert_eq!(cluster.backends(CART, "web"), "");
 }
+
+#[test]
+fn too_many_received_expressions_are_not_compiled() {
+    let mut cluster = importer();
+    let mut many = route_spec(CART, &[CART]);
+    many["rules"][0]["matches"] =
+        vec![json!({"path": {"type": "RegularExpression", "value": "/a"}}); 513].into();
+    cluster.receive("shop/cart", &[route_spec(CART, &["Service shop/v1"]), many]);
+    assert_eq!(cluster.routing(CART, "web"), None);
+}

@@ -148,7 +148,7 @@ fn a_subscribed_service_follows_its_routes_and_their_endpoints() {
 }
 
 #[test]
-fn a_received_rate_limit_reaches_the_pods_of_the_export() {
+fn only_an_own_rate_limit_reaches_the_pods_of_the_export() {
     let (mut cluster, mut state) = meshed(true);
     let mut sent = SentRoutes::new(ProxyConfigRole::Sidecar(Some(pod("cart-0"))), None, &hello(true));
     let mut limits = |cluster: &Cluster| {
@@ -164,9 +164,9 @@ fn a_received_rate_limit_reaches_the_pods_of_the_export() {
     cluster.receive("shop/cart", &[limit(CART, 5)]);
     assert_eq!(limits(&cluster), (None, String::new()), "the Service is not exported");
     cluster.export("shop/cart");
-    assert_eq!(limits(&cluster), (Some(5), "inbound Some(5)".to_owned()));
-    cluster.receive("shop/cart", &[]);
-    assert_eq!(limits(&cluster), (None, "inbound None".to_owned()));
+    assert_eq!(limits(&cluster), (None, "inbound None".to_owned()), "another cluster sent the policy");
+    cluster.put_object("shop/p", &limit(CART, 6), "cluster");
+    assert_eq!(limits(&cluster), (Some(6), "inbound Some(6)".to_owned()));
     cluster.put_object("shop/p", &limit("Service shop/cart", 7), "cluster");
     assert_eq!(limits(&cluster), (Some(7), "inbound Some(7)".to_owned()));
 }

@@ -160,6 +160,7 @@ async fn request_without_a_rule_or_a_valid_backend_fails_and_keeps_its_connectio
     for (request, expected) in [
         ("GET /cart/1?x HTTP/1.1|x-tier: a|X-TIER:  b ||", "cart"),
         ("GET http://cart/cart HTTP/1.1|x-tier: a,b||", "cart"),
+        ("GET http:///cart HTTP/1.1|x-tier: a,b||", "404"),
         ("GET /cart HTTP/1.1|x-tier-2: a,b||", "404"),
         ("POST /carts HTTP/1.1|x-tier: a,b|Content-Length: 3||pay", "404"),
         ("GET /gone HTTP/1.1||", "500"),
