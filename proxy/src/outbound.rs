@@ -60,27 +60,24 @@ pub(crate) async fn serve(
     destination: OutboundDestination,
 ) {
     let mut replay = ReplayBuffer::default();
-    // The block keeps the server name out of an open connection's future.
-    let Some((ConnectionRoute { port, affinity_hash }, connection)) = ({
-        let mut server_name = Ok(None);
-        match inspection(&context, &destination) {
-            Inspection::Opaque(observed) => replay = observed,
-            Inspection::ClientHello => {
-                server_name = Box::pin(read_server_name(&mut client, &mut replay)).await
-            }
-            Inspection::Http(service) => {
-                // Box the future, so that an opaque connection does not need its memory.
-                let serving =
-                    Box::pin(http::serve(&context, &mut client, from, (&destination, service), None));
-                let Some(first_bytes) = serving.await else { return };
-                replay = ReplayBuffer::with_first_bytes(first_bytes);
-            }
+    let server_name = match inspection(&context, &destination) {
+        Inspection::Opaque(observed) => {
+            replay = observed;
+            Ok(None)
         }
-        admit(&context, from, &destination, server_name)
-    }) else {
+        Inspection::ClientHello => Box::pin(read_server_name(&mut client, &mut replay)).await,
+        Inspection::Http(service) => {
+            // Box the future, so that an opaque connection does not need its memory.
+            let serving = Box::pin(http::serve(&context, &mut client, from, (&destination, service), None));
+            let Some(first_bytes) = serving.await else { return };
+            replay = ReplayBuffer::with_first_bytes(first_bytes);
+            Ok(None)
+        }
+    };
+    let Some((route, connection)) = admit(&context, from, &destination, server_name) else {
         return reset_on_drop(&client);
     };
-    let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
+    let call = OutboundCall { choices: &route.port.choices, client: route.affinity_hash, delegated: None };
     proxy_opaque(&context, &mut client, &mut replay, &call, connection).await;
 }
 

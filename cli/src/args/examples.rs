@@ -65,7 +65,7 @@ Examples:
   sealane what-if --cluster-down west           who goes where, and who loses a service
   sealane what-if --cluster-down west,north
   sealane what-if -f shop.yaml --cluster east   as if east had these Services and ServiceExports
-  sealane what-if -f route.yaml --cluster west  the shares of backends and clusters, before and after
+  sealane what-if -f route.yaml --cluster west   the shares of backends and clusters, before and after
   sealane what-if -f facts.yaml                 with other facts, as in the example below
 
 A scenario file has any of these fields for each cluster:

@@ -10,20 +10,19 @@ mod body;
 #[cfg(any(test, fuzzing))]
 mod check;
 pub mod detect;
-mod edit;
-mod head;
+pub(crate) mod head;
 mod owned_header;
 mod request;
 mod response;
 mod rewrite;
 
 pub use body::BodyScanner;
-pub(crate) use edit::{RequestView, edit_response};
 pub(crate) use head::is_token_byte;
 pub(crate) use owned_header::{TrailerFilter, is_same_name, replace_header};
 pub use request::{RequestHead, parse_request};
 pub use response::{ResponseHead, parse_response};
 pub use rewrite::ConnectionHeaders;
+pub(crate) use rewrite::raw_headers;
 
 /// The limit on a Content-Length and a chunk size. Larger values are negative for parsers that use signed integers.
 const MAX_LENGTH: u64 = i64::MAX as u64;

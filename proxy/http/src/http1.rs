@@ -6,11 +6,12 @@
 //! kept up to a limit.
 
 mod buffer;
+mod edit;
 mod request;
 mod response;
 
 use crate::budget::{self, Purpose};
-use crate::codec::{BodyScanner, RequestHead, RequestView, edit_response, parse_request};
+use crate::codec::{BodyScanner, RequestHead, parse_request};
 use crate::dispatch::{AttemptFailure, Dispatch, RetryCause};
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
@@ -21,6 +22,7 @@ use crate::read::HEAD_TIMEOUT;
 use crate::refuse::reply_and_linger;
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use buffer::RequestBuffer;
+use edit::{RequestView, edit_response};
 use request::{RequestError, RequestForwarder};
 use response::{ResponseError, ResponseForwarder};
 use std::future::poll_fn;

@@ -1,11 +1,9 @@
-//! Mirrors: a copy of a request goes to another backend, in a task of its own. The response is discarded.
+//! The channel through which the copy of a request reaches the task of its mirror.
 //!
 //! Invariant: the original request never waits for a mirror. A mirror that falls too far behind is dropped.
 
 use crate::budget::{Purpose, Reservation};
-use crate::dispatch::Dispatch;
 use crate::limits::Limits;
-use crate::{http1, http2};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Request};
 use std::future::poll_fn;
@@ -13,13 +11,10 @@ use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 
 /// How many bytes a mirror may be behind the original request.
 const MAX_BACKLOG_BYTES: usize = 4 * 1024 * 1024;
-/// How long a mirror may go on after the original request has ended.
-const MIRROR_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 struct MirrorState {
@@ -64,7 +59,7 @@ impl SharedState {
 #[derive(Debug)]
 pub struct MirrorSender(SharedState);
 
-/// The mirror's end, from which [`Self::forward`] reads.
+/// The mirror's end, from which [`forward_mirror`](crate::forward_mirror) reads.
 #[derive(Debug)]
 pub struct MirrorReceiver(SharedState);
 
@@ -117,31 +112,22 @@ impl Drop for MirrorReceiver {
 }
 
 impl MirrorReceiver {
-    /// Forwards the copy. Returns whether the mirror's backend answered it.
-    pub async fn forward(self, limits: Limits, dispatch: impl Dispatch) -> bool {
-        let forwarding = async {
-            let first = |state: &mut MirrorState| {
-                state.head.take().map(Some).or((!state.data.is_empty()).then_some(None))
-            };
-            match poll_fn(|cx| self.0.poll(cx, first)).await {
-                Some(head) => http2::forward_mirror(head, &self, &limits, dispatch).await.is_some(),
-                None => http1::forward_mirror(&self, limits, dispatch).await,
-            }
+    /// Waits for the start of the request. Returns its head if it is HTTP/2.
+    pub(crate) async fn start(&self) -> Option<Request<()>> {
+        let first = |state: &mut MirrorState| {
+            state.head.take().map(Some).or((!state.data.is_empty()).then_some(None))
         };
-        let wait_for = |flag: fn(&MirrorState) -> bool| {
-            let state = &self.0;
-            poll_fn(move |cx| state.poll(cx, |state| flag(state).then_some(())))
-        };
-        let expired = async {
-            wait_for(|state| state.has_ended).await;
-            tokio::time::sleep(MIRROR_TIMEOUT).await;
-        };
-        tokio::select! {
-            biased;
-            () = wait_for(|state| state.is_dropped) => false,
-            is_answered = forwarding => is_answered,
-            () = expired => false,
-        }
+        poll_fn(|cx| self.0.poll(cx, first)).await
+    }
+
+    /// Waits until the copy is given up.
+    pub(crate) async fn dropped(&self) {
+        poll_fn(|cx| self.0.poll(cx, |state| state.is_dropped.then_some(()))).await;
+    }
+
+    /// Waits until the original request has ended.
+    pub(crate) async fn original_ended(&self) {
+        poll_fn(|cx| self.0.poll(cx, |state| state.has_ended.then_some(()))).await;
     }
 
     /// Takes up to `most` bytes; `None` at the end of the request.

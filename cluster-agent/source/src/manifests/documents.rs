@@ -473,7 +473,8 @@ impl DocumentHeader {
                 ));
             }
             (version, kind) if version.starts_with(GATEWAY_GROUP) && self.resembles_route() => {
-                return Err(FieldError::new("kind", format!("{version} has no {kind:?}")));
+                let field = if ObjectKind::parse(kind).is_some() { "apiVersion" } else { "kind" };
+                return Err(FieldError::new(field, format!("{version} has no {kind:?}")));
             }
             (_, kind) if self.resembles_policy() => {
                 let reason = format!(

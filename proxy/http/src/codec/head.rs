@@ -125,12 +125,12 @@ pub(super) fn offset_of(part: &[u8], bytes: &[u8]) -> usize {
 }
 
 /// The lines of the input, each with its line ending.
-pub(super) fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes.split_inclusive(|byte| *byte == b'\n')
 }
 
 /// Splits a head after its start line. Empty lines before the start line belong to the first part.
-pub(super) fn split_start_line(head: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn split_start_line(head: &[u8]) -> (&[u8], &[u8]) {
     let start_line = lines(head).find(|line| !matches!(line, [b'\r', b'\n'] | [b'\n']));
     head.split_at(start_line.map_or(head.len(), |line| offset_of(line, head) + line.len()))
 }

@@ -110,15 +110,15 @@ fn write_transfer_encoding(first: &RawHeader<'_>, headers: &[u8], out: &mut Vec<
 }
 
 /// A header line with its folded continuation lines. A line without a colon has an empty name.
-pub(super) struct RawHeader<'a> {
+pub(crate) struct RawHeader<'a> {
     /// All bytes, with the line ending.
-    pub(super) bytes: &'a [u8],
-    pub(super) name: &'a [u8],
+    pub(crate) bytes: &'a [u8],
+    pub(crate) name: &'a [u8],
     value: &'a [u8],
     known: Option<KnownHeader>,
 }
 
-pub(super) fn raw_headers(mut headers: &[u8]) -> impl Iterator<Item = RawHeader<'_>> {
+pub(crate) fn raw_headers(mut headers: &[u8]) -> impl Iterator<Item = RawHeader<'_>> {
     std::iter::from_fn(move || {
         let mut lines = head::lines(headers);
         let first = lines.next()?;

@@ -3,10 +3,10 @@
 //! Invariant: the application receives only bytes that the body scanner has accepted, and none of the next request.
 
 use super::buffer::RequestBuffer;
+use super::edit::RequestView;
 use crate::budget::Purpose;
 use crate::codec::{
-    BodyFraming, BodyScanner, ParseError, RequestHead, RequestView, TrailerFilter, parse_request,
-    replace_header,
+    BodyFraming, BodyScanner, ParseError, RequestHead, TrailerFilter, parse_request, replace_header,
 };
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::identity_header::IdentityHeader;

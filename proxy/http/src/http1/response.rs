@@ -1,11 +1,10 @@
 //! Forwards one HTTP/1 response with its interim responses, straight from the upstream's buffer.
 
+use super::edit::edit_response;
 use super::may_end_head;
 use super::request::RequestForwarder;
 use crate::budget::{FREE_BYTES, Purpose, Reservation};
-use crate::codec::{
-    BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, edit_response, parse_response,
-};
+use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, parse_response};
 use crate::dispatch::{Dispatch, RetryCause};
 use crate::stream::UpstreamStream;
 use std::pin::Pin;

@@ -16,7 +16,7 @@ use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_http::{
     AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, MirrorSender, ProxyError, ProxyErrorKind,
-    RequestPlan, RetryCause, mirror_channel,
+    RequestPlan, RetryCause, forward_mirror, mirror_channel,
 };
 use sealane_route::matches::RouteRequest;
 use sealane_runtime::monotonic_clock::now_ms;
@@ -192,7 +192,7 @@ impl<'a> RequestDispatch<'a> {
             let mut dispatch = RequestDispatch::new(&client);
             dispatch.snapshot = None;
             dispatch.set_backend(Some(backend), None);
-            let is_answered = receiver.forward(client.limits(), dispatch).await;
+            let is_answered = forward_mirror(receiver, client.limits(), dispatch).await;
             let result = if is_answered { MirrorResult::Answered } else { MirrorResult::Dropped };
             context.metrics.requests.record_mirror(result);
             drop(permit);

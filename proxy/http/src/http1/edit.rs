@@ -1,14 +1,13 @@
 //! Reads and edits a parsed HTTP/1 head for routes. Lines that no edit names keep their bytes.
 
-use super::head;
-use super::rewrite::raw_headers;
+use crate::codec::{head, raw_headers};
 use crate::plan::{HeaderEdit, RequestPlan};
 use sealane_route::matches::{RouteRequest, join_header_lines};
 use std::borrow::Cow;
 use std::cell::OnceCell;
 
 /// A complete, valid request head. It is read only if a route asks.
-pub(crate) struct RequestView<'a> {
+pub(super) struct RequestView<'a> {
     bytes: &'a [u8],
     parts: OnceCell<RequestParts<'a>>,
 }
@@ -24,7 +23,7 @@ struct RequestParts<'a> {
 }
 
 impl<'a> RequestView<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+    pub(super) fn new(bytes: &'a [u8]) -> Self {
         RequestView { bytes, parts: OnceCell::new() }
     }
 
@@ -40,7 +39,7 @@ impl<'a> RequestView<'a> {
     }
 
     /// The head with a plan's changes. A new target or host turns an absolute target into a path.
-    pub(crate) fn edit(&self, plan: &RequestPlan) -> Vec<u8> {
+    pub(super) fn edit(&self, plan: &RequestPlan) -> Vec<u8> {
         let parts = self.parts();
         let mut edits = Cow::Borrowed(&plan.request_edits[..]);
         let mut edited = Vec::with_capacity(self.bytes.len() + 128);
@@ -100,7 +99,7 @@ impl RouteRequest for RequestView<'_> {
 }
 
 /// Appends a complete response head to `out`, with edited headers.
-pub(crate) fn edit_response(bytes: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
+pub(super) fn edit_response(bytes: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
     let (status_line, headers) = head::split_start_line(bytes);
     out.extend_from_slice(status_line);
     edit_headers(headers, edits, out);
