@@ -74,10 +74,12 @@ pub(crate) async fn serve(
             Ok(None)
         }
     };
-    let Some((route, connection)) = admit(&context, from, &destination, server_name) else {
+    let Some((ConnectionRoute { port, affinity_hash }, connection)) =
+        admit(&context, from, &destination, server_name)
+    else {
         return reset_on_drop(&client);
     };
-    let call = OutboundCall { choices: &route.port.choices, client: route.affinity_hash, delegated: None };
+    let call = OutboundCall { choices: &port.choices, client: affinity_hash, delegated: None };
     proxy_opaque(&context, &mut client, &mut replay, &call, connection).await;
 }
 
