@@ -155,8 +155,10 @@ fn http_rule_admits_nobody_after_a_rollback() {
             Ok(serde_json::from_str::<Value>(&stored)?["spec"]["rules"] == json!([{}]))
         })
         .await?;
-        wait_until_closed(&east, "the released agent rejects the pruned rule", "a", "names nobody").await?;
-        east.start("b", None)?;
-        wait_until_closed(&east, "this agent rejects the pruned rule", "b", "an older CRD").await
+        // Pruning sends no watch event, so only a new replica is sure to read the pruned rule.
+        east.start_binary(&release.binary, "b", None)?;
+        wait_until_closed(&east, "the released agent rejects the pruned rule", "b", "names nobody").await?;
+        east.start("c", None)?;
+        wait_until_closed(&east, "this agent rejects the pruned rule", "c", "an older CRD").await
     });
 }

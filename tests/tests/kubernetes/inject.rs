@@ -288,11 +288,12 @@ fn called_inside_the_namespace() {
         let capture = ["capture", "--to-port=15001", "--except-user=5678", "--range=10.96.0.0/12"];
         let inbound = ["--inbound-to-port=15006", "--exclude-inbound-port=15008"];
         lab.launcher().run(&[&capture[..], &inbound].concat()).await?;
-        let response = called("8080 15008").await?;
-        ensure!(response == "sidecar\nproxies\n", "another pod hears {response:?}");
         let mut response = String::new();
         TcpStream::connect("10.9.0.1:8080").await?.read_to_string(&mut response).await?;
         ensure!(response == "application\n", "the pod itself hears {response:?}");
+        // This call comes last: when the caller's namespace ends, the kernel deletes the veth pair and the pod's address.
+        let response = called("8080 15008").await?;
+        ensure!(response == "sidecar\nproxies\n", "another pod hears {response:?}");
         Ok(())
     });
 }
