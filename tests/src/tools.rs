@@ -3,7 +3,7 @@
 //!
 //! Invariant: `tests/tools` pins what is built (go.mod, go.sum and our own Go files), the cache folder is named by their
 //! hash, and each tool is installed atomically. OpenTofu has its own module, `tests/tofu`, because it replaces a library.
-//! kind has `tests/kind`, and the Gateway API suite `tests/gateway-api`.
+//! kind has `tests/kind`, the Gateway API suite `tests/gateway-api`, and Flagger `tests/flagger`.
 
 mod build;
 
@@ -33,6 +33,8 @@ enum GoModule {
     Kind,
     /// The Go module in `tests/gateway-api`.
     GatewayApi,
+    /// The Go module in `tests/flagger`.
+    Flagger,
 }
 
 impl GoModule {
@@ -153,6 +155,9 @@ pub static ECHO_CLIENT: GoTool = GoTool {
     package: "istio.io/istio/pkg/test/echo/cmd/client",
     module: GoModule::GatewayApi,
 };
+/// Flagger, the controller for canary releases.
+pub static FLAGGER: GoTool =
+    GoTool { name: "flagger", package: "github.com/fluxcd/flagger/cmd/flagger", module: GoModule::Flagger };
 
 /// Every tool that clusters need.
 pub static ALL: [&GoTool; 10] =
@@ -163,7 +168,7 @@ pub static ALL: [&GoTool; 10] =
 /// # Errors
 /// Fails if Go is missing or the build fails.
 pub fn make(tools: &[&GoTool]) -> Result<()> {
-    for module in [GoModule::Tools, GoModule::Tofu, GoModule::Kind, GoModule::GatewayApi] {
+    for module in [GoModule::Tools, GoModule::Tofu, GoModule::Kind, GoModule::GatewayApi, GoModule::Flagger] {
         let tools: Vec<&GoTool> = tools.iter().copied().filter(|tool| tool.module == module).collect();
         let bin = bin(module)?;
         if !tools.iter().all(|tool| bin.join(tool.name).exists()) {
@@ -200,6 +205,16 @@ pub fn gateway_api_crds() -> Result<Vec<PathBuf>> {
     Ok(["httproutes", "grpcroutes", "tcproutes", "tlsroutes", "referencegrants"].map(file).into())
 }
 
+/// The file of Flagger's CRDs. Downloads its Go module, and builds nothing.
+///
+/// # Errors
+/// Fails if Go is missing or the download fails.
+pub fn flagger_crds() -> Result<PathBuf> {
+    let module = GoModule::Flagger;
+    let folder = build::download("github.com/fluxcd/flagger", &sources(module), module.toolchain())?;
+    Ok(folder.join("artifacts/flagger/crd.yaml"))
+}
+
 /// A short hash of the tools' sources.
 ///
 /// # Errors
@@ -232,6 +247,7 @@ fn sources(module: GoModule) -> PathBuf {
         GoModule::Tofu => "tofu",
         GoModule::Kind => "kind",
         GoModule::GatewayApi => "gateway-api",
+        GoModule::Flagger => "flagger",
     };
     Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)
 }
@@ -290,7 +306,7 @@ mod tests {
 
     #[test]
     fn every_tool_is_pinned_by_its_module() {
-        let others = [&TOFU, &KIND, &H2SPEC, &GRPC_INTEROP_CLIENT, &GRPC_INTEROP_SERVER];
+        let others = [&TOFU, &KIND, &FLAGGER, &H2SPEC, &GRPC_INTEROP_CLIENT, &GRPC_INTEROP_SERVER];
         for tool in ALL.into_iter().chain(others).chain([&GATEWAY_API_SUITE, &ECHO_SERVER, &ECHO_CLIENT]) {
             let sources = sources(tool.module);
             let module = std::fs::read_to_string(sources.join("go.mod")).unwrap();

@@ -1,6 +1,8 @@
 //! Follows the guides about routes on two clusters in separate networks. `west` exports `cart`, and `east` calls it. `east`
 //! does not have Gateway API's CRDs.
 
+#[path = "guides/flagger.rs"]
+mod flagger;
 #[path = "guides/load.rs"]
 mod load;
 #[path = "guides/page.rs"]
@@ -78,7 +80,7 @@ async fn canary(environment: &Environment) -> Result<()> {
     page.finish()
 }
 
-/// Applies the routes as Flagger and Argo Rollouts write them. The controllers do not run.
+/// Applies the routes as Flagger and Argo Rollouts write them. `flagger` runs the real Flagger.
 async fn rollout_controllers(environment: &Environment) -> Result<()> {
     let mut page = GuidePage::open(environment, "rollouts.md")?;
     let load = SteadyLoad::start(connect(environment, "meshed", "cart").await?);

@@ -31,6 +31,12 @@ impl<'a> GuidePage<'a> {
         Ok(GuidePage { environment, commands, folder })
     }
 
+    /// The content of one of the guide's files.
+    pub(super) fn file(&self, name: &str) -> Result<String> {
+        std::fs::read_to_string(self.folder.path().join(name))
+            .with_context(|| format!("the guide has no {name}"))
+    }
+
     /// Runs the next commands, up to and including the first one that contains `text`.
     pub(super) async fn run_through(&mut self, text: &str) -> Result<()> {
         loop {

@@ -55,6 +55,22 @@ pub(super) async fn deploy(environment: &Environment) -> Result<()> {
     .map(drop)
 }
 
+/// `west` gets the meshed Deployment `cart`, which responds with `west/v1`, and the exports for Flagger's Services. `east` gets a
+/// meshed caller.
+pub(super) async fn deploy_for_flagger(environment: &Environment) -> Result<()> {
+    let mut template = server("west", "cart", "cart", "sidecar");
+    template["spec"]["containers"][0]["args"][2] = json!("--name=west/v1");
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "cart", "namespace": "shop"},
+        "spec": {"selector": {"matchLabels": {"app": "cart"}},
+            "template": {"metadata": {"labels": template["metadata"]["labels"]}, "spec": template["spec"]}}});
+    let west = vec![deployment, export("cart"), export("cart-primary"), export("cart-canary")];
+    tokio::try_join!(
+        deploy_in(environment, "west", None, west),
+        deploy_in(environment, "east", None, vec![caller("meshed", "sidecar")])
+    )
+    .map(drop)
+}
+
 async fn deploy_in(
     environment: &Environment,
     cluster: &str,
