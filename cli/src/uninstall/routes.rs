@@ -25,13 +25,24 @@ fn without_our_entries(status: &Value) -> Option<Value> {
     (others.len() < all.len()).then(|| json!({"parents": others}))
 }
 
+/// With `rbac.create=false`, the agent's role may lack the rights for routes. Such an agent wrote no status.
+fn end_if_forbidden<T>(error: anyhow::Error) -> Result<Option<T>> {
+    match error.downcast_ref() {
+        Some(kube::Error::Api(status)) if status.code == 403 => {
+            eprintln!("warning: {error}, so their status stays as it is: {}", status.message);
+            Ok(None)
+        }
+        _ => Err(error),
+    }
+}
+
 impl Uninstaller {
     pub(super) async fn remove_route_statuses(&self) -> Result<()> {
         for kind in &WITH_ROUTE_STATUS {
             let Some(resource) = kind.served(&self.client).await? else { continue };
             let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);
             let mut pages = PagedList::new(&all, kind, None);
-            while let Some(page) = pages.next().await? {
+            while let Some(page) = pages.next().await.or_else(end_if_forbidden)? {
                 // The list has only metadata, and `managedFields` names only the last writer of `status.parents`.
                 for object in page.iter().map(|object| &object.metadata) {
                     let (Some(namespace), Some(name)) = (&object.namespace, &object.name) else { continue };
