@@ -41,8 +41,13 @@ impl<'a> RoutingBuilder<'a> {
                 local_backends.insert(SocketAddr::new(address, number), (port, backend.affinity));
             }
         }
+        let mut policy = item.table.policy.clone();
+        if let Some(name) = policy.as_mut().and_then(|policy| policy.spec.affinity.as_mut()?.header.as_mut())
+        {
+            name.make_ascii_lowercase();
+        }
         let service = Arc::new(ServiceRouting {
-            policy: item.table.policy.clone(),
+            policy,
             local_backends,
             retry_budget: state.map(|state| Arc::clone(&state.retry_budget)).unwrap_or_default(),
             circuit_breaker: settings.and_then(|settings| CircuitBreaker::for_settings(settings, breaker)),

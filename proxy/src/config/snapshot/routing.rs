@@ -24,7 +24,7 @@ pub(crate) struct PortRouting {
 /// What steers the calls to all ports of a Service or an import.
 #[derive(Debug)]
 pub(crate) struct ServiceRouting {
-    /// The TrafficPolicy.
+    /// The TrafficPolicy. Its affinity header is in lower case.
     pub(crate) policy: Option<ActivePolicy>,
     /// The ports of the local Services that rules name, by cluster IP and port.
     pub(crate) local_backends: BTreeMap<SocketAddr, (Arc<OutboundPort>, SessionAffinity)>,

@@ -89,7 +89,7 @@ fn affinity_hash(
         (Some(name), _) => request.header("cookie")?.split(|byte| *byte == b';').find_map(|pair| {
             pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"=").map(stable_hash)
         }),
-        (None, Some(name)) => request.header(&name.to_ascii_lowercase()).map(|value| stable_hash(&value)),
+        (None, Some(name)) => request.header(name).map(|value| stable_hash(&value)),
         (None, None) => Some(client_hash()),
     }
 }
