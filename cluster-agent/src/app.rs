@@ -421,6 +421,7 @@ impl Agent {
             service_errors: c.service_error_receivers(),
             stream_state: c.view_stream.clone(),
             removal: c.removal.clone(),
+            importer_coverage: c.importer_coverage.clone(),
             summaries: SummarySources {
                 connection_stats: c.connection_stats.clone(),
                 proxies: c.proxies.subscribe(),

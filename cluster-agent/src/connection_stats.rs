@@ -15,6 +15,7 @@ use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceSyncState;
+use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
     CallFailure, ClusterHealthSummary, ConnectionMetrics, ConnectionSide, ProxyStatsReport, SidecarFault,
     UndeclaredHttpPort, truncate_text,
@@ -48,10 +49,11 @@ pub struct ProxyStatsCollector {
     window: Arc<Mutex<StatsWindow>>,
     /// The proxies' connection totals since the agent started, for metrics.
     totals: Arc<Mutex<ConnectionMetrics>>,
-    /// Incremented when a proxy reports a new connection failure.
-    new_failures: watch::Sender<u64>,
+    /// Incremented when the next summary should not wait, as after a new connection failure.
+    urgent_changes: watch::Sender<u64>,
     /// The result of the last sidecar audit.
     sidecar_faults: watch::Sender<Vec<SidecarFault>>,
+    route_coverage: watch::Sender<Vec<RouteCoverage>>,
     undeclared_http: Arc<Mutex<UndeclaredHttpPorts>>,
 }
 
@@ -75,16 +77,23 @@ impl ProxyStatsCollector {
     /// (`PROXY_GRACE_PERIOD_MS`) ends.
     pub(crate) fn timed_out(&self, proxy: u64) {
         self.window().timed_out(proxy, now_ms());
-        let new_failures = self.new_failures.clone();
+        let urgent_changes = self.urgent_changes.clone();
         tokio::spawn(async move {
             sleep(Duration::from_millis(window::PROXY_GRACE_PERIOD_MS)).await;
-            new_failures.send_modify(|count| *count += 1);
+            urgent_changes.send_modify(|count| *count += 1);
         });
     }
 
     /// Sets the sidecar faults that the next summaries report.
     pub(crate) fn set_sidecar_faults(&self, faults: Vec<SidecarFault>) {
         self.sidecar_faults.send_replace(faults);
+    }
+
+    /// Sets which callers the routes of other clusters miss. A change is reported soon.
+    pub(crate) fn set_route_coverage(&self, coverage: Vec<RouteCoverage>) {
+        if self.route_coverage.send_replace(coverage) != *self.route_coverage.borrow() {
+            self.urgent_changes.send_modify(|count| *count += 1);
+        }
     }
 
     /// The proxies' connection totals since the agent started.
@@ -119,7 +128,7 @@ impl ProxyStatsCollector {
                 self.add_to_totals(&stats);
                 name_pods(&mut stats.failures, &index.read().unwrap_or_else(PoisonError::into_inner));
                 if self.window().record(proxy, &stats, now_ms()) {
-                    self.new_failures.send_modify(|count| *count += 1);
+                    self.urgent_changes.send_modify(|count| *count += 1);
                 }
             }
             Err(error) => tracing::debug!(proxy, %error, "ignoring invalid stats from a proxy"),
@@ -187,6 +196,7 @@ impl SummarySources {
                 pod_ranges,
                 sidecar_faults,
                 undeclared_http,
+                route_coverage: self.connection_stats.route_coverage.borrow().clone(),
             },
             now,
         )
@@ -214,13 +224,17 @@ impl SummarySources {
 pub(crate) struct SummarySchedule {
     /// When the last health summary was sent to the server, and when the next one is due.
     times: Option<(tokio::time::Instant, tokio::time::Instant)>,
-    new_failures: watch::Receiver<u64>,
+    urgent_changes: watch::Receiver<u64>,
     sync_state: watch::Receiver<SourceSyncState>,
 }
 
 impl SummarySchedule {
     fn new(connection_stats: &ProxyStatsCollector, sync_state: watch::Receiver<SourceSyncState>) -> Self {
-        SummarySchedule { times: None, new_failures: connection_stats.new_failures.subscribe(), sync_state }
+        SummarySchedule {
+            times: None,
+            urgent_changes: connection_stats.urgent_changes.subscribe(),
+            sync_state,
+        }
     }
 
     /// Waits until the next summary is due. Cancel-safe.
@@ -229,7 +243,7 @@ impl SummarySchedule {
         loop {
             let soon = tokio::select! {
                 () = sleep_until(*next) => return,
-                () = watch_ext::next_change(&mut self.new_failures) => *last + URGENT_SUMMARY_DELAY,
+                () = watch_ext::next_change(&mut self.urgent_changes) => *last + URGENT_SUMMARY_DELAY,
                 () = watch_ext::next_change(&mut self.sync_state) => tokio::time::Instant::now() + URGENT_SUMMARY_DELAY,
             };
             *next = soon.min(*next);
@@ -240,7 +254,7 @@ impl SummarySchedule {
     pub(crate) fn mark_sent(&mut self) {
         let now = tokio::time::Instant::now();
         self.times = Some((now, now + SUMMARY_INTERVAL));
-        self.new_failures.mark_unchanged();
+        self.urgent_changes.mark_unchanged();
         self.sync_state.mark_unchanged();
     }
 }

@@ -3,5 +3,6 @@
 pub mod history;
 pub mod invariants;
 pub mod problem;
+pub mod route_coverage;
 pub mod summary;
 pub mod what_if;

@@ -64,6 +64,17 @@ fn escaped(text: String, needs_escape: impl Fn(char) -> bool) -> String {
     shown
 }
 
+/// Joins the first ten names, and counts the others.
+pub fn name_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    const MAX_NAMES: usize = 10;
+    let names: Vec<&str> = names.into_iter().collect();
+    let first = names[..names.len().min(MAX_NAMES)].join(", ");
+    match names.len().saturating_sub(MAX_NAMES) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,7 @@ mod checkpoints;
 mod discovery;
 mod enroll;
 mod export;
+mod importer_coverage;
 mod leader_timeout;
 mod peer;
 mod root_distribution;

@@ -12,8 +12,8 @@ pub(crate) use labels::is_protocol;
 pub use labels::{annotation_error, label_error};
 
 use crate::gateway_state::{GatewayLiveness, GatewayState};
+use crate::index::RoutingObjects;
 use crate::index::{AffectedKeys, ClusterIndex, IndexedPolicy, NamespaceSelector, PolicyKey, ServiceExport};
-use crate::routing::RoutingObjects;
 use crate::shared_map::{self, SharedMap};
 use labels::MetadataField;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};

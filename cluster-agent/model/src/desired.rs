@@ -2,14 +2,12 @@
 //! view and the catalog to object fragments. The file sink writes them; the Kubernetes sink also allocates addresses and
 //! selects tiers for kube-proxy.
 
-mod condition;
 mod exports;
 mod imports;
 mod observed_generation;
 mod slices;
 
-pub use condition::{Condition, ConditionDraft};
-pub use condition::{shorten, with_notes};
+pub use crate::condition::{Condition, ConditionDraft, shorten, with_notes};
 pub use exports::{conditions, refusal, validities};
 pub use imports::{ImportSpec, ImportStatus, family_of, importable_metadata};
 pub use observed_generation::{AcknowledgedExports, ConfirmedExports, ExportVersion, ExportVersions};

@@ -24,6 +24,7 @@ pub mod policy;
 mod raw;
 mod reverse_index;
 mod route;
+mod routing_objects;
 pub mod service;
 
 pub use endpoint_slice::{PodRef, SERVICE_LABEL, SliceEndpoint, SliceInfo, SliceKey, SlicePort};
@@ -51,8 +52,8 @@ pub use service::ServiceInfo;
 
 pub use lenient::invalid_field_path;
 pub use parse_error::{describe_expected, describe_parse_error, type_mismatch};
+pub use routing_objects::RoutingObjects;
 
-use crate::routing::RoutingObjects;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use node_outage::OutageSnapshot;
 use policy::SystemNamespace;

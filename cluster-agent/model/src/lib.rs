@@ -4,6 +4,8 @@
 //! It has no async code and no network I/O. Only `view`, `ip_allocator` and `mesh::announced` use files.
 
 pub mod catalog;
+mod condition;
+mod config_inputs;
 pub mod desired;
 pub mod gateway_ports;
 pub mod gateway_state;
@@ -11,8 +13,10 @@ pub mod index;
 pub mod ip_allocator;
 pub mod lanes;
 pub mod mesh;
+mod multimap;
 pub mod proxy_config;
 pub mod routing;
+pub mod sent_routes;
 pub mod shared_map;
 pub mod timestamp;
 pub mod truncated_list;

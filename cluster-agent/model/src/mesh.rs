@@ -8,7 +8,7 @@ mod destination;
 mod pod_config;
 mod subscriptions;
 
-pub(crate) use destination::backend_destinations;
+pub(crate) use destination::sidecar_routes;
 pub use destination::{Caller, local_destination};
 pub use pod_config::mesh_config;
 pub use subscriptions::{LocalCallsDelta, LocalCallsState, MAX_SUBSCRIPTIONS};

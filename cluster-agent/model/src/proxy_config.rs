@@ -10,6 +10,7 @@ mod source_workloads;
 mod status;
 pub mod wire;
 
+pub use crate::config_inputs::{ProxyConfigInputs, apply_lane_verdicts};
 pub use authz::DeniedCalls;
 pub use gateway_ports::{GatewayImport, GatewayImports};
 pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig};
@@ -29,7 +30,6 @@ use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::service::{IpFamily, ServiceType, Tier, TrafficPolicy};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey, TrustDomain};
-use sealane_core::state::LaneVerdict;
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, ViewItem, ViewKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -183,19 +183,6 @@ pub struct SharedProxyConfig {
     verdicts: Arc<LaneVerdicts>,
 }
 
-/// The inputs of [`SharedProxyConfig`].
-#[derive(Debug)]
-pub struct ProxyConfigInputs<'a> {
-    /// The local cluster's settings.
-    pub own: &'a LocalCluster,
-    /// The cluster's current view.
-    pub cached_view: &'a CachedView,
-    /// The cluster's current catalog.
-    pub catalog: &'a Arc<LocalCatalog>,
-    /// Whether each other cluster is reachable from this one, according to the probes.
-    pub verdicts: &'a Arc<LaneVerdicts>,
-}
-
 /// The imports, exports and peer clusters whose entries may differ in the next [`SharedProxyConfig`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyConfigChanges {
@@ -315,27 +302,6 @@ impl SharedProxyConfig {
         }
         differs.then_some(next)
     }
-}
-
-/// Applies this cluster's probe results to an import: endpoints and gateways in an unreachable cluster become a last resort
-/// immediately, even if the servers are unreachable. The servers compute the same result from the same probe results.
-#[must_use]
-pub fn apply_lane_verdicts(import: &Arc<Import>, verdicts: &LaneVerdicts) -> Arc<Import> {
-    let tier =
-        |cluster: &ClusterName, tier: Tier| match (tier, verdicts.get(cluster).map(|(verdict, _)| verdict)) {
-            (Tier::Remote, Some(LaneVerdict::Down)) => Tier::Avoided,
-            (Tier::Avoided, Some(LaneVerdict::Up)) => Tier::Remote,
-            (same, _) => same,
-        };
-    if import.candidates.iter().all(|c| tier(&c.cluster, c.tier) == c.tier) {
-        return import.clone();
-    }
-    let mut import = Import::clone(import);
-    for candidate in &mut import.candidates {
-        candidate.tier = tier(&candidate.cluster, candidate.tier);
-    }
-    import.candidates.sort();
-    Arc::new(import)
 }
 
 /// Replaces the import's endpoints in this cluster with those from the agent's own catalog of exports, so that they stay

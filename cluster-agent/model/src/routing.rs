@@ -1,32 +1,27 @@
 //! Routes and TrafficPolicies in this cluster: what each caller gets, and the conditions of each object. Pure.
 //!
 //! [`RoutingObjects`] holds the cluster's own objects. [`RouteTables`] joins them with the imports and exports, and compiles
-//! only the parents that a change affects. [`SentRoutes`] adds the result to one proxy's configuration, and
-//! [`RouteStatuses`] reports it to the objects' authors.
+//! only the parents that a change affects. [`RouteStatuses`] reports the result to the objects' authors.
 
 mod coverage;
 mod facts;
 mod federated;
 mod inspect;
-mod multimap;
-mod objects;
 mod parent;
-mod sent;
 mod status;
 mod wire;
 
 pub use coverage::ENFORCED_CONDITION;
 pub use federated::FEDERATED_CONDITION;
-pub use inspect::{ReceivedEffect, ReceivedStatus};
-pub use objects::RoutingObjects;
-pub use sent::SentRoutes;
+pub use inspect::ReceivedStatus;
+pub use parent::ReceivedEffect;
 pub use status::{RouteStatuses, RouteSupport};
 
-use crate::index::{ClusterIndex, IndexedRoute};
-use crate::proxy_config::ProxyConfigInputs;
+use crate::config_inputs::ProxyConfigInputs;
+use crate::index::{ClusterIndex, IndexedRoute, RoutingObjects};
+use crate::multimap::MultiMap;
 use crate::shared_map::{self, SharedMap};
 use facts::{ExportFacts, ImportFacts};
-use multimap::MultiMap;
 use parent::ParentRoutes;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_route::compile::ParentStatus;
@@ -52,7 +47,7 @@ pub struct RouteTables {
     dependents: MultiMap<ServiceKey, Target>,
 }
 
-fn import_target(service: &ServiceKey) -> Target {
+pub(crate) fn import_target(service: &ServiceKey) -> Target {
     Target { kind: TargetKind::Import, service: service.clone() }
 }
 

@@ -278,7 +278,7 @@ impl ViewReceiver {
             }
             Kind::CheckpointRequest(_) => Ok(ViewReceiverStep::Report(self.checkpoint_report())),
             // Diagnostic queries and server list updates arrive on the view stream too, but do not change the view.
-            Kind::Ask(_) | Kind::Servers(_) => Ok(ViewReceiverStep::Wait),
+            Kind::Ask(_) | Kind::Servers(_) | Kind::ImporterCoverage(_) => Ok(ViewReceiverStep::Wait),
             Kind::Synced(synced) => {
                 let revision: Revision = field::required(synced.revision, "synced.revision")?;
                 self.check_revision(revision)?;

@@ -22,6 +22,7 @@ use sealane_agent_model::routing::RouteStatuses;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_sink::SinkStatus;
 use sealane_agent_source::SourceStatusPublisher;
+use sealane_core::diagnostics::route_coverage::ImporterCoverage;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceKey;
 use sealane_core::net::cidr::Cidr;
@@ -38,6 +39,8 @@ pub(super) struct AgentChannels {
     pub(super) common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
     /// The status of routes and TrafficPolicies; `None` until `common` is known.
     pub(super) route_statuses: watch::Sender<Option<RouteStatuses>>,
+    /// Which callers of other clusters this cluster's routes miss.
+    pub(super) importer_coverage: watch::Sender<Vec<ImporterCoverage>>,
     pub(super) catalog_stream: CatalogStreamPublisher,
     pub(super) removal: RemovalSignal,
     pub(super) standing: watch::Sender<CertificateStanding>,
@@ -93,6 +96,7 @@ impl AgentChannels {
             verdicts: watch::Sender::default(),
             common: watch::Sender::default(),
             route_statuses: watch::Sender::default(),
+            importer_coverage: watch::Sender::default(),
             catalog_stream: CatalogStreamPublisher::default(),
             removal: RemovalSignal::new(removed),
             standing: watch::Sender::default(),

@@ -1,11 +1,13 @@
 //! Joins the compiled routes with what the proxies and the servers support, for the sinks and for `sealane status`.
 
 use super::channels::AgentChannels;
+use crate::connection_stats::ProxyStatsCollector;
 use crate::uplink::CatalogStreamState;
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::routing::{RouteStatuses, RouteSupport};
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceStatusPublisher;
+use sealane_core::diagnostics::route_coverage::ImporterCoverage;
 use sealane_runtime::watch_ext::next_change;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +25,8 @@ pub(super) struct RouteStatusBuilder {
     catalog_stream: watch::Receiver<CatalogStreamState>,
     proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     other_proxies: watch::Receiver<Vec<ProxyStatus>>,
+    importers: watch::Receiver<Vec<ImporterCoverage>>,
+    summaries: ProxyStatsCollector,
     statuses: watch::Sender<Option<RouteStatuses>>,
     problems: SourceStatusPublisher,
 }
@@ -35,6 +39,8 @@ impl RouteStatusBuilder {
             catalog_stream: channels.catalog_stream.stream(),
             proxies: channels.proxies.subscribe(),
             other_proxies: channels.other_replica_proxies.subscribe(),
+            importers: channels.importer_coverage.subscribe(),
+            summaries: channels.connection_stats.clone(),
             statuses: channels.route_statuses.clone(),
             problems: channels.source_status.clone(),
         }
@@ -54,6 +60,7 @@ impl RouteStatusBuilder {
                     () = next_change(&mut self.catalog_stream) => {}
                     () = next_change(&mut self.proxies) => {}
                     () = next_change(&mut self.other_proxies) => {}
+                    () = next_change(&mut self.importers) => {}
                 }
             };
             if stop.run_until_cancelled(changed).await.is_none() {
@@ -74,6 +81,7 @@ impl RouteStatusBuilder {
         }
         let statuses = RouteStatuses { tables, support };
         self.problems.route_problems(statuses.problems());
+        self.summaries.set_route_coverage(statuses.coverage());
         self.statuses.send_replace(Some(statuses));
     }
 
@@ -90,6 +98,12 @@ impl RouteStatusBuilder {
             is_removed,
             outdated_sidecars: outdated("sidecar"),
             outdated_gateways: outdated("gateway"),
+            importers: self
+                .importers
+                .borrow_and_update()
+                .iter()
+                .map(|c| (c.service.clone(), c.clone()))
+                .collect(),
         }
     }
 }

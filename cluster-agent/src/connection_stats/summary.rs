@@ -2,6 +2,7 @@
 
 use super::StatsWindow;
 use prost::Message;
+use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
     ClusterHealthSummary, InvalidObjectReport, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault,
     SidecarFaultKind, TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
@@ -20,6 +21,7 @@ const MAX_UNREAD_BYTES: usize = 8 * 1024;
 const MAX_UNKNOWN_BYTES: usize = 4 * 1024;
 const MAX_SIDECAR_FAULTS_BYTES: usize = 5 * 1024;
 const MAX_UNDECLARED_HTTP_BYTES: usize = 3 * 1024;
+const MAX_ROUTE_COVERAGE_BYTES: usize = 16 * 1024;
 const MAX_DISCONNECTED_SIDECARS_BYTES: usize = 3 * 1024;
 /// Bytes of a health summary that its traffic stats must leave free for the list of healthy proxies.
 const HEALTHY_PROXIES_RESERVED_BYTES: usize = 6 * 1024;
@@ -45,6 +47,8 @@ pub struct SummaryExtras {
     pub sidecar_faults: Vec<SidecarFault>,
     /// The undeclared ports that received HTTP.
     pub undeclared_http: Vec<UndeclaredHttpPort>,
+    /// The callers that the routes of other clusters miss.
+    pub route_coverage: Vec<RouteCoverage>,
 }
 
 /// Summarizes a stats window in at most [`MAX_SUMMARY_BYTES`] bytes.
@@ -57,6 +61,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         mut pod_ranges,
         sidecar_faults,
         undeclared_http,
+        route_coverage,
     } = extras;
     pod_ranges.truncate(MAX_POD_RANGES);
     let is_unhealthy = |proxy: &ProxySummary| {
@@ -84,6 +89,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);
     sidecar_faults.extend(take_within_budget(&mut left, MAX_DISCONNECTED_SIDECARS_BYTES, disconnected).0);
     let (undeclared_http, _) = take_within_budget(&mut left, MAX_UNDECLARED_HTTP_BYTES, undeclared_http);
+    let (route_coverage, _) = take_within_budget(&mut left, MAX_ROUTE_COVERAGE_BYTES, route_coverage);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES);
     let traffic = busiest(&mut left, budget, window.traffic(now).iter().cloned().collect());
     let budget = left;
@@ -101,6 +107,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         pod_ranges,
         sidecar_faults,
         undeclared_http,
+        route_coverage: Some(route_coverage),
     }
 }
 

@@ -14,7 +14,7 @@ use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::proxy_config::{
     OriginsSyncState, ProxyConfigRole, ProxyStatus, SharedProxyConfig, WorkloadOrigins, authz,
 };
-use sealane_agent_model::routing::SentRoutes;
+use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
 use sealane_core::name::{ClusterName, Namespace, PodKey};

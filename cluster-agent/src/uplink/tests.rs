@@ -251,6 +251,7 @@ impl UplinkFixture {
     /// Runs the view stream, starting from this view.
     fn watching(&self, cached: &watch::Sender<Arc<CachedView>>, leadership: Leadership) {
         let watch = ViewWatchLoop {
+            importer_coverage: watch::Sender::default(),
             store: self.store.clone(),
             cached_view: cached.clone(),
             leadership,

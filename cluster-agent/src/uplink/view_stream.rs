@@ -13,6 +13,7 @@ use sealane_agent_identity::removal_notice;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::timestamp::rfc3339;
 use sealane_agent_model::view::{CachedView, ViewOrigin, ViewReceiver, ViewReceiverStep};
+use sealane_core::diagnostics::route_coverage::ImporterCoverage;
 use sealane_core::time::{Millis, Revision};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as wire;
@@ -58,6 +59,8 @@ pub struct ViewWatchLoop {
     pub summaries: SummarySources,
     /// Answers operators' diagnostic queries.
     pub queries: QueryHandler,
+    /// Publishes which callers of other clusters this cluster's routes miss.
+    pub importer_coverage: watch::Sender<Vec<ImporterCoverage>>,
 }
 
 /// The state of the view stream.
@@ -226,19 +229,10 @@ impl ViewWatchLoop {
                 continue;
             };
             let kind = message.kind.ok_or_else(|| UplinkError::Protocol("an empty message".to_owned()))?;
-            match &kind {
-                Reply::Subscribed(theirs) => {
-                    let hello = theirs.hello.as_ref();
-                    accepts_summaries =
-                        hello.is_some_and(|h| hello::has_feature(h, hello::FEATURE_SUMMARIES));
-                }
-                Reply::Ask(ask) => self.queries.handle(ask.clone(), answered.clone()),
-                Reply::Servers(list) => {
-                    self.store
-                        .update_servers(field::required(list.revision, "servers.revision")?, &list.addresses);
-                }
-                _ => {}
+            if let Reply::Subscribed(wire::Subscribed { hello: Some(theirs), .. }) = &kind {
+                accepts_summaries = hello::has_feature(theirs, hello::FEATURE_SUMMARIES);
             }
+            self.handle_side_message(&kind, &answered)?;
             match receiver.on(kind) {
                 Ok(ViewReceiverStep::Wait) => {}
                 Ok(ViewReceiverStep::Publish(cached_view)) => {
@@ -264,6 +258,22 @@ impl ViewWatchLoop {
                 }
             }
         }
+    }
+
+    /// Handles the messages that are not part of the view.
+    fn handle_side_message(&self, kind: &Reply, answers: &mpsc::Sender<Answer>) -> Result<(), UplinkError> {
+        match kind {
+            Reply::Ask(ask) => self.queries.handle(ask.clone(), answers.clone()),
+            Reply::Servers(list) => {
+                self.store
+                    .update_servers(field::required(list.revision, "servers.revision")?, &list.addresses);
+            }
+            Reply::ImporterCoverage(list) => {
+                self.importer_coverage.send_replace(field::list(list.services.clone(), "importer_coverage")?);
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Sends the summary of proxy stats. If the queue is full it is dropped, and the next one replaces it.

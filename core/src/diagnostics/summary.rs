@@ -7,6 +7,7 @@ mod metrics;
 pub use counters::{RecentFailures, TrafficTally};
 pub use metrics::ConnectionMetrics;
 
+use super::route_coverage::RouteCoverage;
 use crate::name::{ClusterName, ServiceKey};
 use crate::net::cidr::Cidr;
 use crate::time::{Millis, Revision};
@@ -67,6 +68,8 @@ pub struct ClusterHealthSummary {
     pub sidecar_faults: Vec<SidecarFault>,
     /// The undeclared ports to which the cluster's meshed pods sent HTTP in the last hour.
     pub undeclared_http: Vec<UndeclaredHttpPort>,
+    /// The callers that the routes of other clusters miss. `None` if the agent is too old for routes.
+    pub route_coverage: Option<Vec<RouteCoverage>>,
 }
 
 /// A port of a Service or an import that declares no protocol, but receives HTTP.

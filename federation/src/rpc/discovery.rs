@@ -7,11 +7,12 @@
 use super::checkpoints::{CheckpointCache, CheckpointSender};
 use super::leader_timeout::LeaderlessTimer;
 use super::stream_limit::ClusterStreamLimiter;
-use super::{AuthenticatedAgent, invalid};
+use super::{AuthenticatedAgent, importer_coverage, invalid};
 use crate::context::ServerContext;
 use crate::metrics::{RpcKind, ViewMessage};
 use crate::publish::{NotMemberError, ProgressTrigger, PullError, ResumeError, ViewSubscription};
 use crate::summaries::AgentConnection;
+use futures::StreamExt;
 use sealane_core::time::Revision;
 use sealane_core::view::ViewKey;
 use sealane_proto::convert::field;
@@ -142,8 +143,9 @@ impl WatchStreamHandler {
                 return Ok(pb::WatchReply { kind: Some(kind) });
             }
             Kind::Subscribed(_) | Kind::ResumeRefused(_) => ViewMessage::Opening,
-            // Queries and server lists are not counted in the view metrics.
-            Kind::Ask(_) | Kind::Servers(_) => return Ok(pb::WatchReply { kind: Some(kind) }),
+            Kind::Ask(_) | Kind::Servers(_) | Kind::ImporterCoverage(_) => {
+                return Ok(pb::WatchReply { kind: Some(kind) });
+            }
         };
         let reply = pb::WatchReply { kind: Some(kind) };
         self.serving.metrics.view_sent(message, prost::Message::encoded_len(&reply));
@@ -188,6 +190,7 @@ impl WatchStreamHandler {
         let mut ticks = self.agent.id.0;
         let (mut more, mut pending) = (true, None);
         let (mut sent_servers, mut leaderless) = (Vec::new(), LeaderlessTimer::default());
+        let mut coverage = importer_coverage::changes(self.serving.clone(), self.agent.id);
         loop {
             tokio::select! {
                 biased;
@@ -204,6 +207,7 @@ impl WatchStreamHandler {
                     // Send the next progress message early: `sealane wait` may be waiting for a revision.
                     (pending, ticks) = (Some(Kind::Ask(ask)), TICKS_PER_GLOBAL_PROGRESS - 1);
                 }
+                list = coverage.next(), if self.supports_routes && pending.is_none() => pending = list.map(Kind::ImporterCoverage),
                 changed = watcher.changed(), if !more => {
                     changed.map_err(|gone| self.removed(gone))?;
                     more = true;

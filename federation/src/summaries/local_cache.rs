@@ -154,6 +154,7 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
         + summary.unknown_services.len() * (size_of::<UnknownServiceLookup>() + NAME_OVERHEAD_BYTES)
         + size_of_val(summary.undeclared_http.as_slice())
         + summary.undeclared_http.len() * NAME_OVERHEAD_BYTES
+        + summary.route_coverage.as_ref().map_or(0, |all| all.len() * 2 * NAME_OVERHEAD_BYTES)
         + size_of_val(summary.pod_ranges.as_slice())
 }
 

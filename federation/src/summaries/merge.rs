@@ -48,7 +48,11 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
     }
     let undeclared_http: BTreeSet<_> =
         pieces.iter().flat_map(|piece| &piece.summary.undeclared_http).collect();
+    let coverage = pieces.iter().flat_map(|piece| piece.summary.route_coverage.iter().flatten());
+    let coverage: BTreeSet<_> = coverage.collect();
+    let supports_routes = pieces.iter().all(|piece| piece.summary.route_coverage.is_some());
     let summary = ClusterHealthSummary {
+        route_coverage: supports_routes.then(|| coverage.into_iter().cloned().collect()),
         now: newest.summary.now,
         version: newest.summary.version.clone(),
         sidecar_faults: sidecar_faults(&pieces),

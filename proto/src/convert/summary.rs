@@ -6,6 +6,7 @@ use super::field::{check_max_len, list, name, optional, required, texts, to_list
 use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::summary::v1 as wire;
 use prost::Message;
+use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
     InvalidObjectReport, MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyRole, ProxyStatsReport,
@@ -22,6 +23,11 @@ const MAX_LIST_ENTRIES: usize = 1_000;
 
 wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node]);
 wire_enum!(SidecarFaultKind, wire::SidecarFaultKind, [Missing, Bypassed, Disconnected]);
+wire_enum!(
+    RouteGap,
+    wire::RouteGap,
+    [CallersWithoutProxy, Overridden, NotReported, NotApplied, OutdatedProxies, OutdatedAgent]
+);
 wire_enum!(ConnectionSide, wire::Side, [Calling, Called]);
 wire_enum!(
     CallFailureReason,
@@ -55,6 +61,10 @@ impl Wire for ClusterHealthSummary {
             pod_ranges: texts(&self.pod_ranges),
             sidecar_faults: to_list(&self.sidecar_faults),
             undeclared_http: to_list(&self.undeclared_http),
+            route_coverage: self
+                .route_coverage
+                .as_ref()
+                .map(|all| wire::RouteCoverageList { services: to_list(all) }),
         }
     }
 
@@ -84,8 +94,47 @@ impl Wire for ClusterHealthSummary {
             pod_ranges: ranges(m.pod_ranges, "pod_ranges")?,
             sidecar_faults: list(m.sidecar_faults, "sidecar_faults")?,
             undeclared_http: list(m.undeclared_http, "undeclared_http")?,
+            route_coverage: m.route_coverage.map(|all| list(all.services, "route_coverage")).transpose()?,
         })
     }
+}
+
+impl Wire for RouteCoverage {
+    type Message = wire::RouteCoverage;
+
+    fn to_wire(&self) -> wire::RouteCoverage {
+        let gaps = self.gaps.iter().map(|gap| gap.to_number()).collect();
+        wire::RouteCoverage { service: Some(self.service.to_wire()), gaps }
+    }
+
+    fn from_wire(m: wire::RouteCoverage) -> Result<Self, InvalidMessage> {
+        Ok(RouteCoverage {
+            service: required(m.service, "service")?,
+            gaps: m.gaps.into_iter().map(route_gap).collect(),
+        })
+    }
+}
+
+impl Wire for ImporterCoverage {
+    type Message = wire::ImporterCoverage;
+
+    fn to_wire(&self) -> wire::ImporterCoverage {
+        wire::ImporterCoverage {
+            service: Some(self.service.to_wire()),
+            worst: self.worst.map(WireEnum::to_number),
+            message: self.message.clone(),
+        }
+    }
+
+    fn from_wire(m: wire::ImporterCoverage) -> Result<Self, InvalidMessage> {
+        let service = required(m.service, "service")?;
+        Ok(ImporterCoverage { service, worst: m.worst.map(route_gap), message: m.message })
+    }
+}
+
+/// A gap that only a newer version knows still means that the objects do not fully apply.
+fn route_gap(number: i32) -> RouteGap {
+    RouteGap::from_number(number, "gap").unwrap_or(RouteGap::NotApplied)
 }
 
 impl Wire for ProxyStatsReport {

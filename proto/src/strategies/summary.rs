@@ -5,6 +5,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
+use sealane_core::diagnostics::route_coverage::{RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
     InvalidObjectReport, ProxyRole, ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind,
@@ -101,6 +102,12 @@ fn undeclared_http() -> impl Strategy<Value = UndeclaredHttpPort> {
         .prop_map(|(service, port, (http2, local))| UndeclaredHttpPort { service, port, http2, local })
 }
 
+fn route_coverage() -> impl Strategy<Value = RouteCoverage> {
+    let gaps = vec![RouteGap::CallersWithoutProxy, RouteGap::Overridden, RouteGap::OutdatedProxies];
+    (service(), vec(select(gaps), 0..3))
+        .prop_map(|(service, gaps)| RouteCoverage { service, gaps: gaps.into_iter().collect() })
+}
+
 fn range() -> impl Strategy<Value = Cidr> {
     (any::<IpAddr>(), 0u8..=32).prop_map(|(ip, bits)| {
         format!("{ip}/{bits}").parse::<Cidr>().expect("the prefix length is valid for both IP families")
@@ -119,6 +126,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
         vec(range(), 0..3),
         vec(sidecar_fault(), 0..3),
         vec(undeclared_http(), 0..3),
+        proptest::option::of(vec(route_coverage(), 0..3)),
     )
         .prop_map(
             |(
@@ -129,6 +137,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 pod_ranges,
                 sidecar_faults,
                 undeclared_http,
+                route_coverage,
             )| ClusterHealthSummary {
                 now,
                 version,
@@ -141,6 +150,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 pod_ranges,
                 sidecar_faults,
                 undeclared_http,
+                route_coverage,
             },
         )
 }

@@ -62,11 +62,16 @@ fn a_canary_travels_to_an_open_connection_in_another_cluster() {
             meter.wait_for_share("west/cart-v2", percent).await?;
         }
         wait_for_status(&west, "reason: Federated").await?;
+        wait_for_status(&west, "reason: AllCallers").await?;
 
         let refusing = manifests::namespace("shop") + "  labels: {sealane.dev/federated-routes: disabled}\n";
-        for (namespace, percent) in [(refusing, 0), (manifests::namespace("shop"), 100)] {
+        for (namespace, percent, condition) in [
+            (refusing, 0, "In east, local objects"),
+            (manifests::namespace("shop"), 100, "reason: AllCallers"),
+        ] {
             east.apply("shop.namespace", &namespace)?;
             meter.wait_for_share("west/cart-v2", percent).await?;
+            wait_for_status(&west, condition).await?;
         }
         west.remove("route")?;
         meter.wait_for_share("west/cart-v2", 0).await.map(drop)

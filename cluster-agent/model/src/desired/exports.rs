@@ -1,8 +1,8 @@
 //! The conditions of ServiceExports. The agent never writes their spec.
 
 use super::DesiredInputs;
-use super::condition::{Condition, ConditionDraft, with_notes};
 use crate::catalog::{ExportShard, validity};
+use crate::condition::{Condition, ConditionDraft, with_notes};
 use sealane_core::diagnostics::problem::EXPORT_REFUSED_PREFIX;
 use sealane_core::model::service::{InvalidExportReason, Protocol};
 use sealane_core::name::ServiceKey;

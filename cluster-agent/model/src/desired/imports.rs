@@ -1,7 +1,7 @@
 //! The spec and status of ServiceImports (`multicluster.x-k8s.io/v1beta1`).
 
-use super::condition::Condition;
 use crate::catalog::is_exportable;
+use crate::condition::Condition;
 use sealane_core::model::service::{IpFamily, Port, ServiceType, SessionAffinity, TRAFFIC_POLICY_ANNOTATION};
 use sealane_core::name::ClusterName;
 use sealane_core::view::Import;

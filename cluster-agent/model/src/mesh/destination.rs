@@ -3,12 +3,15 @@
 use super::pod_config::{meshed_peer, service_ports};
 use crate::catalog::LocalCluster;
 use crate::index::{ClusterIndex, PodInfo, ServiceInfo, SliceEndpoint};
+use crate::routing::RouteTables;
 use sealane_core::model::service::{InternalTrafficPolicy, Port, Protocol, SessionAffinity};
 use sealane_core::name::{Namespace, PodKey, ServiceKey, TopologyName};
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::local_destination::Kind;
 use sealane_proto::convert::field;
+use sealane_route::object::Target;
+use sealane_route::table::Backend;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
@@ -74,9 +77,26 @@ pub fn local_destination(
     wire::LocalDestination { address: field::address_bytes(address), kind }
 }
 
+/// The routes of `parent` for a sidecar, with the endpoints of their local backends.
+pub(crate) fn sidecar_routes(
+    routes: &RouteTables,
+    index: &ClusterIndex,
+    own: &LocalCluster,
+    caller: &Caller,
+    parent: &Target,
+) -> Option<wire::Routing> {
+    let (routing, encoded) = routes.sidecar_table(parent, caller.namespace())?;
+    let local = routing.backends().filter_map(|backend| match backend {
+        Backend::Local { service, address } => Some((address.ip(), service)),
+        Backend::Import { .. } | Backend::Invalid(_) => None,
+    });
+    let backends = backend_destinations(index, own, caller, &local.collect());
+    Some(wire::Routing { table: encoded.to_vec(), backends })
+}
+
 /// The destinations of the Services that routes name as backends, by cluster IP. They share the limit on endpoints. An address
 /// that now belongs to another Service gets a negative answer.
-pub(crate) fn backend_destinations(
+fn backend_destinations(
     index: &ClusterIndex,
     own: &LocalCluster,
     caller: &Caller,

@@ -216,7 +216,7 @@ impl LocalCallsState {
             && let Some((key, _)) = index.service_at(address)
         {
             let parent = Target { kind: TargetKind::Service, service: key.clone() };
-            service.routing = self.routes.sidecar_message(index, own, caller, &parent);
+            service.routing = super::sidecar_routes(&self.routes, index, own, caller, &parent);
         }
         destination
     }

@@ -1,23 +1,27 @@
-//! The condition that says for which callers of this cluster an accepted object holds.
+//! The conditions that say for which callers an accepted object holds, in this cluster and in the importers.
 
 use super::RoutingInputs;
+use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteGap};
 use sealane_core::name::ClusterName;
+use sealane_core::text::name_list;
 use sealane_route::compile::RouteCondition;
 use sealane_route::object::{ObjectKey, Target, TargetKind};
 
 /// The type of the condition that says which callers an object applies to.
 pub const ENFORCED_CONDITION: &str = "sealane.dev/Enforced";
-/// The most clusters or proxies that a condition names.
-const MAX_NAMES: usize = 10;
+/// The type of the condition that says which callers of other clusters a travelling object misses.
+pub(super) const IMPORTERS_CONDITION: &str = "sealane.dev/EnforcedInImporters";
 
-/// Joins the first names, and counts the others.
-pub(super) fn name_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
-    let names: Vec<&str> = names.into_iter().collect();
-    let first = names[..names.len().min(MAX_NAMES)].join(", ");
-    match names.len().saturating_sub(MAX_NAMES) {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
+pub(super) fn importers_condition(coverage: &ImporterCoverage) -> RouteCondition {
+    let (is_true, reason) = match coverage.worst {
+        None => (true, "AllCallers"),
+        Some(RouteGap::CallersWithoutProxy | RouteGap::Overridden) => (true, "SomeCallers"),
+        Some(RouteGap::NotReported) => (false, "Pending"),
+        Some(RouteGap::NotApplied) => (false, "NotApplied"),
+        Some(RouteGap::OutdatedProxies) => (false, "OutdatedProxies"),
+        Some(RouteGap::OutdatedAgent) => (false, "OutdatedAgents"),
+    };
+    RouteCondition { kind: IMPORTERS_CONDITION, is_true, reason, message: coverage.message.clone() }
 }
 
 /// The callers that `object` applies to. `in_gateways` says whether this cluster's gateways get it.

@@ -1,7 +1,7 @@
 //! What routing needs to know of an import or an export. Most endpoint changes leave it equal, so nothing is compiled again.
 
 use super::federated::ReceivedObjects;
-use crate::proxy_config::{ProxyConfigInputs, apply_lane_verdicts};
+use crate::config_inputs::{ProxyConfigInputs, apply_lane_verdicts};
 use sealane_core::model::service::{Port, ServiceType, Tier};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::LaneVerdict;

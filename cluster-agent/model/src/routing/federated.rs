@@ -2,11 +2,11 @@
 //!
 //! Invariant: a received object has only the import that carried it as a parent, and only backends in that import's namespace.
 
-use super::coverage::name_list;
-use super::{RoutingInputs, RoutingObjects, import_target};
-use crate::index::is_object_name;
+use super::{RoutingInputs, import_target};
+use crate::index::{RoutingObjects, is_object_name};
 use sealane_core::model::routing::{FederatedObject, FederatedRouting, MAX_FEDERATED_BYTES};
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::text::name_list;
 use sealane_route::compile::RouteCondition;
 use sealane_route::kind::ObjectKind;
 use sealane_route::limits::MAX_REGEXES_PER_PORT;

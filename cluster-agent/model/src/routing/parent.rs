@@ -7,7 +7,7 @@ use sealane_core::model::service::{Port, Protocol, ServiceKind};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_route::compile::{CompiledRouting, ParentStatus, RouteCondition, compile};
 use sealane_route::kind::ObjectKind;
-use sealane_route::object::{RoutingObject, Target, TargetKind};
+use sealane_route::object::{ObjectKey, RoutingObject, Target, TargetKind};
 use sealane_route::table::{ActivePolicy, Backend, Routing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,10 +26,28 @@ impl Table {
     }
 }
 
+/// Whether an object that another cluster sent applies here.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReceivedEffect {
+    /// It applies.
+    Applied,
+    /// The namespace refuses objects from other clusters.
+    Refused,
+    /// An object of this cluster replaces it.
+    Replaced,
+    /// Its cluster is withdrawn or unreachable.
+    SenderDown,
+    /// This cluster does not import a backend of the routes.
+    BackendNotImported(Target),
+    /// It is invalid here, or conflicts with another object.
+    NotAccepted,
+}
+
 /// What became of the objects that another cluster sent.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct ReceivedStatus {
+pub(super) struct ReceivedOutcome {
     pub(super) sender: ClusterName,
+    pub(super) effects: BTreeMap<ObjectKey, ReceivedEffect>,
     /// Why they do not apply as written.
     pub(super) problems: Vec<String>,
 }
@@ -45,8 +63,7 @@ pub(super) struct ParentRoutes {
     pub(super) rate_limit_policy: Option<ActivePolicy>,
     /// The conditions of the cluster's own objects.
     pub(super) statuses: Vec<ParentStatus>,
-    /// The status of another cluster's objects, unless they are replaced, refused or have lapsed.
-    pub(super) received: Option<ReceivedStatus>,
+    pub(super) received: Option<ReceivedOutcome>,
     /// The Services and imports that the objects name as backends.
     pub(super) backends: BTreeSet<ServiceKey>,
 }
@@ -143,7 +160,7 @@ impl<'a> ParentCompiler<'a> {
     }
 
     /// Compiles the objects of the parent's own namespace. Where they have no route or no policy, those of another cluster apply.
-    fn producer(&self, objects: Vec<&RoutingObject>) -> (CompiledRouting, Option<ReceivedStatus>) {
+    fn producer(&self, objects: Vec<&RoutingObject>) -> (CompiledRouting, Option<ReceivedOutcome>) {
         let ParentCompiler { inputs, parent } = *self;
         let export = inputs.exports.get(&parent.service);
         let owner = export.and_then(|export| export.other_owner());
@@ -177,32 +194,38 @@ impl<'a> ParentCompiler<'a> {
     }
 
     /// Adds the routes that another cluster sent if `routing` has none, and likewise the policy.
-    fn add_received(&self, routing: &mut Routing) -> Option<ReceivedStatus> {
+    fn add_received(&self, routing: &mut Routing) -> Option<ReceivedOutcome> {
         let ParentCompiler { inputs, parent } = *self;
         let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import)?;
         let received = import.received.as_ref()?;
-        if import.is_sender_down || inputs.objects.refuses_federated(&parent.service.namespace) {
-            return None;
-        }
-        let is_policy = |object: &RoutingObject| object.meta.key.kind == ObjectKind::TrafficPolicy;
-        let is_replaced = |o: &RoutingObject| {
-            if is_policy(o) { routing.policy.is_some() } else { !routing.ports.is_empty() }
-        };
-        let mut objects: Vec<&RoutingObject> = received.objects.iter().filter(|o| !is_replaced(o)).collect();
-        let mut problems = Vec::from_iter(received.parse_problem());
-        if objects.is_empty() && problems.is_empty() {
-            return None;
-        }
+        let is_refused = inputs.objects.refuses_federated(&parent.service.namespace);
         let exporter = |backend: &Target| (backend.kind == TargetKind::Service).then(|| received.sender());
-        let is_missing = |backend: &&Target| !self.is_imported(&backend.service, exporter(backend));
-        let missing = objects.iter().copied().flat_map(own_backends).find(is_missing);
         // If one route cannot hold, none does: the others would answer its requests with 404.
-        if let Some(backend) = missing {
-            problems.push(format!(
-                "no route applies, because this cluster does not import the backend {backend}"
-            ));
-            objects.retain(|object| is_policy(object));
-        }
+        let mut backends = received.objects.iter().flat_map(own_backends);
+        let missing = backends.find(|backend| !self.is_imported(&backend.service, exporter(backend)));
+        let effect = |object: &RoutingObject| {
+            let is_policy = object.meta.key.kind == ObjectKind::TrafficPolicy;
+            let is_replaced = if is_policy { routing.policy.is_some() } else { !routing.ports.is_empty() };
+            match missing.filter(|_| !is_policy) {
+                _ if is_refused => ReceivedEffect::Refused,
+                _ if is_replaced => ReceivedEffect::Replaced,
+                _ if import.is_sender_down => ReceivedEffect::SenderDown,
+                Some(backend) => ReceivedEffect::BackendNotImported(backend.clone()),
+                None => ReceivedEffect::NotAccepted,
+            }
+        };
+        let mut effects: BTreeMap<_, _> =
+            received.objects.iter().map(|object| (object.meta.key.clone(), effect(object))).collect();
+        let mut problems =
+            Vec::from_iter(received.parse_problem().filter(|_| !is_refused && !import.is_sender_down));
+        problems.extend(effects.values().find_map(|effect| match effect {
+            ReceivedEffect::BackendNotImported(backend) => {
+                Some(format!("no route applies, because this cluster does not import the backend {backend}"))
+            }
+            _ => None,
+        }));
+        let is_candidate = |object: &&RoutingObject| effects[&object.meta.key] == ReceivedEffect::NotAccepted;
+        let objects: Vec<&RoutingObject> = received.objects.iter().filter(is_candidate).collect();
         let resolve = |object: &RoutingObject, backend: &Target, port| {
             check_own_namespace(object, backend)?;
             self.resolve_import(backend, port, exporter(backend))
@@ -211,10 +234,13 @@ impl<'a> ParentCompiler<'a> {
         for status in &compiled.statuses {
             let failed = status.conditions.iter().filter(|condition| condition.is_problem());
             problems.extend(failed.map(|condition| format!("{}: {}", status.object, condition.message)));
+            if status.conditions[0].is_true {
+                effects.insert(status.object.clone(), ReceivedEffect::Applied);
+            }
         }
         routing.ports.extend(compiled.routing.ports);
         routing.policy = routing.policy.take().or(compiled.routing.policy);
-        Some(ReceivedStatus { sender: received.sender().clone(), problems })
+        Some(ReceivedOutcome { sender: received.sender().clone(), effects, problems })
     }
 
     fn is_imported(&self, service: &ServiceKey, from: Option<&ClusterName>) -> bool {

@@ -1,19 +1,23 @@
 //! The field `status` of routes and TrafficPolicies, and their problems for `sealane status`.
 
-use super::RouteTables;
-use super::coverage::{ENFORCED_CONDITION, name_list};
+use super::coverage::{ENFORCED_CONDITION, IMPORTERS_CONDITION, importers_condition};
 use super::federated::FEDERATED_CONDITION;
-use crate::desired::{Condition, ConditionDraft, shorten};
+use super::parent::ParentRoutes;
+use super::{ReceivedEffect, RouteTables};
+use crate::condition::{Condition, ConditionDraft, shorten};
 use crate::shared_map;
+use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{InvalidObjectReport, truncate_text};
-use sealane_core::name::Namespace;
+use sealane_core::name::{Namespace, ServiceKey};
+use sealane_core::text::name_list;
 use sealane_core::time::Millis;
 use sealane_route::compile::{CONTROLLER_NAME, RouteCondition};
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{ObjectKey, ParentRef, RoutingObject, Target, TargetKind};
+use sealane_route::table::Routing;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Which other components cannot apply routes.
@@ -27,6 +31,8 @@ pub struct RouteSupport {
     pub outdated_sidecars: BTreeSet<String>,
     /// The gateways that do not support routes.
     pub outdated_gateways: BTreeSet<String>,
+    /// For each export whose objects travel, which callers of the importers they miss, as the servers report it.
+    pub importers: BTreeMap<ServiceKey, ImporterCoverage>,
 }
 
 impl RouteSupport {
@@ -98,6 +104,10 @@ impl RouteStatuses {
                     *condition = RouteCondition { kind: condition.kind, is_true: false, reason, message };
                 }
             }
+            if status.conditions.iter().any(|c| c.kind == FEDERATED_CONDITION && c.is_true) {
+                let coverage = self.support.importers.get(&parent.target.service);
+                status.conditions.extend(coverage.map(importers_condition));
+            }
             all.push((parent, status.conditions));
         }
         all
@@ -155,7 +165,8 @@ impl RouteStatuses {
             self.tables.objects().all().map(|object| (object.meta.key.to_string(), self.problems_of(object)));
         let received = self.tables.parents.iter().filter_map(|(parent, routes)| {
             let received = routes.received.as_ref()?;
-            let outdated = self.support.outdated_callers(parent, None);
+            let is_applied = received.effects.values().any(|effect| *effect == ReceivedEffect::Applied);
+            let outdated = self.support.outdated_callers(parent, None).filter(|_| is_applied);
             let subject = format!("the routes of {} for {parent}", received.sender);
             Some((subject, received.problems.iter().cloned().chain(outdated).collect()))
         });
@@ -166,10 +177,42 @@ impl RouteStatuses {
         own.chain(received).filter(|(_, problems)| !problems.is_empty()).map(report).collect()
     }
 
+    /// For each import that carries objects of another cluster, the callers here that they miss.
+    #[must_use]
+    pub fn coverage(&self) -> Vec<RouteCoverage> {
+        let of_parent = |(parent, routes): (&Target, &Arc<ParentRoutes>)| {
+            let received = routes.received.as_ref()?;
+            let import = self.tables.inputs.imports.get(&parent.service)?;
+            let mut gaps = BTreeSet::new();
+            for effect in received.effects.values() {
+                match effect {
+                    ReceivedEffect::Applied => {
+                        let has_routes = |routing: &Routing| !routing.ports.is_empty();
+                        let in_gateways =
+                            self.tables.gateway_routing(&parent.service).is_some_and(has_routes)
+                                == self.tables.routing_for(parent, None).is_some_and(has_routes);
+                        let is_direct = !in_gateways || !import.direct_clusters.is_empty();
+                        gaps.extend(is_direct.then_some(RouteGap::CallersWithoutProxy));
+                        gaps.extend(
+                            self.support.outdated_callers(parent, None).map(|_| RouteGap::OutdatedProxies),
+                        );
+                    }
+                    ReceivedEffect::Refused | ReceivedEffect::Replaced => gaps.extend([RouteGap::Overridden]),
+                    _ => gaps.extend([RouteGap::NotApplied]),
+                }
+            }
+            gaps.extend(received.effects.is_empty().then_some(RouteGap::NotApplied));
+            Some(RouteCoverage { service: parent.service.clone(), gaps })
+        };
+        self.tables.parents.iter().filter_map(of_parent).collect()
+    }
+
     fn problems_of(&self, object: &RoutingObject) -> Vec<String> {
         let mut problems: Vec<String> = object.errors().map(ToString::to_string).collect();
         for condition in self.conditions(object).into_iter().flat_map(|(_, conditions)| conditions) {
-            let is_listed = problems.iter().any(|problem| condition.message.ends_with(problem));
+            // An importer reports its own problems, unless its agent is too old for that.
+            let is_listed = problems.iter().any(|problem| condition.message.ends_with(problem))
+                || condition.kind == IMPORTERS_CONDITION && condition.reason != "OutdatedAgents";
             if condition.is_problem() && condition.reason != "Pending" && !is_listed {
                 problems.push(condition.message);
             }

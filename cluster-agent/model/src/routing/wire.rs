@@ -1,33 +1,19 @@
 //! Converts routes and rate limits to protobuf messages.
 
 use super::RouteTables;
-use crate::catalog::LocalCluster;
-use crate::index::ClusterIndex;
-use crate::mesh::{Caller, backend_destinations};
-use sealane_core::name::ServiceKey;
+use sealane_core::name::{Namespace, ServiceKey};
 use sealane_proto::agent::v1 as wire;
 use sealane_route::object::{Target, TargetKind};
-use sealane_route::table::{ActivePolicy, Backend};
+use sealane_route::table::{ActivePolicy, Routing};
 
 impl RouteTables {
-    /// The routes of `parent` for a sidecar, with the endpoints of their local backends.
-    pub(crate) fn sidecar_message(
-        &self,
-        index: &ClusterIndex,
-        own: &LocalCluster,
-        caller: &Caller,
-        parent: &Target,
-    ) -> Option<wire::Routing> {
-        let table = self.parents.get(parent)?.table_for(Some(caller.namespace()))?;
-        let local = table.routing.backends().filter_map(|backend| match backend {
-            Backend::Local { service, address } => Some((address.ip(), service)),
-            Backend::Import { .. } | Backend::Invalid(_) => None,
-        });
-        let backends = backend_destinations(index, own, caller, &local.collect());
-        Some(wire::Routing { table: table.encoded.clone(), backends })
+    /// The table of `parent` for the sidecars of a namespace, and its encoding.
+    pub(crate) fn sidecar_table(&self, parent: &Target, caller: &Namespace) -> Option<(&Routing, &[u8])> {
+        let table = self.parents.get(parent)?.table_for(Some(caller))?;
+        Some((&table.routing, &table.encoded))
     }
 
-    pub(super) fn gateway_message(&self, parent: &Target) -> Option<wire::Routing> {
+    pub(crate) fn gateway_message(&self, parent: &Target) -> Option<wire::Routing> {
         let table = self.parents.get(parent)?.gateway.as_ref()?;
         Some(wire::Routing { table: table.encoded.clone(), backends: Vec::new() })
     }

@@ -135,3 +135,32 @@ fn a_route_change_affects_only_the_importers_and_exporters_of_its_service() {
     let exports = ["east", "west"].map(|cluster| (world.id(cluster), ViewKey::Export(key(CART))));
     assert_eq!(affected(&before, &world.state, &events), imports.into_iter().chain(exports).collect());
 }
+
+#[test]
+fn the_exporter_learns_which_importers_its_routes_miss() {
+    use crate::diagnostics::route_coverage::{RouteCoverage, RouteGap, importer_coverage};
+    use crate::diagnostics::summary::ClusterHealthSummary;
+    let world = exporters(routed(vec![canary()]), http());
+    let id = |cluster: &str| world.state.cluster_named(&name(cluster)).unwrap().id;
+    let reporting = |gaps: &[RouteGap]| ClusterHealthSummary {
+        route_coverage: Some(vec![RouteCoverage {
+            service: key(CART),
+            gaps: gaps.iter().copied().collect(),
+        }]),
+        ..ClusterHealthSummary::default()
+    };
+    let (complete, direct, old) =
+        (reporting(&[]), reporting(&[RouteGap::CallersWithoutProxy]), ClusterHealthSummary::default());
+    let coverage = |east, edge| {
+        let all = importer_coverage(&world.state, id("west"), |c| if c == id("east") { east } else { edge });
+        all.into_iter().map(|coverage| (coverage.worst, coverage.message)).collect::<Vec<_>>()
+    };
+    assert_eq!(coverage(Some(&complete), Some(&complete))[0].0, None);
+    assert_eq!(
+        coverage(Some(&complete), None),
+        [(Some(RouteGap::NotReported), "No report from edge".to_owned())]
+    );
+    let message = "In edge, the agent is too old for routes. In east, calls of pods without a sidecar may cross no proxy";
+    assert_eq!(coverage(Some(&direct), Some(&old)), [(Some(RouteGap::OutdatedAgent), message.to_owned())]);
+    assert_eq!(importer_coverage(&world.state, id("east"), |_| None), [], "it sends no routes");
+}

@@ -11,7 +11,7 @@ use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::{
     ProxyConfigChanges, ProxyConfigInputs, ProxyConfigRole, SharedProxyConfig,
 };
-use sealane_agent_model::routing::SentRoutes;
+use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_agent_model::view;
 use sealane_demo::harness::canary::{self, ShareMeter};
 use sealane_proto::hello;

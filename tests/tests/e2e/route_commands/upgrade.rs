@@ -66,6 +66,11 @@ fn routes_travel_only_after_the_version_is_raised_and_servers_can_go_back_until_
         let lagging = ["west in force", "east pending - this version of the agent does not know"];
         expect(lab, &federation, &format!("{WAIT} --timeout 1s"), 7, &lagging).await?;
         check_sync(&west, &east, "after-the-raise").await?;
+        wait::until_true("the route's condition names east", WAIT_TIMEOUT, async || {
+            let status = std::fs::read_to_string(west.out().join("routes/shop.canary.httproute.yaml"))?;
+            Ok(status.contains("In east, the agent is too old for routes"))
+        })
+        .await?;
 
         // The upgraded agent gets the route, although its saved view is current and lacks it.
         east.agent.take().context("no agent runs")?.terminate().await?;

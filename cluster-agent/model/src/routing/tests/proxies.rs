@@ -4,6 +4,7 @@ use crate::index::{INBOUND_PORT, PodInfo};
 use crate::mesh::LocalCallsState;
 use crate::proxy_config::ProxyConfigRole;
 use crate::proxy_config::testing::pod;
+use crate::sent_routes::SentRoutes;
 use sealane_core::labels::INJECTED_MESH;
 use sealane_proto::agent::v1 as proto;
 use sealane_proto::agent::v1::{local_destination, proxy_item, proxy_item_key};

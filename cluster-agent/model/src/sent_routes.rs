@@ -1,14 +1,14 @@
 //! Adds routes and rate limits to the imports and exports that one proxy receives.
 
-use super::import_target;
-use super::multimap::MultiMap;
 use crate::catalog::LocalCluster;
 use crate::index::ClusterIndex;
-use crate::mesh::Caller;
+use crate::mesh::{Caller, sidecar_routes};
+use crate::multimap::MultiMap;
 use crate::proxy_config::{
     GatewayImport, ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig, SharedProxyConfig,
     wire as convert,
 };
+use crate::routing::import_target;
 use crate::shared_map;
 use prost::Message;
 use sealane_core::name::{Namespace, PodKey, ServiceKey};
@@ -136,7 +136,7 @@ impl SentRoutes {
             RouteReceiver::Unsupported => None,
             RouteReceiver::Gateway => routes.gateway_message(parent),
             RouteReceiver::Sidecar(pod) => {
-                routes.sidecar_message(index, own, &Caller::of_sidecar(index, own, pod), parent)
+                sidecar_routes(routes, index, own, &Caller::of_sidecar(index, own, pod), parent)
             }
         }
     }

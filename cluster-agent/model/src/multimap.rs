@@ -4,7 +4,7 @@ use imbl::{OrdMap, OrdSet};
 
 /// A map from a key to a non-empty set. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct MultiMap<K: Ord, V: Ord>(OrdMap<K, OrdSet<V>>);
+pub(crate) struct MultiMap<K: Ord, V: Ord>(OrdMap<K, OrdSet<V>>);
 
 impl<K: Ord, V: Ord> Default for MultiMap<K, V> {
     fn default() -> Self {
@@ -13,11 +13,11 @@ impl<K: Ord, V: Ord> Default for MultiMap<K, V> {
 }
 
 impl<K: Ord + Clone, V: Ord + Clone> MultiMap<K, V> {
-    pub(super) fn insert(&mut self, key: K, value: V) {
+    pub(crate) fn insert(&mut self, key: K, value: V) {
         self.0.entry(key).or_default().insert(value);
     }
 
-    pub(super) fn remove(&mut self, key: &K, value: &V) {
+    pub(crate) fn remove(&mut self, key: &K, value: &V) {
         let Some(values) = self.0.get_mut(key) else { return };
         values.remove(value);
         if values.is_empty() {
@@ -25,15 +25,15 @@ impl<K: Ord + Clone, V: Ord + Clone> MultiMap<K, V> {
         }
     }
 
-    pub(super) fn get<'a>(&'a self, key: &K) -> impl Iterator<Item = &'a V> + use<'a, K, V> {
+    pub(crate) fn get<'a>(&'a self, key: &K) -> impl Iterator<Item = &'a V> + use<'a, K, V> {
         self.0.get(key).into_iter().flatten()
     }
 
-    pub(super) fn contains_key(&self, key: &K) -> bool {
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
         self.0.contains_key(key)
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = &K> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
         self.0.keys()
     }
 }

@@ -1,7 +1,7 @@
 //! The cluster's own routes, TrafficPolicies and ReferenceGrants, with the Services that they name.
 
-use super::multimap::MultiMap;
-use crate::index::{GrantKey, IndexedRoute, ReferenceGrant, ServiceInfo, StoredStatus};
+use super::{GrantKey, IndexedRoute, ReferenceGrant, ServiceInfo, StoredStatus};
+use crate::multimap::MultiMap;
 use crate::shared_map::{self, SharedMap};
 use imbl::OrdMap;
 use sealane_core::name::{Namespace, ServiceKey};
@@ -26,12 +26,12 @@ pub struct RoutingObjects {
 }
 
 /// The difference between two versions of [`RoutingObjects`].
-pub(super) struct ObjectChanges {
+pub(crate) struct ObjectChanges {
     /// The old and new parents of the changed objects.
-    pub(super) parents: BTreeSet<Target>,
-    pub(super) services: BTreeSet<ServiceKey>,
+    pub(crate) parents: BTreeSet<Target>,
+    pub(crate) services: BTreeSet<ServiceKey>,
     /// The namespaces whose ReferenceGrants or labels changed.
-    pub(super) namespaces: BTreeSet<Namespace>,
+    pub(crate) namespaces: BTreeSet<Namespace>,
 }
 
 fn is_same<K: Ord, V: PartialEq>(one: &OrdMap<K, V>, other: &OrdMap<K, V>) -> bool {
@@ -128,16 +128,16 @@ impl RoutingObjects {
         shared_map::set(&mut self.refusing, namespace, refuses.then_some(()));
     }
 
-    pub(super) fn refuses_federated(&self, namespace: &Namespace) -> bool {
+    pub(crate) fn refuses_federated(&self, namespace: &Namespace) -> bool {
         self.refusing.contains_key(namespace)
     }
 
-    pub(super) fn service(&self, key: &ServiceKey) -> Option<&ServiceInfo> {
+    pub(crate) fn service(&self, key: &ServiceKey) -> Option<&ServiceInfo> {
         self.services.get(key).map(AsRef::as_ref)
     }
 
     /// Whether a ReferenceGrant lets `route` name `backend`.
-    pub(super) fn is_granted(&self, route: &ObjectKey, backend: &Target) -> bool {
+    pub(crate) fn is_granted(&self, route: &ObjectKey, backend: &Target) -> bool {
         let namespace = &backend.service.namespace;
         let grants = self.grants.range(GrantKey { namespace: namespace.clone(), name: String::new() }..);
         grants
@@ -145,7 +145,7 @@ impl RoutingObjects {
             .any(|(_, grant)| grant.permits(route, backend))
     }
 
-    pub(super) fn changes_since(&self, old: &Self) -> ObjectChanges {
+    pub(crate) fn changes_since(&self, old: &Self) -> ObjectChanges {
         let keys = shared_map::changed(&old.objects, &self.objects);
         let objects = keys.flat_map(|key| old.objects.get(key).into_iter().chain(self.objects.get(key)));
         let grants = shared_map::changed(&old.grants, &self.grants).map(|key| &key.namespace);
@@ -157,12 +157,12 @@ impl RoutingObjects {
     }
 
     /// The objects whose content or stored status differs from that in `old`.
-    pub(super) fn changed_objects<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a ObjectKey> {
+    pub(crate) fn changed_objects<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a ObjectKey> {
         shared_map::changed(&old.objects, &self.objects).chain(shared_map::changed(&old.stored, &self.stored))
     }
 
     /// The Services whose endpoints may differ from those at `old`.
-    pub(super) fn changed_endpoints<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a ServiceKey> {
+    pub(crate) fn changed_endpoints<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a ServiceKey> {
         shared_map::changed(&old.endpoint_versions, &self.endpoint_versions)
     }
 }
