@@ -143,7 +143,7 @@ pub struct RoutingObject {
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "a reference with a kind and a name")]
 struct RawParent {
     group: Option<String>,
     kind: Option<String>,
@@ -196,10 +196,11 @@ fn parent(written: &Value, field: &str, key: &ObjectKey) -> Result<ParentRef, Sp
 }
 
 /// Removes the fields that are `null`, as an API server does. In YAML, a key without a value is `null`.
+/// `{weight:0}`, which lacks a space, is such a key too. It stays, so that it is reported as an unknown field.
 fn without_nulls(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
-            let fields = fields.iter().filter(|(_, value)| !value.is_null());
+            let fields = fields.iter().filter(|(name, value)| !value.is_null() || name.contains(':'));
             fields.map(|(name, value)| (name.clone(), without_nulls(value))).collect()
         }
         Value::Array(items) => items.iter().map(without_nulls).collect(),
@@ -264,6 +265,9 @@ fn parse_policy(mut spec: Value, parent: &ParentRef) -> Result<ObjectContent, Sp
     policy.validate()?;
     let has_clusters = parent.target.kind == TargetKind::Import || !policy.orders_clusters();
     ensure(has_clusters, "spec.targetRef", "clusters and spillBelowHealthyPercent need a ServiceImport")?;
+    let has_port = parent.port.is_some() || parent.section_name.is_some();
+    let reason = "clusters and spillBelowHealthyPercent apply to all ports: remove port and sectionName";
+    ensure(!(has_port && policy.orders_clusters()), "spec.targetRef", reason)?;
     Ok(ObjectContent::Policy(Box::new(policy)))
 }
 

@@ -109,7 +109,7 @@ pub struct Rule<B> {
 
 impl<B> Rule<B> {
     /// The filters of each backend, and then the rule's own.
-    pub(crate) fn all_filters(&self) -> impl Iterator<Item = &Filters<B>> {
+    pub fn all_filters(&self) -> impl Iterator<Item = &Filters<B>> {
         self.backends.iter().map(|backend| &backend.filters).chain([&self.filters])
     }
 

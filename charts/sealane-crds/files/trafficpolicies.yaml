@@ -58,6 +58,10 @@ spec:
                     self.targetRef.kind == 'ServiceImport'
                     || !(has(self.spillBelowHealthyPercent) || has(self.clusters) && size(self.clusters) > 0)
                   message: clusters and spillBelowHealthyPercent need a ServiceImport
+                - rule: >-
+                    !(has(self.targetRef.port) || has(self.targetRef.sectionName))
+                    || !(has(self.spillBelowHealthyPercent) || has(self.clusters) && size(self.clusters) > 0)
+                  message: "clusters and spillBelowHealthyPercent apply to all ports: remove port and sectionName"
               properties:
                 targetRef:
                   description: The called Service or ServiceImport, in the policy's namespace.

@@ -48,6 +48,7 @@ fn invalid_policy_has_no_effect() {
         ("faults: {abort: {percent: 1, status: 200}}", "spec.faults.abort.status"),
         ("clusters: [{name: a}, {name: b, weight: 1}]", "spec.clusters[1]: within one priority"),
         ("clusters: [{name: a}]", "spec.targetRef: clusters and"),
+        ("clusters: [{name: a, priority:1}]", "spec.clusters[0].priority:1: unknown field"),
         ("ratelimit: {}", "spec.ratelimit: unknown field"),
     ];
     for (settings, expected) in cases {
@@ -56,6 +57,13 @@ fn invalid_policy_has_no_effect() {
         assert!(problem.starts_with(&format!("a Accepted UnsupportedValue: {expected}")), "{problem}");
         assert!(compiled(&policy).routing.is_empty());
     }
+}
+
+#[test]
+fn an_order_of_clusters_cannot_be_limited_to_a_port() {
+    let spec = "{targetRef: {group: multicluster.x-k8s.io, kind: ServiceImport, name: a, port: 80}, clusters: [{name: a}]}";
+    let policy = object(ObjectKind::TrafficPolicy, "a", 0, spec);
+    assert!(policy.errors().next().unwrap().reason.contains("apply to all ports"));
 }
 
 #[test]

@@ -1761,6 +1761,11 @@ data:
                 - message: clusters and spillBelowHealthyPercent need a ServiceImport
                   rule: self.targetRef.kind == 'ServiceImport' || !(has(self.spillBelowHealthyPercent)
                     || has(self.clusters) && size(self.clusters) > 0)
+                - message: 'clusters and spillBelowHealthyPercent apply to all ports:
+                    remove port and sectionName'
+                  rule: '!(has(self.targetRef.port) || has(self.targetRef.sectionName))
+                    || !(has(self.spillBelowHealthyPercent) || has(self.clusters) && size(self.clusters)
+                    > 0)'
               status:
                 description: The policy's status. The agent writes it.
                 properties:
@@ -1879,7 +1884,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-05e955fd19
+  name: sealane-crds-0a5a969e13
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane

@@ -53,6 +53,7 @@ fn route_spec(parent: &str, backends: &[&str]) -> Value {
 
 fn policy_spec(target: &str, mut settings: Value) -> Value {
     settings["targetRef"] = reference(target);
+    settings["targetRef"]["port"].take();
     settings
 }
 

@@ -525,9 +525,12 @@ impl DocumentHeader {
         }
     }
 
-    /// Whether the kind is that of a route, in any letter case.
+    /// Whether the kind is that of a route, in any letter case or in the plural.
     fn resembles_route(&self) -> bool {
-        ObjectKind::ALL.iter().any(|kind| kind.as_str().eq_ignore_ascii_case(&self.kind))
+        let written = self.kind.to_lowercase();
+        ObjectKind::ALL
+            .iter()
+            .any(|kind| written.trim_end_matches(['s', '.']) == kind.as_str().to_lowercase())
     }
 
     fn is_sealane_group(&self) -> bool {

@@ -6,6 +6,7 @@ use super::locate::line_of;
 use super::split::{ObjectText, split_objects};
 use super::yaml::untyped;
 use super::{MAX_DOCUMENTS, MAX_FOLDERS, encoding, scan};
+use sealane_agent_model::index::policy::header_errors;
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, describe_parse_error};
 use sealane_core::text::is_likely_typo;
 use sealane_route::kind::ObjectKind;
@@ -76,7 +77,9 @@ fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<Fie
     }
     match parsed {
         ParsedDocument::Invalid { field, reason, .. } => Some(vec![FieldError { field, reason }]),
-        ParsedDocument::Valid(IndexedObject::Route(route), _) => Some(route_errors(&route.object)),
+        ParsedDocument::Valid(IndexedObject::Route(route), _) => {
+            Some([header_mistakes(whole), route_errors(&route.object)].concat())
+        }
         ParsedDocument::Valid(IndexedObject::Export(_, export), errors) => {
             let notes = export.notes.iter().map(|note| {
                 let (field, reason) = note.split_once(": ").unwrap_or(("", note));
@@ -89,6 +92,11 @@ fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<Fie
             if version.starts_with(GATEWAY_GROUP) && ObjectKind::parse(kind).is_some() =>
         {
             ignored_route_error(version, &whole["spec"]).map(|error| vec![error])
+        }
+        ParsedDocument::Ignored { .. }
+            if version.contains(".k8s.io/") && ObjectKind::parse(kind).is_some() =>
+        {
+            Some(vec![FieldError::new("apiVersion", format!("must begin with {GATEWAY_GROUP}/"))])
         }
         ParsedDocument::Ignored { .. } => extra(whole),
     }
@@ -124,6 +132,21 @@ fn ignored_route_error(version: &str, spec: &Value) -> Option<FieldError> {
     })
 }
 
+/// Unknown fields outside the `spec` of a route or a TrafficPolicy, and a misspelled or misplaced scope.
+fn header_mistakes(whole: &Value) -> FieldErrors {
+    let mut errors = whole.as_object().map(header_errors).unwrap_or_default();
+    for map in ["annotations", "labels"] {
+        let keys = whole["metadata"][map].as_object().into_iter().flat_map(serde_json::Map::keys);
+        let resembles = |key: &&String| {
+            is_likely_typo(key, SCOPE_ANNOTATION) || key.starts_with("sealane.") && key.ends_with("/scope")
+        };
+        let wrong = keys.filter(resembles).filter(|key| map == "labels" || *key != SCOPE_ANNOTATION);
+        let reason = format!("has no effect: the scope is the annotation {SCOPE_ANNOTATION}");
+        errors.extend(wrong.map(|key| FieldError::new(format!("metadata.{map}[{key}]"), &reason)));
+    }
+    errors
+}
+
 fn route_errors(object: &RoutingObject) -> FieldErrors {
     let mut errors: FieldErrors = object
         .errors()
@@ -131,6 +154,12 @@ fn route_errors(object: &RoutingObject) -> FieldErrors {
         .collect();
     let namespace = &object.meta.key.namespace;
     for rule in object.rules() {
+        let unsupported = rule.all_filters().filter_map(|filters| filters.error.as_ref()?.split_once(": "));
+        errors.extend(unsupported.map(|(field, reason)| FieldError::new(field, reason)));
+        if !rule.backends.is_empty() && rule.backends.iter().all(|backend| backend.weight == 0) {
+            let field = format!("spec.rules[{}].backendRefs", rule.index);
+            errors.push(FieldError::new(field, "all weights are 0, so every request of this rule fails"));
+        }
         for backend in rule.all_backends() {
             let reason = match &backend.target {
                 Err(reason) => reason.as_str(),
@@ -218,6 +247,13 @@ spec:
             ("      port: 80\n", "", "11 spec.rules[0].backendRefs[0].port"),
             ("port: 80", "port: 80\n      kind: ServiceImport", "11 spec.rules[0].backendRefs[0]"),
             ("port: 80", "port: 80\n      port: 81", "13 spec.rules[0].backendRefs[0].port"),
+            ("port: 80", "port: 80\n      weight: 0", "10 spec.rules[0].backendRefs"),
+            ("port: 80", "port: 80\n    filters: [{type: Cors}]", "13 spec.rules[0].filters[0].type"),
+            ("  rules:", "rules:", "9 rules"),
+            ("sealane.dev/scope", "sealane.dev/scop", "5 metadata.annotations[sealane.dev/scop]"),
+            ("annotations", "labels", "5 metadata.labels[sealane.dev/scope]"),
+            ("gateway.networking", "networking", "1 apiVersion"),
+            ("HTTPRoute", "HTTPRoutes", "2 kind"),
             ("group: '', ", "", "8 spec.parentRefs[0]"),
             ("kind: Service,", "kind: service,", "8 spec.parentRefs[0].kind"),
             ("kind: Service,", "", "8 spec.parentRefs[0].kind"),

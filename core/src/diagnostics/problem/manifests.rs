@@ -161,6 +161,12 @@ fn problem<'a>(
             "programs of this cluster do not get updates",
             format!("follow the message; `output` in the /status of the agent of {name} shows it in full"),
         ),
+        _ if message.contains("Route ") => (
+            "requests for an invalid backend or filter get 500. An invalid rule is dropped: its requests match \
+             another rule, or get 404",
+            "correct the route in the cluster that has it; `sealane validate -f FILE` names the line"
+                .to_owned(),
+        ),
         _ => (
             "the invalid part is ignored, or the last valid version stays in effect",
             format!(

@@ -28,7 +28,7 @@ const METADATA_FIELDS: [&str; 16] = [
     "uid",
 ];
 
-const UNKNOWN_FIELD_ERROR: &str = "is not a field of an AccessPolicy; check its spelling and indentation";
+const UNKNOWN_FIELD_ERROR: &str = "is not a field of this kind of object; check its spelling and indentation";
 
 /// The errors in a policy's top-level fields and metadata.
 #[must_use]
