@@ -40,7 +40,8 @@ pub struct WaitArgs {
     #[arg(value_name = "KIND/NAMESPACE/NAME")]
     pub objects: Vec<String>,
     /// Wait for the routes and TrafficPolicies of this file, with exactly its content; `-` reads standard input.
-    #[arg(short, long, value_name = "FILE", overrides_with = "file")]
+    /// For several files, pipe them in, separated by `---`.
+    #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// Wait for at least this `metadata.generation` of the named objects.
     #[arg(long, value_name = "NUMBER", requires = "objects", conflicts_with = "file")]

@@ -88,6 +88,7 @@ pub(super) fn read(path: &Path) -> Result<Bytes> {
 fn text(answer: &WhatIf) -> String {
     let mut text = match answer.changes.is_empty() {
         true if !answer.shares.is_empty() => String::new(),
+        true if !answer.warnings.is_empty() => "no share changes".to_owned(),
         true => "nothing changes: all callers keep their current routes".to_owned(),
         false => output::table(
             ["service", "callers in", "current target", "new target"],

@@ -75,6 +75,17 @@ fn compare(
     simulation: &mut Simulation,
 ) {
     let (parent, namespace) = callers;
+    let routing = [before, after]
+        .map(|model| model.tables.routing_for(parent, namespace.as_ref()).cloned().unwrap_or_default());
+    let [old_policy, new_policy] = routing.each_ref().map(|routing| {
+        let policy = routing.policy.as_ref().map(|policy| policy.spec.clone()).unwrap_or_default();
+        (policy.affinity, policy.retries, policy.circuit_breaker, policy.rate_limit, policy.faults)
+    });
+    if old_policy != new_policy {
+        simulation.warnings.push(format!(
+            "{parent}: the affinity, retries, limits or faults of its TrafficPolicy would change; shares do not show those"
+        ));
+    }
     for port in before.ports(parent).into_iter().flatten().map(|port| port.port) {
         let [old, new] = [before, after].map(|model| rules(model, callers, port));
         let empty =
@@ -85,6 +96,11 @@ fn compare(
                 share.backend, share.percent
             )
         }));
+        if old == new && routing[0].ports.get(&port) != routing[1].ports.get(&port) {
+            simulation.warnings.push(format!(
+                "{parent} port {port}: the matches, filters, timeouts or retries would change; no rule's shares would"
+            ));
+        }
         if old != new {
             simulation.changes.push(SharesChange {
                 cluster: before.cluster.to_string(),

@@ -78,6 +78,7 @@ pub(super) async fn rollout(
         ))
     };
     let facts = RolloutFacts {
+        silent_exporters: silent_exporters(&state, &answers),
         reports: answers.into_iter().filter_map(report).collect(),
         receivers,
         source,
@@ -89,6 +90,24 @@ pub(super) async fn rollout(
     checks.extend(revision.into_iter().flat_map(|revision| facts.check_revision(revision)));
     let worst = checks.iter().map(|check| check.state).fold(RolloutState::InForce, Ord::max);
     Ok(ApiJson(Rollout { freshness, state: worst, checks }))
+}
+
+fn silent_exporters(
+    state: &sealane_core::state::State,
+    answers: &BTreeMap<ClusterId, ReplicaAnswers>,
+) -> BTreeMap<ClusterName, BTreeSet<String>> {
+    let namespaces = |id: &ClusterId| {
+        let all = state.services_of(*id).map(|service| service.namespace.to_string());
+        Some((state.clusters.get(id)?.name.clone(), all.collect()))
+    };
+    answers.iter().filter(|(_, answer)| answer.is_err()).filter_map(|(id, _)| namespaces(id)).collect()
+}
+
+/// Whether all parents of a route are of other kinds, as for an ingress gateway. No agent reports such a route.
+fn is_for_another_controller(document: &RoutingDocument) -> bool {
+    let is_service = |parent: &Value| matches!(parent["kind"].as_str(), Some("Service" | "ServiceImport"));
+    let parents = document.spec.as_ref().and_then(|spec| spec["parentRefs"].as_array());
+    parents.is_some_and(|parents| !parents.iter().any(is_service))
 }
 
 /// The services with whose exports the reported objects travel.
@@ -110,9 +129,13 @@ fn documents(request: &RolloutRequest) -> Result<Vec<RoutingDocument>, String> {
             Value::Array(items) => items.as_slice(),
             _ => std::slice::from_ref(object),
         });
-        let found = items.filter_map(|object| document(object).transpose()).collect::<Result<Vec<_>, _>>()?;
+        let mut found =
+            items.filter_map(|object| document(object).transpose()).collect::<Result<Vec<_>, _>>()?;
+        found.retain(|document| !is_for_another_controller(document));
         if found.is_empty() {
-            return Err("the file has no route and no TrafficPolicy".to_owned());
+            return Err(
+                "the file has no route for a Service or ServiceImport, and no TrafficPolicy".to_owned()
+            );
         }
         documents.extend(found);
     }

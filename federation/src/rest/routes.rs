@@ -32,9 +32,13 @@ pub(super) fn json_body<T: DeserializeOwned>(
     serde_json::from_slice(&body).map_err(|error| ApiErrorResponse::invalid(format!("invalid body: {error}")))
 }
 
-/// Reads a route or a TrafficPolicy; `None` for an object of another kind.
+/// Reads a route or a TrafficPolicy; `None` for an object of another kind or API group.
 pub(super) fn document(object: &Value) -> Result<Option<RoutingDocument>, String> {
     let Some(kind) = object["kind"].as_str().and_then(ObjectKind::parse) else { return Ok(None) };
+    let group = if kind == ObjectKind::TrafficPolicy { "sealane.dev/" } else { "gateway.networking.k8s.io/" };
+    if object["apiVersion"].as_str().is_some_and(|version| !version.starts_with(group)) {
+        return Ok(None);
+    }
     let (kind, metadata) = (kind.as_str(), &object["metadata"]);
     let name = metadata["name"].as_str().ok_or_else(|| format!("a {kind} has no metadata.name"))?;
     let namespace = Namespace::parse(metadata["namespace"].as_str().unwrap_or("default"));

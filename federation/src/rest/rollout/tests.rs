@@ -37,6 +37,7 @@ fn facts(west: Vec<ObjectRollout>, east: Vec<ObjectRollout>) -> RolloutFacts {
         reports: [("west", west), ("east", east), ("far", Vec::new())].map(report).into(),
         receivers: [("shop/cart".to_owned(), ("west".parse().unwrap(), vec!["east".parse().unwrap()]))]
             .into(),
+        silent_exporters: [("far".parse().unwrap(), ["blog".to_owned()].into())].into(),
         source: None,
         generation: None,
         stores_routes: true,
@@ -82,6 +83,13 @@ fn object_is_in_force_only_when_every_replica_and_proxy_has_its_newest_version()
 }
 
 #[test]
+fn a_silent_cluster_that_exports_from_the_namespace_may_have_the_object() {
+    let silent_exporters = [("far".parse().unwrap(), ["shop".to_owned()].into())].into();
+    let facts = RolloutFacts { silent_exporters, ..facts(vec![own(1)], vec![received(1)]) };
+    assert_eq!(verdict(facts), "far Pending gone | west InForce | east InForce");
+}
+
+#[test]
 fn only_the_requested_version_can_be_rejected() {
     let mut invalid = own(1);
     invalid.own.as_mut().unwrap().obstacle =
@@ -122,7 +130,13 @@ fn malformed_requests_are_refused() {
     }
     let file =
         |text: &str| documents(&RolloutRequest { manifests: Some(text.to_owned()), ..Default::default() });
-    assert_eq!(file("kind: Service").unwrap_err(), "the file has no route and no TrafficPolicy");
+    for foreign in [
+        "kind: Service",
+        "{apiVersion: gateway.kgateway.dev/v1, kind: TrafficPolicy, metadata: {name: a}, spec: {}}",
+        "{kind: HTTPRoute, metadata: {name: a}, spec: {parentRefs: [{name: ingress}]}}",
+    ] {
+        assert!(file(foreign).unwrap_err().starts_with("the file has no route"), "{foreign}");
+    }
     assert_eq!(file("kind: TCPRoute\nmetadata: {name: db}").unwrap_err(), "TCPRoute db has no spec");
     let list = file("kind: List\nitems: [{kind: TCPRoute, metadata: {name: db}, spec: {}}]").unwrap();
     assert_eq!(list[0].to_string(), "TCPRoute default/db");

@@ -7,7 +7,7 @@ use sealane_api::agent_routes::{Obstacle, OwnObject, ReplicaRollout, RouteAnswer
 use sealane_api::routes::{LaggingProxies, RolloutCheck, RolloutState};
 use sealane_core::name::ClusterName;
 use sealane_core::time::Revision;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What one cluster reports.
 pub(super) struct ClusterReport {
@@ -72,6 +72,8 @@ pub(super) struct RolloutFacts {
     pub(super) reports: BTreeMap<ClusterName, ClusterReport>,
     /// For each service, the cluster that may send its routes, and the other clusters that get them.
     pub(super) receivers: BTreeMap<String, (ClusterName, Vec<ClusterName>)>,
+    /// The namespaces from which each cluster that did not answer exports. It may have objects there.
+    pub(super) silent_exporters: BTreeMap<ClusterName, BTreeSet<String>>,
     /// The cluster that has the objects, if the request names one.
     pub(super) source: Option<ClusterName>,
     pub(super) generation: Option<u64>,
@@ -97,7 +99,9 @@ impl RolloutFacts {
         let (subject, mut checks) = (document.to_string(), Vec::new());
         for (cluster, report) in &self.reports {
             let own = report.own(at);
-            if !self.source.as_ref().map_or(own.is_some(), |source| source == cluster) {
+            let may_have_it = own.is_some()
+                || self.silent_exporters.get(cluster).is_some_and(|all| all.contains(&document.namespace));
+            if !self.source.as_ref().map_or(may_have_it, |source| source == cluster) {
                 continue;
             }
             let obstacle =
