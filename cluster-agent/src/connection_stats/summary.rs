@@ -89,7 +89,8 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);
     sidecar_faults.extend(take_within_budget(&mut left, MAX_DISCONNECTED_SIDECARS_BYTES, disconnected).0);
     let (undeclared_http, _) = take_within_budget(&mut left, MAX_UNDECLARED_HTTP_BYTES, undeclared_http);
-    let (route_coverage, _) = take_within_budget(&mut left, MAX_ROUTE_COVERAGE_BYTES, route_coverage);
+    let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES).min(MAX_ROUTE_COVERAGE_BYTES);
+    let (route_coverage, _) = take_within_budget(&mut left, budget, route_coverage);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES);
     let traffic = busiest(&mut left, budget, window.traffic(now).iter().cloned().collect());
     let budget = left;

@@ -201,7 +201,8 @@ impl RouteStatuses {
                     _ => gaps.extend([RouteGap::NotApplied]),
                 }
             }
-            gaps.extend(received.effects.is_empty().then_some(RouteGap::NotApplied));
+            let is_partial = received.effects.is_empty() || !received.problems.is_empty();
+            gaps.extend(is_partial.then_some(RouteGap::NotApplied));
             Some(RouteCoverage { service: parent.service.clone(), gaps })
         };
         self.tables.parents.iter().filter_map(of_parent).collect()

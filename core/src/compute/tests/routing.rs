@@ -158,9 +158,9 @@ fn the_exporter_learns_which_importers_its_routes_miss() {
     assert_eq!(coverage(Some(&complete), Some(&complete))[0].0, None);
     assert_eq!(
         coverage(Some(&complete), None),
-        [(Some(RouteGap::NotReported), "No report from edge".to_owned())]
+        [(Some(RouteGap::NotReported), "No report from edge, far".to_owned())]
     );
-    let message = "In edge, the agent is too old for routes. In east, calls of pods without a sidecar may cross no proxy";
+    let message = "In edge, far, the agent is too old for routes. In east, calls of pods without a sidecar may cross no proxy";
     assert_eq!(coverage(Some(&direct), Some(&old)), [(Some(RouteGap::OutdatedAgent), message.to_owned())]);
     assert_eq!(importer_coverage(&world.state, id("east"), |_| None), [], "it sends no routes");
 }
