@@ -8,6 +8,7 @@ mod events;
 mod history;
 mod observations;
 mod problems;
+pub mod requests;
 pub mod routes;
 mod traffic;
 mod trust;
@@ -95,6 +96,9 @@ pub struct Status {
     /// Whether lease expiry is suspended because most clusters stopped sending heartbeats at once, which suggests a fault on
     /// the servers' side.
     pub suspected_self: bool,
+    /// Meanwhile, how many of the live clusters send no heartbeats.
+    #[serde(default)]
+    pub silent_clusters: u32,
     /// The number of servers.
     pub servers: u32,
     /// The number of clusters in each liveness state (standing): `joining`, `live`, `suspect` or `withdrawn`.
@@ -491,6 +495,29 @@ pub struct Service {
     pub conflicts: Vec<Conflict>,
     /// The clusters that import the service.
     pub importers: Vec<String>,
+}
+
+impl Service {
+    /// The worst problem that makes calls to the service fail, or threatens to: its own, or an error of a cluster that is
+    /// alone in serving it. `problems` are sorted worst first.
+    #[must_use]
+    pub fn worst_problem<'a>(&self, problems: &'a [Problem]) -> Option<&'a Problem> {
+        problems.iter().find(|problem| problem.severity > Severity::Notice && self.is_affected_by(problem))
+    }
+
+    /// Whether a problem is about the service, or cuts off all its ready endpoints.
+    #[must_use]
+    pub fn is_affected_by(&self, problem: &Problem) -> bool {
+        let ProblemSubject { kind, name, .. } = &problem.subject;
+        match kind.as_str() {
+            "service" => name.split_once('/') == Some((&self.namespace, &self.name)),
+            "cluster" if problem.cuts_off_cluster() => {
+                let serves = |export: &Export| export.cluster != *name && export.valid && export.ready > 0;
+                self.exports.iter().any(|export| export.cluster == *name) && !self.exports.iter().any(serves)
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A service port.

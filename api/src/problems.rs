@@ -1,6 +1,7 @@
 //! Problems, as the API, the CLI and the UI show them.
 
 use super::Freshness;
+use sealane_core::diagnostics::problem::Code;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;
@@ -85,5 +86,20 @@ impl fmt::Display for ProblemSubject {
             Some(cluster) => write!(f, " in {cluster}"),
             None => Ok(()),
         }
+    }
+}
+
+impl Problem {
+    /// Whether the problem keeps other clusters from calling the cluster that it is about.
+    #[must_use]
+    pub fn cuts_off_cluster(&self) -> bool {
+        let codes = [
+            Code::ClusterGone,
+            Code::GatewayUnreachable,
+            Code::AgentClockWrong,
+            Code::ProxyAtLimit,
+            Code::ProxyRestarting,
+        ];
+        self.severity == Severity::Error && codes.iter().any(|code| code.as_str() == self.code)
     }
 }

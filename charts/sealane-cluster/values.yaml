@@ -229,12 +229,30 @@ networkPolicy:
   # read the gateways' metrics there, but not the agents'
   healthChecksFrom: []
 
+telemetry:
+  # -- Whether proxies count HTTP and gRPC requests, for the metrics, `sealane stat` and the service graph
+  requestMetrics: true
+  # -- Whether the federation's administrators may watch this cluster's requests with `sealane tap`
+  allowTap: false
+  accessLog:
+    # -- Which requests the proxies write to their standard output: `none`, `failures` or `all`
+    requests: none
+    # -- The percentage of those requests that is logged
+    percent: 100
+  tracing:
+    # -- The OTLP/HTTP endpoint for spans, such as `http://otel-collector.tracing:4318`. Tracing is off without it
+    endpoint: ""
+    # -- The percentage of requests without a trace context that start a trace
+    percent: 1
+
 monitoring:
   # -- Labels that a Prometheus operator uses to select the objects below, such as `{release: prometheus}`
   labels: {}
   podMonitor:
     # -- Whether to create a PodMonitor for agents and gateways. Prometheus must be in `networkPolicy.metricsFrom`
     enabled: false
+    # -- Whether to also create one for the sidecars of all namespaces. The request metrics come from them
+    sidecars: false
     # -- The scrape interval
     interval: 30s
   rules:

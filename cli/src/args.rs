@@ -11,7 +11,9 @@ use crate::commands::history::HistoryArgs;
 use crate::commands::problem;
 use crate::commands::proxies::{self, ProxiesArgs};
 use crate::commands::reader::ReaderCommand;
+use crate::commands::stat::{self, StatArgs};
 use crate::commands::status::StatusArgs;
+use crate::commands::tap::{self, TapArgs};
 use crate::commands::token::TokenCommand;
 use crate::commands::ui::{self, UiArgs};
 use crate::commands::upgrade::UpgradeArgs;
@@ -185,6 +187,12 @@ pub enum Command {
         #[command(flatten)]
         request: RequestArgs,
     },
+    /// Show the success rate, requests a second and latency of each service, route, caller or cluster.
+    #[command(after_help = stat::HELP)]
+    Stat(StatArgs),
+    /// Show the requests of a service as they happen, from both ends and all clusters that allow it.
+    #[command(after_help = tap::HELP)]
+    Tap(TapArgs),
     /// Check the health of servers, clusters, services and certificates; test a call from a cluster to a service; run
     /// preflight checks on a machine or cluster; or preview what meshing a namespace would change.
     #[command(after_help = check::HELP)]
@@ -324,6 +332,8 @@ impl Command {
                 | Command::History(_)
                 | Command::WhatIf(_)
                 | Command::Wait(_)
+                | Command::Stat(_)
+                | Command::Tap(_)
                 | Command::Ui(_)
                 | Command::Token(_)
                 | Command::Reader(_)
@@ -340,6 +350,7 @@ impl Command {
     pub fn watch(&self) -> WatchArgs {
         match self {
             Command::Status(StatusArgs { watch, .. })
+            | Command::Stat(StatArgs { watch, .. })
             | Command::Clusters { watch, .. }
             | Command::Services { watch, .. }
             | Command::Endpoints { watch, .. }

@@ -221,6 +221,8 @@ async fn once(client: StatusClient, command: &Command, format: OutputFormat) -> 
             services::endpoints(&client, what_if_args, format).await
         }
         Command::Explain { asked, request, .. } => explain::run(&client, asked, request, format).await,
+        Command::Stat(args) => commands::stat::run(&client, args, format).await,
+        Command::Tap(args) => commands::tap::run(&client, args, format).await,
         Command::Wait(args) => commands::wait::run(&client, args, format).await,
         Command::History(what_if_args) => history::run(&client, what_if_args, format).await,
         Command::WhatIf(what_if_args) => what_if::run(&client, what_if_args, format).await,

@@ -426,15 +426,18 @@ impl Agent {
                 connection_stats: c.connection_stats.clone(),
                 proxies: c.proxies.subscribe(),
                 sync_state: c.source_status.sync_state(),
+                catalog_stream: c.catalog_stream.stream(),
                 dns: self.metrics.dns.clone(),
                 index: index.clone(),
                 network: self.own.network.clone(),
             },
-            queries: diagnostics::QueryHandler::new(c.proxies.clone()).with_routes(RouteQuerySources {
-                cluster: self.own.cluster.clone(),
-                common: c.common.subscribe(),
-                index: index.clone(),
-            }),
+            queries: diagnostics::QueryHandler::new(c.proxies.clone())
+                .with_taps(self.args.telemetry.allow_tap.then(|| c.connection_stats.clone()))
+                .with_routes(RouteQuerySources {
+                    cluster: self.own.cluster.clone(),
+                    common: c.common.subscribe(),
+                    index: index.clone(),
+                }),
         };
         tasks.spawn(uplink::run_view_stream(watch, stop.clone()));
         tasks.spawn(uplink::persist(
@@ -700,6 +703,7 @@ impl Agent {
             proxies: c.proxies.clone(),
             subscriptions: c.subscriptions.clone(),
             refuse_unknown: self.args.mesh_unknown_destinations == UnknownDestinations::Refuse,
+            telemetry: self.args.telemetry.for_proxies(),
             connection_stats: c.connection_stats.clone(),
             stop: stop.clone(),
             connections: Arc::new(AtomicU64::new(1)),

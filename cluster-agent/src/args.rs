@@ -1,5 +1,9 @@
 //! Command-line arguments and their validated forms.
 
+mod telemetry;
+
+pub use telemetry::{AccessLogMode, TelemetryArgs};
+
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use sealane_agent_identity::ca::ExternalCaDir;
 use sealane_agent_identity::enroll::ProjectedTokenConfig;
@@ -201,6 +205,9 @@ pub struct RunArgs {
     /// once].
     #[arg(long, value_name = "SPAN", value_parser = parse_bounded_duration)]
     pub linger: Option<Duration>,
+    /// What the proxies record about requests.
+    #[command(flatten)]
+    pub telemetry: TelemetryArgs,
     /// Sidecar injection options.
     #[command(flatten)]
     pub inject: InjectArgs,

@@ -3,14 +3,18 @@
 //!
 //! [`StatsWindow`] and [`summarize`] are pure. Invariant: stats never influence the proxy configuration.
 
+mod faults;
+mod requests;
 mod summary;
 mod undeclared_http;
 mod window;
 
+pub(crate) use requests::ReportingProxy;
 pub use summary::{SummaryExtras, summarize};
 pub use window::StatsWindow;
 
 use crate::dns::DnsMetrics;
+use crate::uplink::CatalogStreamState;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
@@ -26,7 +30,7 @@ use sealane_proto::summary::v1 as wire;
 use sealane_runtime::monotonic_clock::now_ms;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -39,6 +43,9 @@ const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// How soon a summary is sent after a new connection failure. Manifest errors are reported with the same delay, because a
 /// half-written file has transient errors.
 const URGENT_SUMMARY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long the agent must have been without a session before it reports why. A restart takes less.
+const SESSION_ERROR_DELAY_MS: u64 = 10_000;
 
 /// The protocol's limit on undeclared ports in one proxy report.
 const MAX_REPORTED_PORTS: usize = 64;
@@ -66,6 +73,16 @@ impl ProxyStatsCollector {
     /// Records which pod a proxy runs in, for a proxy that does not report its pod.
     pub(crate) fn set_pod(&self, proxy: u64, pod: String) {
         self.window().set_pod(proxy, pod);
+    }
+
+    /// Records that a proxy has connected. `process` stays the same when it restarts.
+    pub(crate) fn connected(&self, proxy: u64, process: &str) {
+        self.window().faults.connected(proxy, process, now_ms());
+    }
+
+    /// The proxies whose last report with requests had some of this service.
+    pub(crate) fn proxies_of(&self, service: &ServiceKey) -> BTreeSet<u64> {
+        self.window().requests.proxies_of(service)
     }
 
     /// Records that a proxy has disconnected.
@@ -122,11 +139,20 @@ impl ProxyStatsCollector {
     }
 
     /// Records a proxy's stats. `index` resolves addresses to pods.
-    pub(crate) fn record(&self, proxy: u64, stats: wire::Experience, index: &RwLock<ClusterIndex>) {
+    pub(crate) fn record(
+        &self,
+        reporter: ReportingProxy<'_>,
+        stats: wire::Experience,
+        index: &RwLock<ClusterIndex>,
+    ) {
+        let proxy = reporter.id;
         match ProxyStatsReport::from_wire(stats) {
             Ok(mut stats) => {
                 self.add_to_totals(&stats);
-                name_pods(&mut stats.failures, &index.read().unwrap_or_else(PoisonError::into_inner));
+                let index = index.read().unwrap_or_else(PoisonError::into_inner);
+                name_pods(&mut stats.failures, &index);
+                reporter.add_names(&mut stats.requests, &index);
+                drop(index);
                 if self.window().record(proxy, &stats, now_ms()) {
                     self.urgent_changes.send_modify(|count| *count += 1);
                 }
@@ -155,6 +181,8 @@ pub struct SummarySources {
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The source's read errors.
     pub sync_state: watch::Receiver<SourceSyncState>,
+    /// The state of the catalog stream.
+    pub catalog_stream: watch::Receiver<CatalogStreamState>,
     /// The DNS metrics, with the queried unknown names.
     pub dns: Arc<DnsMetrics>,
     /// The cluster index, for looking up pods.
@@ -183,7 +211,10 @@ impl SummarySources {
         let pod_ranges = index.pod_ranges(&self.network);
         let undeclared_http =
             self.connection_stats.undeclared_http().report(&index, is_undeclared_import, now);
+        let routing_objects = if is_leader { index.routing.summaries() } else { Vec::new() };
         drop(index);
+        let session_error =
+            self.catalog_stream.borrow().lasting_error(SESSION_ERROR_DELAY_MS).map(truncate_text);
         let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();
         let mut window = self.connection_stats.window();
         window.sync_proxies(&proxies, |proxy| self.is_pod_deleted(proxy), now);
@@ -197,6 +228,8 @@ impl SummarySources {
                 sidecar_faults,
                 undeclared_http,
                 route_coverage: self.connection_stats.route_coverage.borrow().clone(),
+                routing_objects,
+                agent_errors: session_error.filter(|_| is_leader).into_iter().collect(),
             },
             now,
         )

@@ -11,6 +11,7 @@ mod catalog_stream;
 pub mod diagnostics;
 pub mod replica_reports;
 mod service_problems;
+mod tap;
 mod view_persist;
 mod view_stream;
 

@@ -3,6 +3,7 @@
 pub mod history;
 pub mod invariants;
 pub mod problem;
+pub mod requests;
 pub mod route_coverage;
 pub mod summary;
 pub mod what_if;

@@ -104,6 +104,16 @@ pub struct SpiffeId {
 }
 
 impl SpiffeId {
+    /// The namespace and the ServiceAccount that the ID stands for; `None` for a gateway's own.
+    #[must_use]
+    pub fn workload_name(&self) -> Option<(&str, &str)> {
+        let mut segments = self.path.rsplit('/');
+        match std::array::from_fn(|_| segments.next()) {
+            [Some(account), Some("sa"), Some(namespace), Some("ns")] => Some((namespace, account)),
+            _ => None,
+        }
+    }
+
     /// Parses `spiffe://<trust domain>/<path>`.
     ///
     /// # Errors

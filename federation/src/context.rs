@@ -16,6 +16,7 @@ use crate::replication::state_machine::FederationMachine;
 use crate::replication::writer::CommandWriter;
 use crate::summaries::SummaryService;
 use crate::summaries::problem_cache::ProblemCache;
+use crate::summaries::request_history::RequestHistory;
 use sealane_core::command::{LONG_NAMES_VERSION, ROUTES_VERSION};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_core::name::{ClusterName, TrustDomain};
@@ -60,6 +61,8 @@ pub struct ServerComponents {
     pub summaries: SummaryService,
     /// The cached list of the federation's current problems.
     pub(crate) problem_cache: ProblemCache,
+    /// The last hour of each service's requests.
+    pub(crate) request_history: std::sync::Mutex<RequestHistory>,
     /// The change history.
     pub history: ChangeHistory,
     /// The cache of the signing keys of clusters' OIDC issuers.

@@ -18,10 +18,12 @@ mod introspection;
 mod openapi;
 mod pagination;
 pub(crate) mod problems;
+mod requests;
 mod rollout;
 mod routes;
 mod service;
 mod status;
+mod tap;
 mod traffic;
 mod trust;
 mod unknown_params;
@@ -75,6 +77,9 @@ pub fn router(serving: ServerContext) -> Router {
         .route("/history", get(history::history))
         .route("/what-if", get(what_if::down).post(what_if::suppose))
         .route("/traffic", get(traffic::traffic))
+        .route("/requests", get(requests::requests))
+        .route("/requests/{namespace}/{name}", get(requests::service_requests))
+        .route("/tap", get(tap::tap).layer(Extension(tap::TapPermits::default())))
         .route("/trust", get(trust::trust))
         .route("/backup", get(backup::backup))
         .route("/events", get(events::events).layer(Extension(events::EventFeed::default())))

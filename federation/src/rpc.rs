@@ -51,7 +51,10 @@ impl ServerContext {
     pub(crate) fn negotiate_hello(&self, theirs: Option<&Hello>) -> Result<Hello, Status> {
         let theirs = theirs.ok_or_else(|| Status::invalid_argument("hello: is missing"))?;
         let mut ours = hello::hello(Some(self.federation));
-        ours.features.extend([hello::FEATURE_SUMMARIES, hello::FEATURE_DRAINING_GATEWAYS].map(str::to_owned));
+        ours.features.extend(
+            [hello::FEATURE_SUMMARIES, hello::FEATURE_DRAINING_GATEWAYS, hello::FEATURE_REQUESTS]
+                .map(str::to_owned),
+        );
         // Do not offer long cluster names until every server supports them: older servers cannot decode them.
         if !self.supports_long_names() {
             ours.features.retain(|feature| feature != hello::FEATURE_LONG_NAMES);

@@ -12,13 +12,14 @@ mod merge;
 mod peer_cache;
 pub(crate) mod problem_cache;
 mod query_routing;
-mod route_queries;
+mod replica_queries;
+pub(crate) mod request_history;
 mod server_health;
 mod view_lag;
 
 pub(crate) use agent_connection::AgentConnection;
 pub use agent_queries::AgentQueryError;
-pub(crate) use route_queries::ReplicaAnswers;
+pub(crate) use replica_queries::ReplicaAnswers;
 
 use crate::identity::pki::ServerPki;
 use crate::lease::LeaseManager;
@@ -29,8 +30,11 @@ use agent_queries::AgentQueryRouter;
 use collect::{CollectionResult, LastResponse};
 use local_cache::SummaryStore;
 use sealane_core::diagnostics::problem::{ClusterObservation, ServerObservation};
+use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::{ClusterId, ServerId};
+use sealane_core::name::ClusterName;
+use sealane_core::state::State;
 use sealane_federation_consensus::replica::Replica;
 use server_health::{DiskMonitor, clock_offset_ms};
 use std::collections::BTreeMap;
@@ -46,6 +50,8 @@ use view_lag::SentRevisionTracker;
 pub const COLLECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the summaries and health reports collected from the other servers are cached.
 pub const COLLECT_CACHE_TTL: Duration = Duration::from_secs(1);
+/// Agents report every ten seconds. The rates of an older summary are not the current ones.
+const MAX_REQUESTS_AGE_MS: u64 = 30_000;
 /// Maximum concurrent agent queries relayed by this server.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
@@ -58,6 +64,20 @@ pub struct CollectedObservations {
     pub servers: BTreeMap<ServerId, ServerObservation>,
     /// The servers that did not respond in time. An older server that replies `Unimplemented` counts as responsive.
     pub unresponsive: Vec<ServerId>,
+}
+
+impl CollectedObservations {
+    /// The requests that each cluster reported recently.
+    pub(crate) fn requests<'a>(
+        &'a self,
+        state: &'a State,
+    ) -> impl Iterator<Item = (&'a ClusterName, &'a RequestSummary)> {
+        self.clusters.iter().filter_map(|(id, observation)| {
+            let (summary, _) =
+                observation.summary.as_ref().filter(|(_, age_ms)| *age_ms <= MAX_REQUESTS_AGE_MS)?;
+            Some((&state.clusters.get(id)?.name, &summary.requests))
+        })
+    }
 }
 
 /// The dependencies of the summary service.

@@ -12,6 +12,7 @@ mod endpoint;
 pub mod field;
 mod record;
 mod reply;
+mod requests;
 mod routing;
 mod service;
 mod summary;

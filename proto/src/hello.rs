@@ -35,6 +35,8 @@ pub const FEATURE_HAS_MESH_CONFIG: &str = "has-mesh-config";
 pub const FEATURE_ROUTES: &str = "routes";
 /// The proxy enforces access rules with methods and paths, and rate limits.
 pub const FEATURE_REQUEST_POLICIES: &str = "request-policies";
+/// The agent or the server accepts aggregates of requests.
+pub const FEATURE_REQUESTS: &str = "requests";
 
 /// The error when two peers have no protocol version in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

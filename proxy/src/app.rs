@@ -26,6 +26,7 @@ use crate::telemetry::capture_check;
 use crate::telemetry::connection_stats::StatsReporter;
 use crate::telemetry::connections::ConnectionLog;
 use crate::telemetry::metrics::ProxyMetrics;
+use crate::telemetry::sinks::otlp;
 use anyhow::{Context as _, bail};
 use args::{Args, Role};
 use sealane_core::labels::IDENTITY_HEADER;
@@ -312,6 +313,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     background.spawn(discovery.run(probed));
     background.spawn(revocation::run_revocation(Arc::clone(&context), args.revoked_timeout));
     background.spawn(memory_budget::enforce_budget(Arc::clone(&context.memory_budget)));
+    background.spawn(otlp::run_exporter(Arc::clone(&context)));
     if args.probe || args.role == Role::Gateway {
         background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
     }

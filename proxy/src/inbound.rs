@@ -7,6 +7,7 @@ pub(crate) mod connect_retry;
 pub(crate) mod handshake_authz;
 mod http;
 mod migration;
+mod observe;
 mod port_policy;
 pub(crate) mod revocation;
 pub(crate) mod route;
@@ -25,7 +26,7 @@ use crate::io::relay::{RelaySide, ReplayBuffer, relay};
 use crate::io::tcp_stream::{PeerStream, ServerStream};
 use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
 use crate::telemetry::connection_stats::{ConnectFailure, TargetKind};
-use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
+use crate::telemetry::connections::{ConnectionGuard, OPAQUE_REVOKED, RevocationReason};
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::timeouts::APP_HEDGE_DELAY;
 use crate::tls::client_hello::TlsAlert;
@@ -36,6 +37,7 @@ use connect_retry::{
     more_from_caller,
 };
 use handshake_authz::HandshakeAuthorizer;
+use observe::ObservedStream;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::clock;
 use std::io;
@@ -80,7 +82,7 @@ pub(crate) async fn accept_hello(
     let permit = match limiter.acquire(from.ip()) {
         Ok(permit) => permit,
         Err(rejection) => {
-            context.metrics.rejected(rejection.reason());
+            context.metrics.rejected_at_limit(rejection.reason(), from.ip());
             reset_on_drop(&stream);
             return None;
         }
@@ -450,6 +452,7 @@ impl AppConnection {
         connection.update(|info| info.application = Some(backend.application()));
         connection.established();
         preauth_permit.mark_harmless();
+        let stream = &mut ObservedStream::new(stream, &connection, backend.application());
         match http {
             // Box the future, so that opaque connections do not need its memory.
             Some(http) => Box::pin(http.serve(stream, application, &peer.removed, connection)).await,
@@ -471,7 +474,9 @@ async fn relay_and_record(
         Err(RevocationReason { why, reason }) => {
             reset_on_drop(application);
             stream.abort();
-            return connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
+            // No caller was denied if the connection ends only so that its requests can be checked.
+            let failure = (why != OPAQUE_REVOKED.why).then(|| ConnectFailure::new(reason, why));
+            return connection.fail(ConnectionResult::Failed, why, failure.as_slice());
         }
     };
     match relayed {

@@ -25,6 +25,7 @@ mod tls;
 
 pub use app::args::Args;
 pub use app::run;
+pub use telemetry::requests::sample_edge_metrics;
 
 /// The checks of the property tests, for the fuzz targets in `tests/fuzz`.
 #[cfg(fuzzing)]

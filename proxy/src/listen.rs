@@ -8,6 +8,7 @@ pub(crate) mod proxy_protocol;
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::{source_addr, tcp_stream};
+use crate::telemetry::limits::record_accept_error;
 use sealane_runtime::acceptor::accept_backoff;
 use sealane_runtime::error_text::describe_io_error;
 use std::io;
@@ -77,7 +78,9 @@ pub(crate) async fn accept(
             // The peer disconnected before the accept.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                tracing::warn!(error = describe_io_error(&error), "cannot accept a connection");
+                let error = describe_io_error(&error);
+                tracing::warn!(error, "cannot accept a connection");
+                record_accept_error(error);
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }

@@ -3,8 +3,10 @@
 pub(crate) mod capture_check;
 pub(crate) mod connection_stats;
 pub(crate) mod connections;
+pub(crate) mod limits;
 pub(crate) mod metrics;
 pub(crate) mod requests;
 pub(crate) mod session_metrics;
+pub(crate) mod sinks;
 pub(crate) mod undeclared_http;
 pub(crate) mod unresolved;

@@ -125,3 +125,19 @@ tests:
               description: >-
                 The application is there, but takes no connection in time, or does not answer. It may hang, or have too few threads.
               runbook_url: docs/troubleshoot/problems.md#application-hangs
+  - name: server errors of HTTP and of gRPC count, and client errors do not
+    interval: 30s
+    input_series:
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/cart",status="200"}', values: 0+80x30}
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/cart",status="503"}', values: 0+10x30}
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/cart",status="200",grpc_status="14"}', values: 0+10x30}
+      - {series: 'sealane_proxy_requests_total{direction="inbound",backend="shop/search",status="404"}', values: 0+50x30}
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: SealaneServiceErrorRate
+        exp_alerts:
+          - exp_labels: {severity: warning, code: high-error-rate, backend: shop/cart}
+            exp_annotations:
+              summary: shop/cart responds to 20% of its requests with a server error
+              description: "`sealane status` names the pods, and `sealane tap` shows the requests."
+              runbook_url: docs/troubleshoot/problems.md#high-error-rate

@@ -3,7 +3,8 @@
 //!
 //! Invariant: `tests/tools` pins what is built (go.mod, go.sum and our own Go files), the cache folder is named by their
 //! hash, and each tool is installed atomically. OpenTofu has its own module, `tests/tofu`, because it replaces a library.
-//! kind has `tests/kind`, the Gateway API suite `tests/gateway-api`, and Flagger `tests/flagger`.
+//! kind has `tests/kind`, the Gateway API suite `tests/gateway-api`, Flagger `tests/flagger`, and the OpenTelemetry
+//! Collector `tests/otelcol`.
 
 mod build;
 
@@ -35,6 +36,8 @@ enum GoModule {
     GatewayApi,
     /// The Go module in `tests/flagger`.
     Flagger,
+    /// The Go module in `tests/otelcol`.
+    Collector,
 }
 
 impl GoModule {
@@ -155,6 +158,9 @@ pub static ECHO_CLIENT: GoTool = GoTool {
     package: "istio.io/istio/pkg/test/echo/cmd/client",
     module: GoModule::GatewayApi,
 };
+/// An OpenTelemetry Collector with the OTLP receiver and exporter.
+pub static OTEL_COLLECTOR: GoTool =
+    GoTool { name: "otelcol", package: "sealane.dev/tests/otelcol", module: GoModule::Collector };
 /// Flagger, the controller for canary releases.
 pub static FLAGGER: GoTool =
     GoTool { name: "flagger", package: "github.com/fluxcd/flagger/cmd/flagger", module: GoModule::Flagger };
@@ -168,7 +174,14 @@ pub static ALL: [&GoTool; 10] =
 /// # Errors
 /// Fails if Go is missing or the build fails.
 pub fn make(tools: &[&GoTool]) -> Result<()> {
-    for module in [GoModule::Tools, GoModule::Tofu, GoModule::Kind, GoModule::GatewayApi, GoModule::Flagger] {
+    for module in [
+        GoModule::Tools,
+        GoModule::Tofu,
+        GoModule::Kind,
+        GoModule::GatewayApi,
+        GoModule::Flagger,
+        GoModule::Collector,
+    ] {
         let tools: Vec<&GoTool> = tools.iter().copied().filter(|tool| tool.module == module).collect();
         let bin = bin(module)?;
         if !tools.iter().all(|tool| bin.join(tool.name).exists()) {
@@ -248,6 +261,7 @@ fn sources(module: GoModule) -> PathBuf {
         GoModule::Kind => "kind",
         GoModule::GatewayApi => "gateway-api",
         GoModule::Flagger => "flagger",
+        GoModule::Collector => "otelcol",
     };
     Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)
 }
@@ -306,7 +320,8 @@ mod tests {
 
     #[test]
     fn every_tool_is_pinned_by_its_module() {
-        let others = [&TOFU, &KIND, &FLAGGER, &H2SPEC, &GRPC_INTEROP_CLIENT, &GRPC_INTEROP_SERVER];
+        let others =
+            [&TOFU, &KIND, &FLAGGER, &OTEL_COLLECTOR, &H2SPEC, &GRPC_INTEROP_CLIENT, &GRPC_INTEROP_SERVER];
         for tool in ALL.into_iter().chain(others).chain([&GATEWAY_API_SUITE, &ECHO_SERVER, &ECHO_CLIENT]) {
             let sources = sources(tool.module);
             let module = std::fs::read_to_string(sources.join("go.mod")).unwrap();

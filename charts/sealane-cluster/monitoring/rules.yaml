@@ -170,3 +170,17 @@ groups:
           description: >-
             When it has ended, no proxy of the cluster is believed any more. docs/operate/certificates.md says how to rotate it.
           runbook_url: docs/troubleshoot/problems.md#certificate-expiring
+      - alert: SealaneServiceErrorRate
+        expr: >-
+          sum by (backend) (rate(sealane_proxy_requests_total{direction="inbound",status=~"5.."}[5m]) or
+          rate(sealane_proxy_requests_total{direction="inbound",grpc_status=~"2|13|14|15"}[5m]) or
+          0 * rate(sealane_proxy_requests_total{direction="inbound"}[5m])) /
+          sum by (backend) (rate(sealane_proxy_requests_total{direction="inbound"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning, code: high-error-rate}
+        annotations:
+          summary: >-
+            {{ $labels.backend }} responds to {{ $value | humanizePercentage }} of its requests with a server error
+          description: >-
+            `sealane status` names the pods, and `sealane tap` shows the requests.
+          runbook_url: docs/troubleshoot/problems.md#high-error-rate

@@ -74,6 +74,21 @@ spec:
             {{- if ne (.Values.cluster.traffic | default "local") "local" }}
             - --traffic={{ .Values.cluster.traffic }}
             {{- end }}
+            {{- $telemetry := .Values.telemetry | default dict }}
+            {{- if not (dig "requestMetrics" true $telemetry) }}
+            - --no-request-metrics
+            {{- end }}
+            {{- if $telemetry.allowTap }}
+            - --allow-tap
+            {{- end }}
+            {{- if ne (dig "accessLog" "requests" "none" $telemetry) "none" }}
+            - --access-log={{ $telemetry.accessLog.requests }}
+            - --access-log-percent={{ dig "accessLog" "percent" 100 $telemetry }}
+            {{- end }}
+            {{- with dig "tracing" "endpoint" "" $telemetry }}
+            - --otlp-endpoint={{ . }}
+            - --trace-percent={{ dig "tracing" "percent" 1 $telemetry }}
+            {{- end }}
             {{- range .Values.cluster.gatewayAddresses }}
             - --gateway={{ . }}
             {{- end }}

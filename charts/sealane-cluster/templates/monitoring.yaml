@@ -21,6 +21,22 @@ spec:
   podMetricsEndpoints:
     - port: admin
       interval: {{ $podMonitor.interval | default "30s" }}
+{{- if $podMonitor.sidecars }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: sealane-sidecars
+  namespace: {{ .Release.Namespace }}
+  labels: {{- toYaml $found | nindent 4 }}
+spec:
+  namespaceSelector: {any: true}
+  # Only pods with a sidecar have a port of this name.
+  selector: {}
+  podMetricsEndpoints:
+    - port: sealane-admin
+      interval: {{ $podMonitor.interval | default "30s" }}
+{{- end }}
 {{- if .Values.gateway.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1

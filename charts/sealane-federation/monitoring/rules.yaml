@@ -263,6 +263,50 @@ groups:
           description: >-
             Their applications are there, but do not answer in time. `sealane status` names the services, and the next step.
           runbook_url: docs/troubleshoot/problems.md#application-hangs
+      - alert: SealaneHighErrorRate
+        expr: >-
+          max(sealane_federation_problems{code="high-error-rate"}) > 0
+        for: 5m
+        labels: {severity: warning, code: high-error-rate}
+        annotations:
+          summary: >-
+            Many requests to {{ $value }} services fail
+          description: >-
+            `sealane status` names the services and their pods.
+          runbook_url: docs/troubleshoot/problems.md#high-error-rate
+      - alert: SealaneProxyAtLimit
+        expr: >-
+          max(sealane_federation_problems{code="proxy-at-limit"}) > 0
+        for: 3m
+        labels: {severity: warning, code: proxy-at-limit}
+        annotations:
+          summary: >-
+            {{ $value }} proxies refuse connections at a limit
+          description: >-
+            `sealane status` names the proxies and the limits.
+          runbook_url: docs/troubleshoot/problems.md#proxy-at-limit
+      - alert: SealaneProxyRestarting
+        expr: >-
+          max(sealane_federation_problems{code="proxy-restarting"}) > 0
+        for: 1m
+        labels: {severity: critical, code: proxy-restarting}
+        annotations:
+          summary: >-
+            {{ $value }} proxies keep restarting, and calls fail
+          description: >-
+            `sealane status` names them. Read the log of their previous run.
+          runbook_url: docs/troubleshoot/problems.md#proxy-restarting
+      - alert: SealaneAgentDuplicate
+        expr: >-
+          max(sealane_federation_problems{code="agent-duplicate"}) > 0
+        for: 3m
+        labels: {severity: critical, code: agent-duplicate}
+        annotations:
+          summary: >-
+            Two agents run with the identity of one cluster
+          description: >-
+            `sealane status` names the cluster. Stop one of the agents.
+          runbook_url: docs/troubleshoot/problems.md#agent-duplicate
       - alert: SealaneNoEndpoints
         expr: >-
           max by (service) (sealane_federation_service_without_endpoints) > 0

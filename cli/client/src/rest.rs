@@ -309,15 +309,36 @@ impl StatusClient {
         server: &ServerAddress,
         consistent: bool,
     ) -> Result<StreamingBody, ServerAttemptError> {
-        let url = format!("https://{}/api/v1/backup?consistent={consistent}", server.status);
+        match self.stream_from(server, &format!("backup?consistent={consistent}")).await {
+            Err(ServerAttemptError::Final(error))
+                if matches!(error.downcast_ref(), Some(CommandFailure::NotFound(_))) =>
+            {
+                let message = "this server's version does not support backups: upgrade the servers first";
+                Err(ServerAttemptError::TryNext(anyhow!(message)))
+            }
+            result => result,
+        }
+    }
+
+    /// Sends a GET request to the first server that responds, and streams the response.
+    ///
+    /// # Errors
+    /// Fails if no server responds, or one refuses the request.
+    pub async fn stream(&self, path: &str) -> Result<StreamingBody> {
+        let attempts = sequential(self.order(), |server| self.stream_from(server, path));
+        first_success(attempts).await.map(|(_, body)| body)
+    }
+
+    async fn stream_from(
+        &self,
+        server: &ServerAddress,
+        path: &str,
+    ) -> Result<StreamingBody, ServerAttemptError> {
+        let url = format!("https://{}/api/v1/{path}", server.status);
         let (status, mut download) =
             self.http.open(&url).await.map_err(|e| ServerAttemptError::TryNext(e.into()))?;
         if status.is_success() {
             return Ok(download);
-        }
-        if status == StatusCode::NOT_FOUND {
-            let message = "this server's version does not support backups: upgrade the servers first";
-            return Err(ServerAttemptError::TryNext(anyhow!(message)));
         }
         let mut body = Vec::new();
         while body.len() < MAX_ERROR_BODY_SIZE

@@ -25,7 +25,7 @@ use topology::DemoEnvironment;
 const HELP: &str = "\
 Examples:
   sealane demo
-  sealane demo --keep            keep it running until Ctrl-C, and show commands to try
+  sealane demo --keep            keep it running with traffic until Ctrl-C, and show commands to try
   sealane demo --verbose         show where the logs are, and log more details
 
 Everything runs on its own loopback addresses (127.x) and in one temporary directory. Both are free again when the \
@@ -138,13 +138,16 @@ pub fn show_logs(lab: &LocalLab) {
 }
 
 async fn leave_running(world: &mut DemoEnvironment, console: &DemoConsole) -> Result<()> {
+    console.print("\nStarting west again, and some steady traffic ...");
+    steps::steady_traffic::restore(world).await?;
+    let _traffic = steps::steady_traffic::start(world).await?;
     let exports = exports(world.lab.launcher().binary(), &world.federation.context);
     let address = DemoEnvironment::outbound_address(&world.east, "cart")?;
     let admin = world.east.pod("client")?.admin;
     console.print(&format!(
         "\nThe demo keeps running until Ctrl-C. Try this in another terminal:\n\n  {exports}\n  \
-         sealane status\n  sealane clusters\n  sealane explain shop/cart --from east\n  curl -s {address}\n  curl -s \
-         http://{admin}/connections\n\n(the demo has stopped the cluster west; the logs are in {})",
+         sealane status\n  sealane stat --by route\n  sealane tap shop/search --count 10\n  sealane ui\n  sealane explain shop/cart --from east\n  curl -s {address}\n  curl -s \
+         http://{admin}/connections\n\n(the logs are in {})",
         world.lab.launcher().logs().display()
     ));
     std::future::pending().await

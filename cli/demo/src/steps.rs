@@ -7,5 +7,6 @@ pub mod enrollment;
 pub mod failover;
 pub mod liveness;
 pub mod networks;
+pub mod steady_traffic;
 pub mod store;
 pub mod unexport;

@@ -2,7 +2,7 @@
 
 use crate::options::ServiceFromArgs;
 use anyhow::Result;
-use sealane_api::{Candidate, CandidatePath, Conflict, Endpoints, Export, OneService, Service};
+use sealane_api::{Candidate, CandidatePath, Conflict, Endpoints, Export, OneService, Problem, Service};
 use sealane_client::output::{self, OutputFormat, or_dash};
 use sealane_client::rest::StatusClient;
 use sealane_core::name::ServiceKey;
@@ -14,10 +14,24 @@ use sealane_core::text::one_line;
 /// Fails if no server responds.
 pub async fn all(client: &StatusClient, format: OutputFormat) -> Result<()> {
     let services = client.services().await?;
+    let problems = problems(client, format).await?;
     output::print(format, &services, |answer| {
         let header = ["service", "type", "ports", "exported by (ready/all)", "imported by", "conflicts"];
-        output::table(header, answer.services.iter().map(row))
+        let notes = answer.services.iter().filter_map(|service| problem_note(service, &problems));
+        output::table(header, answer.services.iter().map(row)) + &String::from_iter(notes)
     })
+}
+
+/// The problems, for a table. Ready endpoints alone do not show that calls work.
+async fn problems(client: &StatusClient, format: OutputFormat) -> Result<Vec<Problem>> {
+    let report = if format == OutputFormat::Table { client.problems().await? } else { None };
+    Ok(report.map(|report| report.problems).unwrap_or_default())
+}
+
+fn problem_note(service: &Service, problems: &[Problem]) -> Option<String> {
+    let Problem { severity, code, message, .. } = service.worst_problem(problems)?;
+    let line = format!("{}: {}/{}: {code}: {message}", severity.as_str(), service.namespace, service.name);
+    Some(format!("\n{}", one_line(line)))
 }
 
 fn row(s: &Service) -> [String; 6] {
@@ -46,8 +60,9 @@ fn ports(s: &Service) -> String {
 /// Fails if no server responds, or there is no such service.
 pub async fn one(client: &StatusClient, service: &ServiceKey, format: OutputFormat) -> Result<()> {
     let answer = client.service(&service.to_string()).await?;
+    let problems = problems(client, format).await?;
     output::print(format, &answer, |OneService { service, .. }| {
-        let table = exports(&service.exports);
+        let table = exports(&service.exports) + &problem_note(service, &problems).unwrap_or_default();
         let conflict = |c: &Conflict| format!("\n{}: {}", c.reason, one_line(c.message.clone()));
         let conflicts: String = service.conflicts.iter().map(conflict).collect();
         format!(

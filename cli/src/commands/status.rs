@@ -207,8 +207,11 @@ async fn first_with_leader(
 
 fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
     let problems = found.as_ref().map(|found| found.text(clock::now())).unwrap_or_default();
-    let clusters: Vec<String> =
-        status.clusters.iter().map(|(standing, n)| format!("{n} {standing}")).collect();
+    let count = |(standing, all): (&String, &u32)| match (standing.as_str(), status.silent_clusters) {
+        ("live", silent @ 1..) => format!("{} live, {silent} silent", all.saturating_sub(silent)),
+        _ => format!("{all} {standing}"),
+    };
+    let clusters: Vec<String> = status.clusters.iter().map(count).collect();
     let rows = servers.iter().map(|s| {
         [
             s.id.to_string(),

@@ -2,6 +2,7 @@
 
 use super::StatsWindow;
 use prost::Message;
+use sealane_core::diagnostics::requests::{RequestSummary, RoutingObjectSummary};
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
     ClusterHealthSummary, InvalidObjectReport, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault,
@@ -12,8 +13,8 @@ use sealane_core::time::Millis;
 use sealane_proto::Wire;
 use std::cmp::Reverse;
 
-/// The bytes of a summary that are reserved for the traffic totals, the version and the counts.
-const RESERVED_BYTES: usize = 1_000;
+/// The bytes of a summary that are reserved for the traffic totals, the agent's error, the version and the counts.
+const RESERVED_BYTES: usize = 1_500;
 /// The byte budget of each section of a summary. Unused bytes go to later sections.
 const MAX_UNHEALTHY_PROXIES_BYTES: usize = 16 * 1024;
 const MAX_FAILURES_BYTES: usize = 20 * 1024;
@@ -49,6 +50,10 @@ pub struct SummaryExtras {
     pub undeclared_http: Vec<UndeclaredHttpPort>,
     /// The callers that the routes of other clusters miss.
     pub route_coverage: Vec<RouteCoverage>,
+    /// The cluster's routes and policies.
+    pub routing_objects: Vec<RoutingObjectSummary>,
+    /// The agent's own lasting errors; at most one.
+    pub agent_errors: Vec<String>,
 }
 
 /// Summarizes a stats window in at most [`MAX_SUMMARY_BYTES`] bytes.
@@ -62,11 +67,17 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         sidecar_faults,
         undeclared_http,
         route_coverage,
+        routing_objects,
+        agent_errors,
     } = extras;
     pod_ranges.truncate(MAX_POD_RANGES);
     let is_unhealthy = |proxy: &ProxySummary| {
         let has_expired = proxy.not_after != Millis(0) && proxy.not_after < clock;
-        proxy.disconnected_ms.is_some() || proxy.behind || !proxy.error.is_empty() || has_expired
+        proxy.disconnected_ms.is_some()
+            || proxy.behind
+            || !proxy.error.is_empty()
+            || proxy.fault.is_some()
+            || has_expired
     };
     let (unhealthy, mut healthy): (Vec<ProxySummary>, Vec<ProxySummary>) =
         window.proxies(now).into_iter().partition(is_unhealthy);
@@ -109,6 +120,8 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         sidecar_faults,
         undeclared_http,
         route_coverage: Some(route_coverage),
+        requests: RequestSummary { routing_objects, ..window.requests.summary(now) },
+        agent_errors,
     }
 }
 

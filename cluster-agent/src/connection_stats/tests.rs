@@ -59,7 +59,13 @@ fn failure(location: &str) -> CallFailure {
 }
 
 fn stats(failures: Vec<CallFailure>, traffic: Vec<TrafficStats>) -> ProxyStatsReport {
-    ProxyStatsReport { failures, traffic, not_after: Millis(90), version: "9.9".to_owned() }
+    ProxyStatsReport {
+        failures,
+        traffic,
+        not_after: Millis(90),
+        version: "9.9".to_owned(),
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -167,6 +173,8 @@ fn summary_prioritizes_problems_and_totals_the_rest() {
     let range = |n: u8| format!("fd00:1234:5678:9abc:def0:1234:{n:x}:0/112").parse::<Cidr>().unwrap();
     let pod_ranges = (0..100).map(range).collect();
     let besides = SummaryExtras {
+        routing_objects: Vec::new(),
+        agent_errors: vec!["x".repeat(500)],
         clock: Millis(1),
         unread,
         unknown: unknown.collect(),
@@ -193,7 +201,11 @@ async fn summary_is_periodic_and_early_on_new_failure() {
     let (connection_stats, begun) = (ProxyStatsCollector::default(), tokio::time::Instant::now());
     let mut pace = SummarySchedule::new(&connection_stats, SourceStatusPublisher::default().sync_state());
     let fails = |location: &str| {
-        connection_stats.record(1, stats(vec![failure(location)], vec![]).to_wire(), &RwLock::default());
+        connection_stats.record(
+            crate::connection_stats::ReportingProxy { id: 1, ..Default::default() },
+            stats(vec![failure(location)], vec![]).to_wire(),
+            &RwLock::default(),
+        );
     };
     let mut reported = Vec::new();
     for location in [None, None, Some("a"), Some("a"), Some("b")] {
@@ -247,7 +259,11 @@ fn proxy_stats_accumulate_in_totals() {
     let connection_stats = ProxyStatsCollector::default();
     for proxy in [1, 2] {
         let report = stats(vec![failure("a")], vec![traffic("cart", 3)]);
-        connection_stats.record(proxy, report.to_wire(), &RwLock::default());
+        connection_stats.record(
+            ReportingProxy { id: proxy, ..Default::default() },
+            report.to_wire(),
+            &RwLock::default(),
+        );
     }
     let text = connection_stats.totals().lock().unwrap().text("sealane_agent");
     let calls = "{cluster=\"west\",service=\"shop/cart\",direction=\"outbound\"} 6";

@@ -1,9 +1,12 @@
 //! A one-minute sliding window of proxy stats, and the list of lost proxies: those that disconnected and have not
 //! reconnected.
 
+use super::faults::{FaultHistory, FaultTracker};
+use super::requests::RequestWindow;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::diagnostics::summary::{
-    ProxyRole, ProxyStatsReport, ProxySummary, RecentFailures, TrafficTally, truncate_text,
+    ProxyFault, ProxyFaultKind, ProxyRole, ProxyStatsReport, ProxySummary, RecentFailures, TrafficTally,
+    truncate_text,
 };
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,6 +30,8 @@ pub struct StatsWindow {
     /// The start time and connection counts of each bucket.
     buckets: VecDeque<(u64, TrafficTally)>,
     pub(super) failures: RecentFailures,
+    pub(super) requests: RequestWindow,
+    pub(super) faults: FaultTracker,
     /// The version and certificate expiry that each proxy reported.
     reported: BTreeMap<u64, (String, Millis)>,
     /// The pod of each proxy that does not report its pod, by connection ID.
@@ -39,6 +44,7 @@ pub struct StatsWindow {
 struct TrackedProxy {
     status: ProxyStatus,
     reported: (String, Millis),
+    faults: FaultHistory,
     /// The configuration version that the proxy has not applied yet, and when the agent first noticed that it was sent.
     pending_version: Option<(u64, u64)>,
 }
@@ -53,6 +59,8 @@ impl StatsWindow {
     pub fn disconnected(&mut self, proxy: u64, now: u64) {
         self.reported.remove(&proxy);
         self.pods.remove(&proxy);
+        self.requests.disconnected(proxy);
+        self.faults.disconnected(proxy, now);
         let tracked = self.proxies.remove(&proxy);
         self.mark_lost(tracked, now);
     }
@@ -71,7 +79,7 @@ impl StatsWindow {
         self.lost.drain(..too_many);
     }
 
-    /// Records a proxy's stats. Returns whether they contain a new failure.
+    /// Records a proxy's stats. Returns whether they contain a new failure or limit.
     pub fn record(&mut self, proxy: u64, stats: &ProxyStatsReport, now: u64) -> bool {
         self.reported.insert(proxy, (truncate_text(&stats.version), stats.not_after));
         self.expire(now);
@@ -81,7 +89,8 @@ impl StatsWindow {
         if let Some((_, tally)) = self.buckets.back_mut() {
             stats.traffic.iter().for_each(|traffic| tally.add(traffic));
         }
-        let mut is_new = false;
+        self.requests.record(proxy, &stats.requests, now);
+        let mut is_new = self.faults.record_limit(proxy, &stats.limit, now);
         for failure in &stats.failures {
             is_new |= self.failures.add(failure, now);
         }
@@ -105,7 +114,10 @@ impl StatsWindow {
                 });
             let pod = status.pod.as_ref().or_else(|| self.pods.get(id)).cloned();
             let status = ProxyStatus { pod, ..status.clone() };
-            self.proxies.insert(*id, TrackedProxy { status, reported, pending_version });
+            self.proxies.insert(
+                *id,
+                TrackedProxy { status, reported, faults: self.faults.history(*id), pending_version },
+            );
         }
         self.mark_lost(before.into_values(), now);
         let here: BTreeSet<_> = self.proxies.values().map(|tracked| reconnect_key(&tracked.status)).collect();
@@ -128,7 +140,10 @@ impl StatsWindow {
     /// period.
     pub(super) fn proxies(&self, now: u64) -> Vec<ProxySummary> {
         let lost = self.lost.iter().map(|(since, tracked)| (tracked, Some(now.saturating_sub(*since))));
-        let lost = lost.filter(|(_, ms)| ms.is_some_and(|ms| ms >= PROXY_GRACE_PERIOD_MS));
+        let is_restarting = |tracked: &TrackedProxy| {
+            tracked.fault(now).is_some_and(|fault| fault.kind == ProxyFaultKind::Restarting)
+        };
+        let lost = lost.filter(|(tracked, ms)| *ms >= Some(PROXY_GRACE_PERIOD_MS) || is_restarting(tracked));
         let here = self.proxies.values().map(|tracked| (tracked, None));
         lost.chain(here).map(|(tracked, lost_ms)| tracked.summary(lost_ms, now)).collect()
     }
@@ -139,8 +154,19 @@ impl StatsWindow {
 }
 
 impl TrackedProxy {
+    fn fault(&self, now: u64) -> Option<ProxyFault> {
+        let (kind, message) = match self.status.error == UNRESPONSIVE_PROXY_ERROR {
+            true => (
+                ProxyFaultKind::Unresponsive,
+                "it answers no ping of its agent, so it hangs or its network is down".to_owned(),
+            ),
+            false => self.faults.current(now)?,
+        };
+        Some(ProxyFault { kind, message, address: truncate_text(&self.status.inbound_address) })
+    }
+
     fn summary(&self, disconnected_ms: Option<u64>, now: u64) -> ProxySummary {
-        let TrackedProxy { status, reported: (version, not_after), pending_version } = self;
+        let TrackedProxy { status, reported: (version, not_after), pending_version, .. } = self;
         let more = [&status.unreached, &status.uncaptured, &status.bypassed].into_iter().flatten();
         let errors: Vec<&str> = std::iter::once(&status.error).chain(more).map(String::as_str).collect();
         let error = errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
@@ -154,6 +180,7 @@ impl TrackedProxy {
                 .is_some_and(|(_, since)| now.saturating_sub(since) > PROXY_GRACE_PERIOD_MS),
             not_after: *not_after,
             error: truncate_text(&error),
+            fault: self.fault(now),
         }
     }
 }

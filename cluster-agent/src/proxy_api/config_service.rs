@@ -5,7 +5,7 @@
 
 use super::local_calls::{Subscriber, SubscriptionRegistry};
 use super::registry::ProxyRegistry;
-use crate::connection_stats::ProxyStatsCollector;
+use crate::connection_stats::{ProxyStatsCollector, ReportingProxy};
 use sealane_agent_model::catalog::{LocalCluster, locality_of};
 use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, MeshChanges, PolicyKey};
@@ -75,6 +75,8 @@ pub struct ConfigService {
     pub subscriptions: SubscriptionRegistry,
     /// Whether meshed sidecars refuse calls that they cannot look up.
     pub refuse_unknown: bool,
+    /// What the proxies record about requests.
+    pub telemetry: wire::Telemetry,
     /// The proxies' connection stats.
     pub connection_stats: ProxyStatsCollector,
     /// Ends all configuration streams when cancelled.
@@ -327,6 +329,8 @@ impl ConfigService {
         let reporter = ProbeReporterId(proxy.id);
         let is_gateway = matches!(proxy.role, ProxyConfigRole::Gateway);
         tracing::info!(proxy = proxy.id, spiffe_id = %proxy.spiffe_id, role = ?proxy.role, "proxy connected");
+        let process = format!("{} {}", proxy.spiffe_id, proxy.inbound_address);
+        self.connection_stats.connected(proxy.id, &process);
         if is_gateway {
             // Ignore a send error: the receiver is dropped only when the agent stops.
             let _ = self.probes.send(LaneEvent::Join(reporter)).await;
@@ -520,6 +524,7 @@ impl ConfigService {
             hello::FEATURE_SUMMARIES,
             hello::FEATURE_LOCAL_CALLS,
             hello::FEATURE_ROUTES,
+            hello::FEATURE_REQUESTS,
         ];
         hello.features.extend(features.map(str::to_owned));
         wire::ProxyWelcome {
@@ -529,6 +534,7 @@ impl ConfigService {
             network: self.own.network.to_string(),
             locality: Some(locality.to_wire()),
             on_kubernetes: self.own.on_kubernetes,
+            telemetry: Some(self.telemetry.clone()),
         }
     }
 
@@ -541,7 +547,15 @@ impl ConfigService {
             match request.kind {
                 Some(Request::Applied(applied)) => self.on_applied(proxy, applied),
                 Some(Request::Experience(reported)) => {
-                    self.connection_stats.record(proxy.id, reported, &self.index)
+                    let (workload, pod) = match &proxy.role {
+                        ProxyConfigRole::Sidecar(pod) => (proxy.spiffe_id.workload_name(), pod.as_ref()),
+                        ProxyConfigRole::Gateway => (None, None),
+                    };
+                    self.connection_stats.record(
+                        ReportingProxy { id: proxy.id, workload, pod },
+                        reported,
+                        &self.index,
+                    );
                 }
                 Some(Request::Probes(report)) => self.on_probes(proxy, report).await?,
                 Some(Request::Answer(answer)) => self.proxies.on_answer(proxy.id, answer),

@@ -100,6 +100,15 @@ impl CatalogStreamState {
         self.lacks_routes
     }
 
+    /// Why there has been no session for at least `ms` milliseconds.
+    #[must_use]
+    pub fn lasting_error(&self, ms: u64) -> Option<&str> {
+        match &self.state {
+            CatalogSessionState::Lost { error } if clock::now().since(self.since) >= ms => Some(error),
+            _ => None,
+        }
+    }
+
     /// The rejected changes that belong to no service.
     #[must_use]
     pub fn refused(&self) -> Vec<String> {

@@ -1,9 +1,11 @@
-//! Handles diagnostic queries that operators send through the federation servers: logs, test calls and routes.
+//! Handles diagnostic queries that operators send through the federation servers: logs, test calls, routes and taps.
 //!
 //! The agent answers for its own log and for routes, and forwards other queries to its proxies.
 //!
 //! Invariant: every query gets an answer or an error within the timeout. Concurrency is limited.
 
+use super::tap;
+use crate::connection_stats::ProxyStatsCollector;
 use crate::proxy_api::registry::ProxyRegistry;
 use crate::route_queries::RouteQuerySources;
 use futures::stream::{self, StreamExt};
@@ -42,6 +44,8 @@ const TRUNCATED_ANSWER_ERROR: &str =
 pub struct QueryHandler {
     proxies: ProxyRegistry,
     routes: Option<RouteQuerySources>,
+    /// Knows the proxies of each service. `None` unless the cluster allows taps.
+    taps: Option<ProxyStatsCollector>,
     permits: Arc<Semaphore>,
 }
 
@@ -49,7 +53,18 @@ impl QueryHandler {
     /// Creates a handler that forwards queries to `proxies`.
     #[must_use]
     pub fn new(proxies: ProxyRegistry) -> Self {
-        QueryHandler { proxies, routes: None, permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)) }
+        QueryHandler {
+            proxies,
+            routes: None,
+            taps: None,
+            permits: Arc::new(Semaphore::new(MAX_CONCURRENT_QUERIES)),
+        }
+    }
+
+    /// Allows taps if `stats` is set.
+    #[must_use]
+    pub fn with_taps(self, stats: Option<ProxyStatsCollector>) -> Self {
+        QueryHandler { taps: stats, ..self }
     }
 
     /// Also answers queries about routes.
@@ -115,6 +130,14 @@ impl QueryHandler {
                 let kind =
                     Some(self.answer_routes(query.clone()).await.map_or_else(Said::Refused, Said::Routes));
                 send(reply, Answer { number, more: false, kind }).await
+            }
+            Some(Asked::Tap(filter)) => {
+                let events = tap::poll(&self.proxies, self.taps.as_ref(), by, filter).await;
+                send(
+                    reply,
+                    Answer { number, more: false, kind: Some(events.map_or_else(Said::Refused, Said::Tap)) },
+                )
+                .await
             }
             None => {
                 let why = "this agent version does not support the query: upgrade the chart sealane-cluster, or the agent";
@@ -244,7 +267,10 @@ async fn send_log(
 }
 
 /// The next part of a proxy's answer, or the error.
-async fn next_part(answers: &mut mpsc::Receiver<Answer>, deadline: Instant) -> Result<Answer, String> {
+pub(super) async fn next_part(
+    answers: &mut mpsc::Receiver<Answer>,
+    deadline: Instant,
+) -> Result<Answer, String> {
     match timeout_at(deadline, answers.recv()).await {
         Ok(Some(Answer { kind: Some(Said::Refused(why)), .. })) => Err(why),
         Ok(Some(part)) => Ok(part),
@@ -315,6 +341,8 @@ mod tests {
         }
         let proxy = Some(Asked::Logs(Logs { program: "shop/cart-0".to_owned(), lines: 5 }));
         assert_eq!(asked(proxy).await, [refused(7, "no proxy shop/cart-0 is connected to this agent")]);
+        let tap = asked(Some(Asked::Tap(Default::default()))).await;
+        assert!(matches!(&tap[0].kind, Some(Said::Refused(why)) if why.contains("--allow-tap")));
         let why = "no proxy that supports diagnostic queries is connected to this agent";
         assert_eq!(asked(Some(Asked::Call(Default::default()))).await, [refused(7, why)]);
         assert!(matches!(&asked(None).await[0].kind, Some(Said::Refused(why)) if why.contains("upgrade")));

@@ -268,6 +268,7 @@ impl UplinkFixture {
                 connection_stats: self.connection_stats.clone(),
                 proxies: ProxyRegistry::default().subscribe(),
                 sync_state: SourceStatusPublisher::default().sync_state(),
+                catalog_stream: watch::Sender::default().subscribe(),
                 dns: Arc::default(),
                 index: Arc::default(),
                 network: name("east"),
@@ -539,7 +540,11 @@ async fn summaries_are_sent_only_to_servers_that_support_them() {
         first_ms: 0,
     };
     let report = ProxyStatsReport { failures: vec![failure], ..ProxyStatsReport::default() };
-    script.connection_stats.record(1, report.to_wire(), &RwLock::default());
+    script.connection_stats.record(
+        crate::connection_stats::ReportingProxy { id: 1, ..Default::default() },
+        report.to_wire(),
+        &RwLock::default(),
+    );
     let Some(watch_request::Kind::Summary(summary)) = stream_end.next().await.kind else {
         panic!("no summary")
     };

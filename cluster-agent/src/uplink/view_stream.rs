@@ -200,7 +200,7 @@ impl ViewWatchLoop {
         let mut leadership = self.leadership.clone();
         let mut term = leadership.term();
         let (mut ack_pending, mut next) = (false, Instant::now());
-        let (mut schedule, mut accepts_summaries) = (self.summaries.schedule(), false);
+        let (mut schedule, mut server) = (self.summaries.schedule(), wire::Hello::default());
         let (answered, answers) = mpsc::channel(ANSWER_QUEUE_CAPACITY);
         let mut forwarding = pin!(forward_answers(answers, sender.clone()));
         loop {
@@ -217,9 +217,9 @@ impl ViewWatchLoop {
                 () = leadership.wait_term_changed(term) => None,
                 () = sleep_until(next), if ack_pending => None,
                 error = &mut forwarding => return Err(error),
-                () = schedule.due(), if accepts_summaries => {
+                () = schedule.due(), if hello::has_feature(&server, hello::FEATURE_SUMMARIES) => {
                     schedule.mark_sent();
-                    self.send_summary(&sender, term.is_some());
+                    self.send_summary(&sender, &server, term.is_some());
                     continue;
                 }
             };
@@ -230,7 +230,7 @@ impl ViewWatchLoop {
             };
             let kind = message.kind.ok_or_else(|| UplinkError::Protocol("an empty message".to_owned()))?;
             if let Reply::Subscribed(wire::Subscribed { hello: Some(theirs), .. }) = &kind {
-                accepts_summaries = hello::has_feature(theirs, hello::FEATURE_SUMMARIES);
+                server = theirs.clone();
             }
             self.handle_side_message(&kind, &answered)?;
             match receiver.on(kind) {
@@ -277,9 +277,13 @@ impl ViewWatchLoop {
     }
 
     /// Sends the summary of proxy stats. If the queue is full it is dropped, and the next one replaces it.
-    fn send_summary(&self, sender: &mpsc::Sender<wire::WatchRequest>, is_leader: bool) {
+    fn send_summary(&self, sender: &mpsc::Sender<wire::WatchRequest>, server: &wire::Hello, is_leader: bool) {
         let cached_view = self.cached_view.borrow().clone();
-        let summary = self.summaries.summary(&cached_view, is_leader);
+        let mut summary = self.summaries.summary(&cached_view, is_leader);
+        // An older server would refuse the whole summary as too large.
+        if !hello::has_feature(server, hello::FEATURE_REQUESTS) {
+            summary.requests = Default::default();
+        }
         if sender.try_send(wire::WatchRequest { kind: Some(Request::Summary(summary.to_wire())) }).is_err() {
             tracing::debug!("the federation server is not reading: a summary was dropped");
         }

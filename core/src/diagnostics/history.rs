@@ -119,12 +119,14 @@ kinds! {
     RootsChanged = "roots-changed",
     /// The namespaces that a cluster imports into changed.
     NamespacesChanged = "namespaces-changed",
+    /// An administrator began to watch the requests of a service.
+    TapStarted = "tap-started",
 }
 
 impl Kind {
     /// The kinds of history entries that no raft command causes. Each server observes these events on its own.
-    pub const OBSERVED: [Kind; 4] =
-        [Kind::ServerStarted, Kind::ServerLost, Kind::ServerReturned, Kind::LeaderElected];
+    pub const OBSERVED: [Kind; 5] =
+        [Kind::TapStarted, Kind::ServerStarted, Kind::ServerLost, Kind::ServerReturned, Kind::LeaderElected];
 }
 
 impl fmt::Display for Kind {

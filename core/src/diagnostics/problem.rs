@@ -8,6 +8,7 @@ mod certificates;
 mod clusters;
 mod context;
 mod detect;
+mod error_rates;
 mod exports;
 mod formatting;
 mod gateways;
@@ -15,6 +16,7 @@ mod imports;
 mod manifests;
 mod networks;
 mod reference;
+mod root_causes;
 mod servers;
 mod sidecars;
 #[cfg(test)]
@@ -23,7 +25,9 @@ mod undeclared_http;
 mod unexplained_calls;
 
 pub use calls::ONGOING_FAILURE_WINDOW_MS;
+pub use context::AGENT_SILENCE_TIMEOUT_MS;
 pub use detect::find;
+pub use error_rates::error_rate_severity;
 pub use exports::misspelling;
 pub use manifests::{
     EXPORT_REFUSED_PREFIX, IMPORT_NOT_READY_PREFIX, MANIFEST_DIRECTORY_SUBJECT, MANIFEST_ERROR_PREFIX,
@@ -187,6 +191,8 @@ codes! {
     AgentSilent = "agent-silent",
     /// An agent's clock is more than ten seconds off.
     AgentClockWrong = "agent-clock-wrong",
+    /// A second agent runs with a cluster's identity, and is refused.
+    AgentDuplicate = "agent-duplicate",
     /// An agent cannot apply its view, or has an outdated one.
     ViewOutdated = "view-outdated",
     /// Clusters in the same network have overlapping pod addresses.
@@ -199,6 +205,10 @@ codes! {
     ProxyCertificateExpired = "proxy-certificate-expired",
     /// A proxy is not connected to its agent, or does not apply its configuration.
     ProxyOutdated = "proxy-outdated",
+    /// A proxy refuses connections, because it has reached a limit.
+    ProxyAtLimit = "proxy-at-limit",
+    /// A proxy stops and returns again and again, and calls fail.
+    ProxyRestarting = "proxy-restarting",
     /// A pod requests a sidecar but has none.
     SidecarMissing = "sidecar-missing",
     /// Connections of a pod bypass its sidecar.
@@ -211,6 +221,8 @@ codes! {
     ApplicationRefuses = "application-refuses",
     /// An application accepts no connections, or does not respond.
     ApplicationHangs = "application-hangs",
+    /// Many of the HTTP or gRPC requests to a service fail.
+    HighErrorRate = "high-error-rate",
     /// A service has no ready endpoint anywhere.
     NoEndpoints = "no-endpoints",
     /// Clusters export a service differently.

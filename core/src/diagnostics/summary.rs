@@ -7,6 +7,7 @@ mod metrics;
 pub use counters::{RecentFailures, TrafficTally};
 pub use metrics::ConnectionMetrics;
 
+use super::requests::RequestSummary;
 use super::route_coverage::RouteCoverage;
 use crate::name::{ClusterName, ServiceKey};
 use crate::net::cidr::Cidr;
@@ -19,7 +20,7 @@ pub const CONNECT_LATENCY_BUCKETS_US: [u64; 17] = [
     2_048_000, 4_096_000, 8_192_000, 16_384_000,
 ];
 
-/// Maximum encoded size of a summary.
+/// Maximum encoded size of a summary, without its requests.
 pub const MAX_SUMMARY_BYTES: usize = 64 * 1024;
 /// Maximum size of one text in a summary.
 pub const MAX_SUMMARY_TEXT_BYTES: usize = 500;
@@ -41,6 +42,10 @@ pub struct ProxyStatsReport {
     pub not_after: Millis,
     /// The proxy's build version.
     pub version: String,
+    /// The completed HTTP requests.
+    pub requests: RequestSummary,
+    /// The limit at which the proxy refused connections. Empty if it refused none.
+    pub limit: String,
 }
 
 /// The health summary of one cluster.
@@ -70,6 +75,10 @@ pub struct ClusterHealthSummary {
     pub undeclared_http: Vec<UndeclaredHttpPort>,
     /// The callers that the routes of other clusters miss. `None` if the agent is too old for routes.
     pub route_coverage: Option<Vec<RouteCoverage>>,
+    /// The HTTP requests of the last minute.
+    pub requests: RequestSummary,
+    /// The agent's own lasting errors.
+    pub agent_errors: Vec<String>,
 }
 
 /// A port of a Service or an import that declares no protocol, but receives HTTP.
@@ -129,6 +138,30 @@ pub struct ProxySummary {
     pub not_after: Millis,
     /// The proxy's last error. Empty if there is none.
     pub error: String,
+    /// What keeps the proxy from serving calls.
+    pub fault: Option<ProxyFault>,
+}
+
+/// A fault that a proxy reports of itself, or that its agent sees.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyFault {
+    /// The kind of fault.
+    pub kind: ProxyFaultKind,
+    /// What was seen.
+    pub message: String,
+    /// The address of the proxy's inbound listener, which leads to the services of its pod.
+    pub address: String,
+}
+
+/// The kinds of proxy faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ProxyFaultKind {
+    /// It stopped answering its agent's pings.
+    Unresponsive,
+    /// It refuses connections, because it has reached a limit.
+    Limit,
+    /// Its connection to the agent ends again and again.
+    Restarting,
 }
 
 /// The role of a proxy.

@@ -228,6 +228,7 @@ async fn assemble(directory: &ServerDirectory, settings: ServerSettings) -> anyh
         leasing,
         summaries,
         problem_cache: ProblemCache::default(),
+        request_history: Default::default(),
         replica,
         writer,
         peers,

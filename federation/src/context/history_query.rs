@@ -41,7 +41,7 @@ impl ServerContext {
         let (mut unresponsive, mut best): (_, Option<(Millis, ServerId)>) = (Vec::new(), None);
         let widened = server_events::widened(&query);
         let mut seen = self.history.observed(&widened);
-        if own > query.since || (query.cluster.is_none() && query.service.is_none()) {
+        if own > query.since || query.cluster.is_none() {
             let others: Vec<ServerId> =
                 self.state().servers.keys().copied().filter(|id| *id != self.id).collect();
             let requests =

@@ -7,11 +7,15 @@ use sealane_core::diagnostics::history::{HistoryChange, leader_elected, started}
 impl ServerContext {
     /// Records server events that this server observed in the change history.
     pub(crate) fn observe(&self, changes: impl IntoIterator<Item = HistoryChange>) {
+        self.observe_as(&format!("server {}", self.id), changes);
+    }
+
+    /// Records what somebody did through this server without a raft command.
+    pub(crate) fn observe_as(&self, by: &str, changes: impl IntoIterator<Item = HistoryChange>) {
         let (revision, at) = (self.replica.state().1.revision(), self.writer.clock().now());
-        let by = format!("server {}", self.id);
         changes
             .into_iter()
-            .for_each(|change| self.history.record_observation(history::entry(revision, at, &by, change)));
+            .for_each(|change| self.history.record_observation(history::entry(revision, at, by, change)));
     }
 }
 

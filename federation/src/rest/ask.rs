@@ -59,11 +59,7 @@ pub(super) async fn ask(
     headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, ApiErrorResponse> {
-    // Refuse browsers: they present the client certificate for cross-site requests too.
-    if headers.contains_key("sec-fetch-site") {
-        let message = "browsers may not query clusters: use `sealane check` or `sealane diagnose`".to_owned();
-        return Err(ApiErrorResponse(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message));
-    }
+    refuse_browsers(&headers)?;
     let body = body.map_err(|error| ApiErrorResponse::invalid(error.to_string()))?;
     let question = serde_json::from_slice(&body).map_err(|error| {
         ApiErrorResponse::invalid(format!("invalid diagnostic query: {error}; {OPENAPI_HINT}"))
@@ -95,6 +91,16 @@ pub(super) async fn ask(
     Ok((kind, Body::from_stream(ReceiverStream::new(parts))).into_response())
 }
 
+/// Browsers present the client certificate for cross-site requests too.
+pub(super) fn refuse_browsers(headers: &HeaderMap) -> Result<(), ApiErrorResponse> {
+    if headers.contains_key("sec-fetch-site") {
+        let message =
+            "browsers may not query clusters: use `sealane check`, `sealane tap` or `sealane diagnose`";
+        return Err(ApiErrorResponse(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message.to_owned()));
+    }
+    Ok(())
+}
+
 /// Explains why a query could not be sent, given the cluster's lease and whether there is a leader.
 fn query_error_message(
     cluster: &ClusterName,
@@ -107,7 +113,7 @@ fn query_error_message(
              clusters are not affected. `sealane status` lists the missing servers"
         ),
         (AgentQueryError::NoAgent, Lease::Lapsed { since }) => format!(
-            "the agent of {cluster} is not connected: its lease expired at {}. Run `sealane status` for the next step",
+            "the agent of {cluster} is not connected: its lease expired at {}. Its proxies may still serve calls. Run `sealane status` for the next step",
             rfc3339(since)
         ),
         _ => error.to_string(),
@@ -230,7 +236,7 @@ fn describe_query(kind: &Asked) -> String {
             format!("call {}", service.unwrap_or_default())
         }
         Asked::Logs(logs) => format!("logs of {}", logs.program),
-        Asked::Routes(_) => "routes".to_owned(),
+        Asked::Routes(_) | Asked::Tap(_) => "routes".to_owned(),
     }
 }
 
@@ -249,7 +255,9 @@ fn from_wire(reply: Said) -> AnswerPart {
         Said::Logs(pb::LogLines { lines, program, silent }) => {
             AnswerPart::Logs(LogPart { program, lines, silent: stated(silent) })
         }
-        Said::Routes(_) => AnswerPart::Refused("the agent sent a response to another query".to_owned()),
+        Said::Routes(_) | Said::Tap(_) => {
+            AnswerPart::Refused("the agent sent a response to another query".to_owned())
+        }
         Said::Refused(why) => AnswerPart::Refused(why),
     }
 }
@@ -306,6 +314,7 @@ mod tests {
     #[test]
     fn proxies_of_other_replicas_are_found_by_missing_logs() {
         let proxy = |pod: &str, disconnected_ms| ProxySummary {
+            fault: None,
             role: ProxyRole::Sidecar,
             pod: pod.to_owned(),
             version: String::new(),

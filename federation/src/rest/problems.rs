@@ -151,7 +151,9 @@ pub(crate) async fn diagnosis_loop(serving: ServerContext) {
         }
         let serving_clone = serving.clone();
         let sample = tokio::task::spawn_blocking(move || {
-            FederationHealthSample::of(serving_clone.id, &serving_clone.state(), &problems, &collected)
+            let state = serving_clone.state();
+            super::requests::record_history(&serving_clone, &state, &collected);
+            FederationHealthSample::of(serving_clone.id, &state, &problems, &collected)
         });
         match sample.await {
             Ok(sample) => serving.metrics.set_federation_health(sample),

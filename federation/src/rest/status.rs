@@ -31,6 +31,11 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
     let standings = standings(&reading.state);
     let (found, collected) = problems_with_input(&reading.serving, who.certificate()).await;
     let warnings = warnings(&reading, suspected, &standings, &collected);
+    let is_silent = |cluster: &sealane_core::state::Cluster| {
+        let last_seen = collected.clusters.get(&cluster.id).and_then(|observation| observation.last_seen_ms);
+        matches!(cluster.lease, sealane_core::state::Lease::Live { .. })
+            && last_seen.is_none_or(|ms| ms > sealane_core::diagnostics::problem::AGENT_SILENCE_TIMEOUT_MS)
+    };
     ApiJson(api::Status {
         federation: reading.serving.federation.to_string(),
         trust_domain: reading.serving.trust_domain.to_string(),
@@ -42,6 +47,9 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
         applied: reading.raft.applied,
         commit: reading.raft.commit,
         suspected_self: suspected,
+        silent_clusters: count(
+            reading.state.clusters.values().filter(|cluster| suspected && is_silent(cluster)).count(),
+        ),
         servers: count(members(&reading.raft, &reading.state).len()),
         clusters: standings
             .into_iter()

@@ -3,6 +3,7 @@
 //! Invariant: summaries use bounded memory, whatever the number of agents and the size of their summaries.
 
 use super::merge::ReplicaSummary;
+use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::summary::{
     CallFailure, ClusterHealthSummary, InvalidObjectReport, ProxySummary, SidecarFault, TrafficStats,
     UnknownServiceLookup,
@@ -17,8 +18,8 @@ use std::time::{Duration, Instant};
 const MAX_REPLICAS_PER_CLUSTER: usize = 8;
 /// How long an agent's summary is kept after its connection ends. The agent may reconnect to this server or to another.
 const DISCONNECTED_SUMMARY_TTL: Duration = Duration::from_secs(60);
-/// Maximum memory for all summaries, enough for 500 clusters with 100 KiB each.
-const MAX_TOTAL_BYTES: usize = 64 << 20;
+/// Maximum memory for all summaries, enough for 500 clusters with 100 KiB and 100 edges each.
+const MAX_TOTAL_BYTES: usize = 96 << 20;
 /// The approximate heap size of the service and cluster names in one entry of a summary.
 const NAME_OVERHEAD_BYTES: usize = 96;
 
@@ -134,6 +135,21 @@ impl SummaryStore {
     }
 }
 
+fn estimate_request_bytes(requests: &RequestSummary) -> usize {
+    let edges = requests.edges.iter().map(|entry| {
+        let (edge, _) = entry;
+        size_of_val(entry)
+            + NAME_OVERHEAD_BYTES
+            + edge.route.len()
+            + edge.workload.len()
+            + edge.peer_workload.len()
+    });
+    let pods = requests.pods.iter().map(|pod| size_of_val(pod) + pod.pod.len());
+    let objects =
+        requests.routing_objects.iter().map(|one| size_of_val(one) + one.object.len() + one.summary.len());
+    edges.chain(pods).chain(objects).map(|bytes| bytes + NAME_OVERHEAD_BYTES).sum()
+}
+
 /// Estimates a summary's memory use in bytes.
 fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
     let proxies = summary.proxies.iter();
@@ -147,7 +163,11 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
         .map(|u| size_of::<InvalidObjectReport>() + u.subject.len() + u.why.len());
     let faults =
         summary.sidecar_faults.iter().map(|f| size_of::<SidecarFault>() + f.pod.len() + f.reason.len());
+    let faults = faults
+        .chain(summary.proxies.iter().flat_map(|p| &p.fault).map(|f| f.message.len() + f.address.len()));
     size_of::<ClusterHealthSummary>()
+        + estimate_request_bytes(&summary.requests)
+        + summary.agent_errors.iter().map(|error| size_of::<String>() + error.len()).sum::<usize>()
         + summary.version.len()
         + proxies.chain(failures).chain(unread).chain(faults).sum::<usize>()
         + summary.traffic.len() * (size_of::<TrafficStats>() + NAME_OVERHEAD_BYTES)

@@ -4,6 +4,7 @@
 //! both summaries for a while, and the connected entry wins. If one replica's proxy list is truncated, sidecars that other
 //! replicas report as disconnected are omitted, because they may have moved to that replica.
 
+use sealane_core::diagnostics::requests::{RequestSummary, RequestTally};
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, InvalidObjectReport, ProxyRole,
     ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UnknownServiceLookup,
@@ -53,6 +54,8 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
     let supports_routes = pieces.iter().all(|piece| piece.summary.route_coverage.is_some());
     let summary = ClusterHealthSummary {
         route_coverage: supports_routes.then(|| coverage.into_iter().cloned().collect()),
+        requests: requests(&pieces),
+        agent_errors: pieces.iter().flat_map(|piece| piece.summary.agent_errors.clone()).collect(),
         now: newest.summary.now,
         version: newest.summary.version.clone(),
         sidecar_faults: sidecar_faults(&pieces),
@@ -60,6 +63,18 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         ..merged.into_summary()
     };
     Some(ReplicaSummary { summary: Arc::new(summary), ..newest })
+}
+
+fn requests(pieces: &[ReplicaSummary]) -> RequestSummary {
+    let (mut sum, all) = (RequestTally::default(), || pieces.iter().map(|piece| &piece.summary.requests));
+    all().for_each(|requests| sum.add(requests));
+    // Only the leading replica reports the objects.
+    let routing_objects = all().map(|requests| &requests.routing_objects).max_by_key(|objects| objects.len());
+    let period_ms = all().map(|requests| requests.period_ms).max().unwrap_or_default();
+    RequestSummary {
+        routing_objects: routing_objects.cloned().unwrap_or_default(),
+        ..sum.into_summary(period_ms)
+    }
 }
 
 /// Merges and deduplicates sidecar faults. A sidecar connects to one replica, so it is disconnected only if every replica
@@ -169,7 +184,7 @@ impl SummaryMerger {
 }
 
 fn is_healthy(proxy: &ProxySummary) -> bool {
-    proxy.disconnected_ms.is_none() && !proxy.behind && proxy.error.is_empty()
+    proxy.disconnected_ms.is_none() && !proxy.behind && proxy.error.is_empty() && proxy.fault.is_none()
 }
 
 #[cfg(test)]
@@ -180,6 +195,7 @@ mod tests {
 
     fn proxy(pod: &str, disconnected_ms: Option<u64>) -> ProxySummary {
         ProxySummary {
+            fault: None,
             role: ProxyRole::Sidecar,
             pod: pod.to_owned(),
             version: String::new(),

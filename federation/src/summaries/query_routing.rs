@@ -121,7 +121,7 @@ fn target_pod(ask: &Ask) -> Option<&str> {
     let pod = match ask.kind.as_ref()? {
         ask::Kind::Call(call) => &call.proxy,
         ask::Kind::Logs(logs) => &logs.program,
-        ask::Kind::Routes(_) => return None,
+        ask::Kind::Routes(_) | ask::Kind::Tap(_) => return None,
     };
     Some(pod.as_str()).filter(|pod| !pod.is_empty())
 }
@@ -200,6 +200,7 @@ mod tests {
 
     fn with_proxy(pod: &str) -> Arc<ClusterHealthSummary> {
         let proxy = ProxySummary {
+            fault: None,
             role: ProxyRole::Sidecar,
             pod: pod.to_owned(),
             version: String::new(),

@@ -17,6 +17,7 @@ const CSP_VALUE: &str = "default-src 'none'; script-src 'self'; style-src 'self'
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NavSection {
     Map,
+    Graph,
     Problems,
     Services,
     Trust,
@@ -25,8 +26,9 @@ pub(super) enum NavSection {
 }
 
 impl NavSection {
-    const ALL: [(NavSection, &'static str, &'static str); 6] = [
+    const ALL: [(NavSection, &'static str, &'static str); 7] = [
         (NavSection::Map, "/ui/", "Clusters"),
+        (NavSection::Graph, "/ui/graph", "Graph"),
         (NavSection::Problems, "/ui/problems", "Problems"),
         (NavSection::Services, "/ui/services", "Services"),
         (NavSection::Trust, "/ui/trust", "Trust"),

@@ -27,6 +27,7 @@ pub type Authenticator = Arc<dyn Fn(&Extensions) -> Option<Extensions> + Send + 
 pub fn router(authenticator: Authenticator, api: Router) -> Router {
     let pages = Router::new()
         .route("/ui/", get(pages::overview::page))
+        .route("/ui/graph", get(pages::graph::page))
         .route("/ui/problems", get(pages::problems::page))
         .route("/ui/problems/{code}", get(pages::problem_help::page))
         .route("/ui/services", get(pages::services::page))

@@ -1,10 +1,12 @@
 //! One module for each page.
 
 pub(crate) mod cluster;
+pub(crate) mod graph;
 pub(crate) mod history;
 pub(crate) mod overview;
 pub(crate) mod problem_help;
 pub(crate) mod problems;
+pub(crate) mod requests;
 pub(crate) mod service;
 pub(crate) mod services;
 pub(crate) mod trust;

@@ -6,7 +6,7 @@
   const POLL_INTERVAL = 30000; // poll interval without an event stream
   const live = document.getElementById("live");
   const main = document.getElementById("main");
-  const showsTraffic = /^\/ui\/($|clusters\/|services\/)/.test(location.pathname); // the map, one cluster, one service
+  const showsTraffic = /^\/ui\/($|graph|clusters\/|services\/)/.test(location.pathname); // the map, the graph, one cluster, one service
   let source = null;
   let event = ""; // the last one that was seen, to go on from there
   let due = 0;

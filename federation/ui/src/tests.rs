@@ -1,7 +1,7 @@
 //! Tests HTML escaping on every page, and the map with few and many clusters.
 
 use super::api_client::parse_response;
-use super::pages::{cluster, history, overview, problems, service, services, trust, what_if};
+use super::pages::{cluster, graph, history, overview, problems, service, services, trust, what_if};
 use super::*;
 use maud::Markup;
 use sealane_api::{Clusters, OneCluster, OneService, Problems, Servers, Services, Traffic, Trust};
@@ -128,7 +128,7 @@ fn service_pages_escape_user_input() {
         "exports": [{"cluster": evil, "valid": false, "reason": evil, "observed": 1, "endpoints": 1, "ready": 0, "changed": evil}],
         "conflicts": [{"reason": evil, "message": evil}], "importers": [evil]});
     let services: Services = answer(&fresh(json!({"services": [service]})));
-    assert_escaped("services", services::render(&services, &asked(&json!({}))));
+    assert_escaped("services", services::render(&services, &[], &asked(&json!({}))));
     let one: OneService = answer(&fresh(json!({"service": service})));
     let locality = json!({"region": evil, "zone": null});
     let explanation = json!({"namespace": evil, "name": evil, "from": evil, "imported": false, "not_imported": evil,
@@ -136,7 +136,15 @@ fn service_pages_escape_user_input() {
         "decisions": [{"cluster": evil, "kind": "gateway", "address": evil, "endpoint": null, "locality": locality,
             "spiffe_id": evil, "outcome": "rejected", "reason": evil, "candidate": null}],
         "troubles": [{"cluster": evil, "message": evil}]});
+    let stats = json!({"age_ms": 0, "per_second": 1.0, "success_rate": 0.5, "p50_us": 1, "p99_us": 1, "requests": 9,
+        "failures": 9, "errors": 1, "encrypted": false, "federated": true, "service": evil, "route": evil, "backend": evil,
+        "from_cluster": evil, "from_workload": evil, "to_cluster": evil, "cluster": evil, "pod": evil, "object": evil,
+        "summary": evil});
+    let all = fresh(json!({"rows": [stats], "points": [stats], "pods": [stats], "routing_objects": [stats],
+        "unanswered": [], "more": 1, "omitted": 0}));
+    assert_escaped("graph", graph::render(&answer(&all), &problems_of(&evil), &asked(&json!({}))));
     let answers = service::ServicePageData {
+        requests: Ok((answer(&all), answer(&all))),
         service: one.service,
         problems: Ok(problems_of(&evil)),
         traffic: Ok(traffic_of(&evil)),

@@ -6,11 +6,13 @@ use super::field::{check_max_len, list, name, optional, required, texts, to_list
 use super::{InvalidMessage, Wire, WireEnum, wire_enum};
 use crate::summary::v1 as wire;
 use prost::Message;
+use sealane_core::diagnostics::requests::RequestSummary;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
-    InvalidObjectReport, MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyRole, ProxyStatsReport,
-    ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
+    InvalidObjectReport, MAX_SUMMARY_BYTES, MAX_SUMMARY_TEXT_BYTES, ProxyFault, ProxyFaultKind, ProxyRole,
+    ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UndeclaredHttpPort,
+    UnknownServiceLookup,
 };
 use sealane_core::name::ClusterName;
 use sealane_core::net::cidr::Cidr;
@@ -28,6 +30,7 @@ wire_enum!(
     wire::RouteGap,
     [CallersWithoutProxy, Overridden, NotReported, NotApplied, OutdatedProxies, OutdatedAgent]
 );
+wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting]);
 wire_enum!(ConnectionSide, wire::Side, [Calling, Called]);
 wire_enum!(
     CallFailureReason,
@@ -61,6 +64,8 @@ impl Wire for ClusterHealthSummary {
             pod_ranges: texts(&self.pod_ranges),
             sidecar_faults: to_list(&self.sidecar_faults),
             undeclared_http: to_list(&self.undeclared_http),
+            requests: to_optional(&self.requests),
+            agent_errors: self.agent_errors.clone(),
             route_coverage: self
                 .route_coverage
                 .as_ref()
@@ -69,6 +74,7 @@ impl Wire for ClusterHealthSummary {
     }
 
     fn from_wire(mut m: wire::Summary) -> Result<Self, InvalidMessage> {
+        let requests = optional(m.requests.take(), "requests")?.unwrap_or_default();
         check_encoded_size(&m, MAX_SUMMARY_BYTES)?;
         m.proxies.retain(|proxy| wire::ProxyRole::try_from(proxy.role).is_ok());
         m.failures.retain(is_known);
@@ -94,6 +100,12 @@ impl Wire for ClusterHealthSummary {
             pod_ranges: ranges(m.pod_ranges, "pod_ranges")?,
             sidecar_faults: list(m.sidecar_faults, "sidecar_faults")?,
             undeclared_http: list(m.undeclared_http, "undeclared_http")?,
+            requests,
+            agent_errors: m
+                .agent_errors
+                .into_iter()
+                .map(|error| text(error, "agent_errors"))
+                .collect::<Result<_, _>>()?,
             route_coverage: m.route_coverage.map(|all| list(all.services, "route_coverage")).transpose()?,
         })
     }
@@ -146,10 +158,13 @@ impl Wire for ProxyStatsReport {
             traffic: to_list(&self.traffic),
             not_after_ms: self.not_after.0,
             version: self.version.clone(),
+            requests: to_optional(&self.requests),
+            limit: self.limit.clone(),
         }
     }
 
     fn from_wire(mut m: wire::Experience) -> Result<Self, InvalidMessage> {
+        let requests = optional(m.requests.take(), "requests")?.unwrap_or_default();
         check_encoded_size(&m, MAX_PROXY_STATS_BYTES)?;
         m.failures.retain(is_known);
         m.traffic.retain(|traffic| has_side(traffic.side));
@@ -160,8 +175,34 @@ impl Wire for ProxyStatsReport {
             traffic: list(m.traffic, "traffic")?,
             not_after: Millis(m.not_after_ms),
             version: text(m.version, "version")?,
+            requests,
+            limit: text(m.limit, "limit")?,
         })
     }
+}
+
+impl Wire for ProxyFault {
+    type Message = wire::ProxyFault;
+
+    fn to_wire(&self) -> wire::ProxyFault {
+        wire::ProxyFault {
+            kind: self.kind.to_number(),
+            message: self.message.clone(),
+            address: self.address.clone(),
+        }
+    }
+
+    fn from_wire(m: wire::ProxyFault) -> Result<Self, InvalidMessage> {
+        Ok(ProxyFault {
+            kind: ProxyFaultKind::from_number(m.kind, "kind")?,
+            message: text(m.message, "message")?,
+            address: text(m.address, "address")?,
+        })
+    }
+}
+
+fn to_optional(requests: &RequestSummary) -> Option<wire::Requests> {
+    (*requests != RequestSummary::default()).then(|| requests.to_wire())
 }
 
 impl Wire for ProxySummary {
@@ -177,6 +218,7 @@ impl Wire for ProxySummary {
             behind: self.behind,
             not_after_ms: self.not_after.0,
             error: self.error.clone(),
+            fault: self.fault.as_ref().map(Wire::to_wire),
         }
     }
 
@@ -186,6 +228,10 @@ impl Wire for ProxySummary {
             pod: text(m.pod, "pod")?,
             version: text(m.version, "version")?,
             disconnected_ms: m.lost_ms,
+            fault: optional(
+                m.fault.filter(|fault| wire::ProxyFaultKind::try_from(fault.kind).is_ok()),
+                "fault",
+            )?,
             revision: required(m.revision, "revision")?,
             behind: m.behind,
             not_after: Millis(m.not_after_ms),
@@ -355,7 +401,7 @@ fn check_encoded_size(message: &impl Message, max_bytes: usize) -> Result<(), In
     }
 }
 
-fn text(text: String, field: &str) -> Result<String, InvalidMessage> {
+pub(super) fn text(text: String, field: &str) -> Result<String, InvalidMessage> {
     match text.len() {
         length if length > MAX_SUMMARY_TEXT_BYTES => {
             Err(InvalidMessage::new(field, format!("has {length} bytes, more than {MAX_SUMMARY_TEXT_BYTES}")))

@@ -5,12 +5,14 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
+use sealane_core::diagnostics::requests::{PodRequests, RequestCounts, RequestEdge, RequestSummary};
 use sealane_core::diagnostics::route_coverage::{RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
     CONNECT_LATENCY_BUCKETS_US, CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
     InvalidObjectReport, ProxyRole, ProxyStatsReport, ProxySummary, SidecarFault, SidecarFaultKind,
     TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
 };
+use sealane_core::diagnostics::summary::{ProxyFault, ProxyFaultKind};
 use sealane_core::net::cidr::Cidr;
 use std::net::IpAddr;
 
@@ -21,8 +23,12 @@ fn side() -> impl Strategy<Value = ConnectionSide> {
 fn proxy() -> impl Strategy<Value = ProxySummary> {
     let role = select(vec![ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node]);
     let lost = option::of(any::<u64>());
-    (role, (text(), text(), text()), lost, revision(), any::<bool>(), millis()).prop_map(
-        |(role, (pod, version, error), disconnected_ms, revision, behind, not_after)| ProxySummary {
+    let kind = select(vec![ProxyFaultKind::Unresponsive, ProxyFaultKind::Limit, ProxyFaultKind::Restarting]);
+    let fault =
+        (kind, text(), text()).prop_map(|(kind, message, address)| ProxyFault { kind, message, address });
+    (role, (text(), text(), text()), lost, revision(), any::<bool>(), millis(), option::of(fault)).prop_map(
+        |(role, (pod, version, error), disconnected_ms, revision, behind, not_after, fault)| ProxySummary {
+            fault,
             role,
             pod,
             version,
@@ -108,6 +114,30 @@ fn route_coverage() -> impl Strategy<Value = RouteCoverage> {
         .prop_map(|(service, gaps)| RouteCoverage { service, gaps: gaps.into_iter().collect() })
 }
 
+fn requests() -> impl Strategy<Value = RequestSummary> {
+    let edge = (side(), (service(), service()), (text(), text(), text()), any::<bool>()).prop_map(
+        |(side, (service, backend), (route, workload, peer_workload), is_encrypted)| {
+            let peer_cluster = "west".parse().ok().filter(|_| is_encrypted);
+            RequestEdge { side, service, backend, route, workload, peer_cluster, peer_workload, is_encrypted }
+        },
+    );
+    let counts = any::<(u64, u64, u64, [u64; 16])>().prop_map(|(requests, errors, unanswered, latency)| {
+        RequestCounts { requests, errors, unanswered, latency }
+    });
+    let pod = (service(), text(), any::<(u64, u64)>()).prop_map(|(service, pod, (requests, errors))| {
+        PodRequests { service, pod, requests, errors: errors.min(requests) }
+    });
+    (any::<(u64, u64)>(), vec((edge, counts), 0..3), vec(pod, 0..3)).prop_map(
+        |((period_ms, omitted), edges, pods)| RequestSummary {
+            period_ms,
+            edges,
+            omitted,
+            pods,
+            routing_objects: Vec::new(),
+        },
+    )
+}
+
 fn range() -> impl Strategy<Value = Cidr> {
     (any::<IpAddr>(), 0u8..=32).prop_map(|(ip, bits)| {
         format!("{ip}/{bits}").parse::<Cidr>().expect("the prefix length is valid for both IP families")
@@ -127,6 +157,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
         vec(sidecar_fault(), 0..3),
         vec(undeclared_http(), 0..3),
         proptest::option::of(vec(route_coverage(), 0..3)),
+        (requests(), vec(text(), 0..2)),
     )
         .prop_map(
             |(
@@ -138,7 +169,10 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 sidecar_faults,
                 undeclared_http,
                 route_coverage,
+                (requests, agent_errors),
             )| ClusterHealthSummary {
+                requests,
+                agent_errors,
                 now,
                 version,
                 proxies,
@@ -157,7 +191,14 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
 
 /// A proxy's connection stats.
 pub fn proxy_stats_report() -> impl Strategy<Value = ProxyStatsReport> {
-    (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text()).prop_map(
-        |(failures, traffic, not_after, version)| ProxyStatsReport { failures, traffic, not_after, version },
+    (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text(), requests(), text()).prop_map(
+        |(failures, traffic, not_after, version, requests, limit)| ProxyStatsReport {
+            failures,
+            traffic,
+            not_after,
+            version,
+            requests,
+            limit,
+        },
     )
 }

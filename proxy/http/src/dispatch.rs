@@ -102,6 +102,6 @@ pub trait Dispatch: Send {
     /// The response has this gRPC status.
     fn on_grpc_status(&mut self, status: u8);
 
-    /// The proxy answered with its own error.
-    fn on_proxy_error(&mut self, status: u16, grpc_status: Option<u8>);
+    /// The proxy answered itself: with an error, or else as a route says.
+    fn on_local_response(&mut self, status: u16, grpc_status: Option<u8>, error: Option<&ProxyError>);
 }

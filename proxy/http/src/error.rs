@@ -97,6 +97,18 @@ impl ProxyError {
         ProxyError { kind, details }
     }
 
+    /// Why the proxy answers itself.
+    #[must_use]
+    pub fn kind(&self) -> ProxyErrorKind {
+        self.kind
+    }
+
+    /// The cause, as the client reads it.
+    #[must_use]
+    pub fn details(&self) -> &str {
+        &self.details
+    }
+
     pub(crate) fn invalid_request(error: ParseError) -> Self {
         let kind = match error {
             ParseError::HeadTooLarge(_) | ParseError::TrailersTooLarge(_) | ParseError::TooManyHeaders(_) => {

@@ -22,7 +22,8 @@ use crate::read::HEAD_TIMEOUT;
 use crate::refuse::reply_and_linger;
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use buffer::RequestBuffer;
-use edit::{RequestView, edit_response};
+pub(crate) use edit::RequestView;
+use edit::edit_response;
 use request::{RequestError, RequestForwarder};
 use response::{ResponseError, ResponseForwarder};
 use std::future::poll_fn;
@@ -134,7 +135,7 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
             AfterRequest::End(end) => break end,
             AfterRequest::Linger => String::new(),
             AfterRequest::Reply(error) => {
-                dispatch.on_proxy_error(error.status(), None);
+                dispatch.on_local_response(error.status(), None, Some(&error));
                 error.to_http1(!is_head)
             }
         };
@@ -150,7 +151,7 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
 
 /// Whether the bytes from `from` on complete the empty line that ends a head. Parsing only then keeps the cost of a head
 /// that arrives byte by byte linear.
-fn may_end_head(bytes: &[u8], from: usize, limits: &Limits) -> bool {
+pub(crate) fn may_end_head(bytes: &[u8], from: usize, limits: &Limits) -> bool {
     let tail = &bytes[from.saturating_sub(2)..];
     bytes.len() >= limits.max_head_bytes
         || tail.windows(2).any(|pair| pair == b"\n\n")
@@ -303,7 +304,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         if !head.is_head {
             bytes.extend_from_slice(response_body.as_bytes());
         }
-        dispatch.on_proxy_error(response.status(), None);
+        dispatch.on_local_response(response.status(), None, response.error());
         let written = async { self.client.write_all(&bytes).await.and(self.client.flush().await) }.await;
         match (written, length) {
             (Err(_), _) => AfterRequest::End(ConnectionEnd::Reset),

@@ -16,6 +16,7 @@ mod identity_header;
 mod limits;
 mod mirror;
 mod mirror_task;
+pub mod observer;
 mod plan;
 mod pool;
 mod read;

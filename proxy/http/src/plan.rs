@@ -45,6 +45,13 @@ pub enum LocalResponse {
 }
 
 impl LocalResponse {
+    pub(crate) fn error(&self) -> Option<&ProxyError> {
+        match self {
+            LocalResponse::Error(error) => Some(error),
+            LocalResponse::Empty(_) => None,
+        }
+    }
+
     /// The HTTP/1 status.
     pub(crate) fn status(&self) -> u16 {
         match self {

@@ -135,7 +135,7 @@ impl Dispatch for TestProxy {
 
     fn on_grpc_status(&mut self, _: u8) {}
 
-    fn on_proxy_error(&mut self, _: u16, _: Option<u8>) {}
+    fn on_local_response(&mut self, _: u16, _: Option<u8>, _: Option<&ProxyError>) {}
 }
 
 /// Awaits a future, and panics instead of waiting for ever.

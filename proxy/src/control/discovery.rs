@@ -265,8 +265,11 @@ impl DiscoveryClient {
     }
 
     fn send_stats(&mut self, requests: &mpsc::Sender<wire::ProxyRequest>) -> Result<(), ConfigStreamError> {
-        if let Some(stats) = self.stats_reporter.as_mut().and_then(StatsReporter::take_report) {
-            send(requests, Request::Experience(stats.to_wire()))?;
+        if let Some(mut stats) =
+            self.stats_reporter.as_mut().and_then(StatsReporter::take_report).map(|r| r.to_wire())
+        {
+            stats.requests.take_if(|_| !self.agent_has(hello::FEATURE_REQUESTS));
+            send(requests, Request::Experience(stats))?;
         }
         if self.agent_has(hello::FEATURE_LOCAL_CALLS)
             && let Some(report) = self.metrics.undeclared_http.take_report()
@@ -351,6 +354,7 @@ impl DiscoveryClient {
         self.builder.set_cluster(ClusterName::parse(&welcome.cluster)?);
         self.builder.set_on_kubernetes(welcome.on_kubernetes);
         self.builder.set_locality(field::optional(welcome.locality.clone(), "locality")?.unwrap_or_default());
+        self.metrics.sinks.configure(&welcome);
         self.welcome = welcome;
         Ok(())
     }

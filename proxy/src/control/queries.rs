@@ -1,4 +1,4 @@
-//! Diagnostic queries that an operator sends to this proxy through its agent: the log tail and test calls.
+//! Diagnostic queries that an operator sends to this proxy through its agent: the log tail, test calls and taps.
 //!
 //! Invariant: a query is cheap and changes nothing. Concurrency is limited and each query has a timeout. A test call can
 //! reach only imports, which local applications can call too.
@@ -86,6 +86,12 @@ impl ProxyQueryHandler {
                 }
                 Err(why) => vec![refused(number, why)],
             },
+            Some(Asked::Tap(mut tap)) => {
+                let service =
+                    field::required(tap.service.take(), "service").map_err(|error| error.to_string());
+                let events = service.and_then(|service| self.context.metrics.sinks.poll_tap(service, tap));
+                vec![Answer { number, more: false, kind: Some(events.map_or_else(Said::Refused, Said::Tap)) }]
+            }
             Some(Asked::Routes(_)) | None => {
                 vec![refused(number, "this version of the proxy does not support the query: upgrade it")]
             }

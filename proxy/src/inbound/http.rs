@@ -13,6 +13,7 @@ mod dispatch;
 mod enforcer;
 mod upstream;
 
+use super::observe::ObservedStream;
 use super::port_policy::{PolicyScope, PortPolicy};
 use crate::config::snapshot::Backend;
 use crate::context::ProxyContext;
@@ -104,7 +105,9 @@ impl HttpHandler {
         match until(upstream::dial(self.application, self.context.mark), wait_client_reset(&stream)).await {
             Ok(Ok(dialled)) => {
                 let no_cluster = CancellationToken::new();
-                self.serve(&mut PlaintextStream::new(stream), dialled, &no_cluster, connection).await;
+                let mut stream = PlaintextStream::new(stream);
+                let stream = &mut ObservedStream::new(&mut stream, &connection, self.application);
+                self.serve(stream, dialled, &no_cluster, connection).await;
             }
             Ok(Err(error)) => connection.end(ConnectionResult::Failed, error_text(&error)),
             Err(why) => connection.end(ConnectionResult::Failed, why),

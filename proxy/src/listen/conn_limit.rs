@@ -105,13 +105,17 @@ pub(crate) enum LimitRejection {
 }
 
 impl LimitRejection {
-    /// The metric label.
-    pub(crate) fn reason(self) -> &'static str {
+    /// The label in metrics, and the cause in words.
+    pub(crate) fn reason(self) -> (&'static str, &'static str) {
         match self {
-            LimitRejection::NotAllowed => "source_not_allowed",
-            LimitRejection::TooManyConnections => "too_many_connections",
-            LimitRejection::TooManyFromSource => "too_many_of_source",
-            LimitRejection::RateLimited => "source_too_fast",
+            LimitRejection::NotAllowed => ("source_not_allowed", "the address is not in --allow-from"),
+            LimitRejection::TooManyConnections => {
+                ("too_many_connections", "it has reached --max-connections")
+            }
+            LimitRejection::TooManyFromSource => {
+                ("too_many_of_source", "the address has reached --max-connections-per-source")
+            }
+            LimitRejection::RateLimited => ("source_too_fast", "the address exceeds --max-rate-per-source"),
         }
     }
 }

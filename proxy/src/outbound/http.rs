@@ -7,6 +7,7 @@
 mod dispatch;
 mod failure_summary;
 mod policy;
+mod record;
 mod route;
 mod upstream;
 
@@ -20,6 +21,7 @@ use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::telemetry::requests::ServiceRequests;
 use crate::telemetry::session_metrics::GaugeGuard;
 use dispatch::RequestDispatch;
+use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::ServiceKey;
 use sealane_http::http1::ConnectionEnd;
 use sealane_http::{
@@ -87,8 +89,14 @@ pub(crate) async fn serve(
     }
     let _active = GaugeGuard::new(requests.connections.clone());
     let (protocol, first_bytes) = read_protocol(stream).await.ok()?;
-    let client =
-        HttpClient { context, from, destination, metrics: requests.outbound(&service), service, delegated };
+    let client = HttpClient {
+        context,
+        from,
+        destination,
+        metrics: requests.edges.service(ConnectionSide::Calling, &service),
+        service,
+        delegated,
+    };
     let dispatch = || RequestDispatch::new(&client);
     let limits = client.limits();
     match protocol {

@@ -112,7 +112,9 @@ impl ConnectionStats {
     /// Counts a failed connection, with one failure for each endpoint tried. `now` is monotonic milliseconds.
     pub(crate) fn record_failures(&self, pair: StatsKey<'_>, failures: &[ConnectFailure], now: u64) {
         let Some(side) = pair.failure_side().filter(|_| !failures.is_empty()) else { return };
-        if let Some(traffic) = pair.empty_traffic() {
+        // A connection that reached no peer counts for the cluster that it tried last.
+        let cluster = pair.cluster.or_else(|| failures.last()?.cluster.as_ref());
+        if let Some(traffic) = (StatsKey { cluster, ..pair }).empty_traffic() {
             self.count(&TrafficStats { failures: 1, ..traffic });
         }
         for failure in failures {

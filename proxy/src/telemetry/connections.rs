@@ -10,12 +10,15 @@ use crate::telemetry::connection_stats::{
     APP_HANG_TIMEOUT_MS, AppHangDetector, ConnectFailure, ConnectionStats, StatsKey,
 };
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, ProxyMetrics, TrafficDirection};
+use crate::telemetry::requests::EdgeRef;
 use dump::ConnectionDump;
 use prometheus_client::metrics::gauge::Gauge;
+use sealane_core::diagnostics::requests::RequestEdge;
 use sealane_core::diagnostics::summary;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
+use sealane_http::ProxyError;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -204,7 +207,7 @@ pub(crate) struct OpenConnection {
 /// The recent connections, and the counters that outlive them.
 #[derive(Debug)]
 pub(crate) struct ConnectionLog {
-    metrics: Arc<ProxyMetrics>,
+    pub(super) metrics: Arc<ProxyMetrics>,
     stats: ConnectionStats,
     app_activity: Mutex<AppHangDetector>,
     next: AtomicU64,
@@ -298,6 +301,14 @@ impl ConnectionLog {
         self.stats.record_failures(StatsKey { direction, service, cluster: None }, &[failure], now_ms());
     }
 
+    /// Counts an error response of the proxy. The agent learns of those that no failed connection explains.
+    pub(crate) fn request_failed(&self, key: StatsKey<'_>, error: &ProxyError) {
+        self.metrics.requests.record_error(key.direction, key.service, error.kind());
+        if let Some(failure) = ConnectFailure::from_proxy_error(key.direction, error) {
+            self.stats.record_failures(key, &[failure], now_ms());
+        }
+    }
+
     /// Takes the failures and traffic counted since the last call, including the bytes of open connections.
     pub(crate) fn take_stats(&self) -> (Vec<summary::CallFailure>, Vec<summary::TrafficStats>) {
         self.take_stats_at(now_ms())
@@ -348,6 +359,11 @@ impl ConnectionGuard {
     /// The connection's byte counters.
     pub(crate) fn traffic(&self) -> &ByteCounters {
         &self.entry.traffic
+    }
+
+    /// The proxy's metrics.
+    pub(crate) fn metrics(&self) -> &Arc<ProxyMetrics> {
+        &self.connections.metrics
     }
 
     /// The source address.
@@ -427,6 +443,20 @@ impl ConnectionGuard {
             lock(&self.connections.app_activity).record_close(application, now_ms());
         }
         self.entry.count(&info, |pair| self.connections.stats.record_failures(pair, failures, now_ms()));
+        let is_called = matches!(self.entry.direction, TrafficDirection::Inbound | TrafficDirection::Gateway);
+        if let Some((service, failure)) = info.service.as_ref().zip(failures.last()).filter(|_| is_called) {
+            let metrics = &self.connections.metrics;
+            let edge = || -> RequestEdge {
+                let (peer_cluster, peer_workload) = (
+                    info.cluster.as_ref(),
+                    info.peer.as_ref().and_then(sealane_core::identity::SpiffeId::workload_name),
+                );
+                let labels =
+                    EdgeRef { peer_cluster, peer_workload, is_encrypted: true, ..EdgeRef::default() };
+                metrics.requests.edges.service(summary::ConnectionSide::Called, service).edge(labels)
+            };
+            metrics.sinks.tap_failed_connection(edge, &failure.address, &failure.message);
+        }
     }
 }
 

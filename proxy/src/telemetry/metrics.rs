@@ -2,8 +2,10 @@
 
 use crate::authz::audit::AuthzAudit;
 use crate::telemetry::capture_check::CaptureTest;
+use crate::telemetry::limits::LastRefusal;
 use crate::telemetry::requests::RequestMetrics;
 use crate::telemetry::session_metrics::SessionMetrics;
+use crate::telemetry::sinks::RequestSinks;
 use crate::telemetry::undeclared_http::UndeclaredHttp;
 use crate::telemetry::unresolved::UnresolvedCalls;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -15,6 +17,7 @@ use prometheus_client::registry::Registry;
 use sealane_core::diagnostics::summary::ConnectionMetrics;
 use sealane_core::name::ServiceKey;
 use std::fmt::{self, Write as _};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The direction of a connection, relative to this proxy.
@@ -190,6 +193,9 @@ pub(crate) struct ProxyMetrics {
     pub(crate) sessions: SessionMetrics,
     /// HTTP requests.
     pub(crate) requests: RequestMetrics,
+    /// The access log, taps and traces.
+    pub(crate) sinks: RequestSinks,
+    pub(super) last_refusal: LastRefusal,
     /// Connections by service, and by the cluster at the other end.
     pub(crate) services: Arc<Mutex<ConnectionMetrics>>,
 }
@@ -216,6 +222,8 @@ impl ProxyMetrics {
             capture_test: CaptureTest::default(),
             sessions: SessionMetrics::default(),
             requests: RequestMetrics::default(),
+            sinks: RequestSinks::default(),
+            last_refusal: LastRefusal::default(),
             services: Arc::default(),
         };
         let registry = &mut metrics.registry;
@@ -226,22 +234,15 @@ impl ProxyMetrics {
             metrics.bytes.clone(),
         );
         registry.register("connections_active", "Open connections", metrics.active.clone());
-        let turned_away = metrics.rejected.clone();
-        registry.register(
-            "turned_away",
-            "Connections dropped before they were routed to a service",
-            turned_away,
-        );
+        let help = "Connections dropped before they were routed to a service";
+        registry.register("turned_away", help, metrics.rejected.clone());
         registry.register(
             "probe_up",
             "1 if the last probe of a cluster succeeded",
             metrics.probes_up.clone(),
         );
-        registry.register(
-            "ejections",
-            "Outlier ejections of gateways and endpoints",
-            metrics.ejections.clone(),
-        );
+        let help = "Outlier ejections of gateways and endpoints";
+        registry.register("ejections", help, metrics.ejections.clone());
         registry.register(
             "config_version",
             "Version of the configuration in use",
@@ -267,6 +268,7 @@ impl ProxyMetrics {
         registry.register("unresolved_calls", help, metrics.unresolved_calls.total.clone());
         metrics.sessions.register(registry);
         metrics.requests.register(registry);
+        metrics.sinks.register(registry);
         let help = "Inbound HTTP requests refused by the rate limit of a TrafficPolicy";
         registry.register("requests_rate_limited", help, metrics.rate_limited.clone());
         let refused = metrics.authz_audit.refused.clone();
@@ -329,6 +331,12 @@ impl ProxyMetrics {
     /// Counts a connection that was rejected before it named a service.
     pub(crate) fn rejected(&self, reason: &'static str) {
         self.rejected.get_or_create(&RejectionLabels { reason }).inc();
+    }
+
+    /// Counts a connection that a limit refused. `reason` is its label, and `why` is for `sealane status`.
+    pub(crate) fn rejected_at_limit(&self, (reason, why): (&'static str, &'static str), from: IpAddr) {
+        self.rejected(reason);
+        self.last_refusal.record(why, from);
     }
 
     /// Records the result of a probe.

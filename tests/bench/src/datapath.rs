@@ -23,6 +23,7 @@ mod rules;
 mod sealane;
 mod services;
 mod slow_pod;
+mod telemetry;
 
 use crate::report::BenchReport;
 use anyhow::{Context, Result, bail, ensure};
@@ -178,6 +179,8 @@ pub(crate) enum LoadKind {
     SlowPod,
     /// Closed loop through an HTTPRoute with one rule, and with 500.
     Rules,
+    /// Closed loop without request metrics, with them, and with traces too.
+    Telemetry,
     /// A sidecar's memory with 100 and with 10,000 local Services, of which it calls ten.
     Services,
 }
@@ -213,6 +216,7 @@ pub(crate) struct Repetition {
     memory: BTreeMap<Contender, HopMemory>,
     slow_pod: Option<slow_pod::SlowPodResult>,
     rules: Option<rules::RuleCosts>,
+    telemetry: Option<telemetry::TelemetryCosts>,
     services: Option<[services::SidecarMemory; 2]>,
 }
 
@@ -229,7 +233,7 @@ pub(crate) async fn run(args: DatapathArgs) -> Result<BenchReport> {
         Some(folder) => {
             ensure!(
                 args.only.iter().all(|load| LOADS.contains(load)),
-                "grpc, slow-pod, rules and services do not run with --clusters"
+                "grpc, slow-pod, rules, telemetry and services do not run with --clusters"
             );
             clusters::run(DatapathArgs { idle: 0, ..args }, &folder).await
         }
@@ -271,6 +275,9 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
         }
         if args.includes_load(LoadKind::Rules) {
             repetition.rules = Some(rules::measure(&args, &programs).await?);
+        }
+        if args.includes_load(LoadKind::Telemetry) {
+            repetition.telemetry = Some(telemetry::measure(&args, &programs).await?);
         }
         repetitions.push(repetition);
     }
@@ -433,7 +440,7 @@ fn measure(
 fn apply(load: LoadKind, args: &DatapathArgs, target: &LoadTarget) -> Result<LoadResult> {
     let span = Duration::from_secs(args.seconds);
     target.in_client_network(|| match load {
-        LoadKind::Requests | LoadKind::Rules => target.requests(args.clients, span),
+        LoadKind::Requests | LoadKind::Rules | LoadKind::Telemetry => target.requests(args.clients, span),
         LoadKind::Paced | LoadKind::SlowPod => target.paced(args.rate, span),
         LoadKind::Upload => target.upload(span),
         LoadKind::Download => target.download(span),

@@ -39,7 +39,7 @@ fn operator_objects_match_the_plain_files() -> Result<()> {
         return Ok(());
     }
     let prometheus = "networkPolicy.metricsFrom[0].podSelector.matchLabels.app=prometheus";
-    let of_chart = [("sealane-federation", "metrics.enabled=true", 1), ("sealane-cluster", prometheus, 2)];
+    let of_chart = [("sealane-federation", "metrics.enabled=true", 1), ("sealane-cluster", prometheus, 3)];
     for (chart, needed, monitors) in of_chart {
         let mut set = vec![
             needed,
@@ -50,7 +50,7 @@ fn operator_objects_match_the_plain_files() -> Result<()> {
             "monitoring.dashboards.enabled=true",
         ];
         if chart == "sealane-cluster" {
-            set.push(GATEWAY);
+            set.extend([GATEWAY, "monitoring.podMonitor.sidecars=true"]);
         }
         let all = objects(&render(chart, None, &set)?)?;
         let of = |kind: &str| all.iter().filter(|object| object["kind"] == kind).collect::<Vec<_>>();

@@ -7,6 +7,8 @@
 mod fixture;
 #[path = "failures/problem_checks.rs"]
 mod problem_checks;
+#[path = "failures/root_causes.rs"]
+mod root_causes;
 
 use anyhow::{Context, Result, ensure};
 use fixture::FailureFixture;

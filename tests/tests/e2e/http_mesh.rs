@@ -15,6 +15,8 @@ mod policies;
 mod rollout;
 #[path = "http_mesh/rotation.rs"]
 mod rotation;
+#[path = "http_mesh/telemetry.rs"]
+mod telemetry;
 #[path = "http_mesh/third_party.rs"]
 mod third_party;
 #[path = "http_mesh/versions.rs"]

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use sealane_demo::console::DemoConsole;
+use sealane_demo::harness::traffic::TrafficGenerator;
 use sealane_demo::harness::wait;
 use sealane_demo::steps::enrollment;
 use sealane_demo::topology::DemoEnvironment;
@@ -14,7 +15,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The metric series that a healthy federation does not have, each with the condition under which it appears.
-const CONDITIONAL_SERIES: [(&str, &str); 11] = [
+const CONDITIONAL_SERIES: [(&str, &str); 14] = [
+    ("sealane_proxy_request_retries_total", "after a retry"),
+    ("sealane_proxy_request_errors_total", "after a timeout or a limit"),
+    ("sealane_proxy_request_ejections_total", "after an ejection"),
     ("sealane_agent_conditions", "on Kubernetes"),
     ("sealane_agent_unreadable_kinds", "while a kind of objects cannot be read"),
     ("sealane_agent_dns_queries_total", "after the first query"),
@@ -76,6 +80,21 @@ fn queried_expressions() -> Result<BTreeSet<String>> {
     Ok(all)
 }
 
+/// The queries for the success rate and the latency of a backend: Flagger's, and those of Argo Rollouts.
+fn rollout_queries(backend: &str) -> Result<[[String; 2]; 2]> {
+    let read = |name: &str| -> Result<Vec<Value>> {
+        let text =
+            std::fs::read_to_string(root().join("charts/sealane-cluster/monitoring/rollouts").join(name))?;
+        let text =
+            text.replace("{{ namespace }}/{{ target }}-canary", backend).replace("{{args.backend}}", backend);
+        Ok(serde_saphyr::from_multiple(&text.replace("{{ interval }}", "1m"))?)
+    };
+    let (flagger, argo) = (read("flagger.yaml")?, read("argo-rollouts.yaml")?);
+    let text = |query: &Value| query.as_str().unwrap_or_default().to_owned();
+    let of_argo = |at: usize| text(&argo[0]["spec"]["metrics"][at]["provider"]["prometheus"]["query"]);
+    Ok([[0, 1].map(|at| text(&flagger[at]["spec"]["query"])), [0, 1].map(of_argo)])
+}
+
 /// Waits until each expression returns a result.
 async fn found(prometheus: &PrometheusServer, mut missing: BTreeSet<String>) -> Result<()> {
     missing.retain(|expression| !CONDITIONAL_SERIES.iter().any(|(later, _)| expression.contains(later)));
@@ -113,7 +132,11 @@ fn alerts_and_dashboards_find_their_metrics() {
         .await?;
         let sites = [&world.east, &world.west, &world.edge];
         let prometheus = PrometheusServer::of(&world.lab, &world.federation, &sites).await?;
+        let _traffic = TrafficGenerator::start(DemoEnvironment::outbound_address(&world.east, "echo")?);
         found(&prometheus, queried_expressions()?).await?;
+        for [success, latency] in rollout_queries("shop/echo")? {
+            found(&prometheus, [format!("({success}) == 100"), format!("({latency}) > 0")].into()).await?;
+        }
         // Tolerate the `server-disk-low` alert, because this machine's disk may really be nearly full.
         let disk = BTreeSet::from(["server-disk-low".to_owned()]);
         wait::until_true("a healthy federation alerts nobody", WAIT_TIMEOUT, async || {

@@ -3,8 +3,9 @@
 
 use anyhow::{Context, Result, ensure};
 use sealane_demo::console::DemoConsole;
+use sealane_demo::harness::traffic::TrafficGenerator;
 use sealane_demo::harness::{ChildProcess, manifests, wait};
-use sealane_demo::steps::enrollment;
+use sealane_demo::steps::{enrollment, steady_traffic};
 use sealane_demo::topology::DemoEnvironment;
 use sealane_tests::third_party::browser::{HeadlessBrowser, chromium};
 use sealane_tests::{WAIT_TIMEOUT, in_lab, skip};
@@ -12,12 +13,13 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Every page, with the name of its screenshot.
-const PAGES: [(&str, &str); 9] = [
+const PAGES: [(&str, &str); 10] = [
+    ("graph", "/ui/graph"),
     ("clusters", "/ui/"),
     ("problems", "/ui/problems"),
     ("problem", "/ui/problems/no-endpoints"),
     ("services", "/ui/services"),
-    ("service", "/ui/services/shop/echo?from=east"),
+    ("service", "/ui/services/shop/search?from=east"),
     ("cluster", "/ui/clusters/west"),
     ("trust", "/ui/trust"),
     ("history", "/ui/history"),
@@ -65,8 +67,9 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
         }
     };
     in_lab(async |lab| {
-        let world = enrollment::enrol(lab, &mut DemoConsole::silent()).await?;
+        let mut world = enrollment::enrol(lab, &mut DemoConsole::silent()).await?;
         world.west.export("shop", "echo")?;
+        let _traffic = start_traffic(&mut world).await?;
         let pictures = std::env::var_os("SEALANE_PICTURES");
         if pictures.is_none() {
             apply_bad_manifest(&world)?;
@@ -86,7 +89,7 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
         world.west.export("shop", "idle")?;
         browser.until(&shows("shop/idle has no endpoint"), LIVE_UPDATE_TIMEOUT).await?;
         if let Some(folder) = pictures {
-            take_screenshots(&world, &mut browser, root, Path::new(&folder)).await?;
+            take_screenshots(&mut browser, root, Path::new(&folder)).await?;
             apply_bad_manifest(&world)?;
             browser.open(&format!("{root}/ui/problems")).await?;
         }
@@ -112,6 +115,8 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
             ensure!(value == MARKUP_INPUT, "{path}: the field holds {value}");
             is_sound(&mut browser, path).await?;
         }
+        browser.open(&format!("{root}/ui/graph?namespace=shop")).await?;
+        browser.until(&shows("% of split"), WAIT_TIMEOUT).await?;
         let mut colours = Vec::new();
         for scheme in ["light", "dark"] {
             browser.set_viewport(SCREENSHOT_SIZE, scheme).await?;
@@ -120,6 +125,14 @@ fn every_page_works_in_a_browser_and_escapes_untrusted_text() {
         ensure!(colours[0] != colours[1], "the pages look the same in the dark: {colours:?}");
         browser.close().await
     });
+}
+
+async fn start_traffic(world: &mut DemoEnvironment) -> Result<Vec<TrafficGenerator>> {
+    world.east.export("shop", "cart")?;
+    world.edge.export("shop", "stock")?;
+    world.deploy_search().await?;
+    world.deploy_search_versions()?;
+    steady_traffic::start(world).await
 }
 
 /// Runs `sealane ui`, and returns its process and link.
@@ -152,33 +165,9 @@ async fn is_sound(browser: &mut HeadlessBrowser, path: &str) -> Result<()> {
     Ok(())
 }
 
-/// Takes a screenshot of each page, in light and dark mode, while east calls west.
-async fn take_screenshots(
-    world: &DemoEnvironment,
-    browser: &mut HeadlessBrowser,
-    root: &str,
-    folder: &Path,
-) -> Result<()> {
+/// Takes a screenshot of each page, in light and dark mode.
+async fn take_screenshots(browser: &mut HeadlessBrowser, root: &str, folder: &Path) -> Result<()> {
     std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    wait::until_true("shop/echo is called", WAIT_TIMEOUT, async || {
-        DemoEnvironment::call(&world.east, "echo").await?;
-        Ok(true)
-    })
-    .await?;
-    // Keep sending calls in the background, because the web pages show only recent traffic.
-    let calls = async {
-        loop {
-            DemoEnvironment::call(&world.east, "echo").await?;
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    };
-    let row = "document.querySelector('section[aria-labelledby=traffic] tbody tr') !== null";
-    browser.open(&format!("{root}/ui/")).await?;
-    tokio::select! {
-        failed = calls => return failed,
-        // The traffic table's row must appear on the open page without a reload or any other change.
-        shown = browser.until(row, LIVE_UPDATE_TIMEOUT) => shown?,
-    };
     for (name, path) in PAGES {
         for scheme in ["light", "dark"] {
             browser.set_viewport(SCREENSHOT_SIZE, scheme).await?;

@@ -246,6 +246,16 @@ impl LabCluster {
         self.agent.insert(self.launcher().start(&name, &arguments)?).ready().await
     }
 
+    /// Kills the agent if it runs, and starts it with more options.
+    ///
+    /// # Errors
+    /// Fails if it does not become ready.
+    pub async fn restart_agent_with(&mut self, options: &[&str]) -> Result<()> {
+        self.kill_agent();
+        self.spec.agent.extend(options.iter().map(ToString::to_string));
+        self.start_agent().await
+    }
+
     /// Starts another agent with this cluster's used join token, and returns the log line of its refusal.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use sealane_api::Cause;
 use sealane_api::ask::{AnswerPart, Hop, Question, TestCall};
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
+use sealane_core::diagnostics::problem::Code;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::one_line;
 use serde::Serialize;
@@ -17,7 +18,7 @@ use std::time::Duration;
 /// The result of a test call.
 #[derive(Debug, Serialize)]
 struct TestCallReport {
-    /// Whether every step succeeded.
+    /// Whether every step succeeded, and `sealane status` has no error for the application that was called.
     ok: bool,
     service: String,
     from: String,
@@ -70,11 +71,17 @@ pub(super) async fn run(
         Err(_) => Default::default(),
     };
     let ok = called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty();
+    // A test call that succeeds does not show that the application answers the other calls.
+    let stands = |cause: &Cause| {
+        [Code::ApplicationHangs, Code::HighErrorRate].iter().any(|code| code.as_str() == cause.code)
+            && went_to(&called.hops, cause)
+    };
     causes.retain(|cause| {
-        args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str()) && (!ok || cause.can_misroute())
+        args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str())
+            && (!ok || cause.can_misroute() || stands(cause))
     });
     let report = TestCallReport {
-        ok,
+        ok: ok && !causes.iter().any(stands),
         service: service.to_string(),
         from: from.to_string(),
         hint: advice(&called.hops, &causes, &no_route_reasons),
@@ -109,13 +116,25 @@ fn text(report: &TestCallReport) -> String {
         let result = if *ok { CheckOutcome::Warning } else { CheckOutcome::Failed };
         text.push_str(&format!("  {} {:<12} {why}\n      {next_step}\n", result.mark(), "cause"));
     }
-    let is_answered = hops.last().is_some_and(|hop| hop.name == "answer" && hop.failed.is_some());
-    text.push_str(match (ok, is_answered) {
-        (true, _) => "\nthe call succeeded",
-        (false, true) => "\nthe call reached the application, which returned an error",
-        (false, false) => "\nthe call did not reach the application",
+    if proxy.contains("/sealane/gateway") {
+        text.push_str("\nA gateway made the call, which tests no sidecar of a caller. --proxy NAMESPACE/POD chooses a sidecar.");
+    }
+    let is_answered = hops.last().is_some_and(|hop| hop.name == "answer");
+    let has_passed = !hops.is_empty() && hops.iter().all(|hop| hop.failed.is_none());
+    if has_passed && !is_answered {
+        text.push_str("\nIt opened a connection, and sent no request. --http / also tests that the application responds.");
+    }
+    text.push_str(match (ok, has_passed, is_answered) {
+        (true, ..) => "\nthe call succeeded",
+        (false, true, _) => "\nthe test call passed, but other calls to this application fail",
+        (false, false, true) => "\nthe call reached the application, which returned an error",
+        (false, false, false) => "\nthe call did not reach the application",
     });
     text
+}
+
+fn went_to(hops: &[Hop], cause: &Cause) -> bool {
+    hops.iter().any(|hop| hop.name == "place" && hop.at.split(' ').next() == Some(cause.cluster.as_str()))
 }
 
 /// The advice for the failed step of a test call. If the servers explain why there is no route, returns their explanation.
@@ -125,10 +144,7 @@ fn advice(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option
     if !no_route_reasons.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
         return Some(no_route_reasons.join(" "));
     }
-    let went_to = |cause: &Cause| {
-        hops.iter().any(|hop| hop.name == "place" && hop.at.split(' ').next() == Some(cause.cluster.as_str()))
-    };
-    if causes.iter().any(went_to) { None } else { hint(broken) }
+    if causes.iter().any(|cause| went_to(hops, cause)) { None } else { hint(broken) }
 }
 
 /// The advice for a call that failed at this step.
@@ -149,6 +165,13 @@ fn hint(hop: &Hop) -> Option<String> {
             "the proxy that answered has a different identity than the exporter publishes for this pod: \
              compare the Pod's serviceAccountName with the identity of its sidecar, and check whether \
              another pod has this address now"
+                .to_owned(),
+        );
+    }
+    if hop.failed.as_ref().is_some_and(|why| why.contains("the peer does not accept its identity")) {
+        return Some(
+            "the called side denied this caller, probably by an AccessPolicy: `sealane explain` names the policy, and the \
+             callers that it denied"
                 .to_owned(),
         );
     }

@@ -4,6 +4,7 @@
 
 use super::{RoutingInputs, import_target};
 use crate::index::{RoutingObjects, is_object_name};
+use sealane_core::diagnostics::requests::{MAX_SUMMARY_ENTRIES, RoutingObjectSummary};
 use sealane_core::model::routing::{FederatedObject, FederatedRouting, MAX_FEDERATED_BYTES};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::name_list;
@@ -31,6 +32,21 @@ pub(super) fn travels_with(object: &RoutingObject, parent: &Target) -> bool {
 }
 
 impl RoutingObjects {
+    /// Describes the objects for the web UI, once for each parent.
+    #[must_use]
+    pub fn summaries(&self) -> Vec<RoutingObjectSummary> {
+        let of_object = |object: &Arc<RoutingObject>| {
+            let of_parent = |parent: &sealane_route::object::ParentRef| RoutingObjectSummary {
+                service: parent.target.service.clone(),
+                object: object.meta.key.to_string(),
+                summary: summary(object),
+                is_federated: object.is_federated(),
+            };
+            object.parents.iter().map(of_parent).collect::<BTreeSet<_>>()
+        };
+        self.all().flat_map(of_object).take(MAX_SUMMARY_ENTRIES).collect()
+    }
+
     /// The objects that travel with the export of `service`.
     ///
     /// # Errors

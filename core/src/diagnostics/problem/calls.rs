@@ -172,6 +172,11 @@ impl<'a> FailureIndex<'a> {
         indices.filter_map(|index| self.all.get(*index)).any(|call| call.report.ongoing)
     }
 
+    /// Whether a connection to a service failed in the last minute, whichever problem explains it.
+    pub(super) fn has_failures(&self, service: &ServiceKey) -> bool {
+        self.of_service.contains_key(service)
+    }
+
     /// The services that each cluster's programs requested and did not get: by name lookup, or by an unexplained failed
     /// call.
     pub(super) fn requested_services(

@@ -66,7 +66,7 @@ fn severity(context: &DiagnosisContext<'_>, end: Millis) -> ProblemSeverity {
 }
 
 /// Names a proxy for users.
-fn describe_proxy(cluster: &ClusterName, proxy: &ProxySummary) -> String {
+pub(super) fn describe_proxy(cluster: &ClusterName, proxy: &ProxySummary) -> String {
     let pod = quote_untrusted(&proxy.pod);
     match proxy.role {
         ProxyRole::Sidecar => format!("the sidecar of {pod} in {cluster}"),

@@ -1,9 +1,8 @@
-//! Problems with whole clusters: withdrawn clusters, silent agents, clock skew and outdated views.
+//! Problems with whole clusters: withdrawn clusters, silent agents and outdated views.
 
 use super::calls::{FailureImpact, FailureIndex};
 use super::context::DiagnosisContext;
 use super::formatting::{join_nonempty, list};
-use super::servers::{common_offset, describe_skew};
 use super::{AffectedObject, ClusterObservation, Code, Problem, ProblemSeverity};
 use crate::compute::liveness::Liveness;
 use crate::diagnostics::summary::{CallFailureReason, ConnectionSide};
@@ -31,9 +30,7 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
             _ => {}
         }
     }
-    let common = common_offset(context).unwrap_or(0);
     for (cluster, observation) in context.observations() {
-        problems.extend(clock(cluster, observation.clock_ms.map(|ms| ms.saturating_sub(common))));
         problems.extend(view_outdated(context, cluster, observation));
     }
     problems
@@ -102,7 +99,7 @@ fn most_silent<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>)
     let affects = match context.cut_off.len() {
         0 if is_failing => "no cluster is withdrawn".to_owned(),
         0 => {
-            "these clusters: they neither send nor receive updates; calls continue, and no cluster is withdrawn".to_owned()
+            "these clusters: they neither send nor receive updates; no failed call was reported, and no cluster is withdrawn".to_owned()
         }
         _ => join_nonempty([impact.describe(), failover_text(context, context.cut_off.iter().copied(), &only)]),
     };
@@ -180,7 +177,8 @@ fn silent<'a>(
         (_, 0) => format!("its gateways answer {others}"),
         _ => format!("its gateways answer {others}, and not {cut}"),
     };
-    let go_on = if calls.are_failing(name) || !down.is_empty() { "" } else { "calls continue, but " };
+    let go_on =
+        if calls.are_failing(name) || !down.is_empty() { "" } else { "no failed call was reported, but " };
     let lasting = format!(
         "{go_on}its changes are not published, it receives no updates, and after 12 hours the certificates \
          of its proxies begin to expire"
@@ -219,20 +217,6 @@ fn expired_certificate_advice(context: &DiagnosisContext<'_>, cluster: &Cluster)
          token create --cluster {name}` and give it the token",
         humanize_seconds(ended / 1_000)
     )
-}
-
-fn clock(cluster: &Cluster, clock_ms: Option<i64>) -> Option<Problem> {
-    let (name, off) = (&cluster.name, describe_skew(clock_ms)?);
-    Some(Problem {
-        code: Code::AgentClockWrong,
-        severity: ProblemSeverity::Warning,
-        subject: AffectedObject::Cluster(name.clone()),
-        since: None,
-        affects: format!("{name}: other clusters may refuse the certificates that its agent signs"),
-        message: format!("the clock of the agent of {name} is {off} the clocks of the servers"),
-        next_step: "set the clock of the agent's machine, and enable NTP: `timedatectl set-ntp true`"
-            .to_owned(),
-    })
 }
 
 fn view_outdated(

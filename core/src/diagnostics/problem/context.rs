@@ -11,10 +11,11 @@ use crate::state::{Cluster, LaneVerdict, Lease, Shard};
 use crate::time::Millis;
 use crate::view::Standing;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 /// While the servers suspect their own connectivity (most clusters went silent at once), an agent without a heartbeat for
 /// this long counts as silent.
-const AGENT_SILENCE_TIMEOUT_MS: u64 = 3_000;
+pub const AGENT_SILENCE_TIMEOUT_MS: u64 = 3_000;
 /// Agents' health summaries older than this are ignored as stale. Agents send one about every ten seconds.
 const MAX_SUMMARY_AGE_MS: u64 = 60_000;
 
@@ -61,6 +62,21 @@ impl<'a> DiagnosisContext<'a> {
     /// Whether the servers receive heartbeats from a cluster's agent.
     pub(super) fn is_connected(&self, cluster: &Cluster) -> bool {
         is_live(cluster) && !self.silent.contains(&cluster.id)
+    }
+
+    /// Whether the servers have heard from a cluster's agent since `time`. If not, the whole cluster may have been down since.
+    pub(super) fn is_heard_since(&self, cluster: ClusterId, time: Millis) -> bool {
+        let last_seen = self.facts.clusters.get(&cluster).and_then(|observation| observation.last_seen_ms);
+        last_seen.is_none_or(|ms| self.ago(ms) >= time)
+    }
+
+    /// The exported services of a cluster that have an endpoint behind this sidecar. `address` is its inbound listener's.
+    pub(super) fn services_behind(&self, cluster: &Cluster, address: &str) -> BTreeSet<&'a ServiceKey> {
+        let Ok(address) = address.parse::<SocketAddr>() else { return BTreeSet::new() };
+        let is_behind = |service: &&ServiceKey| {
+            self.endpoints(service, &cluster.name).any(|endpoint| endpoint.address == address.ip())
+        };
+        self.facts.state.services_of(cluster.id).filter(is_behind).collect()
     }
 
     /// Whether calls can go to a cluster: it is neither withdrawn, nor silent and unreachable for all clusters that probe

@@ -8,8 +8,8 @@ use super::context::DiagnosisContext;
 use super::exports::ExportSurvey;
 use super::{AffectedObject, Code, DiagnosisInput, Problem, ProblemSeverity};
 use super::{
-    applications, certificates, clusters, exports, gateways, imports, manifests, networks, servers, sidecars,
-    undeclared_http, unexplained_calls,
+    applications, certificates, clusters, error_rates, exports, gateways, imports, manifests, networks,
+    root_causes, servers, sidecars, undeclared_http, unexplained_calls,
 };
 use crate::time::Millis;
 use std::cmp::Reverse;
@@ -19,10 +19,11 @@ use std::cmp::Reverse;
 pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     let context = DiagnosisContext::new(facts);
     let mut calls = FailureIndex::of(&context);
+    let causes = root_causes::find(&context);
     let mut problems = servers::find(&context);
     problems.extend(clusters::find(&context, &mut calls));
     problems.extend(networks::find(&context, &mut calls));
-    problems.extend(gateways::find(&context, &mut calls));
+    problems.extend(gateways::find(&context, &mut calls, &causes));
     let (unreached, pods) = sidecars::find(&context, &mut calls);
     problems.extend(unreached);
     problems.extend(sidecars::find_faults(&context, &pods));
@@ -33,6 +34,8 @@ pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     problems.extend(exports::find(&context, &mut calls, survey));
     problems.extend(imports::find(&context, &mut calls));
     problems.extend(unexplained_calls::find(&context, &calls));
+    root_causes::absorb(&context, causes, &mut problems);
+    problems.extend(error_rates::find(&context, &calls, &problems));
     problems.extend(undeclared_http::find(&context));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
     problems.sort_by(|one, other| rank(one).cmp(&rank(other)));

@@ -7,6 +7,7 @@ use super::calls::{FailureImpact, FailureIndex, ReportedFailure};
 use super::clusters::failover_text;
 use super::context::DiagnosisContext;
 use super::formatting::{join_nonempty, list, quote_untrusted};
+use super::root_causes::RootCause;
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
 use crate::diagnostics::summary::{
     CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyRole, ProxySummary,
@@ -24,8 +25,12 @@ const GATEWAY_REPLACEMENT_GRACE_PERIOD_MS: u64 = 10_000;
 /// The clusters that cannot reach one target cluster, and since when.
 type CutOffImporters<'a> = BTreeMap<&'a ClusterName, (&'a Cluster, Millis)>;
 
-pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<'a>) -> Vec<Problem> {
-    let mut cuts = find_partitions(context, calls);
+pub(super) fn find<'a>(
+    context: &DiagnosisContext<'a>,
+    calls: &mut FailureIndex<'a>,
+    causes: &[RootCause<'a>],
+) -> Vec<Problem> {
+    let mut cuts = find_partitions(context, calls, causes);
     let mut problems = egress_blocked_problems(context, calls, &mut cuts);
     let summaries: BTreeMap<ClusterId, &ClusterHealthSummary> =
         context.summaries().map(|(cluster, summary, _)| (cluster.id, summary)).collect();
@@ -56,6 +61,7 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
 fn find_partitions<'a>(
     context: &DiagnosisContext<'a>,
     calls: &FailureIndex<'a>,
+    causes: &[RootCause<'a>],
 ) -> BTreeMap<ClusterId, CutOffImporters<'a>> {
     let state = context.facts.state;
     let mut cuts: BTreeMap<ClusterId, CutOffImporters<'a>> = BTreeMap::new();
@@ -63,11 +69,13 @@ fn find_partitions<'a>(
         |id: &ClusterId| state.clusters.get(id).is_some_and(|cluster| context.is_connected(cluster));
     for from in context.clusters() {
         let down = from.lanes.iter().filter(|(_, lane)| lane.verdict == LaneVerdict::Down);
-        for (to, lane) in down.filter(|(to, _)| is_connected(to)) {
+        for (to, lane) in
+            down.filter(|(to, lane)| is_connected(to) && context.is_heard_since(**to, lane.since))
+        {
             cuts.entry(*to).or_default().insert(&from.name, (from, lane.since));
         }
     }
-    // Also use failed calls as evidence of a partition: they can fail before health checks report the path as down.
+    // Also use failed calls as evidence of a partition: a cluster without gateways sends no probes.
     let unreached = |call: &ReportedFailure<'_>| {
         call.ongoing
             && call.failure.side == ConnectionSide::Calling
@@ -77,9 +85,11 @@ fn find_partitions<'a>(
         let to = call.failure.cluster.as_ref().and_then(|to| state.cluster_named(to));
         let (Some(to), Some(from)) = (to, state.cluster_named(call.reporter)) else { continue };
         let is_gateway = || addresses(to).contains(&call.failure.address);
-        let is_repaired =
-            is_up(from, &to.id) && from.lanes.get(&to.id).is_some_and(|lane| lane.since > call.ended);
-        if to.id != from.id && is_connected(&to.id) && !is_repaired && is_gateway() {
+        // A call that hangs behind the gateway looks the same to its caller. Probes that pass rule the gateway out.
+        let is_ruled_out = is_up(from, &to.id)
+            || causes.iter().any(|cause| cause.is_behind_gateway(&call.failure.service, &to.name));
+        let is_running = is_connected(&to.id) && context.is_heard_since(to.id, call.began);
+        if to.id != from.id && is_running && !is_ruled_out && is_gateway() {
             let cut = cuts.entry(to.id).or_default().entry(&from.name).or_insert((&**from, call.began));
             cut.1 = cut.1.min(call.began);
         }

@@ -86,10 +86,10 @@ fn unreachable(context: &DiagnosisContext<'_>, id: ServerId, spare: bool) -> Pro
     let since = last_seen_ms.map(|ms| context.ago(ms));
     let disconnected = disconnected_since(context, since);
     let affects = match () {
-        () if !facts.has_leader => "no changes are possible; calls continue".to_owned(),
+        () if !facts.has_leader => "no changes are possible; calls do not depend on the servers".to_owned(),
         () if !disconnected.is_empty() => {
             format!(
-                "{}: no agent is connected to another server, so no updates are sent or received; calls continue",
+                "{}: no agent is connected to another server, so no updates are sent or received; calls do not depend on the servers",
                 list(disconnected)
             )
         }
@@ -161,7 +161,7 @@ fn no_majority(facts: &DiagnosisInput<'_>, silent: &[ServerId], all: usize) -> P
         severity: ProblemSeverity::Error,
         subject: AffectedObject::Federation,
         since: None,
-        affects: "all clusters: they get no updates from each other, and none can join; calls continue"
+        affects: "all clusters: they get no updates from each other, and none can join; calls do not depend on the servers"
             .to_owned(),
         message,
         next_step: next_step.to_owned(),
@@ -194,7 +194,9 @@ fn disk(facts: &DiagnosisInput<'_>, id: ServerId, health: &ServerHealthReport) -
         None => return None,
     };
     let affects = match (code, facts.has_leader) {
-        (Code::ServerDiskFull, false) => "all clusters: no changes are possible; calls continue",
+        (Code::ServerDiskFull, false) => {
+            "all clusters: no changes are possible; calls do not depend on the servers"
+        }
         (Code::ServerDiskFull, true) => "none yet: the other servers continue without this one",
         _ => "none yet; once it is full, the server stops participating",
     };

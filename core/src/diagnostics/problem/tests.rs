@@ -5,6 +5,7 @@ mod causes;
 mod clusters;
 mod docs;
 mod networks;
+mod root_causes;
 mod services;
 mod sidecars;
 mod undeclared_http;
@@ -161,6 +162,7 @@ fn proxy(role: ProxyRole, pod: &str) -> ProxySummary {
         behind: false,
         not_after: FAR_FUTURE,
         error: String::new(),
+        fault: None,
     }
 }
 

@@ -81,8 +81,12 @@ fn problem(
     let is_refused = |call: &ReportedFailure<'_>| {
         (call.failure.side, call.failure.reason) == (ConnectionSide::Calling, CallFailureReason::Certificate)
     };
+    let is_silent = |to| context.facts.state.cluster_named(to).is_some_and(|to| !context.is_connected(to));
     let expected = match to {
         Some(to) if calls.iter().any(is_refused) => expected_identities(context, service, to),
+        Some(to) if reason == CallFailureReason::PeerRefused && is_silent(to) => format!(
+            "the agent of {to} is silent, so the reason is unknown: the application may be down, or a certificate may have expired"
+        ),
         _ => String::new(),
     };
     let next_step = match from {

@@ -99,14 +99,17 @@ pub(super) fn pod_failure_causes(
     let cause = |problem: &Problem| {
         let Problem { code, severity, subject, .. } = problem;
         let AffectedObject::Service(service, Some(cluster)) = subject else { return None };
+        let is_own_error = *severity == ProblemSeverity::Error && service == key;
         let reason = match code {
+            Code::HighErrorRate | Code::ProxyAtLimit | Code::ProxyRestarting => {
+                return is_own_error.then(|| cause_in(cluster, problem));
+            }
             Code::SidecarUnreachable => FailureReason::UpstreamUnreachable,
             Code::ApplicationRefuses => FailureReason::ApplicationRefused,
             Code::ApplicationHangs => FailureReason::ApplicationHangs,
             _ => return None,
         };
-        (*severity == ProblemSeverity::Error && service == key && fails(cluster.as_str(), reason))
-            .then(|| cause_in(cluster, problem))
+        (is_own_error && fails(cluster.as_str(), reason)).then(|| cause_in(cluster, problem))
     };
     problems.iter().filter_map(cause).collect()
 }
@@ -121,7 +124,10 @@ pub(super) fn unreachable_causes<'a>(
     let cause = |problem: &Problem| {
         let cluster = match (problem.code, &problem.subject) {
             (Code::NoEndpoints, AffectedObject::Service(service, _)) if service == key => exporters.first(),
-            (Code::GatewayUnreachable, AffectedObject::Cluster(cluster)) => {
+            (
+                Code::GatewayUnreachable | Code::AgentClockWrong | Code::ProxyAtLimit | Code::ProxyRestarting,
+                AffectedObject::Cluster(cluster),
+            ) if problem.code == Code::GatewayUnreachable || problem.severity == ProblemSeverity::Error => {
                 exporters.iter().find(|it| **it == cluster)
             }
             _ => None,

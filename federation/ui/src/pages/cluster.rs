@@ -55,7 +55,7 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
         }
         section aria-labelledby="wrong" {
             h2 #wrong { "Problems" }
-            (problems::for_subject(&answers.problems, |subject| problems::is_in(subject, name), now))
+            (problems::for_subject(&answers.problems, |problem| problems::is_in(&problem.subject, name), now))
         }
         (agent(it, now))
         (connectivity(it, now))

@@ -12,7 +12,7 @@ use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{
-    Cluster, Clusters, LaneVerdict, Pair, Problems, Server, ServerRole, Servers, Standing, Traffic,
+    Cluster, Clusters, LaneVerdict, Pair, Problem, Problems, Server, ServerRole, Servers, Standing, Traffic,
 };
 use sealane_core::time::Millis;
 use sealane_trust::clock;
@@ -88,7 +88,15 @@ impl<'a> ClusterRow<'a> {
             let all_problems = problems.iter().flat_map(|found| &found.problems);
             let own: Vec<_> =
                 all_problems.filter(|problem| problems::is_in(&problem.subject, &cluster.name)).collect();
-            let worst = own.iter().map(|problem| problems::health(problem.severity)).min();
+            // A broken pod or service does not make its cluster a broken one.
+            let level = |problem: &&Problem| match (
+                problem.subject.kind.as_str(),
+                problems::health(problem.severity),
+            ) {
+                ("cluster", level) => level,
+                (_, level) => level.max(HealthLevel::Warning),
+            };
+            let worst = own.iter().map(level).min();
             let (connections, failures) = calls.get(cluster.name.as_str()).copied().unwrap_or_default();
             ClusterRow {
                 cluster,
@@ -242,8 +250,8 @@ fn cluster_row(row: &ClusterRow<'_>) -> Markup {
     html! {
         tr {
             th scope="row" { (cluster(&it.name)) }
-            td { (status_badge(row.health.min(standing_health(it.standing)), standing_label(it.standing))) }
-            td { @if row.problems > 0 { (row.problems) } @else { "–" } }
+            td { (status_badge(standing_health(it.standing), standing_label(it.standing))) }
+            td { @if row.problems > 0 { (status_badge(row.health, &row.problems.to_string())) } @else { "–" } }
             td { @if row.lanes_down > 0 { (status_badge(HealthLevel::Bad, &row.lanes_down.to_string())) } @else { "–" } }
             td { (row.region()) }
             td { (ago(it.last_heard_ms)) }
@@ -319,7 +327,7 @@ fn traffic_row(pair: &Pair, by_service: bool) -> Markup {
     html! {
         tr {
             td { (cluster(&pair.from)) }
-            td { @if let Some(to) = &pair.to { (cluster(to)) } @else { "nowhere" } }
+            td { @if let Some(to) = &pair.to { (cluster(to)) } @else { "no endpoint" } }
             @if by_service {
                 td { @if let Some(service) = &pair.service { (crate::components::service(service)) } @else { "others" } }
             }

@@ -67,14 +67,14 @@ pub(crate) fn render(found: &Problems, params: &ProblemsPageParams, now: Millis)
 /// Renders the problems of one subject, such as a cluster or service, or a note if they could not be fetched.
 pub(crate) fn for_subject(
     found: &Result<Problems, PageError>,
-    is_match: impl Fn(&ProblemSubject) -> bool,
+    is_match: impl Fn(&Problem) -> bool,
     now: Millis,
 ) -> Markup {
     let found = match found {
         Ok(found) => found,
         Err(refusal) => return unavailable_note("Problems", refusal),
     };
-    let own: Vec<&Problem> = found.problems.iter().filter(|problem| is_match(&problem.subject)).collect();
+    let own: Vec<&Problem> = found.problems.iter().filter(|problem| is_match(problem)).collect();
     html! {
         @if own.is_empty() { p.well { "No known problems." } }
         (unanswered(&found.unanswered))

@@ -1,7 +1,7 @@
 //! The page of one service: its problems, exporters and callers, and the routing explanation for one calling cluster.
 
 use super::problems;
-use super::{overview, services};
+use super::{overview, requests, services};
 use crate::api_client::{PageApiClient, PageError};
 use crate::components::{
     HealthLevel, cluster, comma_separated, command, percent_encode, prose, query, status_badge,
@@ -9,7 +9,9 @@ use crate::components::{
 };
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::{Path, Query};
+use axum::http::StatusCode;
 use maud::{Markup, html};
+use sealane_api::requests::{Requests, ServiceRequests};
 use sealane_api::{
     Decision, DecisionOutcome, Explanation, OneService, Problems, Service, SubjectKind, Traffic,
 };
@@ -30,6 +32,7 @@ pub(crate) struct ServicePageData {
     pub(crate) service: Service,
     pub(crate) problems: Result<Problems, PageError>,
     pub(crate) traffic: Result<Traffic, PageError>,
+    pub(crate) requests: Result<(ServiceRequests, Requests), PageError>,
     pub(crate) explanation: Option<Result<Explanation, PageError>>,
 }
 
@@ -51,14 +54,39 @@ pub(crate) async fn page(
             _ => Some(client.fetch::<Explanation>(&why).await),
         }
     };
-    let (service, problems, traffic, explanation) = tokio::join!(
+    let (details, edges) = (
+        format!("requests/{path}"),
+        format!("requests{}", query([("by", Some("edge")), ("service", Some(&title))])),
+    );
+    let (requests, service, problems, traffic, explanation) = tokio::join!(
+        async {
+            tokio::try_join!(client.fetch::<ServiceRequests>(&details), client.fetch::<Requests>(&edges))
+        },
         client.fetch::<OneService>(&one),
         client.fetch::<Problems>("problems"),
         client.fetch::<Traffic>(&traffic),
         explained
     );
-    let OneService { freshness, service } = service?;
-    let answers = ServicePageData { service, problems, traffic, explanation };
+    let OneService { freshness, service } = match (service, &requests) {
+        (Err(error), Ok((details, edges)))
+            if error.status == StatusCode::NOT_FOUND
+                && !(details.points.is_empty() && edges.rows.is_empty()) =>
+        {
+            let content = html! {
+                p { "No cluster exports this service. It is called within clusters." }
+                (problems::for_subject(&problems, |it| it.subject.kind == "service" && it.subject.name == title, clock::now()))
+                (requests::of_service(details, &edges.rows))
+            };
+            return Ok(HtmlPage {
+                title,
+                section: NavSection::Services,
+                freshness: Some(details.freshness.clone()),
+                content,
+            });
+        }
+        (service, _) => service?,
+    };
+    let answers = ServicePageData { service, problems, traffic, requests, explanation };
     let content = render(&answers, from, clock::now());
     Ok(HtmlPage { title, section: NavSection::Services, freshness: Some(freshness), content })
 }
@@ -66,17 +94,22 @@ pub(crate) async fn page(
 pub(crate) fn render(answers: &ServicePageData, from: &str, now: Millis) -> Markup {
     let it = &answers.service;
     let name = format!("{}/{}", it.namespace, it.name);
-    let (health, word) = services::service_health(it);
+    let known = answers.problems.as_ref().map_or(&[][..], |found| &found.problems);
+    let (health, word) = services::service_health(it, known);
     // `from` comes from the URL, so only a valid cluster name is put into a suggested command.
     let caller = if ClusterName::parse(from).is_ok() { from } else { "CLUSTER" };
     html! {
         p { (status_badge(health, word)) " " (it.service_type.as_deref().unwrap_or("no valid export")) ", ports: " (ports(it)) }
         section aria-labelledby="wrong" {
             h2 #wrong { "Problems" }
-            (problems::for_subject(&answers.problems, |it| it.kind == "service" && it.name == name, now))
+            (problems::for_subject(&answers.problems, |problem| it.is_affected_by(problem), now))
             @if !it.conflicts.is_empty() {
                 ul { @for conflict in &it.conflicts { li { strong { (conflict.reason) } ": " (conflict.message) } } }
             }
+        }
+        @match &answers.requests {
+            Ok((details, edges)) => { (requests::of_service(details, &edges.rows)) }
+            Err(refusal) => { (unavailable_note("Requests", refusal)) }
         }
         (exports(it))
         @match &answers.traffic {
@@ -137,7 +170,7 @@ fn exports(it: &Service) -> Markup {
                                     @match (export.valid, export.ready) {
                                         (false, _) => { (status_badge(HealthLevel::Bad, export.reason.as_deref().unwrap_or("invalid"))) }
                                         (true, 0) => { (status_badge(HealthLevel::Bad, "no endpoint is ready")) }
-                                        (true, _) => { (status_badge(HealthLevel::Good, "serves")) }
+                                        (true, _) => { "ready endpoints" }
                                     }
                                 }
                                 td.number { (export.ready) }

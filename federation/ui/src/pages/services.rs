@@ -7,7 +7,7 @@ use crate::components::{
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Query;
 use maud::{Markup, html};
-use sealane_api::{Service, Services};
+use sealane_api::{Problem, Problems, Service, Services};
 use serde::Deserialize;
 
 /// The number of services per page.
@@ -29,13 +29,22 @@ pub(crate) async fn page(
     client: PageApiClient,
     Query(params): Query<ServicesPageParams>,
 ) -> Result<HtmlPage, PageError> {
-    let services = client.services().await?;
-    let (freshness, content) = (Some(services.freshness.clone()), render(&services, &params));
+    let (services, problems) = tokio::try_join!(client.services(), client.fetch::<Problems>("problems"))?;
+    let (freshness, content) =
+        (Some(services.freshness.clone()), render(&services, &problems.problems, &params));
     Ok(HtmlPage { title: "Services".to_owned(), section: NavSection::Services, freshness, content })
 }
 
-/// Returns a service's health level and status label, based on the replicated state.
-pub(crate) fn service_health(service: &Service) -> (HealthLevel, &'static str) {
+/// Returns a service's health level and status label. A problem's code is the label, unless the exports are as bad.
+pub(crate) fn service_health<'a>(service: &Service, problems: &'a [Problem]) -> (HealthLevel, &'a str) {
+    let of_exports = export_health(service);
+    let problem = service
+        .worst_problem(problems)
+        .map(|problem| (super::problems::health(problem.severity), problem.code.as_str()));
+    problem.filter(|(level, _)| *level < of_exports.0).unwrap_or(of_exports)
+}
+
+fn export_health(service: &Service) -> (HealthLevel, &'static str) {
     let valid = || service.exports.iter().filter(|export| export.valid);
     match () {
         () if valid().next().is_none() => (HealthLevel::Bad, "no valid export"),
@@ -48,14 +57,14 @@ pub(crate) fn service_health(service: &Service) -> (HealthLevel, &'static str) {
     }
 }
 
-pub(crate) fn render(services: &Services, params: &ServicesPageParams) -> Markup {
+pub(crate) fn render(services: &Services, problems: &[Problem], params: &ServicesPageParams) -> Markup {
     let text = trimmed_param(params.q.as_ref()).to_lowercase();
     let only_trouble = trimmed_param(params.show.as_ref()) == "trouble";
     let holds = |service: &Service| {
         let named = format!("{}/{}", service.namespace, service.name).to_lowercase().contains(&text);
         named || service.exports.iter().any(|export| export.cluster.contains(&text))
     };
-    let judged = services.services.iter().map(|service| (service_health(service), service));
+    let judged = services.services.iter().map(|service| (service_health(service, problems), service));
     let mut found: Vec<_> = judged
         .filter(|((health, _), service)| (!only_trouble || *health < HealthLevel::Good) && holds(service))
         .collect();

@@ -136,7 +136,7 @@ pub(crate) fn split_start_line(head: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// Splits a header line at its colon, into the name and the value with their whitespace.
-pub(super) fn split_header(line: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(crate) fn split_header(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let colon = line.iter().position(|byte| *byte == b':')?;
     Some((&line[..colon], &line[colon + 1..]))
 }

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 
 /// A complete, valid request head. It is read only if a route asks.
-pub(super) struct RequestView<'a> {
+pub(crate) struct RequestView<'a> {
     bytes: &'a [u8],
     parts: OnceCell<RequestParts<'a>>,
 }
@@ -23,7 +23,7 @@ struct RequestParts<'a> {
 }
 
 impl<'a> RequestView<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
         RequestView { bytes, parts: OnceCell::new() }
     }
 

@@ -378,7 +378,7 @@ impl<D: Dispatch> Exchange<'_, D> {
         if !self.is_grpc {
             return send.send_reset(reason);
         }
-        self.dispatch.on_proxy_error(200, Some(error.grpc_status()));
+        self.dispatch.on_local_response(200, Some(error.grpc_status()), Some(error));
         // This fails only if the client is gone.
         let _ = send.send_trailers(error.to_grpc_trailers());
     }
@@ -429,9 +429,10 @@ impl<D: Dispatch> Exchange<'_, D> {
     }
 
     fn send_local_response(&mut self, response: &LocalResponse, edits: &[HeaderEdit]) {
+        let error = response.error();
         let (mut response, grpc_status) = response.to_http2(self.is_grpc);
         edit_header_map(response.headers_mut(), edits);
-        self.dispatch.on_proxy_error(response.status().as_u16(), grpc_status);
+        self.dispatch.on_local_response(response.status().as_u16(), grpc_status, error);
         // This fails only if the client is gone.
         let _ = self.respond.send_response(response, true);
     }

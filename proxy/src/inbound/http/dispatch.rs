@@ -181,7 +181,9 @@ impl Dispatch for InboundDispatch<'_> {
 
     fn on_grpc_status(&mut self, _: u8) {}
 
-    fn on_proxy_error(&mut self, _: u16, _: Option<u8>) {}
+    fn on_local_response(&mut self, _: u16, _: Option<u8>, error: Option<&ProxyError>) {
+        error.into_iter().for_each(|error| self.client.enforcer.record_error(error));
+    }
 }
 
 #[cfg(test)]

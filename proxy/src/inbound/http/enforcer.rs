@@ -10,8 +10,10 @@ use crate::authz::request::RequestRules;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
+use crate::telemetry::connection_stats::StatsKey;
 use crate::telemetry::connections::ConnectionInfo;
-use sealane_core::name::ServiceKey;
+use crate::telemetry::metrics::TrafficDirection;
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_http::{HeaderEdit, ProxyError, ProxyErrorKind, RequestPlan};
 use sealane_route::matches::RouteRequest;
 use sealane_trust::clock;
@@ -30,6 +32,7 @@ pub(super) struct PolicyEnforcer {
     scope: PolicyScope,
     application: SocketAddr,
     service: Option<ServiceKey>,
+    cluster: Option<ClusterName>,
     /// `None` for a plaintext caller.
     caller: Option<CallerIdentity>,
     from: IpAddr,
@@ -76,6 +79,7 @@ impl PolicyEnforcer {
             scope: PolicyScope::of(info.is_local, info.service.as_ref()),
             application,
             service: info.service.clone(),
+            cluster: info.cluster.clone(),
             peer: caller.as_ref().map_or(PLAINTEXT_PEER, CallerIdentity::identity).into(),
             caller,
             from,
@@ -169,6 +173,15 @@ impl PolicyEnforcer {
         match &state.upgrade {
             Some((method, path)) => enforced.is_none_or(|rules| rules.allows(method, path)),
             None => !state.accepts_only_http,
+        }
+    }
+
+    /// Counts an error response of the proxy to this caller.
+    pub(super) fn record_error(&self, error: &ProxyError) {
+        if let Some(service) = &self.service {
+            let key =
+                StatsKey { direction: TrafficDirection::Inbound, service, cluster: self.cluster.as_ref() };
+            self.context.connections.request_failed(key, error);
         }
     }
 

@@ -4,19 +4,21 @@
 
 use super::HttpClient;
 use super::policy::RequestPolicy;
+use super::record::RequestRecord;
 use super::route::{self, RequestBackend};
 use super::upstream::{self, ConnectRequest};
 use crate::config::app_protocol::AppProtocol;
-use crate::config::snapshot::{ConfigSnapshot, OutboundPort};
+use crate::config::snapshot::{ConfigSnapshot, OutboundPort, UpstreamChoice};
 use crate::outbound::call::{client_draw, client_hash, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
 use crate::telemetry::requests::{MirrorResult, RequestStatus, RetryResult};
 use futures::future::BoxFuture;
+use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_http::{
-    AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, MirrorSender, ProxyError, ProxyErrorKind,
-    RequestPlan, RetryCause, forward_mirror, mirror_channel,
+    AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, HeaderEdit, MirrorSender, ProxyError,
+    ProxyErrorKind, RequestPlan, RetryCause, forward_mirror, mirror_channel,
 };
 use sealane_route::matches::RouteRequest;
 use sealane_runtime::monotonic_clock::now_ms;
@@ -45,15 +47,16 @@ pub(super) struct RequestDispatch<'a> {
     is_http: bool,
     /// The client's hash, with affinity.
     affinity_hash: Option<u64>,
-    began: Instant,
     attempt: Option<RequestAttempt>,
+    /// The target of the last attempt.
+    target: Option<usize>,
     attempts: usize,
     /// The targets that refused the request, and the last reason.
     refused_by: Vec<usize>,
     refusal: Option<ProxyError>,
     /// The target whose attempt failed last. The next attempt avoids its pod.
     closed_by: Option<usize>,
-    status: RequestStatus,
+    record: RequestRecord,
 }
 
 /// Counts a request against its endpoint until dropped.
@@ -103,6 +106,7 @@ impl RequestAttempt {
             && target.endpoint.health.record_failure(self.began_ms, now)
         {
             request.client.context.metrics.ejections.inc();
+            request.client.context.metrics.requests.record_ejection(request.service());
             let (choice, service) = (&self.port.choices[target.choice], request.service());
             tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, slot = target.slot, "ejected an endpoint after failed requests");
         }
@@ -115,6 +119,12 @@ impl Drop for RequestAttempt {
         self.port.balancer().in_flight.fetch_sub(1, Ordering::Relaxed);
         self.port.balancer().targets[self.target].endpoint.load().in_flight -= 1;
     }
+}
+
+/// The candidate that leads to a target of a port's balancer.
+fn choice_of(port: Option<&OutboundPort>, target: Option<usize>) -> Option<&UpstreamChoice> {
+    let (port, target) = port.zip(target)?;
+    Some(&port.choices[port.balancer().targets[target].choice])
 }
 
 impl<'a> RequestDispatch<'a> {
@@ -132,13 +142,13 @@ impl<'a> RequestDispatch<'a> {
             backend: None,
             policy: None,
             affinity_hash: has_affinity.then(|| client_hash(client.from.ip(), client.caller())),
-            began: Instant::now(),
             attempt: None,
+            target: None,
             attempts: 0,
             refused_by: Vec::new(),
             refusal: None,
             closed_by: None,
-            status: RequestStatus::default(),
+            record: RequestRecord::begin(),
         }
     }
 
@@ -168,6 +178,22 @@ impl<'a> RequestDispatch<'a> {
         self.port = self.port.take().map(|port| port.for_call(draw));
     }
 
+    /// Applies the routes and the TrafficPolicy of the port.
+    fn apply_routes(&mut self, request: &impl RouteRequest) -> Option<Box<RequestPlan>> {
+        let snapshot = self.snapshot.take()?;
+        // The last request of a connection to a port that is no longer HTTP passes as it is.
+        let routing = self.port.as_ref().filter(|_| self.is_http)?.routing.as_ref()?;
+        let mut decision =
+            route::decide(&snapshot, (&self.client.service, routing), request, || self.client_hash());
+        self.record.rule = decision.rule.and_then(|at| Some((routing.matcher.clone()?, at)));
+        self.policy = decision.policy;
+        self.set_backend(decision.backend, decision.affinity_hash);
+        for mirror in decision.mirrors.into_iter().filter_map(|backend| self.start_mirror(backend)) {
+            decision.plan.get_or_insert_default().mirrors.push(mirror);
+        }
+        decision.plan
+    }
+
     /// Starts the task of a mirror; `None` if the mirror is dropped.
     fn start_mirror(&self, backend: Option<RequestBackend>) -> Option<MirrorSender> {
         let HttpClient { context, from, destination, .. } = *self.client;
@@ -179,8 +205,10 @@ impl<'a> RequestDispatch<'a> {
         let (context, destination, delegated) =
             (Arc::clone(context), destination.clone(), self.client.delegated.clone());
         tokio::spawn(async move {
-            let (service, metrics) =
-                (backend.service.clone(), context.metrics.requests.outbound(&backend.service));
+            let (service, metrics) = (
+                backend.service.clone(),
+                context.metrics.requests.edges.service(ConnectionSide::Calling, &backend.service),
+            );
             let client = HttpClient {
                 context: &context,
                 from,
@@ -243,17 +271,14 @@ impl Dispatch for RequestDispatch<'_> {
     type Endpoint = (Arc<OutboundPort>, usize);
 
     fn route(&mut self, request: &impl RouteRequest) -> Option<Box<RequestPlan>> {
-        let snapshot = self.snapshot.take()?;
-        // The last request of a connection to a port that is no longer HTTP passes as it is.
-        let routing = self.port.as_ref().filter(|_| self.is_http)?.routing.as_ref()?;
-        let mut decision =
-            route::decide(&snapshot, (&self.client.service, routing), request, || self.client_hash());
-        self.policy = decision.policy;
-        self.set_backend(decision.backend, decision.affinity_hash);
-        for mirror in decision.mirrors.into_iter().filter_map(|backend| self.start_mirror(backend)) {
-            decision.plan.get_or_insert_default().mirrors.push(mirror);
+        // A mirror's copy is no request of the application.
+        self.snapshot.as_ref()?;
+        let mut plan = self.apply_routes(request);
+        self.record.detail = self.client.context.metrics.sinks.begin(ConnectionSide::Calling, request);
+        if let Some(traceparent) = self.record.detail.as_ref().and_then(|detail| detail.traceparent()) {
+            plan.get_or_insert_default().request_edits.push(HeaderEdit::set("traceparent", traceparent));
         }
-        decision.plan
+        plan
     }
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {
@@ -266,15 +291,17 @@ impl Dispatch for RequestDispatch<'_> {
 
     fn retry(&mut self, cause: RetryCause) -> bool {
         let Some(result) = self.policy.as_mut().and_then(|policy| policy.retry(cause)) else { return false };
-        self.client.context.metrics.requests.record_retry(result);
+        self.client.context.metrics.requests.record_retry(&self.client.service, result);
         if matches!(result, RetryResult::OverBudget) {
             return false;
         }
         self.closed_by = self.attempt.as_ref().map(|attempt| attempt.target).or(self.closed_by);
-        self.end_attempt(match cause {
+        let status = match cause {
             RetryCause::Response(http, grpc) => RequestStatus { http, grpc },
             RetryCause::NoResponse => RequestStatus::default(),
-        });
+        };
+        self.end_attempt(status);
+        self.record.on_retry(status, choice_of(self.port.as_deref(), self.target.take()));
         (self.attempts, self.refusal) = (0, None);
         self.refused_by.clear();
         true
@@ -290,6 +317,9 @@ impl Dispatch for RequestDispatch<'_> {
         let Some(at) = self.choose(&port, now).filter(|_| self.attempts < MAX_ATTEMPTS) else {
             return Err(self.unavailable(&port));
         };
+        if let Some(earlier) = self.target.replace(at) {
+            self.record.on_retry(RequestStatus::default(), choice_of(Some(&port), Some(earlier)));
+        }
         self.attempts += 1;
         self.attempt = Some(RequestAttempt::new(&port, at, now));
         let target = &port.balancer().targets[at];
@@ -325,7 +355,7 @@ impl Dispatch for RequestDispatch<'_> {
     fn on_sent(&mut self, round_trip: Duration) {
         // Leave the network's delay out, with a margin for its jitter. The traffic policy decides how much traffic a distant
         // cluster gets.
-        if let Some(attempt) = self.attempt.as_mut().filter(|_| self.status.http == 0) {
+        if let Some(attempt) = self.attempt.as_mut().filter(|_| self.record.status.http == 0) {
             attempt.latency_start.get_or_insert_with(|| Instant::now() + round_trip + round_trip / 2);
         }
     }
@@ -348,7 +378,7 @@ impl Dispatch for RequestDispatch<'_> {
     }
 
     fn on_response(&mut self, status: u16) {
-        self.status.http = status;
+        self.record.status.http = status;
         if let Some(attempt) = &mut self.attempt {
             // A pod at its rate limit answers at once, and must not look fast for that.
             attempt.latency_start.take_if(|_| status == 429);
@@ -357,18 +387,19 @@ impl Dispatch for RequestDispatch<'_> {
     }
 
     fn on_grpc_status(&mut self, status: u8) {
-        self.status.grpc = Some(status);
+        self.record.status.grpc = Some(status);
     }
 
-    fn on_proxy_error(&mut self, status: u16, grpc_status: Option<u8>) {
+    fn on_local_response(&mut self, http: u16, grpc: Option<u8>, error: Option<&ProxyError>) {
         self.attempt = None;
-        self.status = RequestStatus { http: status, grpc: grpc_status };
+        let choice = choice_of(self.port.as_deref(), self.target);
+        self.record.on_local_response(self.client, (RequestStatus { http, grpc }, error), choice);
     }
 }
 
 impl Drop for RequestDispatch<'_> {
     fn drop(&mut self) {
-        self.end_attempt(self.status);
-        self.client.metrics.record(self.status, self.began.elapsed());
+        self.end_attempt(self.record.status);
+        self.record.end(self.client, self.backend.as_ref(), choice_of(self.port.as_deref(), self.target));
     }
 }

@@ -39,6 +39,8 @@ impl RequestBackend {
 pub(super) struct RouteDecision {
     /// The edits, or the proxy's own response; `None` if the request passes unchanged.
     pub(super) plan: Option<Box<RequestPlan>>,
+    /// The position of the rule that matched.
+    pub(super) rule: Option<usize>,
     /// The rule's backend; `None` if the request goes to the service that was dialled.
     pub(super) backend: Option<RequestBackend>,
     /// The mirrors that get this request; `None` for one that is invalid.
@@ -121,6 +123,7 @@ impl RouteDecision {
         request: &impl RouteRequest,
     ) {
         let rule = matched.rule;
+        self.rule = Some(matched.position);
         self.apply_filters(snapshot, routing, (matched, &rule.filters), request);
         if self.is_answered() {
             return;

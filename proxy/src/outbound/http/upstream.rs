@@ -120,8 +120,6 @@ async fn current_caller(
 pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamStream>, ProxyError> {
     let ConnectRequest { context, service, from, port, target, affinity_hash, delegated } = request;
     if context.is_full(TrafficDirection::Outbound) {
-        let failure = ConnectFailure::new(CallFailureReason::OwnLimit, CONNECTION_LIMIT_MESSAGE);
-        context.connections.failed(TrafficDirection::Outbound, &service, failure);
         return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE));
     }
     let delegated = match delegated {

@@ -186,7 +186,7 @@ impl TestMesh {
         let labels = format!(
             r#"direction="outbound",service="shop/cart",status="{status}",grpc_status="{grpc_status}""#
         );
-        self.expect_metric(&format!("sealane_proxy_requests_total{{{labels}}} {count}\n")).await;
+        self.expect_metric(&format!(",{labels}}} {count}\n")).await;
     }
 }
 

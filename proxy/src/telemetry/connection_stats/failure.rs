@@ -1,11 +1,13 @@
 //! Classifies connection failures by error type, never by error text.
 
 use crate::balance::retry::is_local_exhaustion;
+use crate::telemetry::metrics::TrafficDirection;
 use crate::tls::client::DialError;
 use crate::tls::error_text;
 use rustls::CertificateError;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::name::ClusterName;
+use sealane_http::{ProxyError, ProxyErrorKind};
 use sealane_trust::verify::VerifyError;
 use std::fmt::Display;
 use std::io;
@@ -74,6 +76,24 @@ impl ConnectFailure {
             ),
         };
         ConnectFailure::new(reason, message).at(to)
+    }
+
+    /// Classifies an error response that a route, a policy or a limit caused. Other errors are the client's fault, or follow a
+    /// failed connection.
+    pub(crate) fn from_proxy_error(direction: TrafficDirection, error: &ProxyError) -> Option<Self> {
+        let reason = match error.kind() {
+            ProxyErrorKind::Denied if direction == TrafficDirection::Inbound => CallFailureReason::NotAllowed,
+            ProxyErrorKind::ConnectionLimit | ProxyErrorKind::MemoryLimit | ProxyErrorKind::RateLimited => {
+                CallFailureReason::OwnLimit
+            }
+            ProxyErrorKind::NoRoute
+            | ProxyErrorKind::InvalidRoute
+            | ProxyErrorKind::Timeout
+            | ProxyErrorKind::Injected(..)
+            | ProxyErrorKind::BadResponse => CallFailureReason::Broken,
+            _ => return None,
+        };
+        Some(ConnectFailure::new(reason, error.details()))
     }
 
     /// The application accepted a connection, but does not respond.

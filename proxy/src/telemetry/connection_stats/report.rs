@@ -23,7 +23,7 @@ impl StatsReporter {
 
     /// Resets the reporter for a new stream to the agent, and discards the stats counted before it.
     pub(crate) fn reset(&mut self) {
-        drop(self.connections.take_stats());
+        drop((self.connections.take_stats(), self.connections.metrics.requests.edges.take_report()));
         self.reported_expiry = None;
     }
 
@@ -33,11 +33,17 @@ impl StatsReporter {
         let not_after = self.identity.current().not_after;
         let is_known = self.reported_expiry.replace(not_after) == Some(not_after);
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        (!is_known || !failures.is_empty() || !traffic.is_empty()).then_some(ProxyStatsReport {
+        let metrics = &self.connections.metrics;
+        let (requests, limit) = (metrics.requests.edges.take_report(), metrics.last_refusal.take());
+        let is_empty =
+            failures.is_empty() && traffic.is_empty() && requests.edges.is_empty() && limit.is_empty();
+        (!is_known || !is_empty).then_some(ProxyStatsReport {
             failures,
             traffic,
             not_after,
             version,
+            requests,
+            limit,
         })
     }
 }

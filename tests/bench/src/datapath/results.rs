@@ -6,7 +6,7 @@ use super::hop::{BenchRoute, HOPS, KernelUsage};
 use super::load::LoadResult;
 use super::{
     Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, envoy, namespace, rules, services,
-    slow_pod,
+    slow_pod, telemetry,
 };
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
@@ -43,7 +43,7 @@ pub(crate) fn report(
     report.tables.extend(slow_pod::table(found, args.rate));
     report.tables.extend(Some(memory(found, args.idle)).filter(|table| !table.rows.is_empty()));
     report.tables.extend(services::table(found));
-    report.ratios.extend(rules::ratios(found));
+    report.ratios.extend(rules::ratios(found).chain(telemetry::ratios(found)));
     report.notes = notes(args, haproxy, outside);
     report
         .notes
@@ -255,9 +255,12 @@ fn total_cpu(done: &LoadResult) -> Option<f64> {
 
 fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str) -> ReportTable {
     let (what, unit) = match load {
-        LoadKind::Requests | LoadKind::Paced | LoadKind::SlowPod | LoadKind::Rules | LoadKind::Services => {
-            ("requests/s", 1.0)
-        }
+        LoadKind::Requests
+        | LoadKind::Paced
+        | LoadKind::SlowPod
+        | LoadKind::Rules
+        | LoadKind::Telemetry
+        | LoadKind::Services => ("requests/s", 1.0),
         LoadKind::Grpc => ("calls/s", 1.0),
         LoadKind::Upload | LoadKind::Download => ("Gbit/s", MEGABYTE),
         LoadKind::Connects => ("connections/s", 1.0),

@@ -78,6 +78,15 @@ pub(crate) struct SealaneChain {
 impl SealaneChain {
     /// Starts the federation and both clusters with their proxies, but not the benchmark's backend.
     pub(crate) async fn start(lab: &LocalLab, options: &ChainOptions<'_>) -> Result<Self> {
+        Self::start_with(lab, options, &[]).await
+    }
+
+    /// The same, with more options for both agents.
+    pub(crate) async fn start_with(
+        lab: &LocalLab,
+        options: &ChainOptions<'_>,
+        agent: &[String],
+    ) -> Result<Self> {
         let ChainOptions { topology, sessions, meshed, proxy, workers } = *options;
         let federation = LocalFederation::of(lab, 1).await?;
         let site = |name, block| {
@@ -86,6 +95,7 @@ impl SealaneChain {
                 spec = spec.in_network("lan");
             }
             spec.proxies = vec!["--workers".into(), workers.to_string()];
+            spec.agent = agent.to_vec();
             spec.proxy_binary = proxy.map(Path::to_owned);
             LabCluster::enrol(&federation, lab, spec)
         };

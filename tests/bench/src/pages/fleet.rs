@@ -5,6 +5,7 @@ use crate::agents::member::{Registrar, SimulatedMember};
 use crate::agents::session::SimulatedSession;
 use crate::agents::{catalog, key};
 use anyhow::{Context, Result, bail};
+use sealane_core::diagnostics::requests::LATENCY_BUCKETS_US;
 use sealane_core::diagnostics::summary::CONNECT_LATENCY_BUCKETS_US;
 use sealane_core::name::ServiceKey;
 use sealane_demo::harness::{LocalFederation, LocalLab};
@@ -31,6 +32,8 @@ const ENROLL_CONCURRENCY: usize = 16;
 const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between an agent's status summaries to the server, as in a real agent.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
+/// The edges of the service graph that each simulated agent reports.
+const EDGES: usize = 20;
 /// The number of proxies that each simulated agent lists in its status summary.
 const PROXIES: usize = 20;
 /// The remaining lifetime of the proxies' certificates.
@@ -174,7 +177,20 @@ fn healthy_summary(exports: &[ServiceKey]) -> summary::Summary {
         waited: vec![50; CONNECT_LATENCY_BUCKETS_US.len() + 1],
         ..summary::Traffic::default()
     };
+    let edge = |(number, service): (usize, &ServiceKey)| summary::RequestEdge {
+        side: summary::Side::Called.into(),
+        service: Some(service.to_wire()),
+        workload: service.to_string(),
+        peer_cluster: Some(format!("c{number}")),
+        peer_workload: format!("team-{number}/web"),
+        encrypted: true,
+        requests: 1_600,
+        latency: vec![100; LATENCY_BUCKETS_US.len() + 1],
+        ..summary::RequestEdge::default()
+    };
+    let edges = exports.iter().cycle().take(EDGES).enumerate().map(edge).collect();
     summary::Summary {
+        requests: Some(summary::Requests { period_ms: 60_000, edges, ..summary::Requests::default() }),
         now_ms: now,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         proxies: (0..PROXIES).map(proxy).collect(),

@@ -104,6 +104,9 @@ fn collect(program: &Program, files: &[SourceFile]) -> Result<Vec<Metric>> {
     if program.has_connection_metrics {
         metrics.extend(parse_scrape(&connection_metrics()?.text(program.prefix))?);
     }
+    if program.title == "Proxy" {
+        metrics.extend(parse_scrape(&sealane_proxy::sample_edge_metrics(&ServiceKey::parse("shop/cart")?)?)?);
+    }
     metrics.sort_by_key(Metric::query_name);
     Ok(metrics)
 }

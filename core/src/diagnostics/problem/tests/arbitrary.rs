@@ -57,6 +57,11 @@ fn any_proxy() -> impl Strategy<Value = ProxySummary> {
             disconnected_ms,
             not_after: Millis(not_after),
             behind,
+            fault: behind.then(|| crate::diagnostics::summary::ProxyFault {
+                kind: crate::diagnostics::summary::ProxyFaultKind::Limit,
+                message: error.clone(),
+                address: pod.clone(),
+            }),
             error,
             ..proxy(ROLES[role], &pod)
         },

@@ -217,7 +217,7 @@ fn a_gateway_that_is_reached_again_is_no_problem_any_more() {
 }
 
 #[test]
-fn a_gateway_is_not_blamed_for_calls_that_failed_before_its_lane_came_up() {
+fn a_gateway_is_not_blamed_while_its_lane_is_up() {
     let mut bench = DiagnosisFixture::shop();
     bench.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::UpstreamUnreachable, 9);
     bench.summary("east").failures[0].address = "192.0.2.1:15443".to_owned();
@@ -226,7 +226,7 @@ fn a_gateway_is_not_blamed_for_calls_that_failed_before_its_lane_came_up() {
     assert_eq!(bench.codes(), [(Code::CallsFail, service("shop/cart", Some("west")))]);
     bench.summary("east").failures[0].last_ms = 0;
     bench.observation("east").summary.as_mut().unwrap().1 = 0;
-    assert_eq!(bench.codes(), [(Code::GatewayUnreachable, cluster("west"))]);
+    assert_eq!(bench.codes(), [(Code::CallsFail, service("shop/cart", Some("west")))]);
 }
 
 #[test]

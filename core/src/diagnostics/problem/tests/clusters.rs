@@ -168,7 +168,7 @@ fn two_servers_of_three_that_are_gone_are_one_problem() {
         AffectedObject::Federation,
         None,
         [
-            "all clusters: they get no updates from each other, and none can join; calls continue",
+            "all clusters: they get no updates from each other, and none can join; calls do not depend on the servers",
             "there is no leader, because 2 of 3 servers do not answer: server 2 (10.0.0.2:7443) and server 3 (10.0.0.3:7443)",
             "start servers until a majority runs. Only if the disks of a majority are permanently lost, \
              see `sealane federation recover --help`",
@@ -218,7 +218,7 @@ fn dead_agent_is_distinguished_from_dead_cluster() {
         cluster("west"),
         Some(since),
         [
-            "calls continue, but its changes are not published, it receives no updates, and after 12 hours \
+            "no failed call was reported, but its changes are not published, it receives no updates, and after 12 hours \
              the certificates of its proxies begin to expire",
             "the servers receive no heartbeats from the agent of west; its gateways answer east and north",
             "start the agent of west. If it runs, `session` in its /status shows why it does not reach the servers",

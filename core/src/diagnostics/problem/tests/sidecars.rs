@@ -17,6 +17,7 @@ fn each_sidecar_fault_names_its_pod_once() {
         fault("shop/lost", SidecarFaultKind::Disconnected, ""),
     ];
     bench.summary("west").proxies = vec![ProxySummary {
+        fault: None,
         role: ProxyRole::Sidecar,
         pod: "shop/lost".to_owned(),
         version: String::new(),

@@ -59,9 +59,12 @@ impl ClusterMap {
             }
             regions.iter().map(|(region, rows)| region_node(region, rows)).collect()
         } else {
-            let visible = rows.iter().take(MAX_NODES).enumerate();
-            node_indices.extend(visible.map(|(index, row)| (row.cluster.name.as_str(), index)));
-            rows.iter().take(MAX_NODES).map(cluster_node).collect()
+            // Draw them by name, so that no node moves when its health changes.
+            let mut visible: Vec<&ClusterRow<'_>> = rows.iter().take(MAX_NODES).collect();
+            visible.sort_by_key(|row| &row.cluster.name);
+            node_indices
+                .extend(visible.iter().enumerate().map(|(index, row)| (row.cluster.name.as_str(), index)));
+            visible.into_iter().map(cluster_node).collect()
         };
         let omitted = rows.len() - node_indices.len();
         ClusterMap { nodes, edges: edges(rows, pairs, &node_indices), omitted }

@@ -17,8 +17,10 @@ pub(super) fn collect(files: &[&SourceFile], prefix: &str) -> Result<Vec<Metric>
         for (at, _) in file.text.match_indices(".register") {
             let (before, call) = file.text.split_at(at);
             let Some((method, rest)) = call.split_once('(') else { continue };
+            // The reference takes the metrics of that collector from a sample scrape.
+            let is_sampled = file.path.ends_with("telemetry/requests.rs");
             ensure!(
-                method != ".register_collector",
+                method != ".register_collector" || is_sampled,
                 "{}: the reference does not support collectors",
                 file.path
             );

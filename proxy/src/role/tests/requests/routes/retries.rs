@@ -25,7 +25,8 @@ async fn listed_status_is_retried_until_the_attempts_end() {
         client.expect(responses[responses.len() - 1]).await;
     }
     app.assert_no_request();
-    mesh.expect_metric("sealane_proxy_request_retries_total{result=\"retried\"} 3\n").await;
+    mesh.expect_metric("sealane_proxy_request_retries_total{service=\"shop/cart\",result=\"retried\"} 3\n")
+        .await;
 }
 
 /// Case 37.
@@ -34,7 +35,10 @@ async fn exhausted_budget_passes_the_response_on() {
     let (mut mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
     mesh.set_routing(&[http_route(RETRY), policy("retries: {budgetPercent: 0, minPerSecond: 0}")], &[]);
     app.exchange(&mut mesh.connect().await, GET, UNAVAILABLE).await;
-    mesh.expect_metric("sealane_proxy_request_retries_total{result=\"over_budget\"} 1\n").await;
+    mesh.expect_metric(
+        "sealane_proxy_request_retries_total{service=\"shop/cart\",result=\"over_budget\"} 1\n",
+    )
+    .await;
 }
 
 /// Case 38.

@@ -1,4 +1,4 @@
-//! Sends a query about routes to every replica of a cluster's agent, through all servers.
+//! Sends a query to every replica of a cluster's agent, through all servers.
 
 use super::SummaryService;
 use super::agent_queries::{AgentQueryError, QueryResponsePart};
@@ -28,7 +28,7 @@ const MAX_REPLICAS: usize = 16;
 pub(crate) type ReplicaAnswers = Result<Vec<RouteAnswer>, String>;
 
 impl SummaryService {
-    /// Sends each cluster its query.
+    /// Sends each cluster its query about routes.
     ///
     /// # Errors
     /// Fails if too many queries are in flight.
@@ -36,6 +36,23 @@ impl SummaryService {
         &self,
         queries: Vec<(ClusterId, Arc<RouteQuery>)>,
     ) -> Result<BTreeMap<ClusterId, ReplicaAnswers>, AgentQueryError> {
+        let encode = |(cluster, query): (ClusterId, Arc<RouteQuery>)| {
+            let encoded = serde_json::to_vec(&*query).unwrap_or_default();
+            (cluster, Ask { kind: Some(ask::Kind::Routes(encoded)), ..Ask::default() })
+        };
+        let answers = self.ask_all_replicas(queries.into_iter().map(encode).collect()).await?;
+        let decoded = |parts: Vec<answer::Kind>| parts.into_iter().map(decode_routes).collect();
+        Ok(answers.into_iter().map(|(cluster, parts)| (cluster, parts.and_then(decoded))).collect())
+    }
+
+    /// Sends each cluster its query. Returns the answers of all replicas of each agent, or why one is missing.
+    ///
+    /// # Errors
+    /// Fails if too many queries are in flight.
+    pub(crate) async fn ask_all_replicas(
+        &self,
+        queries: Vec<(ClusterId, Ask)>,
+    ) -> Result<BTreeMap<ClusterId, Result<Vec<answer::Kind>, String>>, AgentQueryError> {
         let _permit = self.0.questions.try_acquire().map_err(|_| AgentQueryError::Busy)?;
         let (collected, deadline) = (self.collect().await, Instant::now() + ROUND_TIMEOUT);
         let others = collected.servers.keys().filter(|id| !collected.unresponsive.contains(id));
@@ -54,19 +71,17 @@ impl SummaryService {
     async fn ask_replicas(
         &self,
         cluster: ClusterId,
-        query: &RouteQuery,
+        ask: &Ask,
         others: &[ServerId],
-    ) -> ReplicaAnswers {
-        let encoded = serde_json::to_vec(query).map_err(|error| error.to_string())?;
-        let ask = Ask { kind: Some(ask::Kind::Routes(encoded)), ..Ask::default() };
+    ) -> Result<Vec<answer::Kind>, String> {
         let remote =
             join_all(others.iter().map(|server| self.ask_replicas_via(*server, cluster, ask.clone())));
-        let (local, remote) = tokio::join!(self.ask_local_replicas(cluster, &ask), remote);
+        let (local, remote) = tokio::join!(self.ask_local_replicas(cluster, ask), remote);
         let parts: Vec<QueryResponsePart> = local.into_iter().chain(remote.into_iter().flatten()).collect();
         if parts.is_empty() {
             return Err("its agent is not connected, or is too old to answer".to_owned());
         }
-        parts.into_iter().map(decode).collect()
+        parts.into_iter().map(content).collect()
     }
 
     /// Asks every replica of the agent that is connected to this server. Returns one part for each.
@@ -102,11 +117,16 @@ impl SummaryService {
     }
 }
 
-fn decode(part: QueryResponsePart) -> Result<RouteAnswer, String> {
+fn content(part: QueryResponsePart) -> Result<answer::Kind, String> {
     match part.map_err(|status| status.message().to_owned())?.kind {
-        Some(answer::Kind::Routes(bytes)) => serde_json::from_slice(&bytes)
-            .map_err(|_| "this server cannot read its agent's response".to_owned()),
         Some(answer::Kind::Refused(why)) => Err(one_line(why)),
-        _ => Err("its agent sent a response to another query".to_owned()),
+        kind => kind.ok_or_else(|| "this server cannot read its agent's response".to_owned()),
     }
+}
+
+fn decode_routes(kind: answer::Kind) -> Result<RouteAnswer, String> {
+    let answer::Kind::Routes(bytes) = kind else {
+        return Err("its agent sent a response to another query".to_owned());
+    };
+    serde_json::from_slice(&bytes).map_err(|_| "this server cannot read its agent's response".to_owned())
 }

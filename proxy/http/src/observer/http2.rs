@@ -1,0 +1,193 @@
+//! Follows the frames of an HTTP/2 connection. Only header blocks are copied.
+
+use super::hpack::{HeaderFields, HpackDecoder};
+use super::{HeadBuffer, ObservedResponse, RequestRecorder, proxy_error};
+use crate::codec::detect::HTTP2_PREFACE;
+use crate::limits::Limits;
+use std::collections::BTreeMap;
+
+/// Further concurrent streams of a connection are not observed.
+const MAX_STREAMS: usize = 1024;
+
+const FRAME_HEADER_BYTES: usize = 9;
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+pub(super) const SETTINGS: u8 = 4;
+const PUSH_PROMISE: u8 = 5;
+const CONTINUATION: u8 = 9;
+const END_STREAM: u8 = 0x1;
+const END_HEADERS: u8 = 0x4;
+const PADDED: u8 = 0x8;
+const PRIORITY: u8 = 0x20;
+
+/// A complete frame, or a complete header block, that matters for a stream.
+enum StreamEvent<'a> {
+    Headers { fields: &'a HeaderFields, ends_stream: bool },
+    End,
+    Reset,
+}
+
+/// Reads the frames of one direction.
+#[derive(Default)]
+struct FrameReader {
+    header: [u8; FRAME_HEADER_BYTES],
+    header_length: usize,
+    /// The payload of the current frame that has not arrived yet.
+    remaining: usize,
+    /// The current header block, and where the current frame's part of it begins.
+    block: HeadBuffer,
+    fragment_start: usize,
+    /// The type and the flags of the frame that began the block.
+    block_frame: (u8, u8),
+    hpack: HpackDecoder,
+}
+
+impl FrameReader {
+    fn read(
+        &mut self,
+        mut bytes: &[u8],
+        limits: &Limits,
+        mut on_event: impl FnMut(u32, StreamEvent<'_>),
+    ) -> Option<()> {
+        while !bytes.is_empty() {
+            if self.header_length < FRAME_HEADER_BYTES {
+                let part = bytes.split_off(..bytes.len().min(FRAME_HEADER_BYTES - self.header_length))?;
+                self.header[self.header_length..][..part.len()].copy_from_slice(part);
+                self.header_length += part.len();
+                if self.header_length < FRAME_HEADER_BYTES {
+                    break;
+                }
+                self.remaining =
+                    self.header[..3].iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
+                self.fragment_start = self.block.bytes.len();
+            }
+            let payload = bytes.split_off(..bytes.len().min(self.remaining))?;
+            self.remaining -= payload.len();
+            if matches!(self.header[3], HEADERS | PUSH_PROMISE | CONTINUATION) {
+                self.block.push(payload, limits)?;
+            }
+            if self.remaining == 0 {
+                self.header_length = 0;
+                self.end_frame(&mut on_event)?;
+            }
+        }
+        Some(())
+    }
+
+    fn end_frame(&mut self, on_event: &mut impl FnMut(u32, StreamEvent<'_>)) -> Option<()> {
+        let [_, _, _, kind, flags, stream @ ..] = self.header;
+        let stream = u32::from_be_bytes(stream) & (u32::MAX >> 1);
+        match kind {
+            DATA if flags & END_STREAM != 0 => on_event(stream, StreamEvent::End),
+            RST_STREAM => on_event(stream, StreamEvent::Reset),
+            HEADERS | PUSH_PROMISE => {
+                self.block_frame = (kind, flags);
+                self.strip_framing(kind, flags)?;
+            }
+            _ => {}
+        }
+        if matches!(kind, HEADERS | PUSH_PROMISE | CONTINUATION) && flags & END_HEADERS != 0 {
+            let fields = self.hpack.decode(&self.block.bytes)?;
+            if let (HEADERS, flags) = self.block_frame {
+                on_event(stream, StreamEvent::Headers { fields, ends_stream: flags & END_STREAM != 0 });
+            }
+            // Keep a small buffer for the next block.
+            if self.block.bytes.capacity() > 1024 {
+                self.block = HeadBuffer::default()
+            } else {
+                self.block.bytes.clear()
+            }
+        }
+        Some(())
+    }
+
+    /// Removes the padding, and the priority or the promised stream, from the first fragment of a block.
+    fn strip_framing(&mut self, kind: u8, flags: u8) -> Option<()> {
+        let (bytes, start) = (&mut self.block.bytes, self.fragment_start);
+        let padding = if flags & PADDED != 0 { Some(usize::from(*bytes.get(start)?)) } else { None };
+        let prefix = match kind {
+            PUSH_PROMISE => 4,
+            _ if flags & PRIORITY != 0 => 5,
+            _ => 0,
+        };
+        let prefix = prefix + usize::from(padding.is_some());
+        let end = bytes.len().checked_sub(padding.unwrap_or(0)).filter(|end| *end >= start + prefix)?;
+        bytes.truncate(end);
+        bytes.drain(start..start + prefix);
+        Some(())
+    }
+}
+
+pub(super) struct Http2Observer<T> {
+    /// The part of the client's preface that has not arrived yet.
+    preface: &'static [u8],
+    client: FrameReader,
+    server: FrameReader,
+    last_stream: u32,
+    streams: BTreeMap<u32, (T, ObservedResponse)>,
+}
+
+impl<T> Default for Http2Observer<T> {
+    fn default() -> Self {
+        let (client, server, streams) = Default::default();
+        Http2Observer { preface: HTTP2_PREFACE, client, server, last_stream: 0, streams }
+    }
+}
+
+fn number<N: std::str::FromStr>(digits: &[u8]) -> Option<N> {
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+impl<T> Http2Observer<T> {
+    pub(super) fn on_client_bytes(
+        &mut self,
+        mut bytes: &[u8],
+        recorder: &mut impl RequestRecorder<Request = T>,
+        limits: &Limits,
+    ) -> Option<()> {
+        self.preface = self.preface.strip_prefix(bytes.split_off(..bytes.len().min(self.preface.len()))?)?;
+        self.client.read(bytes, limits, |stream, event| match event {
+            // A second block on a stream has its trailers.
+            StreamEvent::Headers { fields, .. } if stream > self.last_stream => {
+                self.last_stream = stream;
+                if self.streams.len() < MAX_STREAMS {
+                    self.streams.insert(stream, (recorder.begin(fields), ObservedResponse::default()));
+                }
+            }
+            StreamEvent::Reset => {
+                self.streams
+                    .remove(&stream)
+                    .into_iter()
+                    .for_each(|(request, seen)| recorder.end(request, seen));
+            }
+            StreamEvent::Headers { .. } | StreamEvent::End => {}
+        })
+    }
+
+    pub(super) fn on_server_bytes(
+        &mut self,
+        bytes: &[u8],
+        recorder: &mut impl RequestRecorder<Request = T>,
+        limits: &Limits,
+    ) -> Option<()> {
+        self.server.read(bytes, limits, |stream, event| {
+            if let StreamEvent::Headers { fields, ends_stream } = event {
+                let Some((_, seen)) = self.streams.get_mut(&stream) else { return };
+                seen.status = number(&fields.status)
+                    .filter(|status| (200..1000).contains(status))
+                    .unwrap_or(seen.status);
+                seen.grpc_status = number(&fields.grpc_status);
+                seen.proxy_error = proxy_error(&fields.proxy_status);
+                if !ends_stream {
+                    return;
+                }
+            }
+            self.streams.remove(&stream).into_iter().for_each(|(request, seen)| recorder.end(request, seen));
+        })
+    }
+
+    pub(super) fn close(self, recorder: &mut impl RequestRecorder<Request = T>) {
+        self.streams.into_values().for_each(|(request, seen)| recorder.end(request, seen));
+    }
+}

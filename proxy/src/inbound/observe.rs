@@ -1,0 +1,156 @@
+//! Counts the HTTP requests in a caller's stream, without changing a byte of it.
+
+use crate::io::tcp_stream::{PeerStream, poll_read_filled};
+use crate::telemetry::connections::ConnectionGuard;
+use crate::telemetry::metrics::ProxyMetrics;
+use crate::telemetry::requests::{EdgeRef, RequestStatus, ServiceRequests};
+use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
+use sealane_core::diagnostics::summary::ConnectionSide;
+use sealane_core::identity::SpiffeId;
+use sealane_core::name::ClusterName;
+use sealane_http::Limits;
+use sealane_http::observer::{HttpObserver, ObservedResponse, RequestRecorder};
+use sealane_route::matches::RouteRequest;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
+
+/// Records the requests of one caller connection.
+struct InboundRecorder {
+    metrics: Arc<ProxyMetrics>,
+    requests: Arc<ServiceRequests>,
+    /// The caller's cluster and identity; `None` for a plaintext caller.
+    caller: Option<(ClusterName, SpiffeId)>,
+    application: SocketAddr,
+}
+
+impl RequestRecorder for InboundRecorder {
+    type Request = (Instant, Option<Box<RequestDetail>>);
+
+    fn begin(&mut self, request: &impl RouteRequest) -> Self::Request {
+        (Instant::now(), self.metrics.sinks.begin(ConnectionSide::Called, request))
+    }
+
+    fn end(&mut self, (began, detail): Self::Request, response: ObservedResponse) {
+        let (status, duration) =
+            (RequestStatus { http: response.status, grpc: response.grpc_status }, began.elapsed());
+        let labels = EdgeRef {
+            peer_cluster: self.caller.as_ref().map(|(cluster, _)| cluster),
+            peer_workload: self.caller.as_ref().and_then(|(_, id)| id.workload_name()),
+            is_encrypted: self.caller.is_some(),
+            ..EdgeRef::default()
+        };
+        if self.metrics.sinks.counts_requests() {
+            self.requests.record(labels, status, duration, Some(self.application.ip()));
+        }
+        if let Some(mut detail) = detail {
+            detail.reason = response.proxy_error.unwrap_or_default();
+            let (edge, address) = (self.requests.edge(labels), self.application.to_string());
+            self.metrics.sinks.end(CompletedRequest { detail: *detail, edge, address, status, duration });
+        }
+    }
+}
+
+/// A caller's stream, whose bytes an observer reads too.
+pub(super) struct ObservedStream<'a, S> {
+    stream: &'a mut S,
+    /// `None` once the stream is known not to be HTTP.
+    observer: Option<Box<HttpObserver<InboundRecorder>>>,
+    /// How many of the stream's buffered bytes the observer has read.
+    observed: usize,
+}
+
+impl<'a, S> ObservedStream<'a, S> {
+    /// Wraps the stream of a connection to `application`. A port that no Service leads to is not observed.
+    pub(super) fn new(stream: &'a mut S, connection: &ConnectionGuard, application: SocketAddr) -> Self {
+        let (metrics, mut observer) = (connection.metrics(), None);
+        connection.update(|info| {
+            observer = info.service.as_ref().filter(|_| metrics.sinks.observes_requests()).map(|service| {
+                let requests = metrics.requests.edges.service(ConnectionSide::Called, service);
+                let caller = info.cluster.clone().zip(info.peer.clone());
+                let recorder =
+                    InboundRecorder { metrics: Arc::clone(metrics), requests, caller, application };
+                Box::new(HttpObserver::new(recorder, Limits::default()))
+            });
+        });
+        ObservedStream { stream, observer, observed: 0 }
+    }
+}
+
+impl<S: PeerStream> AsyncBufRead for ObservedStream<'_, S> {
+    fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
+        let ObservedStream { stream, observer: slot, observed } = self.get_mut();
+        let bytes = ready!(Pin::new(&mut **stream).poll_fill_buf(cx))?;
+        if let Some((observer, new @ [_, ..])) = slot.as_mut().zip(bytes.get(*observed..)) {
+            observer.on_client_bytes(new);
+            *observed = bytes.len();
+            slot.take_if(|observer| observer.is_done());
+        }
+        Poll::Ready(Ok(bytes))
+    }
+
+    fn consume(mut self: Pin<&mut Self>, length: usize) {
+        self.observed = self.observed.saturating_sub(length);
+        Pin::new(&mut *self.stream).consume(length);
+    }
+}
+
+impl<S: PeerStream> AsyncRead for ObservedStream<'_, S> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        poll_read_filled(self, cx, into)
+    }
+}
+
+impl<S: PeerStream> AsyncWrite for ObservedStream<'_, S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let length = ready!(Pin::new(&mut *self.stream).poll_write(cx, bytes))?;
+        if let Some(observer) = &mut self.observer {
+            observer.on_server_bytes(&bytes[..length]);
+            self.observer.take_if(|observer| observer.is_done());
+        }
+        Poll::Ready(Ok(length))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream).poll_shutdown(cx)
+    }
+}
+
+impl<S: PeerStream> PeerStream for ObservedStream<'_, S> {
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.stream.descriptor()
+    }
+
+    fn is_accepted(&self) -> bool {
+        self.stream.is_accepted()
+    }
+
+    fn allows_early_data(&self) -> bool {
+        self.stream.allows_early_data()
+    }
+
+    fn poll_idle(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
+        self.stream.poll_idle(is_blocked, cx)
+    }
+
+    fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.stream.poll_sent(cx)
+    }
+
+    fn ping(&mut self) -> bool {
+        self.stream.ping()
+    }
+
+    fn abort(&mut self) {
+        self.stream.abort();
+    }
+}

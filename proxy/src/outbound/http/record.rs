@@ -1,0 +1,107 @@
+//! What the metrics and the sinks learn of one outbound request.
+
+use super::HttpClient;
+use crate::config::snapshot::UpstreamChoice;
+use crate::telemetry::connection_stats::StatsKey;
+use crate::telemetry::metrics::TrafficDirection;
+use crate::telemetry::requests::{EdgeRef, RequestStatus};
+use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
+use sealane_core::name::ServiceKey;
+use sealane_http::ProxyError;
+use sealane_route::matcher::RouteMatcher;
+use std::sync::Arc;
+use std::time::Instant;
+
+pub(super) struct RequestRecord {
+    began: Instant,
+    /// The port's rules, and the position of the one that matched.
+    pub(super) rule: Option<(Arc<RouteMatcher>, usize)>,
+    pub(super) status: RequestStatus,
+    /// Whether the proxy answered, and not an application.
+    is_local: bool,
+    pub(super) detail: Option<Box<RequestDetail>>,
+}
+
+fn address(choice: Option<&UpstreamChoice>) -> String {
+    choice
+        .and_then(|choice| choice.dial.as_ref().ok())
+        .map(|dial| dial.address.to_string())
+        .unwrap_or_default()
+}
+
+impl RequestRecord {
+    pub(super) fn begin() -> Self {
+        RequestRecord {
+            began: Instant::now(),
+            rule: None,
+            status: RequestStatus::default(),
+            is_local: false,
+            detail: None,
+        }
+    }
+
+    /// Records that the attempt at `choice` is followed by another.
+    pub(super) fn on_retry(&mut self, status: RequestStatus, choice: Option<&UpstreamChoice>) {
+        if let Some(detail) = &mut self.detail {
+            detail.record_retry(status, address(choice));
+        }
+    }
+
+    /// Records a response of the proxy.
+    pub(super) fn on_local_response(
+        &mut self,
+        client: &HttpClient<'_>,
+        (status, error): (RequestStatus, Option<&ProxyError>),
+        choice: Option<&UpstreamChoice>,
+    ) {
+        (self.status, self.is_local) = (status, true);
+        let Some(error) = error else { return };
+        let (direction, cluster) = (TrafficDirection::Outbound, choice.map(|choice| &choice.cluster));
+        client
+            .context
+            .connections
+            .request_failed(StatsKey { direction, service: &client.service, cluster }, error);
+        if let Some(detail) = &mut self.detail {
+            error.details().clone_into(&mut detail.reason);
+        }
+    }
+
+    /// Counts the request. `choice` got its last attempt.
+    pub(super) fn end(
+        &mut self,
+        client: &HttpClient<'_>,
+        backend: Option<&ServiceKey>,
+        choice: Option<&UpstreamChoice>,
+    ) {
+        let sinks = &client.context.metrics.sinks;
+        if !sinks.counts_requests() && self.detail.is_none() {
+            return;
+        }
+        let (dial, duration) = (choice.and_then(|choice| choice.dial.as_ref().ok()), self.began.elapsed());
+        let mtls = dial.and_then(|dial| dial.mtls.as_ref());
+        // Behind a gateway, any of the service's identities may answer.
+        let peer = mtls.filter(|mtls| mtls.accepted.len() == 1).and_then(|mtls| mtls.accepted.first());
+        let workload = client.delegated.as_ref().map(|delegated| &delegated.workload);
+        let labels = EdgeRef {
+            backend,
+            route: self.rule.as_ref().map_or("", |(matcher, at)| &matcher.routes().rules[*at].route),
+            peer_cluster: choice.map(|choice| &choice.cluster),
+            peer_workload: peer.and_then(sealane_core::identity::SpiffeId::workload_name),
+            workload: workload.map(|own| (own.namespace.as_str(), own.account.as_str())),
+            // A request that tried no endpoint was not sent in plaintext.
+            is_encrypted: dial.is_none() || mtls.is_some(),
+        };
+        if sinks.counts_requests() {
+            let application =
+                dial.filter(|_| mtls.is_none() && !self.is_local).and_then(|dial| match dial.address.host {
+                    sealane_core::model::endpoint::GatewayHost::Ip(address) => Some(address),
+                    sealane_core::model::endpoint::GatewayHost::Dns(_) => None,
+                });
+            client.metrics.record(labels, self.status, duration, application);
+        }
+        if let Some(detail) = self.detail.take() {
+            let (edge, address) = (client.metrics.edge(labels), address(choice));
+            sinks.end(CompletedRequest { detail: *detail, edge, address, status: self.status, duration });
+        }
+    }
+}

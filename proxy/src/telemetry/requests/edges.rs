@@ -1,0 +1,267 @@
+//! Counts requests by edge. A request takes one lock, and allocates nothing once its edge exists.
+
+use super::status::RequestStatus;
+use sealane_core::diagnostics::requests::{
+    PodRequests, RequestCounts, RequestEdge, RequestSummary, RequestTally,
+};
+use sealane_core::diagnostics::summary::ConnectionSide;
+use sealane_core::name::{ClusterName, ServiceKey};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The most edges of a proxy. Beyond them, each service gets one more, with the route [`OVERFLOW_ROUTE`].
+const MAX_EDGES: usize = 1024;
+const OVERFLOW_ROUTE: &str = "overflow";
+/// The most statuses of an edge. Further ones are rounded down to their class, such as 500.
+const MAX_STATUSES: usize = 16;
+/// The most pods of a service in one report.
+const MAX_PODS: usize = 1024;
+/// An edge without requests is removed after this many reports, which is an hour.
+const MAX_IDLE_REPORTS: u32 = 720;
+/// The highest gRPC status code, and the code `UNKNOWN` that higher ones are counted as.
+const MAX_GRPC_STATUS: u8 = 16;
+const GRPC_UNKNOWN: u8 = 2;
+
+/// A namespace and a ServiceAccount.
+type WorkloadRef<'a> = Option<(&'a str, &'a str)>;
+
+/// The labels of a request within its service. See [`RequestEdge`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) struct EdgeRef<'a> {
+    /// `None` if it is the service.
+    pub(crate) backend: Option<&'a ServiceKey>,
+    pub(crate) route: &'a str,
+    pub(crate) peer_cluster: Option<&'a ClusterName>,
+    pub(crate) peer_workload: WorkloadRef<'a>,
+    /// Only a gateway sets it. The agent knows the workload of a sidecar.
+    pub(crate) workload: WorkloadRef<'a>,
+    pub(crate) is_encrypted: bool,
+}
+
+impl<'a> EdgeRef<'a> {
+    fn of(series: &'a EdgeSeries) -> Self {
+        let EdgeSeries { edge, has_backend, .. } = series;
+        EdgeRef {
+            backend: has_backend.then_some(&edge.backend),
+            route: &edge.route,
+            peer_cluster: edge.peer_cluster.as_ref(),
+            peer_workload: edge.peer_workload.split_once('/'),
+            workload: edge.workload.split_once('/'),
+            is_encrypted: edge.is_encrypted,
+        }
+    }
+}
+
+/// The counts of one edge since it was created.
+#[derive(Debug, Clone)]
+pub(super) struct EdgeSeries {
+    pub(super) edge: RequestEdge,
+    has_backend: bool,
+    pub(super) counts: RequestCounts,
+    pub(super) duration_sum: Duration,
+    pub(super) statuses: Vec<(RequestStatus, u64)>,
+    reported: RequestCounts,
+    idle_reports: u32,
+}
+
+impl EdgeSeries {
+    fn record(&mut self, mut status: RequestStatus, duration: Duration) {
+        status.grpc = status.grpc.map(|code| if code > MAX_GRPC_STATUS { GRPC_UNKNOWN } else { code });
+        self.counts.record(status.outcome(), u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
+        self.duration_sum += duration;
+        if self.statuses.len() >= MAX_STATUSES && self.statuses.iter().all(|(other, _)| *other != status) {
+            status = match status.grpc {
+                Some(_) if status.http == 200 => status,
+                _ => RequestStatus { http: status.http / 100 * 100, grpc: None },
+            };
+        }
+        match self.statuses.iter_mut().find(|(other, _)| *other == status) {
+            Some((_, count)) => *count += 1,
+            None => self.statuses.push((status, 1)),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct ServiceCounts {
+    /// Sorted by [`EdgeRef`].
+    edges: Vec<EdgeSeries>,
+    /// The requests and errors of each application since the last report.
+    pods: BTreeMap<IpAddr, (u64, u64)>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Ignore poisoning: no update under these locks can be left half done.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The requests of one service in one direction.
+#[derive(Debug)]
+pub(crate) struct ServiceRequests {
+    pub(crate) side: ConnectionSide,
+    pub(crate) service: ServiceKey,
+    counts: Mutex<ServiceCounts>,
+    /// The number of edges of all services.
+    edge_count: Arc<AtomicUsize>,
+}
+
+impl ServiceRequests {
+    /// The owned labels.
+    pub(crate) fn edge(&self, labels: EdgeRef<'_>) -> RequestEdge {
+        let text = |workload: WorkloadRef<'_>| workload.map(|(a, b)| format!("{a}/{b}")).unwrap_or_default();
+        RequestEdge {
+            side: self.side,
+            service: self.service.clone(),
+            backend: labels.backend.unwrap_or(&self.service).clone(),
+            route: labels.route.to_owned(),
+            workload: text(labels.workload),
+            peer_cluster: labels.peer_cluster.cloned(),
+            peer_workload: text(labels.peer_workload),
+            is_encrypted: labels.is_encrypted,
+        }
+    }
+
+    /// Counts a request that has ended. `application` is the pod that answered, if no later proxy counts that.
+    pub(crate) fn record(
+        &self,
+        mut labels: EdgeRef<'_>,
+        status: RequestStatus,
+        duration: Duration,
+        application: Option<IpAddr>,
+    ) {
+        labels.backend.take_if(|backend| **backend == self.service);
+        let ServiceCounts { edges, pods } = &mut *lock(&self.counts);
+        let find =
+            |edges: &[EdgeSeries], labels| edges.binary_search_by(|series| EdgeRef::of(series).cmp(&labels));
+        let mut found = find(edges, labels);
+        if found.is_err() && self.edge_count.load(Ordering::Relaxed) >= MAX_EDGES {
+            labels =
+                EdgeRef { route: OVERFLOW_ROUTE, is_encrypted: labels.is_encrypted, ..EdgeRef::default() };
+            found = find(edges, labels);
+        }
+        let at = found.unwrap_or_else(|at| {
+            self.edge_count.fetch_add(1, Ordering::Relaxed);
+            let (edge, has_backend) = (self.edge(labels), labels.backend.is_some());
+            let (counts, reported, duration_sum, statuses) = Default::default();
+            edges.insert(
+                at,
+                EdgeSeries { edge, has_backend, counts, duration_sum, statuses, reported, idle_reports: 0 },
+            );
+            at
+        });
+        edges[at].record(status, duration);
+        if let Some(address) =
+            application.filter(|address| pods.len() < MAX_PODS || pods.contains_key(address))
+        {
+            let (requests, errors) = pods.entry(address).or_default();
+            (*requests, *errors) = (*requests + 1, *errors + u64::from(status.is_failure()));
+        }
+    }
+
+    /// Takes the counts since the last report, and removes idle edges.
+    fn take_report(&self) -> RequestSummary {
+        let (ServiceCounts { edges, pods }, mut report) =
+            (&mut *lock(&self.counts), RequestSummary::default());
+        let before = edges.len();
+        edges.retain_mut(|series| {
+            let new = series.counts.since(&std::mem::replace(&mut series.reported, series.counts.clone()));
+            series.idle_reports = if new.requests > 0 { 0 } else { series.idle_reports + 1 };
+            report.edges.extend((new.requests > 0).then(|| (series.edge.clone(), new)));
+            series.idle_reports < MAX_IDLE_REPORTS
+        });
+        self.edge_count.fetch_sub(before - edges.len(), Ordering::Relaxed);
+        let pod = |(address, (requests, errors)): (IpAddr, _)| PodRequests {
+            service: self.service.clone(),
+            pod: address.to_string(),
+            requests,
+            errors,
+        };
+        report.pods = std::mem::take(pods).into_iter().map(pod).collect();
+        report
+    }
+}
+
+/// The requests of all services.
+#[derive(Debug, Default)]
+pub(crate) struct EdgeTable {
+    services: Mutex<[BTreeMap<ServiceKey, Arc<ServiceRequests>>; 2]>,
+    edge_count: Arc<AtomicUsize>,
+}
+
+impl EdgeTable {
+    /// The requests of one service.
+    pub(crate) fn service(&self, side: ConnectionSide, service: &ServiceKey) -> Arc<ServiceRequests> {
+        let services = &mut lock(&self.services)[side as usize];
+        if let Some(requests) = services.get(service) {
+            return Arc::clone(requests);
+        }
+        let (counts, edge_count) = (Mutex::default(), Arc::clone(&self.edge_count));
+        let requests = ServiceRequests { side, service: service.clone(), counts, edge_count };
+        Arc::clone(services.entry(service.clone()).or_insert(Arc::new(requests)))
+    }
+
+    fn all(&self) -> Vec<Arc<ServiceRequests>> {
+        lock(&self.services).iter().flat_map(BTreeMap::values).cloned().collect()
+    }
+
+    /// A copy of all edges.
+    pub(super) fn series(&self) -> Vec<EdgeSeries> {
+        self.all().iter().flat_map(|service| lock(&service.counts).edges.clone()).collect()
+    }
+
+    /// Takes the counts since the last report.
+    pub(crate) fn take_report(&self) -> RequestSummary {
+        let mut tally = RequestTally::default();
+        self.all().iter().for_each(|service| tally.add(&service.take_report()));
+        for services in &mut *lock(&self.services) {
+            services.retain(|_, service| {
+                Arc::strong_count(service) > 1 || !lock(&service.counts).edges.is_empty()
+            });
+        }
+        tally.into_summary(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(table: &EdgeTable, route: &str, http: u16) {
+        let cart = table.service(ConnectionSide::Calling, &"shop/cart".parse().unwrap());
+        cart.record(
+            EdgeRef { route, ..EdgeRef::default() },
+            RequestStatus { http, grpc: None },
+            Duration::ZERO,
+            None,
+        );
+    }
+
+    #[test]
+    fn edges_and_statuses_are_bounded_and_no_request_is_lost() {
+        let table = EdgeTable::default();
+        (0..3_000).for_each(|at| record(&table, &format!("shop/r{at}"), 200));
+        (200..1_000).for_each(|status| record(&table, "shop/r0", status));
+        let series = table.series();
+        assert_eq!(series.len(), MAX_EDGES + 1);
+        assert_eq!(series.iter().map(|series| series.statuses.len()).max(), Some(MAX_STATUSES + 7));
+        assert_eq!(
+            series.iter().flat_map(|series| &series.statuses).map(|(_, count)| count).sum::<u64>(),
+            3_800
+        );
+    }
+
+    #[test]
+    fn a_report_has_only_new_requests_and_idle_edges_are_removed() {
+        let table = EdgeTable::default();
+        for count in [3, 2] {
+            (0..count).for_each(|_| record(&table, "", 500));
+            let [(_, counts)] = &table.take_report().edges[..] else { panic!("not one edge") };
+            assert_eq!((counts.requests, counts.errors), (count, count));
+        }
+        assert!((0..MAX_IDLE_REPORTS).all(|_| table.take_report() == RequestSummary::default()));
+        assert_eq!((table.all().len(), table.edge_count.load(Ordering::Relaxed)), (0, 0));
+    }
+}

@@ -1,0 +1,224 @@
+//! What gets single requests: the access log, taps and traces.
+//!
+//! Invariants: while none is on, a request costs one atomic load here. No sink makes a request wait: a full queue drops. A sink
+//! gets the method and the path, and no query, other header or body.
+
+mod access_log;
+pub(crate) mod otlp;
+mod span;
+mod tap;
+
+use super::requests::RequestStatus;
+use access_log::AccessLog;
+use arc_swap::ArcSwap;
+use otlp::SpanQueue;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::Registry;
+use sealane_core::diagnostics::requests::{RequestEdge, RequestOutcome};
+use sealane_core::diagnostics::summary::ConnectionSide;
+use sealane_core::name::ServiceKey;
+use sealane_proto::agent::v1::{ProxyWelcome, Telemetry};
+use sealane_proto::summary::v1::{Tap, TapEvents};
+use sealane_route::matches::RouteRequest;
+use span::SpanContext;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+use tap::TapRegistry;
+
+/// Longer methods and paths are cut.
+const MAX_METHOD_BYTES: usize = 32;
+const MAX_PATH_BYTES: usize = 256;
+
+/// What is known of a request in flight that some sink may want.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestDetail {
+    began: SystemTime,
+    method: String,
+    path: String,
+    span: Option<SpanContext>,
+    /// The attempts before the last one.
+    retried: Vec<RetriedAttempt>,
+    /// Why the request failed, if a proxy knows.
+    pub(crate) reason: String,
+}
+
+/// An attempt that was followed by another.
+#[derive(Debug, Clone)]
+struct RetriedAttempt {
+    ended: SystemTime,
+    status: RequestStatus,
+    address: String,
+}
+
+impl RequestDetail {
+    fn new(method: &[u8], path: &[u8], span: Option<SpanContext>) -> Self {
+        let text = |bytes: &[u8], limit: usize| {
+            String::from_utf8_lossy(&bytes[..bytes.len().min(limit)]).into_owned()
+        };
+        // A path parameter may be a session id, and a target that is no path may have a password.
+        let path = path.split(|byte| b";#".contains(byte)).next().filter(|path| path.starts_with(b"/"));
+        let (method, path) = (text(method, MAX_METHOD_BYTES), text(path.unwrap_or_default(), MAX_PATH_BYTES));
+        RequestDetail {
+            began: SystemTime::now(),
+            method,
+            path,
+            span,
+            retried: Vec::new(),
+            reason: String::new(),
+        }
+    }
+
+    /// The `traceparent` header for the next hop, if the request is traced.
+    pub(crate) fn traceparent(&self) -> Option<String> {
+        self.span.as_ref().map(SpanContext::traceparent)
+    }
+
+    /// Records that the current attempt has ended, and that another follows.
+    pub(crate) fn record_retry(&mut self, status: RequestStatus, address: String) {
+        self.retried.push(RetriedAttempt { ended: SystemTime::now(), status, address });
+    }
+}
+
+/// A request that has ended.
+#[derive(Debug, Clone)]
+pub(crate) struct CompletedRequest {
+    pub(crate) detail: RequestDetail,
+    pub(crate) edge: RequestEdge,
+    /// The address of the application, or of the next hop; empty if none was tried.
+    pub(crate) address: String,
+    pub(crate) status: RequestStatus,
+    pub(crate) duration: Duration,
+}
+
+impl CompletedRequest {
+    /// Whether the server failed, there was no response, or a proxy refused the request.
+    fn is_failure(&self) -> bool {
+        self.status.outcome() != RequestOutcome::Success || !self.detail.reason.is_empty()
+    }
+
+    fn peer_cluster(&self) -> &str {
+        self.edge.peer_cluster.as_ref().map_or("", |cluster| cluster.as_str())
+    }
+}
+
+#[derive(Debug, Default)]
+struct SinkSettings {
+    cluster: String,
+    telemetry: Telemetry,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct SinkLabels {
+    sink: &'static str,
+}
+
+fn is_drawn(per_million: u32) -> bool {
+    rand::random_range(0..1_000_000) < per_million
+}
+
+/// The sinks of one proxy.
+#[derive(Debug, Default)]
+pub(crate) struct RequestSinks {
+    settings: ArcSwap<SinkSettings>,
+    /// Whether the settings turn on the access log or traces.
+    is_configured: AtomicBool,
+    no_metrics: AtomicBool,
+    access_log: AccessLog,
+    spans: SpanQueue,
+    taps: TapRegistry,
+    dropped: Family<SinkLabels, Counter>,
+}
+
+impl RequestSinks {
+    pub(super) fn register(&self, registry: &mut Registry) {
+        let help = "Access log lines, and traced requests, that were dropped because their sink was slow or unreachable";
+        registry.register("telemetry_dropped", help, self.dropped.clone());
+    }
+
+    /// Applies the settings of the proxy's agent.
+    pub(crate) fn configure(&self, welcome: &ProxyWelcome) {
+        let telemetry = welcome.telemetry.clone().unwrap_or_default();
+        let is_configured =
+            telemetry.log_failures || telemetry.log_successes || !telemetry.otlp_endpoint.is_empty();
+        self.no_metrics.store(telemetry.no_request_metrics, Ordering::Relaxed);
+        self.settings.store(Arc::new(SinkSettings { cluster: welcome.cluster.clone(), telemetry }));
+        self.is_configured.store(is_configured, Ordering::Relaxed);
+    }
+
+    /// Whether requests are counted.
+    pub(crate) fn counts_requests(&self) -> bool {
+        !self.no_metrics.load(Ordering::Relaxed)
+    }
+
+    /// Whether a called proxy looks for requests in a new connection.
+    pub(crate) fn observes_requests(&self) -> bool {
+        self.counts_requests() || self.is_configured.load(Ordering::Relaxed)
+    }
+
+    /// Begins a request; `None` if no sink wants it. Only the calling side starts a trace.
+    pub(crate) fn begin(
+        &self,
+        side: ConnectionSide,
+        request: &impl RouteRequest,
+    ) -> Option<Box<RequestDetail>> {
+        let is_tapped = self.taps.is_active();
+        if !is_tapped && !self.is_configured.load(Ordering::Relaxed) {
+            return None;
+        }
+        let telemetry = &self.settings.load().telemetry;
+        let span = (!telemetry.otlp_endpoint.is_empty()).then(|| {
+            let starts_trace = || side == ConnectionSide::Calling && is_drawn(telemetry.trace_per_million);
+            SpanContext::new(request.header("traceparent").as_deref(), starts_trace)
+        });
+        let span = span.flatten();
+        (is_tapped || span.is_some() || telemetry.log_failures || telemetry.log_successes)
+            .then(|| Box::new(RequestDetail::new(request.method(), request.path(), span)))
+    }
+
+    /// Hands a request to the sinks that want it.
+    pub(crate) fn end(&self, request: CompletedRequest) {
+        let SinkSettings { cluster, telemetry } = &**self.settings.load();
+        self.taps.record(cluster, &request);
+        let is_logged = if request.is_failure() { telemetry.log_failures } else { telemetry.log_successes };
+        if is_logged
+            && is_drawn(telemetry.log_per_million)
+            && !self.access_log.push(access_log::line(&request))
+        {
+            self.record_dropped("access_log", 1);
+        }
+        if request.detail.span.is_some() && !self.spans.push(request) {
+            self.record_dropped("traces", 1);
+        }
+    }
+
+    fn record_dropped(&self, sink: &'static str, count: usize) {
+        self.dropped.get_or_create(&SinkLabels { sink }).inc_by(count as u64);
+    }
+
+    /// Shows taps why the called side failed a connection. Its callers see only that it was refused.
+    pub(crate) fn tap_failed_connection(
+        &self,
+        edge: impl FnOnce() -> RequestEdge,
+        address: &str,
+        reason: &str,
+    ) {
+        if self.taps.is_active() {
+            let detail = RequestDetail { reason: reason.to_owned(), ..RequestDetail::new(b"", b"", None) };
+            let (status, duration) = Default::default();
+            let request =
+                CompletedRequest { detail, edge: edge(), address: address.to_owned(), status, duration };
+            self.taps.record(&self.settings.load().cluster, &request);
+        }
+    }
+
+    /// Starts or renews a tap, and takes its events.
+    ///
+    /// # Errors
+    /// Fails if too many taps are active.
+    pub(crate) fn poll_tap(&self, service: ServiceKey, filter: Tap) -> Result<TapEvents, String> {
+        self.taps.poll(service, filter)
+    }
+}

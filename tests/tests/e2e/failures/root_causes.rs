@@ -1,0 +1,136 @@
+//! Failures whose consequences look like another fault. `status` must name the cause, and never the wrong part.
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use sealane_core::diagnostics::problem::Code;
+use sealane_demo::harness::traffic::TrafficGenerator;
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, http, wait,
+};
+use sealane_tests::{WAIT_TIMEOUT, in_lab};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// `east` calls `shop/cart` in `west` steadily.
+struct Calls {
+    federation: LocalFederation,
+    east: LabCluster,
+    west: LabCluster,
+    _traffic: TrafficGenerator,
+}
+
+impl Calls {
+    async fn start(lab: &LocalLab) -> Result<Self> {
+        let federation = LocalFederation::of(lab, 1).await?;
+        let (mut east, mut west) = tokio::try_join!(
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("east", 1)),
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3)),
+        )?;
+        west.serve("shop", "cart", 80)?;
+        let server = LocalPodSpec::server("cart-1", "cart", lab.address(3, 101), 8080, 15_008).of("cart");
+        let client =
+            LocalPodSpec::client("web", "web", lab.address(1, 101), 15_008).calling("cart", 80, 18_001);
+        tokio::try_join!(west.start_pod(server), east.start_pod(client))?;
+        west.export_without_sessions("shop", "cart")?;
+        let address = east.pod("web")?.calls("shop/cart:80")?;
+        wait::until_true("cart responds", WAIT_TIMEOUT, async || {
+            Ok(http::get(address, "/").await?.status == 200)
+        })
+        .await?;
+        Ok(Calls { federation, east, west, _traffic: TrafficGenerator::start(address) })
+    }
+}
+
+/// Waits until `status` has this problem, and no other about the clusters. Returns all that it printed meanwhile.
+async fn wait_for_only(federation: &LocalFederation, code: Code, cause: &str) -> Result<String> {
+    let mut printed = String::new();
+    wait::until_true(&format!("{code} is the only problem"), WAIT_TIMEOUT, async || {
+        sleep(Duration::from_millis(500)).await;
+        let mut problems = federation.client()?.problems().await?.context("no problems")?.problems;
+        problems.retain(|problem| problem.subject.kind != "server");
+        printed.push_str(&format!("{problems:?}\n"));
+        ensure!(
+            matches!(&problems[..], [one] if one.code == code.as_str() && one.message.contains(cause)),
+            "{problems:?}"
+        );
+        Ok(true)
+    })
+    .await?;
+    Ok(printed)
+}
+
+#[test]
+fn a_frozen_sidecar_is_named_and_the_gateway_is_never_blamed() {
+    in_lab(async |lab| {
+        let calls = Calls::start(lab).await?;
+        wait::until_true("east probes west", WAIT_TIMEOUT, async || {
+            Ok(!calls.federation.client()?.cluster("east").await?.cluster.lanes.is_empty())
+        })
+        .await?;
+        calls.west.pod("cart-1")?.sidecar.as_ref().context("no sidecar")?.signal(Signal::STOP)?;
+        let cause = "the sidecar of shop/cart-1 in west is not responding";
+        let printed = wait_for_only(&calls.federation, Code::SidecarUnreachable, cause).await?;
+        ensure!(!printed.contains(Code::GatewayUnreachable.as_str()), "{printed}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_frozen_sidecar_of_a_caller_is_an_error() {
+    in_lab(async |lab| {
+        let calls = Calls::start(lab).await?;
+        calls.east.pod("web")?.sidecar.as_ref().context("no sidecar")?.signal(Signal::STOP)?;
+        wait_for_only(&calls.federation, Code::SidecarUnreachable, "shop/web in east is not responding")
+            .await
+            .map(drop)
+    });
+}
+
+#[test]
+fn a_gateway_without_file_descriptors_gives_its_own_reason() {
+    in_lab(async |lab| {
+        let calls = Calls::start(lab).await?;
+        let pid = Pid::from_raw(calls.west.gateway.as_ref().context("no gateway")?.id().try_into()?);
+        prlimit(
+            Some(pid.context("no process")?),
+            Resource::Nofile,
+            Rlimit { current: Some(3), maximum: Some(3) },
+        )?;
+        wait_for_only(&calls.federation, Code::ProxyAtLimit, "open files").await.map(drop)
+    });
+}
+
+#[test]
+fn a_gateway_that_keeps_restarting_is_named() {
+    in_lab(async |lab| {
+        let Calls { federation, mut west, east: _east, _traffic } = Calls::start(lab).await?;
+        for _ in 0..3 {
+            west.gateway.take().context("no gateway")?.kill();
+            sleep(Duration::from_secs(2)).await;
+            west.resume_gateway().await?;
+            sleep(Duration::from_secs(1)).await;
+        }
+        wait_for_only(&federation, Code::ProxyRestarting, "keeps restarting").await.map(drop)
+    });
+}
+
+#[test]
+fn a_second_agent_on_a_copied_directory_is_an_error() {
+    in_lab(async |lab| {
+        let federation = LocalFederation::of(lab, 1).await?;
+        let west =
+            LabCluster::enrol(&federation, lab, LabClusterSpec::new("west", 3).without_gateway()).await?;
+        let mut copy = LabCluster::stopped(lab, LabClusterSpec::new("copy", 5).without_gateway());
+        let copied = std::process::Command::new("cp").arg("-aT").args([west.root(), copy.root()]).status()?;
+        ensure!(copied.success(), "cannot copy the agent's directory");
+        // The second agent gets no session, so it may never be ready.
+        let second = async {
+            drop(copy.start_agent().await);
+            std::future::pending::<Result<String>>().await
+        };
+        tokio::select! {
+            result = second => result.map(drop),
+            result = wait_for_only(&federation, Code::AgentDuplicate, "two agents run") => result.map(drop),
+        }
+    });
+}
