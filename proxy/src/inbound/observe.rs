@@ -46,7 +46,9 @@ impl RequestRecorder for InboundRecorder {
             ..EdgeRef::default()
         };
         if self.metrics.sinks.counts_requests() {
-            self.requests.record(labels, status, duration, Some(self.application.ip()));
+            // A proxy's own error is not the pod's.
+            let application = response.proxy_error.is_none().then(|| self.application.ip());
+            self.requests.record(labels, status, duration, application);
         }
         if let Some(mut detail) = detail {
             detail.reason = response.proxy_error.unwrap_or_default();

@@ -336,7 +336,10 @@ impl ProxyMetrics {
     /// Counts a connection that a limit refused. `reason` is its label, and `why` is for `sealane status`.
     pub(crate) fn rejected_at_limit(&self, (reason, why): (&'static str, &'static str), from: IpAddr) {
         self.rejected(reason);
-        self.last_refusal.record(why, from);
+        // An address outside `--allow-from` is no sign of overload, and must not explain other failures.
+        if reason != "source_not_allowed" {
+            self.last_refusal.record(why, from);
+        }
     }
 
     /// Records the result of a probe.

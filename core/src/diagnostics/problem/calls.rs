@@ -172,9 +172,10 @@ impl<'a> FailureIndex<'a> {
         indices.filter_map(|index| self.all.get(*index)).any(|call| call.report.ongoing)
     }
 
-    /// Whether a connection to a service failed in the last minute, whichever problem explains it.
+    /// Whether several calls to a service failed in the last minute, whichever problem explains them.
     pub(super) fn has_failures(&self, service: &ServiceKey) -> bool {
-        self.of_service.contains_key(service)
+        let all = self.of_service.get(service).into_iter().flatten().filter_map(|index| self.all.get(*index));
+        all.map(|call| call.report.failure.count).fold(0, u64::saturating_add) >= MIN_BROKEN_CALLS
     }
 
     /// The services that each cluster's programs requested and did not get: by name lookup, or by an unexplained failed
@@ -281,6 +282,13 @@ fn is_rare(summary: &ClusterHealthSummary, failure: &CallFailure) -> bool {
             && (traffic.cluster == failure.cluster || is_of_anybody)
     });
     let made = between.fold(0, |sum: u64, traffic| sum.saturating_add(traffic.connections));
+    // Many requests share one connection, and each can fail.
+    let edges = summary.requests.edges.iter().filter(|(edge, _)| {
+        edge.side == failure.side
+            && edge.backend == failure.service
+            && (edge.peer_cluster == failure.cluster || failure.cluster.is_none())
+    });
+    let made = edges.fold(made, |sum, (_, counts)| sum.saturating_add(counts.requests - counts.failures()));
     failure.count.saturating_mul(CONNECTIONS_PER_TOLERATED_FAILURE) < made
 }
 

@@ -14,8 +14,8 @@ use crate::name::{ClusterName, ServiceKey};
 use crate::state::Cluster;
 use std::collections::BTreeSet;
 
-/// Certificates are backdated by this much, so a smaller clock offset explains no other problem.
-const MAX_HARMLESS_SKEW_MS: u64 = 60_000;
+/// Certificates are renewed hours before they expire, so a smaller clock offset explains no lasting failure.
+const MAX_HARMLESS_SKEW_MS: u64 = 3_600_000;
 /// An agent that restarts is refused for a moment. A second agent is refused although the session is older than this.
 const MIN_SESSION_AGE_MS: u64 = 15_000;
 /// The most proxy faults of one cluster that get a problem each.
@@ -71,7 +71,10 @@ impl RootCause<'_> {
             // Only a wrong clock makes a certificate expire.
             _ if other.code == Code::ProxyCertificateExpired => false,
             (Scope::Gateway(own) | Scope::Sidecar(own, _), AffectedObject::Pod(_, pod)) => own == pod,
-            (Scope::Sidecar(_, services), AffectedObject::Service(service, _)) => services.contains(service),
+            // The pod's other services keep their problems, so that none of them looks healthy.
+            (Scope::Sidecar(_, services), AffectedObject::Service(service, _)) => {
+                services.first() == Some(&service)
+            }
             // The gateway reported an unreachable sidecar itself, so that is another fault.
             _ => other.code != Code::SidecarUnreachable,
         };
@@ -209,7 +212,7 @@ fn proxy_fault<'a>(
         severity,
         subject,
         since: proxy.disconnected_ms.map(|ms| context.ago(ms)),
-        affects: "calls through this proxy probably fail; no other proxy has reported that".to_owned(),
+        affects: "calls through this proxy probably fail".to_owned(),
         message: format!("{} {what}", describe_proxy(name, proxy)),
         next_step: next_step.to_owned(),
     };

@@ -117,6 +117,14 @@ fn a_high_error_rate_names_the_pods() {
 }
 
 #[test]
+fn a_few_failures_among_many_requests_are_no_problem() {
+    let mut fixture = with_errors(4, 0);
+    fixture.summary("east").requests.edges[0].1.requests = 100_000;
+    fixture.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::Broken, 4);
+    assert_eq!(fixture.codes(), []);
+}
+
+#[test]
 fn errors_that_no_pod_reports_are_a_problem_unless_connections_fail() {
     let mut fixture = with_errors(50, 0);
     assert_eq!(fixture.codes(), [(Code::HighErrorRate, service("shop/cart", None))]);
