@@ -18,7 +18,7 @@ Examples:
   sealane stat shop/cart --by caller
   sealane stat --by cluster -o json | jq .rows
 
-The figures cover the last minute, and lag by up to 15 seconds. A request fails if it gets a status of 500 or more, a gRPC
+The figures cover the last minute, and lag by up to 15 seconds. A request fails if it gets a status of 500 or more, a gRPC \
 status that means a server error, or no response.";
 
 /// What a row is.

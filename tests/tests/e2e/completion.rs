@@ -113,7 +113,7 @@ fn shells_offer_commands_and_the_names_of_clusters() {
                     continue;
                 }
             };
-            for (words, expected) in [(&["stat"][..], "status"), (&["clusters", "we"], "west")] {
+            for (words, expected) in [(&["statu"][..], "status"), (&["clusters", "we"], "west")] {
                 let what = format!("{} completes {words:?}", shell.name);
                 // Retry, because completion omits the cluster names if the servers do not respond within a second.
                 wait::until_true(&what, WAIT_TIMEOUT, async || {

@@ -8,6 +8,8 @@ use sealane_api::requests::Requests;
 use std::time::Duration;
 
 const CANARY_PERCENT: u32 = 10;
+/// The time for the proxies to get the imports and the route.
+const SETTLE_DELAY: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Undoes the failures of the demo's steps, and lets the clusters be tapped.
@@ -33,21 +35,26 @@ pub async fn restore(world: &mut DemoEnvironment) -> Result<()> {
 pub async fn start(world: &DemoEnvironment) -> Result<Vec<TrafficGenerator>> {
     let versions = SEARCH_VERSIONS.map(|(service, _)| service);
     world.west.apply("shop.search.route", &canary::route("search", versions, CANARY_PERCENT, true))?;
-    world.federation.sealane(&["wait", "httproute/shop/search"]).await?;
     let calls = [
         (&world.east, MESHED_CLIENT, "search"),
         (&world.east, "client", "echo"),
         (&world.east, "client", "stock"),
         (&world.edge, "client", "cart"),
     ];
-    let mut generators = Vec::new();
+    let (client, mut generators) = (world.federation.client()?, Vec::new());
+    // A call that fails at the start would show as a problem for a minute.
+    for service in calls.map(|(.., service)| service).into_iter().chain(versions) {
+        let is_imported =
+            async || Ok(!client.chosen_clusters(&format!("shop/{service}"), "east").await?.is_empty());
+        wait::until_true(&format!("{service} is imported"), START_TIMEOUT, is_imported).await?;
+    }
+    tokio::time::sleep(SETTLE_DELAY).await;
     for (site, pod, service) in calls {
         let address = site.pod(pod)?.calls(&format!("shop/{service}:80"))?;
         let responds = async || Ok(crate::harness::http::get(address, "/").await?.status == 200);
         wait::until_true(&format!("{service} responds"), START_TIMEOUT, responds).await?;
         generators.push(TrafficGenerator::start(address));
     }
-    let client = world.federation.client()?;
     wait::until_true("the servers have the requests", START_TIMEOUT, async || {
         let rows = client.get::<Requests>("requests").await?.rows;
         let has = |service: &str| {

@@ -56,6 +56,7 @@ impl SchemaValidator<'_> {
         let kind = match value {
             Value::Null => "null",
             Value::Bool(_) => "boolean",
+            Value::Number(number) if number.is_f64() => "number",
             Value::Number(_) => "integer",
             Value::String(_) => "string",
             Value::Array(_) => "array",
@@ -173,7 +174,11 @@ async fn every_response_matches_openapi_schema() {
             ("/api/v1/what-if", "/api/v1/what-if?cluster_down=west", 200),
             ("/api/v1/what-if", "/api/v1/what-if?cluster_down=north", 404),
             ("/api/v1/what-if", "/api/v1/what-if", 400),
-            // A backup is not JSON, so only the route's error response is checked.
+            ("/api/v1/requests", "/api/v1/requests?by=edge&namespace=shop&cluster=east", 200),
+            ("/api/v1/requests", "/api/v1/requests?by=pod", 400),
+            ("/api/v1/requests/{namespace}/{name}", "/api/v1/requests/shop/cart", 200),
+            // A tap and a backup are not one JSON document, so only their error responses are checked.
+            ("/api/v1/tap", "/api/v1/tap?service=cart", 400),
             ("/api/v1/backup", "/api/v1/backup?consistent=perhaps", 400),
         ],
     )

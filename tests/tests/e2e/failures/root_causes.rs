@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use sealane_api::Severity;
 use sealane_core::diagnostics::problem::Code;
 use sealane_demo::harness::traffic::TrafficGenerator;
 use sealane_demo::harness::{
@@ -41,13 +42,13 @@ impl Calls {
     }
 }
 
-/// Waits until `status` has this problem, and no other about the clusters. Returns all that it printed meanwhile.
+/// Waits until `status` has this error, and no other about the clusters. Returns all that it printed meanwhile.
 async fn wait_for_only(federation: &LocalFederation, code: Code, cause: &str) -> Result<String> {
     let mut printed = String::new();
     wait::until_true(&format!("{code} is the only problem"), WAIT_TIMEOUT, async || {
         sleep(Duration::from_millis(500)).await;
         let mut problems = federation.client()?.problems().await?.context("no problems")?.problems;
-        problems.retain(|problem| problem.subject.kind != "server");
+        problems.retain(|problem| problem.subject.kind != "server" && problem.severity == Severity::Error);
         printed.push_str(&format!("{problems:?}\n"));
         ensure!(
             matches!(&problems[..], [one] if one.code == code.as_str() && one.message.contains(cause)),
