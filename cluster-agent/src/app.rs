@@ -422,11 +422,11 @@ impl Agent {
             stream_state: c.view_stream.clone(),
             removal: c.removal.clone(),
             importer_coverage: c.importer_coverage.clone(),
+            catalog_stream: c.catalog_stream.stream(),
             summaries: SummarySources {
                 connection_stats: c.connection_stats.clone(),
                 proxies: c.proxies.subscribe(),
                 sync_state: c.source_status.sync_state(),
-                catalog_stream: c.catalog_stream.stream(),
                 dns: self.metrics.dns.clone(),
                 index: index.clone(),
                 network: self.own.network.clone(),

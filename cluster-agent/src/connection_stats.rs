@@ -3,6 +3,7 @@
 //!
 //! [`StatsWindow`] and [`summarize`] are pure. Invariant: stats never influence the proxy configuration.
 
+mod buckets;
 mod faults;
 mod requests;
 mod summary;
@@ -14,7 +15,6 @@ pub use summary::{SummaryExtras, summarize};
 pub use window::StatsWindow;
 
 use crate::dns::DnsMetrics;
-use crate::uplink::CatalogStreamState;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
@@ -43,9 +43,6 @@ const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// How soon a summary is sent after a new connection failure. Manifest errors are reported with the same delay, because a
 /// half-written file has transient errors.
 const URGENT_SUMMARY_DELAY: Duration = Duration::from_secs(1);
-
-/// How long the agent must have been without a session before it reports why. A restart takes less.
-const SESSION_ERROR_DELAY_MS: u64 = 10_000;
 
 /// The protocol's limit on undeclared ports in one proxy report.
 const MAX_REPORTED_PORTS: usize = 64;
@@ -181,8 +178,6 @@ pub struct SummarySources {
     pub proxies: watch::Receiver<BTreeMap<u64, ProxyStatus>>,
     /// The source's read errors.
     pub sync_state: watch::Receiver<SourceSyncState>,
-    /// The state of the catalog stream.
-    pub catalog_stream: watch::Receiver<CatalogStreamState>,
     /// The DNS metrics, with the queried unknown names.
     pub dns: Arc<DnsMetrics>,
     /// The cluster index, for looking up pods.
@@ -195,7 +190,12 @@ impl SummarySources {
     /// Builds the current health summary. Only the leader includes the errors from reading the cluster's objects, since all
     /// replicas see the same ones.
     #[must_use]
-    pub fn summary(&self, cached_view: &CachedView, is_leader: bool) -> ClusterHealthSummary {
+    pub fn summary(
+        &self,
+        cached_view: &CachedView,
+        is_leader: bool,
+        session_error: Option<&str>,
+    ) -> ClusterHealthSummary {
         let now = now_ms();
         let proxies = self.proxies.borrow().clone();
         let unread = if is_leader { self.sync_state.borrow().unread() } else { Vec::new() };
@@ -213,8 +213,6 @@ impl SummarySources {
             self.connection_stats.undeclared_http().report(&index, is_undeclared_import, now);
         let routing_objects = if is_leader { index.routing.summaries() } else { Vec::new() };
         drop(index);
-        let session_error =
-            self.catalog_stream.borrow().lasting_error(SESSION_ERROR_DELAY_MS).map(truncate_text);
         let sidecar_faults = self.connection_stats.sidecar_faults.borrow().clone();
         let mut window = self.connection_stats.window();
         window.sync_proxies(&proxies, |proxy| self.is_pod_deleted(proxy), now);
@@ -229,7 +227,7 @@ impl SummarySources {
                 undeclared_http,
                 route_coverage: self.connection_stats.route_coverage.borrow().clone(),
                 routing_objects,
-                agent_errors: session_error.filter(|_| is_leader).into_iter().collect(),
+                agent_errors: session_error.filter(|_| is_leader).map(truncate_text).into_iter().collect(),
             },
             now,
         )

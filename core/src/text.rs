@@ -64,6 +64,16 @@ fn escaped(text: String, needs_escape: impl Fn(char) -> bool) -> String {
     shown
 }
 
+/// Cuts text that is longer than `max_bytes` there, and appends an ellipsis.
+#[must_use]
+pub fn truncate_with_ellipsis(mut text: String, max_bytes: usize) -> String {
+    if text.len() > max_bytes {
+        text.truncate(text.floor_char_boundary(max_bytes));
+        text.push('…');
+    }
+    text
+}
+
 /// Joins the first ten names, and counts the others.
 pub fn name_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     const MAX_NAMES: usize = 10;

@@ -244,6 +244,10 @@ impl TrafficListeners {
     }
 }
 
+async fn export_spans(context: Arc<ProxyContext>) {
+    otlp::run_exporter(&context.metrics.sinks, || context.identity.current().spiffe_id, context.mark).await;
+}
+
 /// Starts all listeners and tasks, and returns once the proxy is serving.
 async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let directory = args.dir.as_deref().map(lock_state_dir).transpose()?;
@@ -313,7 +317,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     background.spawn(discovery.run(probed));
     background.spawn(revocation::run_revocation(Arc::clone(&context), args.revoked_timeout));
     background.spawn(memory_budget::enforce_budget(Arc::clone(&context.memory_budget)));
-    background.spawn(otlp::run_exporter(Arc::clone(&context)));
+    background.spawn(export_spans(Arc::clone(&context)));
     if args.probe || args.role == Role::Gateway {
         background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
     }

@@ -195,6 +195,12 @@ fn parent(written: &Value, field: &str, key: &ObjectKey) -> Result<ParentRef, Sp
     Ok(ParentRef { target, port: raw.port, section_name: raw.section_name, written: written.clone() })
 }
 
+/// Whether an entry of `parentRefs` names a Service or a ServiceImport. Other parents belong to other controllers.
+#[must_use]
+pub fn is_mesh_parent(parent: &Value) -> bool {
+    matches!(parent["kind"].as_str(), Some("Service" | "ServiceImport"))
+}
+
 /// Removes the fields that are `null`, as an API server does. In YAML, a key without a value is `null`.
 /// `{weight:0}`, which lacks a space, is such a key too. It stays, so that it is reported as an unknown field.
 fn without_nulls(value: &Value) -> Value {
@@ -221,7 +227,7 @@ impl RoutingObject {
             })
         } else {
             for (at, written) in spec["parentRefs"].as_array().into_iter().flatten().enumerate() {
-                if matches!(written["kind"].as_str(), Some("Service" | "ServiceImport")) {
+                if is_mesh_parent(written) {
                     match parent(written, &format!("spec.parentRefs[{at}]"), key) {
                         Ok(parent) => parents.push(parent),
                         Err(error) => ignored_parents.push(error),

@@ -73,13 +73,9 @@ pub fn with_notes(mut message: String, notes: &[String]) -> String {
 }
 
 /// Truncates a condition message. The Kubernetes API accepts up to 32768 bytes.
-pub fn shorten(mut message: String) -> String {
+pub fn shorten(message: String) -> String {
     const MAX_MESSAGE_BYTES: usize = 4096;
-    if message.len() > MAX_MESSAGE_BYTES {
-        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
-        message.push('…');
-    }
-    message
+    sealane_core::text::truncate_with_ellipsis(message, MAX_MESSAGE_BYTES)
 }
 
 #[cfg(test)]

@@ -1,14 +1,11 @@
 //! The proxies' requests of the last minute. Pure.
 
+use super::buckets::{BUCKET_PERIOD_MS, WindowBuckets};
 use sealane_agent_model::index::ClusterIndex;
 use sealane_core::diagnostics::requests::{RequestSummary, RequestTally};
 use sealane_core::name::{PodKey, ServiceKey};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-
-/// The width of a bucket. Proxies report this often.
-const BUCKET_MS: u64 = 5_000;
-const WINDOW_MS: u64 = 60_000;
 
 /// A proxy, as its agent has verified it.
 #[derive(Debug, Clone, Copy, Default)]
@@ -38,8 +35,7 @@ impl ReportingProxy<'_> {
 
 #[derive(Debug, Default)]
 pub(super) struct RequestWindow {
-    /// The start of each bucket, and the reports that arrived in it.
-    buckets: VecDeque<(u64, RequestTally)>,
+    buckets: WindowBuckets<RequestTally>,
     /// The services of each proxy's last report that had requests.
     services: BTreeMap<u64, BTreeSet<ServiceKey>>,
 }
@@ -51,13 +47,7 @@ impl RequestWindow {
         }
         let services = report.edges.iter().flat_map(|(edge, _)| [&edge.service, &edge.backend]);
         self.services.insert(proxy, services.cloned().collect());
-        self.expire(now);
-        if self.buckets.back().is_none_or(|(began, _)| now.saturating_sub(*began) >= BUCKET_MS) {
-            self.buckets.push_back((now, RequestTally::default()));
-        }
-        if let Some((_, tally)) = self.buckets.back_mut() {
-            tally.add(report);
-        }
+        self.buckets.record(now, |tally| tally.add(report));
     }
 
     pub(super) fn disconnected(&mut self, proxy: u64) {
@@ -74,16 +64,12 @@ impl RequestWindow {
 
     /// The sum. Its period begins with the oldest report, so that the rate is right soon after traffic starts.
     pub(super) fn summary(&mut self, now: u64) -> RequestSummary {
-        self.expire(now);
-        let Some((oldest, _)) = self.buckets.front() else { return RequestSummary::default() };
+        let buckets = self.buckets.recent(now);
+        let Some((oldest, _)) = buckets.front() else { return RequestSummary::default() };
         // A report covers the interval before it, and the next one is half an interval away on average.
-        let period_ms = (now.saturating_sub(*oldest) + BUCKET_MS / 2).max(BUCKET_MS);
+        let period_ms = (now.saturating_sub(*oldest) + BUCKET_PERIOD_MS / 2).max(BUCKET_PERIOD_MS);
         let mut sum = RequestTally::default();
-        self.buckets.iter().for_each(|(_, tally)| sum.add(&tally.clone().into_summary(0)));
+        buckets.iter().for_each(|(_, tally)| sum.add(&tally.clone().into_summary(0)));
         sum.into_summary(period_ms)
-    }
-
-    fn expire(&mut self, now: u64) {
-        self.buckets.retain(|(began, _)| now.saturating_sub(*began) < WINDOW_MS);
     }
 }

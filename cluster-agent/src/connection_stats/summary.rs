@@ -73,11 +73,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     pod_ranges.truncate(MAX_POD_RANGES);
     let is_unhealthy = |proxy: &ProxySummary| {
         let has_expired = proxy.not_after != Millis(0) && proxy.not_after < clock;
-        proxy.disconnected_ms.is_some()
-            || proxy.behind
-            || !proxy.error.is_empty()
-            || proxy.fault.is_some()
-            || has_expired
+        !proxy.is_healthy() || has_expired
     };
     let (unhealthy, mut healthy): (Vec<ProxySummary>, Vec<ProxySummary>) =
         window.proxies(now).into_iter().partition(is_unhealthy);

@@ -1,6 +1,7 @@
 //! A one-minute sliding window of proxy stats, and the list of lost proxies: those that disconnected and have not
 //! reconnected.
 
+use super::buckets::WindowBuckets;
 use super::faults::{FaultHistory, FaultTracker};
 use super::requests::RequestWindow;
 use sealane_agent_model::proxy_config::ProxyStatus;
@@ -9,12 +10,8 @@ use sealane_core::diagnostics::summary::{
     truncate_text,
 };
 use sealane_core::time::Millis;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The width of one stats bucket.
-const BUCKET_PERIOD_MS: u64 = 5_000;
-/// How long stats are retained.
-const STATS_WINDOW_MS: u64 = 60_000;
 /// How long a proxy that does not reconnect is reported as lost.
 const LOST_PROXY_TTL_MS: u64 = 600_000;
 /// How long a proxy may take to reconnect before it is reported as lost, or to apply its configuration before it is reported
@@ -27,8 +24,7 @@ const UNRESPONSIVE_PROXY_ERROR: &str = "it stopped responding: it is hung or its
 /// The proxies' recent stats and health. Time is in monotonic milliseconds.
 #[derive(Debug, Default)]
 pub struct StatsWindow {
-    /// The start time and connection counts of each bucket.
-    buckets: VecDeque<(u64, TrafficTally)>,
+    buckets: WindowBuckets<TrafficTally>,
     pub(super) failures: RecentFailures,
     pub(super) requests: RequestWindow,
     pub(super) faults: FaultTracker,
@@ -82,13 +78,7 @@ impl StatsWindow {
     /// Records a proxy's stats. Returns whether they contain a new failure or limit.
     pub fn record(&mut self, proxy: u64, stats: &ProxyStatsReport, now: u64) -> bool {
         self.reported.insert(proxy, (truncate_text(&stats.version), stats.not_after));
-        self.expire(now);
-        if self.buckets.back().is_none_or(|(began, _)| now.saturating_sub(*began) >= BUCKET_PERIOD_MS) {
-            self.buckets.push_back((now, TrafficTally::default()));
-        }
-        if let Some((_, tally)) = self.buckets.back_mut() {
-            stats.traffic.iter().for_each(|traffic| tally.add(traffic));
-        }
+        self.buckets.record(now, |tally| stats.traffic.iter().for_each(|traffic| tally.add(traffic)));
         self.requests.record(proxy, &stats.requests, now);
         let mut is_new = self.faults.record_limit(proxy, &stats.limit, now);
         for failure in &stats.failures {
@@ -130,9 +120,12 @@ impl StatsWindow {
 
     /// The connection counters of the last minute.
     pub(super) fn traffic(&mut self, now: u64) -> TrafficTally {
-        self.expire(now);
         let mut sum = TrafficTally::default();
-        self.buckets.iter().flat_map(|(_, tally)| tally.iter()).for_each(|traffic| sum.add(traffic));
+        self.buckets
+            .recent(now)
+            .iter()
+            .flat_map(|(_, tally)| tally.iter())
+            .for_each(|traffic| sum.add(traffic));
         sum
     }
 
@@ -146,10 +139,6 @@ impl StatsWindow {
         let lost = lost.filter(|(tracked, ms)| *ms >= Some(PROXY_GRACE_PERIOD_MS) || is_restarting(tracked));
         let here = self.proxies.values().map(|tracked| (tracked, None));
         lost.chain(here).map(|(tracked, lost_ms)| tracked.summary(lost_ms, now)).collect()
-    }
-
-    fn expire(&mut self, now: u64) {
-        self.buckets.retain(|(began, _)| now.saturating_sub(*began) < STATS_WINDOW_MS);
     }
 }
 

@@ -75,10 +75,12 @@ fn compare(
     simulation: &mut Simulation,
 ) {
     let (parent, namespace) = callers;
-    let routing = [before, after]
-        .map(|model| model.tables.routing_for(parent, namespace.as_ref()).cloned().unwrap_or_default());
-    let [old_policy, new_policy] = routing.each_ref().map(|routing| {
-        let policy = routing.policy.as_ref().map(|policy| policy.spec.clone()).unwrap_or_default();
+    let routing = [before, after].map(|model| model.tables.routing_for(parent, namespace.as_ref()));
+    let [old_policy, new_policy] = routing.map(|routing| {
+        let policy = routing
+            .and_then(|routing| routing.policy.as_ref())
+            .map(|policy| policy.spec.clone())
+            .unwrap_or_default();
         (policy.affinity, policy.retries, policy.circuit_breaker, policy.rate_limit, policy.faults)
     });
     if old_policy != new_policy {
@@ -96,7 +98,8 @@ fn compare(
                 share.backend, share.percent
             )
         }));
-        if old == new && routing[0].ports.get(&port) != routing[1].ports.get(&port) {
+        let [old_routes, new_routes] = routing.map(|routing| routing?.ports.get(&port));
+        if old == new && old_routes != new_routes {
             simulation.warnings.push(format!(
                 "{parent} port {port}: the matches, filters, timeouts or retries would change; no rule's shares would"
             ));

@@ -264,11 +264,11 @@ impl UplinkFixture {
             },
             stream_state: self.view_stream.clone(),
             removal: self.removal.clone(),
+            catalog_stream: watch::Sender::default().subscribe(),
             summaries: SummarySources {
                 connection_stats: self.connection_stats.clone(),
                 proxies: ProxyRegistry::default().subscribe(),
                 sync_state: SourceStatusPublisher::default().sync_state(),
-                catalog_stream: watch::Sender::default().subscribe(),
                 dns: Arc::default(),
                 index: Arc::default(),
                 network: name("east"),

@@ -1,5 +1,6 @@
 //! The view stream, which receives this cluster's view from a federation server.
 
+use super::CatalogStreamState;
 use super::service_problems::ServiceErrorReceivers;
 use super::view_persist::ViewDiskStatus;
 use super::{
@@ -33,6 +34,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
+/// How long the agent must have been without a session before it reports why. A restart takes less.
+const SESSION_ERROR_DELAY_MS: u64 = 10_000;
 const OUTGOING_QUEUE_CAPACITY: usize = 4;
 /// Capacity of the queue in which parts of diagnostic query answers wait to be sent to the server.
 const ANSWER_QUEUE_CAPACITY: usize = 2;
@@ -57,6 +60,8 @@ pub struct ViewWatchLoop {
     pub removal: RemovalSignal,
     /// The inputs of the health summaries about this cluster's proxies, which the agent sends to the server.
     pub summaries: SummarySources,
+    /// The state of the catalog stream.
+    pub catalog_stream: watch::Receiver<CatalogStreamState>,
     /// Answers operators' diagnostic queries.
     pub queries: QueryHandler,
     /// Publishes which callers of other clusters this cluster's routes miss.
@@ -279,7 +284,9 @@ impl ViewWatchLoop {
     /// Sends the summary of proxy stats. If the queue is full it is dropped, and the next one replaces it.
     fn send_summary(&self, sender: &mpsc::Sender<wire::WatchRequest>, server: &wire::Hello, is_leader: bool) {
         let cached_view = self.cached_view.borrow().clone();
-        let mut summary = self.summaries.summary(&cached_view, is_leader);
+        let session_error =
+            self.catalog_stream.borrow().lasting_error(SESSION_ERROR_DELAY_MS).map(str::to_owned);
+        let mut summary = self.summaries.summary(&cached_view, is_leader, session_error.as_deref());
         // An older server would refuse the whole summary as too large.
         if !hello::has_feature(server, hello::FEATURE_REQUESTS) {
             summary.requests = Default::default();

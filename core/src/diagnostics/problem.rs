@@ -25,7 +25,7 @@ mod undeclared_http;
 mod unexplained_calls;
 
 pub use calls::ONGOING_FAILURE_WINDOW_MS;
-pub use context::AGENT_SILENCE_TIMEOUT_MS;
+pub use context::is_unheard;
 pub use detect::find;
 pub use error_rates::error_rate_severity;
 pub use exports::misspelling;

@@ -142,6 +142,14 @@ pub struct ProxySummary {
     pub fault: Option<ProxyFault>,
 }
 
+impl ProxySummary {
+    /// Whether the proxy is connected and current, and has no error or fault.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.disconnected_ms.is_none() && !self.behind && self.error.is_empty() && self.fault.is_none()
+    }
+}
+
 /// A fault that a proxy reports of itself, or that its agent sees.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyFault {

@@ -18,6 +18,7 @@ use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_core::time::Revision;
 use sealane_route::kind::ObjectKind;
+use sealane_route::object::is_mesh_parent;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use verdict::{ClusterReport, RolloutFacts};
@@ -105,9 +106,8 @@ fn silent_exporters(
 
 /// Whether all parents of a route are of other kinds, as for an ingress gateway. No agent reports such a route.
 fn is_for_another_controller(document: &RoutingDocument) -> bool {
-    let is_service = |parent: &Value| matches!(parent["kind"].as_str(), Some("Service" | "ServiceImport"));
     let parents = document.spec.as_ref().and_then(|spec| spec["parentRefs"].as_array());
-    parents.is_some_and(|parents| !parents.iter().any(is_service))
+    parents.is_some_and(|parents| !parents.iter().any(is_mesh_parent))
 }
 
 /// The services with whose exports the reported objects travel.

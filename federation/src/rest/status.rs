@@ -10,6 +10,7 @@ use sealane_api::ServerRole;
 use sealane_core::command::COMMAND_VERSION;
 use sealane_core::compute::liveness;
 use sealane_core::diagnostics::problem;
+use sealane_core::diagnostics::problem::is_unheard;
 use sealane_core::identity::ServerId;
 use sealane_core::name::ClusterName;
 use sealane_core::state::State;
@@ -31,11 +32,8 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
     let standings = standings(&reading.state);
     let (found, collected) = problems_with_input(&reading.serving, who.certificate()).await;
     let warnings = warnings(&reading, suspected, &standings, &collected);
-    let is_silent = |cluster: &sealane_core::state::Cluster| {
-        let last_seen = collected.clusters.get(&cluster.id).and_then(|observation| observation.last_seen_ms);
-        matches!(cluster.lease, sealane_core::state::Lease::Live { .. })
-            && last_seen.is_none_or(|ms| ms > sealane_core::diagnostics::problem::AGENT_SILENCE_TIMEOUT_MS)
-    };
+    let silent =
+        reading.state.clusters.values().filter(|c| suspected && is_unheard(c, collected.clusters.get(&c.id)));
     ApiJson(api::Status {
         federation: reading.serving.federation.to_string(),
         trust_domain: reading.serving.trust_domain.to_string(),
@@ -47,9 +45,7 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
         applied: reading.raft.applied,
         commit: reading.raft.commit,
         suspected_self: suspected,
-        silent_clusters: count(
-            reading.state.clusters.values().filter(|cluster| suspected && is_silent(cluster)).count(),
-        ),
+        silent_clusters: count(silent.count()),
         servers: count(members(&reading.raft, &reading.state).len()),
         clusters: standings
             .into_iter()

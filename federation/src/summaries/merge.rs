@@ -165,7 +165,7 @@ impl SummaryMerger {
     /// Builds the cluster's merged summary, with its lists sorted as in a single agent replica's summary.
     fn into_summary(self) -> ClusterHealthSummary {
         let mut proxies: Vec<ProxySummary> = self.proxies.into_values().collect();
-        proxies.sort_by_key(is_healthy);
+        proxies.sort_by_key(ProxySummary::is_healthy);
         let mut failures: Vec<CallFailure> = self.failures.into_values().collect();
         failures.sort_by_key(|failure| Reverse(failure.count));
         let mut traffic: Vec<TrafficStats> = self.traffic.into_values().collect();
@@ -181,10 +181,6 @@ impl SummaryMerger {
             ..ClusterHealthSummary::default()
         }
     }
-}
-
-fn is_healthy(proxy: &ProxySummary) -> bool {
-    proxy.disconnected_ms.is_none() && !proxy.behind && proxy.error.is_empty() && proxy.fault.is_none()
 }
 
 #[cfg(test)]

@@ -105,17 +105,20 @@ pub(crate) enum LimitRejection {
 }
 
 impl LimitRejection {
-    /// The label in metrics, and the cause in words.
-    pub(crate) fn reason(self) -> (&'static str, &'static str) {
+    /// The label in metrics, and the limit in words. An address outside `--allow-from` is no sign of overload, so it has no
+    /// limit, and explains no other failure.
+    pub(crate) fn reason(self) -> (&'static str, Option<&'static str>) {
         match self {
-            LimitRejection::NotAllowed => ("source_not_allowed", "the address is not in --allow-from"),
+            LimitRejection::NotAllowed => ("source_not_allowed", None),
             LimitRejection::TooManyConnections => {
-                ("too_many_connections", "it has reached --max-connections")
+                ("too_many_connections", Some("it has reached --max-connections"))
             }
             LimitRejection::TooManyFromSource => {
-                ("too_many_of_source", "the address has reached --max-connections-per-source")
+                ("too_many_of_source", Some("the address has reached --max-connections-per-source"))
             }
-            LimitRejection::RateLimited => ("source_too_fast", "the address exceeds --max-rate-per-source"),
+            LimitRejection::RateLimited => {
+                ("source_too_fast", Some("the address exceeds --max-rate-per-source"))
+            }
         }
     }
 }

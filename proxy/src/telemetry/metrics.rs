@@ -334,10 +334,13 @@ impl ProxyMetrics {
     }
 
     /// Counts a connection that a limit refused. `reason` is its label, and `why` is for `sealane status`.
-    pub(crate) fn rejected_at_limit(&self, (reason, why): (&'static str, &'static str), from: IpAddr) {
+    pub(crate) fn rejected_at_limit(
+        &self,
+        (reason, why): (&'static str, Option<&'static str>),
+        from: IpAddr,
+    ) {
         self.rejected(reason);
-        // An address outside `--allow-from` is no sign of overload, and must not explain other failures.
-        if reason != "source_not_allowed" {
+        if let Some(why) = why {
             self.last_refusal.record(why, from);
         }
     }

@@ -10,6 +10,7 @@ use sealane_route::compile::CONTROLLER_NAME;
 use sealane_route::kind::ObjectKind;
 use sealane_route::object::{
     GATEWAY_GROUP, ObjectKey, ObjectMetadata, RoutingObject, SCOPE_ANNOTATION, Target, TargetKind,
+    is_mesh_parent,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -57,8 +58,7 @@ impl IndexedRoute {
         spec: &Value,
         stored: Option<StoredStatus>,
     ) -> Result<Option<Self>, FieldError> {
-        let has_parent = items(&spec["parentRefs"])
-            .any(|p| matches!(p["kind"].as_str(), Some("Service" | "ServiceImport")));
+        let has_parent = items(&spec["parentRefs"]).any(is_mesh_parent);
         let is_ours = |entry: &Value| entry["controllerName"] == CONTROLLER_NAME;
         let has_status = stored.as_ref().is_some_and(|stored| items(&stored.status["parents"]).any(is_ours));
         if !has_parent && !has_status && kind != ObjectKind::TrafficPolicy {

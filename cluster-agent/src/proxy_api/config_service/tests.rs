@@ -111,7 +111,6 @@ impl ConfigServiceFixture {
             connection_stats: ProxyStatsCollector::default(),
             proxies: proxies.subscribe(),
             sync_state: findings.sync_state(),
-            catalog_stream: watch::Sender::default().subscribe(),
             dns: Arc::default(),
             index: index.clone(),
             network: name("east"),
@@ -364,7 +363,7 @@ async fn proxy_connection_stats_appear_in_summary() {
     }
     let summed_up = async {
         loop {
-            let summary = agent.summaries.summary(&CachedView::empty(), true);
+            let summary = agent.summaries.summary(&CachedView::empty(), true, None);
             if !summary.traffic.is_empty() {
                 return summary;
             }

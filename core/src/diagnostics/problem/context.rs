@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 
 /// While the servers suspect their own connectivity (most clusters went silent at once), an agent without a heartbeat for
 /// this long counts as silent.
-pub const AGENT_SILENCE_TIMEOUT_MS: u64 = 3_000;
+const AGENT_SILENCE_TIMEOUT_MS: u64 = 3_000;
 /// Agents' health summaries older than this are ignored as stale. Agents send one about every ten seconds.
 const MAX_SUMMARY_AGE_MS: u64 = 60_000;
 
@@ -37,12 +37,8 @@ impl<'a> DiagnosisContext<'a> {
         let clusters = || facts.state.clusters.values();
         let lapsed = clusters().filter(|c| matches!(c.lease, Lease::Lapsed { .. }));
         let lapsed = lapsed.map(|c| (c.id, liveness::verdict(facts.state, c.id))).collect();
-        let unheard = |c: &Cluster| {
-            let last_seen = facts.clusters.get(&c.id).and_then(|observation| observation.last_seen_ms);
-            facts.self_suspicion_since.is_some()
-                && is_live(c)
-                && last_seen.is_none_or(|ms| ms > AGENT_SILENCE_TIMEOUT_MS)
-        };
+        let unheard =
+            |c: &Cluster| facts.self_suspicion_since.is_some() && is_unheard(c, facts.clusters.get(&c.id));
         let silent: BTreeSet<ClusterId> = clusters().filter(|c| unheard(c)).map(|c| c.id).collect();
         let any_lane_is = |id: &ClusterId, verdict: LaneVerdict| {
             let last_seen = clusters().filter(|c| is_live(c) && !silent.contains(&c.id));
@@ -140,6 +136,13 @@ impl<'a> DiagnosisContext<'a> {
     pub(super) fn ago(&self, ms: u64) -> Millis {
         Millis(self.facts.now.0.saturating_sub(ms))
     }
+}
+
+/// Whether a cluster's lease is live although its agent sends no heartbeats.
+#[must_use]
+pub fn is_unheard(cluster: &Cluster, observation: Option<&ClusterObservation>) -> bool {
+    let last_seen = observation.and_then(|observation| observation.last_seen_ms);
+    is_live(cluster) && last_seen.is_none_or(|ms| ms > AGENT_SILENCE_TIMEOUT_MS)
 }
 
 /// Whether the cluster's lease is live in the replicated state.

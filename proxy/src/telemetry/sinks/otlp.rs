@@ -1,16 +1,16 @@
 //! Sends spans to a collector, as OTLP over HTTP. A batch that fails is dropped.
 
-use super::{CompletedRequest, span};
-use crate::context::ProxyContext;
+use super::{CompletedRequest, RequestSinks, span};
 use anyhow::{Context, Result, ensure};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{Request, Uri};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
+use sealane_core::identity::SpiffeId;
 use sealane_runtime::egress::{Egress, EgressTarget};
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -45,16 +45,16 @@ impl SpanQueue {
     }
 }
 
-/// Exports the queued spans, forever.
-pub(crate) async fn run_exporter(context: Arc<ProxyContext>) {
-    let (sinks, mut is_failing) = (&context.metrics.sinks, false);
+/// Exports the queued spans, forever. `mark` is the packet mark of the proxy's own connections.
+pub(crate) async fn run_exporter(sinks: &RequestSinks, own_id: impl Fn() -> SpiffeId, mark: Option<u32>) {
+    let mut is_failing = false;
     loop {
         let batch = sinks.spans.next_batch().await;
         let settings = sinks.settings.load_full();
         let (endpoint, body) =
-            (&settings.telemetry.otlp_endpoint, encode(&context, &settings.cluster, &batch).await);
+            (&settings.telemetry.otlp_endpoint, encode(own_id(), &settings.cluster, &batch).await);
         // Box the future, so that a proxy without traces does not keep its memory.
-        let result = timeout(EXPORT_TIMEOUT, Box::pin(post(endpoint, body, context.mark))).await;
+        let result = timeout(EXPORT_TIMEOUT, Box::pin(post(endpoint, body, mark))).await;
         let result = result.context("it did not answer in time").flatten();
         match &result {
             Ok(()) if is_failing => tracing::info!(endpoint, "the collector accepts spans again"),
@@ -74,8 +74,7 @@ pub(crate) async fn run_exporter(context: Arc<ProxyContext>) {
     }
 }
 
-async fn encode(context: &ProxyContext, cluster: &str, batch: &[CompletedRequest]) -> Bytes {
-    let id = context.identity.current().spiffe_id;
+async fn encode(id: SpiffeId, cluster: &str, batch: &[CompletedRequest]) -> Bytes {
     let (namespace, name) = id.workload_name().unwrap_or(("", "sealane-gateway"));
     let resource = Value::from(span::attributes([
         ("service.name", json!(name)),

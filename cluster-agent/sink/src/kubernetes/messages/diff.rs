@@ -175,12 +175,7 @@ fn describe_list_diff(path: &str, name: &str, wanted: &[Value], found: &[Value])
 }
 
 fn show(value: &Value) -> String {
-    let mut text = value.to_string();
-    if text.len() > MAX_VALUE_BYTES {
-        text.truncate(text.floor_char_boundary(MAX_VALUE_BYTES));
-        text.push('…');
-    }
-    text
+    sealane_core::text::truncate_with_ellipsis(value.to_string(), MAX_VALUE_BYTES)
 }
 
 #[cfg(test)]

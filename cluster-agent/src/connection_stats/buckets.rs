@@ -1,0 +1,29 @@
+//! The buckets of a one-minute sliding window. Pure: time is in monotonic milliseconds.
+
+use std::collections::VecDeque;
+
+/// The width of a bucket. Proxies report this often.
+pub(super) const BUCKET_PERIOD_MS: u64 = 5_000;
+const WINDOW_MS: u64 = 60_000;
+
+/// The start and the counts of each bucket, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct WindowBuckets<T>(VecDeque<(u64, T)>);
+
+impl<T: Default> WindowBuckets<T> {
+    /// Adds to the current bucket, which it starts if necessary.
+    pub(super) fn record(&mut self, now: u64, add: impl FnOnce(&mut T)) {
+        if self.recent(now).back().is_none_or(|(began, _)| now.saturating_sub(*began) >= BUCKET_PERIOD_MS) {
+            self.0.push_back((now, T::default()));
+        }
+        if let Some((_, counts)) = self.0.back_mut() {
+            add(counts);
+        }
+    }
+
+    /// The buckets of the last minute.
+    pub(super) fn recent(&mut self, now: u64) -> &VecDeque<(u64, T)> {
+        self.0.retain(|(began, _)| now.saturating_sub(*began) < WINDOW_MS);
+        &self.0
+    }
+}
