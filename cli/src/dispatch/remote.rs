@@ -44,15 +44,14 @@ impl HubCluster {
             refuse_terminal()?;
             backup = Some(VerifyingWriter::new(io::stdout().lock()));
         }
-        // The pod reads the file of `sealane wait` from standard input. The last `--file` counts.
+        // The pod reads the file of `sealane wait` from standard input.
         let file = if let Command::Wait(args) = command { args.file.as_deref() } else { None };
         let open = |path: &Path| File::open(path).with_context(|| format!("cannot open {}", path.display()));
         let input = file.filter(|path| path.as_os_str() != "-").map(open).transpose()?;
         let exec_args = (KUBECTL_EXEC_ARGS.into_iter().chain(file.map(|_| "--stdin")))
             .chain(SEALANE_COMMAND_ARGS)
             .map(OsString::from)
-            .chain(released_spelling(command, pod_arguments(arguments)))
-            .chain(file.map(|_| "--file=-".into()));
+            .chain(pod_arguments(command, arguments));
         let through = backup.as_mut().map(|backup| backup as &mut dyn Write);
         let ended =
             self.cluster().run_attached(exec_args, input, |stderr| self.rewrite_stderr(stderr), through)?;
@@ -64,14 +63,24 @@ impl HubCluster {
     }
 }
 
-/// The command line for the pod: without the program's name and `--federation-context`.
-fn pod_arguments(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
-    let _program = arguments.next();
-    let mut args = Vec::new();
+/// The command line for the pod: without the program's name, `--federation-context` and local files.
+fn pod_arguments(command: &Command, arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut args = without_option(arguments.skip(1).collect(), FEDERATION_CONTEXT_FLAG);
+    if matches!(command, Command::Wait(wait) if wait.file.is_some()) {
+        args = ["--file", "-f"].into_iter().fold(args, without_option);
+        args.push("--file=-".into());
+    }
+    released_spelling(command, args)
+}
+
+/// Removes an option with its value: `FLAG VALUE`, `FLAG=VALUE`, and `-fVALUE` for a short one.
+fn without_option(arguments: Vec<OsString>, flag: &str) -> Vec<OsString> {
+    let prefix = if flag.starts_with("--") { format!("{flag}=") } else { flag.to_owned() };
+    let (mut arguments, mut args) = (arguments.into_iter(), Vec::new());
     while let Some(arg) = arguments.next() {
-        if arg == OsStr::new(FEDERATION_CONTEXT_FLAG) {
-            let _context = arguments.next();
-        } else if !arg.as_encoded_bytes().starts_with(format!("{FEDERATION_CONTEXT_FLAG}=").as_bytes()) {
+        if arg == OsStr::new(flag) {
+            let _value = arguments.next();
+        } else if !arg.as_encoded_bytes().starts_with(prefix.as_bytes()) {
             args.push(arg);
         }
     }
@@ -94,26 +103,30 @@ mod tests {
     use crate::args::Args;
     use clap::Parser;
 
+    fn pod_args(line: &str) -> String {
+        let command = Args::parse_from(line.split(' ')).command;
+        let args = pod_arguments(&command, line.split(' ').map(OsString::from));
+        args.join(OsStr::new(" ")).to_string_lossy().into_owned()
+    }
+
     #[test]
     fn pod_gets_all_arguments_except_federation_context() {
-        let pod_args = |line: &str| {
-            pod_arguments(line.split(' ').map(OsString::from))
-                .join(OsStr::new(" "))
-                .to_string_lossy()
-                .into_owned()
-        };
         assert_eq!(pod_args("sealane clusters --federation-context hub east"), "clusters east");
         assert_eq!(pod_args("sealane --federation-context=hub -o json status"), "-o json status");
     }
 
     #[test]
+    fn pod_reads_the_file_of_wait_from_standard_input() {
+        for file in ["-f a.yaml", "-fa.yaml", "-f=a.yaml", "--file a.yaml", "--file=a.yaml", "-f -"] {
+            let line = format!("sealane wait {file} --timeout 9s --federation-context hub");
+            assert_eq!(pod_args(&line), "wait --timeout 9s --file=-");
+        }
+    }
+
+    #[test]
     fn the_pod_gets_the_released_name_of_a_command() {
-        let sent = |line: &str| {
-            let command = Args::parse_from(line.split(' ')).command;
-            released_spelling(&command, pod_arguments(line.split(' ').map(OsString::from)))
-        };
-        assert_eq!(sent("sealane cluster expire-leases"), ["cluster", "confirm-lapses"]);
-        assert_eq!(sent("sealane clusters expire-leases"), ["clusters", "expire-leases"]);
+        assert_eq!(pod_args("sealane cluster expire-leases"), "cluster confirm-lapses");
+        assert_eq!(pod_args("sealane clusters expire-leases"), "clusters expire-leases");
     }
 
     #[test]
