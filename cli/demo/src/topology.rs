@@ -4,7 +4,7 @@
 
 use crate::echo_app::Greeting;
 use crate::harness::http::{self, marker};
-use crate::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec};
+use crate::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, wait};
 use anyhow::Result;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -113,7 +113,7 @@ impl DemoEnvironment {
                 let pod = LocalPodSpec::server(name, "search", lab.address(network, host), 8080, 15_008);
                 site.start_pod(pod.of("search")).await?;
             }
-            site.export("shop", "search")
+            anyhow::Ok(())
         };
         let client = LocalPodSpec::client(MESHED_CLIENT, "client", lab.address(SHARED_PODS, 20), 15_008);
         tokio::try_join!(
@@ -121,7 +121,14 @@ impl DemoEnvironment {
             deploy(&mut self.edge, EDGE_PODS),
             self.east.start_pod(client.meshed().calling("search", 80, SEARCH)),
         )?;
-        Ok(())
+        // Only the cluster with the oldest export may send routes.
+        self.west.export("shop", "search")?;
+        let servers = self.federation.client()?;
+        wait::until_true("the servers have west's export of shop/search", PROPAGATION_TIMEOUT, async || {
+            Ok(!servers.chosen_clusters("shop/search", "east").await?.is_empty())
+        })
+        .await?;
+        self.edge.export("shop", "search")
     }
 
     /// Exports one Service for each version of `shop/search` in `west`.
