@@ -2,7 +2,7 @@
 
 use super::cluster::{ObjectKind, SpecCluster};
 use super::objects::{self, HELLO, REQUEST};
-use super::wait::{CONVERGE_TIMEOUT, EXPORT_ORDER_DELAY, SLICE_TIMEOUT, eventually};
+use super::wait::{CONVERGE_TIMEOUT, SLICE_TIMEOUT, eventually};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -65,11 +65,11 @@ impl SpecFixture {
         self.export_these(&objects::export(), &objects::export()).await
     }
 
-    /// Creates the first ServiceExport in the first cluster, and after a delay the second in the second cluster, so that the
-    /// first is older.
+    /// Creates the first ServiceExport in the first cluster, and the second in the second cluster. The first is older:
+    /// the federation has it before the second is created.
     pub(crate) async fn export_these(&self, first: &Value, second: &Value) -> Result<()> {
         self.east().create(first).await?;
-        tokio::time::sleep(EXPORT_ORDER_DELAY).await;
+        imported(self.east(), "is there", |_| Ok(())).await?;
         self.west().create(second).await
     }
 

@@ -12,8 +12,6 @@ pub(crate) const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const STABILITY_PERIOD: Duration = Duration::from_secs(5);
 /// The timeout for EndpointSlices to reach the expected state.
 pub(crate) const SLICE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The delay between two clusters' exports, so that one is older: creation timestamps have only whole seconds.
-pub(crate) const EXPORT_ORDER_DELAY: Duration = Duration::from_millis(1100);
 /// The minimum number of polls of a stability check.
 const MIN_POLLS: u32 = 5;
 /// The delay between polls.
