@@ -15,6 +15,9 @@ use std::path::{Path, PathBuf};
 /// The environment variable for the tool cache. The default is `~/.cache/sealane-tools`.
 pub const CACHE_ENV_VAR: &str = "SEALANE_TOOLS";
 
+/// The environment variable for a directory with prebuilt tools. A tool that is there is not built.
+pub const PREBUILT_ENV_VAR: &str = "SEALANE_PREBUILT_TOOLS";
+
 /// A third-party tool that is built from Go source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GoTool {
@@ -74,7 +77,15 @@ impl GoTool {
 
     /// The path of the tool's binary, whether or not it is built yet.
     fn binary(&self) -> Result<PathBuf> {
-        Ok(bin(self.module)?.join(self.name))
+        let prebuilt = std::env::var_os(PREBUILT_ENV_VAR).map(|folder| Path::new(&folder).join(self.name));
+        match prebuilt.filter(|binary| binary.exists()) {
+            Some(binary) => std::path::absolute(binary).context("no working directory"),
+            None => Ok(bin(self.module)?.join(self.name)),
+        }
+    }
+
+    fn exists(&self) -> bool {
+        self.binary().is_ok_and(|binary| binary.exists())
     }
 
     /// The async version of [`GoTool::path`].
@@ -182,10 +193,10 @@ pub fn make(tools: &[&GoTool]) -> Result<()> {
         GoModule::Flagger,
         GoModule::Collector,
     ] {
-        let tools: Vec<&GoTool> = tools.iter().copied().filter(|tool| tool.module == module).collect();
-        let bin = bin(module)?;
-        if !tools.iter().all(|tool| bin.join(tool.name).exists()) {
-            build::build(&tools, &sources(module), &bin)
+        let missing: Vec<&GoTool> =
+            tools.iter().copied().filter(|tool| tool.module == module && !tool.exists()).collect();
+        if !missing.is_empty() {
+            build::build(&missing, &sources(module), &bin(module)?)
                 .context("programs that the tests need can not be built")?;
         }
     }
@@ -203,8 +214,7 @@ pub async fn ready(tools: &'static [&'static GoTool]) -> Result<()> {
 /// Why these tools are unavailable, if they are not built and Go is missing.
 #[must_use]
 pub fn missing(tools: &[&'static GoTool]) -> Option<String> {
-    let built = |tool: &&GoTool| tool.binary().is_ok_and(|binary| binary.exists());
-    (!tools.iter().all(built) && !build::is_go_installed()).then(|| build::NO_GO.to_owned())
+    (!tools.iter().all(|tool| tool.exists()) && !build::is_go_installed()).then(|| build::NO_GO.to_owned())
 }
 
 /// The files of Gateway API's Standard CRDs for routes and ReferenceGrants. Downloads their Go module, and builds nothing.

@@ -74,6 +74,11 @@ fn helm_lint_passes() -> Result<()> {
     Ok(())
 }
 
+/// The documents of a render, without their trailing blank lines, in which Helm versions differ.
+fn documents(render: &str) -> impl Iterator<Item = &str> {
+    render.split("\n---\n").map(str::trim_end)
+}
+
 #[test]
 fn every_values_file_renders_as_recorded() -> Result<()> {
     if !helm_available("every_values_file_renders_as_recorded") {
@@ -84,7 +89,7 @@ fn every_values_file_renders_as_recorded() -> Result<()> {
         let file = golden.path();
         let recorded = std::fs::read_to_string(&file).unwrap_or_default();
         assert!(
-            golden.render()? == recorded,
+            documents(&golden.render()?).eq(documents(&recorded)),
             "{} is not what is rendered now: run `cargo run -p sealane-tests --bin charts -- update` and look at the \
              difference",
             file.display()
