@@ -153,7 +153,7 @@ fn show_coverage(
     if is_first && more > 0 {
         print_progress(&format!("{more} more clusters are not tapped; those with requests come first"));
     }
-    if is_first && clusters.iter().all(|cluster| cluster.error.is_some()) {
+    if is_first && clusters.iter().all(|cluster| cluster.error.is_some() && cluster.proxies == 0) {
         return Err(CommandFailure::Refused(format!("no cluster of {service} can be tapped")).into());
     }
     Ok(())

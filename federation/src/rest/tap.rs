@@ -200,12 +200,13 @@ impl ActiveTap {
             self.serving.summaries.ask_all_replicas(self.coverage.iter().map(ask).collect()).await;
         let mut events = Vec::new();
         for (id, coverage) in &mut self.coverage {
-            let answer = answers
-                .as_mut()
-                .map_err(|busy| busy.to_string())
-                .and_then(|all| all.remove(id).unwrap_or(Ok(Vec::new())));
-            (coverage.proxies, coverage.untapped, coverage.error) = (0, 0, answer.as_ref().err().cloned());
-            for kind in answer.into_iter().flatten() {
+            let replicas = match &mut answers {
+                Ok(all) => all.remove(id).unwrap_or_default(),
+                Err(busy) => vec![Err(busy.to_string())],
+            };
+            let error = replicas.iter().find_map(|replica| replica.as_ref().err()).cloned();
+            (coverage.proxies, coverage.untapped, coverage.error) = (0, 0, error);
+            for kind in replicas.into_iter().flatten() {
                 let pb::answer::Kind::Tap(seen) = kind else { continue };
                 coverage.proxies += seen.proxies.min(u16::MAX.into());
                 coverage.untapped += seen.untapped.min(u16::MAX.into());

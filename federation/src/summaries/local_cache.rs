@@ -34,6 +34,8 @@ struct StoredSummary {
     clock_ms: i64,
     disconnected_at: Option<Instant>,
     weight: usize,
+    /// The part of the weight that the request aggregates have.
+    request_weight: usize,
 }
 
 /// The latest health summary from each agent connection to this server.
@@ -59,14 +61,24 @@ impl SummaryStore {
             self.evict_for_new_connection(key.0);
         }
         self.remove(key);
-        let weight = estimate_bytes(&summary);
+        let request_weight = estimate_request_bytes(&summary.requests);
+        let weight = estimate_bytes(&summary) + request_weight;
         self.weight += weight;
         self.last += 1;
         let (summary, number) = (Arc::new(summary), self.last);
         self.held.insert(
             key,
-            StoredSummary { summary, number, received_at: now, clock_ms, disconnected_at: None, weight },
+            StoredSummary {
+                summary,
+                number,
+                received_at: now,
+                clock_ms,
+                disconnected_at: None,
+                weight,
+                request_weight,
+            },
         );
+        while self.weight > MAX_TOTAL_BYTES && self.drop_largest_requests() {}
         while self.weight > MAX_TOTAL_BYTES
             && let Some(largest) = self.largest_but(key)
         {
@@ -112,6 +124,19 @@ impl SummaryStore {
         }
     }
 
+    /// Drops the largest request aggregates, which matter less than a cluster's health. Returns whether there were any.
+    fn drop_largest_requests(&mut self) -> bool {
+        let largest = self.held.values_mut().max_by_key(|stored| stored.request_weight);
+        let Some(stored) = largest.filter(|stored| stored.request_weight > 0) else { return false };
+        let requests = &mut Arc::make_mut(&mut stored.summary).requests;
+        let counts = requests.edges.iter().map(|(_, counts)| counts.requests);
+        let omitted = counts.fold(requests.omitted, u64::saturating_add);
+        *requests = RequestSummary { period_ms: requests.period_ms, omitted, ..RequestSummary::default() };
+        stored.weight -= stored.request_weight;
+        self.weight -= std::mem::take(&mut stored.request_weight);
+        true
+    }
+
     fn largest_but(&self, key: AgentConnectionKey) -> Option<AgentConnectionKey> {
         let others = self.held.iter().filter(|(other, _)| **other != key);
         others.max_by_key(|(_, stored)| stored.weight).map(|(key, _)| *key)
@@ -150,7 +175,7 @@ fn estimate_request_bytes(requests: &RequestSummary) -> usize {
     edges.chain(pods).chain(objects).map(|bytes| bytes + NAME_OVERHEAD_BYTES).sum()
 }
 
-/// Estimates a summary's memory use in bytes.
+/// Estimates a summary's memory use in bytes, without its request aggregates.
 fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
     let proxies = summary.proxies.iter();
     let proxies = proxies.map(|p| size_of::<ProxySummary>() + p.pod.len() + p.version.len() + p.error.len());
@@ -166,7 +191,6 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
     let faults = faults
         .chain(summary.proxies.iter().flat_map(|p| &p.fault).map(|f| f.message.len() + f.address.len()));
     size_of::<ClusterHealthSummary>()
-        + estimate_request_bytes(&summary.requests)
         + summary.agent_errors.iter().map(|error| size_of::<String>() + error.len()).sum::<usize>()
         + summary.version.len()
         + proxies.chain(failures).chain(unread).chain(faults).sum::<usize>()
@@ -181,6 +205,7 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_core::diagnostics::requests::PodRequests;
 
     const EAST: ClusterId = ClusterId(1);
     const WEST: ClusterId = ClusterId(2);
@@ -205,6 +230,19 @@ mod tests {
         assert_eq!(versions(&mut store, at(79)), [(EAST, "new".to_owned())]);
         assert_eq!(versions(&mut store, at(80)), Vec::new());
         assert_eq!(store.weight, 0);
+    }
+
+    #[test]
+    fn request_aggregates_are_dropped_before_any_health_summary() {
+        let (now, mut store) = (Instant::now(), SummaryStore::default());
+        for cluster in [EAST, WEST] {
+            let (mut summary, pod) = (summary_with_version("a"), "p".repeat(MAX_TOTAL_BYTES / 2));
+            let service = "shop/cart".parse().unwrap();
+            summary.requests.pods.push(PodRequests { service, pod, requests: 1, errors: 0 });
+            store.put(now, (cluster, 1), summary, 0);
+        }
+        let pods = store.summaries(now).into_iter().map(|(_, replica)| replica.summary.requests.pods.len());
+        assert_eq!(pods.collect::<Vec<_>>(), [1, 0]);
     }
 
     #[test]

@@ -27,6 +27,9 @@ const MAX_REPLICAS: usize = 16;
 /// The answers of all replicas of an agent, at least one; or why one is missing.
 pub(crate) type ReplicaAnswers = Result<Vec<RouteAnswer>, String>;
 
+/// The answer of one replica, or why it is missing.
+type ReplicaAnswer = Result<answer::Kind, String>;
+
 impl SummaryService {
     /// Sends each cluster its query about routes.
     ///
@@ -41,18 +44,19 @@ impl SummaryService {
             (cluster, Ask { kind: Some(ask::Kind::Routes(encoded)), ..Ask::default() })
         };
         let answers = self.ask_all_replicas(queries.into_iter().map(encode).collect()).await?;
-        let decoded = |parts: Vec<answer::Kind>| parts.into_iter().map(decode_routes).collect();
-        Ok(answers.into_iter().map(|(cluster, parts)| (cluster, parts.and_then(decoded))).collect())
+        let decoded =
+            |parts: Vec<ReplicaAnswer>| parts.into_iter().map(|part| decode_routes(part?)).collect();
+        Ok(answers.into_iter().map(|(cluster, parts)| (cluster, decoded(parts))).collect())
     }
 
-    /// Sends each cluster its query. Returns the answers of all replicas of each agent, or why one is missing.
+    /// Sends each cluster its query. Returns at least one answer for each cluster.
     ///
     /// # Errors
     /// Fails if too many queries are in flight.
     pub(crate) async fn ask_all_replicas(
         &self,
         queries: Vec<(ClusterId, Ask)>,
-    ) -> Result<BTreeMap<ClusterId, Result<Vec<answer::Kind>, String>>, AgentQueryError> {
+    ) -> Result<BTreeMap<ClusterId, Vec<ReplicaAnswer>>, AgentQueryError> {
         let _permit = self.0.questions.try_acquire().map_err(|_| AgentQueryError::Busy)?;
         let (collected, deadline) = (self.collect().await, Instant::now() + ROUND_TIMEOUT);
         let others = collected.servers.keys().filter(|id| !collected.unresponsive.contains(id));
@@ -62,24 +66,22 @@ impl SummaryService {
             let others = &others;
             asking.push(async move {
                 let answers = timeout_at(deadline, self.ask_replicas(cluster, &query, others)).await;
-                (cluster, answers.unwrap_or_else(|_| Err("the query to its agent timed out".to_owned())))
+                (
+                    cluster,
+                    answers.unwrap_or_else(|_| vec![Err("the query to its agent timed out".to_owned())]),
+                )
             });
         }
         Ok(stream::iter(asking).buffer_unordered(MAX_CONCURRENT_CLUSTERS).collect().await)
     }
 
-    async fn ask_replicas(
-        &self,
-        cluster: ClusterId,
-        ask: &Ask,
-        others: &[ServerId],
-    ) -> Result<Vec<answer::Kind>, String> {
+    async fn ask_replicas(&self, cluster: ClusterId, ask: &Ask, others: &[ServerId]) -> Vec<ReplicaAnswer> {
         let remote =
             join_all(others.iter().map(|server| self.ask_replicas_via(*server, cluster, ask.clone())));
         let (local, remote) = tokio::join!(self.ask_local_replicas(cluster, ask), remote);
         let parts: Vec<QueryResponsePart> = local.into_iter().chain(remote.into_iter().flatten()).collect();
         if parts.is_empty() {
-            return Err("its agent is not connected, or is too old to answer".to_owned());
+            return vec![Err("its agent is not connected, or is too old to answer".to_owned())];
         }
         parts.into_iter().map(content).collect()
     }
@@ -117,7 +119,7 @@ impl SummaryService {
     }
 }
 
-fn content(part: QueryResponsePart) -> Result<answer::Kind, String> {
+fn content(part: QueryResponsePart) -> ReplicaAnswer {
     match part.map_err(|status| status.message().to_owned())?.kind {
         Some(answer::Kind::Refused(why)) => Err(one_line(why)),
         kind => kind.ok_or_else(|| "this server cannot read its agent's response".to_owned()),

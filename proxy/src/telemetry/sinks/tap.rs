@@ -87,8 +87,11 @@ impl ActiveTap {
         let wanted = [&filter.from_cluster, &filter.from_workload, &filter.to_cluster];
         // What a proxy does not know passes. So a failed connection, which has no method, explains the requests beside it.
         let is_among = |(wanted, own): (&String, &str)| wanted.is_empty() || own.is_empty() || wanted == own;
+        // A plaintext caller has no identity, so it is never the wanted one.
+        let is_anonymous = edge.side == ConnectionSide::Called && !edge.is_encrypted;
         let is_request = || {
-            (filter.method.is_empty() || filter.method == detail.method)
+            (!is_anonymous || filter.from_cluster.is_empty() && filter.from_workload.is_empty())
+                && (filter.method.is_empty() || filter.method == detail.method)
                 && detail.path.starts_with(&filter.path_prefix)
                 && filter.status.is_none_or(|wanted| wanted == u32::from(status.http))
         };
