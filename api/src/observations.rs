@@ -38,6 +38,14 @@ impl Cause {
         self.code == Code::PodAddressesOverlap.as_str()
     }
 
+    /// Whether this cause fails only some calls, so that one successful call does not rule it out.
+    #[must_use]
+    pub fn is_intermittent(&self) -> bool {
+        [Code::ApplicationHangs, Code::HighErrorRate, Code::ProxyAtLimit, Code::ProxyRestarting]
+            .iter()
+            .any(|code| code.as_str() == self.code)
+    }
+
     /// A phrase for what this cause does to calls to the exporting cluster: "fail", or "fail, or reach the wrong pod".
     #[must_use]
     pub fn effect(&self) -> &'static str {

@@ -1,6 +1,6 @@
 //! Tracks which proxies have reached a limit, and which restart again and again. Pure.
 
-use sealane_core::diagnostics::summary::ProxyFaultKind;
+use sealane_core::diagnostics::summary::{ProxyFaultKind, ProxyStatsReport};
 use std::collections::BTreeMap;
 
 /// How long a limit or a restart is reported after it was last seen.
@@ -18,18 +18,24 @@ pub(super) struct FaultHistory {
     outages: u32,
     returned_at: u64,
     limit: Option<(u64, String)>,
+    denied_source: Option<(u64, String)>,
 }
 
 impl FaultHistory {
     /// The current fault, and what was seen.
     pub(super) fn current(&self, now: u64) -> Option<(ProxyFaultKind, String)> {
         let is_recent = |at: u64| now.saturating_sub(at) < FAULT_TTL_MS;
-        match &self.limit {
-            Some((at, limit)) if is_recent(*at) => Some((ProxyFaultKind::Limit, limit.clone())),
-            _ => (self.outages >= MIN_OUTAGES && is_recent(self.returned_at)).then(|| {
+        let reported = |kind, last: &Option<(u64, String)>| {
+            last.as_ref().filter(|(at, _)| is_recent(*at)).map(|(_, text)| (kind, text.clone()))
+        };
+        let restarting = || {
+            (self.outages >= MIN_OUTAGES && is_recent(self.returned_at)).then(|| {
                 (ProxyFaultKind::Restarting, format!("it left its agent and returned {} times", self.outages))
-            }),
-        }
+            })
+        };
+        reported(ProxyFaultKind::Limit, &self.limit)
+            .or_else(restarting)
+            .or_else(|| reported(ProxyFaultKind::SourceDenied, &self.denied_source))
     }
 }
 
@@ -49,7 +55,7 @@ impl FaultTracker {
             history = FaultHistory {
                 outages: if is_series { history.outages + 1 } else { 1 },
                 returned_at: now,
-                limit: None,
+                ..FaultHistory::default()
             };
         }
         self.connected.insert(proxy, (process.to_owned(), history));
@@ -64,14 +70,19 @@ impl FaultTracker {
         }
     }
 
-    /// Records the limit of a report. Returns whether the fault is new.
-    pub(super) fn record_limit(&mut self, proxy: u64, limit: &str, now: u64) -> bool {
-        let Some((_, history)) = self.connected.get_mut(&proxy).filter(|_| !limit.is_empty()) else {
-            return false;
-        };
-        let is_new = history.current(now).is_none();
-        history.limit = Some((now, limit.to_owned()));
-        is_new
+    /// Records the refusals of a report. Returns whether the kind of fault changes.
+    pub(super) fn record_refusals(&mut self, proxy: u64, report: &ProxyStatsReport, now: u64) -> bool {
+        let Some((_, history)) = self.connected.get_mut(&proxy) else { return false };
+        let kind = |history: &FaultHistory| history.current(now).map(|(kind, _)| kind);
+        let before = kind(history);
+        for (last, text) in
+            [(&mut history.limit, &report.limit), (&mut history.denied_source, &report.denied_source)]
+        {
+            if !text.is_empty() {
+                *last = Some((now, text.clone()));
+            }
+        }
+        kind(history) != before
     }
 
     pub(super) fn history(&self, proxy: u64) -> FaultHistory {

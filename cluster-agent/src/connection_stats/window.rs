@@ -80,7 +80,7 @@ impl StatsWindow {
         self.reported.insert(proxy, (truncate_text(&stats.version), stats.not_after));
         self.buckets.record(now, |tally| stats.traffic.iter().for_each(|traffic| tally.add(traffic)));
         self.requests.record(proxy, &stats.requests, now);
-        let mut is_new = self.faults.record_limit(proxy, &stats.limit, now);
+        let mut is_new = self.faults.record_refusals(proxy, stats, now);
         for failure in &stats.failures {
             is_new |= self.failures.add(failure, now);
         }

@@ -46,6 +46,8 @@ pub struct ProxyStatsReport {
     pub requests: RequestSummary,
     /// The limit at which the proxy refused connections. Empty if it refused none.
     pub limit: String,
+    /// The last source address that `--allow-from` refused. Empty if it refused none.
+    pub denied_source: String,
 }
 
 /// The health summary of one cluster.
@@ -146,7 +148,8 @@ impl ProxySummary {
     /// Whether the proxy is connected and current, and has no error or fault.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        self.disconnected_ms.is_none() && !self.behind && self.error.is_empty() && self.fault.is_none()
+        let has_fault = self.fault.as_ref().is_some_and(|fault| fault.kind != ProxyFaultKind::SourceDenied);
+        self.disconnected_ms.is_none() && !self.behind && self.error.is_empty() && !has_fault
     }
 }
 
@@ -170,6 +173,8 @@ pub enum ProxyFaultKind {
     Limit,
     /// Its connection to the agent ends again and again.
     Restarting,
+    /// `--allow-from` refused a source, whose address is the message. This matters only if a cluster cannot reach the proxy.
+    SourceDenied,
 }
 
 /// The role of a proxy.

@@ -56,13 +56,13 @@ pub(super) async fn explain(
     causes.extend(observations::pod_failure_causes(&key, &problems, &failures));
     let agent_messages = agent_errors(&reading, &key, !report.exports.is_empty());
     let (ready, reach) = reachability(&report, &agent_messages);
-    if ready == Some(false) {
-        causes.extend(observations::unreachable_causes(
-            &key,
-            &problems,
-            report.exports.iter().map(|export| &export.cluster),
-        ));
-    }
+    let exporters: Vec<_> = report.exports.iter().map(|export| &export.cluster).collect();
+    let importer_seen = collected.clusters.get(&importer.id);
+    causes.extend(observations::request_failure_causes(&key, &problems, &exporters, importer_seen));
+    let mut unreachable = observations::unreachable_causes(&key, &problems, exporters.into_iter());
+    // A gateway that restarts or sheds load fails calls while the import is ready.
+    unreachable.retain(|cause| ready == Some(false) || cause.is_intermittent());
+    causes.extend(unreachable);
     Ok(ApiJson(api::Explanation {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),

@@ -30,7 +30,7 @@ wire_enum!(
     wire::RouteGap,
     [CallersWithoutProxy, Overridden, NotReported, NotApplied, OutdatedProxies, OutdatedAgent]
 );
-wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting]);
+wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting, SourceDenied]);
 wire_enum!(ConnectionSide, wire::Side, [Calling, Called]);
 wire_enum!(
     CallFailureReason,
@@ -160,6 +160,7 @@ impl Wire for ProxyStatsReport {
             version: self.version.clone(),
             requests: to_optional(&self.requests),
             limit: self.limit.clone(),
+            denied_source: self.denied_source.clone(),
         }
     }
 
@@ -177,6 +178,7 @@ impl Wire for ProxyStatsReport {
             version: text(m.version, "version")?,
             requests,
             limit: text(m.limit, "limit")?,
+            denied_source: text(m.denied_source, "denied_source")?,
         })
     }
 }

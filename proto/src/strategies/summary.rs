@@ -23,7 +23,12 @@ fn side() -> impl Strategy<Value = ConnectionSide> {
 fn proxy() -> impl Strategy<Value = ProxySummary> {
     let role = select(vec![ProxyRole::Sidecar, ProxyRole::Gateway, ProxyRole::Node]);
     let lost = option::of(any::<u64>());
-    let kind = select(vec![ProxyFaultKind::Unresponsive, ProxyFaultKind::Limit, ProxyFaultKind::Restarting]);
+    let kind = select(vec![
+        ProxyFaultKind::Unresponsive,
+        ProxyFaultKind::Limit,
+        ProxyFaultKind::Restarting,
+        ProxyFaultKind::SourceDenied,
+    ]);
     let fault =
         (kind, text(), text()).prop_map(|(kind, message, address)| ProxyFault { kind, message, address });
     (role, (text(), text(), text()), lost, revision(), any::<bool>(), millis(), option::of(fault)).prop_map(
@@ -191,14 +196,15 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
 
 /// A proxy's connection stats.
 pub fn proxy_stats_report() -> impl Strategy<Value = ProxyStatsReport> {
-    (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text(), requests(), text()).prop_map(
-        |(failures, traffic, not_after, version, requests, limit)| ProxyStatsReport {
+    (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text(), requests(), text(), text()).prop_map(
+        |(failures, traffic, not_after, version, requests, limit, denied_source)| ProxyStatsReport {
             failures,
             traffic,
             not_after,
             version,
             requests,
             limit,
+            denied_source,
         },
     )
 }

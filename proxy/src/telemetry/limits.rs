@@ -1,4 +1,4 @@
-//! The limit at which this proxy last refused connections, for `sealane status`.
+//! Why this proxy last refused connections, for `sealane status`.
 
 use sealane_core::diagnostics::summary::truncate_text;
 use std::net::IpAddr;
@@ -12,18 +12,31 @@ pub(crate) fn record_accept_error(error: String) {
     *ACCEPT_ERROR.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
 }
 
-/// The reason and the source of the last refusal since the last report.
+/// The last refusals since the last report.
 #[derive(Debug, Default)]
-pub(crate) struct LastRefusal(Mutex<Option<(&'static str, IpAddr)>>);
+pub(crate) struct LastRefusal {
+    limit: Mutex<Option<(&'static str, IpAddr)>>,
+    denied_source: Mutex<Option<IpAddr>>,
+}
 
 impl LastRefusal {
-    pub(super) fn record(&self, why: &'static str, from: IpAddr) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((why, from));
+    /// Records a refusal at a limit, or else by `--allow-from`.
+    pub(super) fn record(&self, limit: Option<&'static str>, from: IpAddr) {
+        match limit {
+            Some(why) => *self.limit.lock().unwrap_or_else(PoisonError::into_inner) = Some((why, from)),
+            None => *self.denied_source.lock().unwrap_or_else(PoisonError::into_inner) = Some(from),
+        }
+    }
+
+    /// The source that `--allow-from` refused; empty if there was none since the last call.
+    pub(super) fn take_denied_source(&self) -> String {
+        let source = self.denied_source.lock().unwrap_or_else(PoisonError::into_inner).take();
+        source.map(|source| source.to_canonical().to_string()).unwrap_or_default()
     }
 
     /// Describes the limit; empty if none was reached since the last call.
-    pub(super) fn take(&self) -> String {
-        let refusal = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+    pub(super) fn take_limit(&self) -> String {
+        let refusal = self.limit.lock().unwrap_or_else(PoisonError::into_inner).take();
         let error = ACCEPT_ERROR.lock().unwrap_or_else(PoisonError::into_inner).take();
         match (error, refusal) {
             (Some(error), _) => truncate_text(&format!("cannot accept connections: {error}")),

@@ -340,9 +340,7 @@ impl ProxyMetrics {
         from: IpAddr,
     ) {
         self.rejected(reason);
-        if let Some(why) = why {
-            self.last_refusal.record(why, from);
-        }
+        self.last_refusal.record(why, from);
     }
 
     /// Records the result of a probe.

@@ -310,11 +310,15 @@ impl LabCluster {
         self.run_gateway(&[]).await
     }
 
-    async fn run_gateway(&mut self, token: &[OsString]) -> Result<()> {
+    /// Starts the gateway with these extra options.
+    ///
+    /// # Errors
+    /// Fails if the gateway does not become ready.
+    pub async fn run_gateway(&mut self, options: &[OsString]) -> Result<()> {
         let state = self.root.join("gateway");
         let mut arguments = os_args(&["--role", "gateway", "--dir"]);
         arguments.push(state.into());
-        arguments.extend_from_slice(token);
+        arguments.extend_from_slice(options);
         let (inbound, admin) = (self.gateway_listen().to_string(), self.gateway_admin().to_string());
         let advertise = self.gateway_address().to_string();
         arguments.extend(os_args(&["--inbound", &inbound, "--advertise", &advertise, "--admin", &admin]));

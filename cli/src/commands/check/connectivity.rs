@@ -4,11 +4,10 @@ use super::TestCallArgs;
 use super::report::CheckOutcome;
 use crate::commands::explain;
 use anyhow::{Result, bail};
-use sealane_api::Cause;
 use sealane_api::ask::{AnswerPart, Hop, Question, TestCall};
+use sealane_api::{AgentMessage, Cause};
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
-use sealane_core::diagnostics::problem::Code;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::one_line;
 use serde::Serialize;
@@ -63,19 +62,17 @@ pub(super) async fn run(
     let Some(called) = called else { bail!("{from} did not make the call, and gave no reason: try again") };
     // Show the test call's steps even if the servers' `explain` query fails.
     let explained = client.explain(&service.to_string(), from.as_str()).await;
-    let (mut causes, no_route_reasons) = match explained {
+    let (mut causes, no_route_reasons, access) = match explained {
         Ok(it) => (
             it.causes,
             if it.ready == Some(false) { it.reach } else { it.not_imported.into_iter().collect() },
+            it.access,
         ),
         Err(_) => Default::default(),
     };
     let ok = called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty();
     // A test call that succeeds does not show that the application answers the other calls.
-    let stands = |cause: &Cause| {
-        [Code::ApplicationHangs, Code::HighErrorRate].iter().any(|code| code.as_str() == cause.code)
-            && went_to(&called.hops, cause)
-    };
+    let stands = |cause: &Cause| cause.is_intermittent() && went_to(&called.hops, &cause.cluster);
     causes.retain(|cause| {
         args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str())
             && (!ok || cause.can_misroute() || stands(cause))
@@ -84,7 +81,7 @@ pub(super) async fn run(
         ok: ok && !causes.iter().any(stands),
         service: service.to_string(),
         from: from.to_string(),
-        hint: advice(&called.hops, &causes, &no_route_reasons),
+        hint: denial(&called.hops, &access).or_else(|| advice(&called.hops, &causes, &no_route_reasons)),
         proxy: called.proxy,
         hops: called.hops,
         causes,
@@ -133,8 +130,20 @@ fn text(report: &TestCallReport) -> String {
     text
 }
 
-fn went_to(hops: &[Hop], cause: &Cause) -> bool {
-    hops.iter().any(|hop| hop.name == "place" && hop.at.split(' ').next() == Some(cause.cluster.as_str()))
+fn went_to(hops: &[Hop], cluster: &str) -> bool {
+    hops.iter().any(|hop| hop.name == "place" && hop.at.split(' ').next() == Some(cluster))
+}
+
+fn is_denied(hop: &Hop) -> bool {
+    hop.failed.as_ref().is_some_and(|why| why.contains("the peer does not accept its identity"))
+}
+
+/// For a call that was denied, what the called cluster reports about its AccessPolicies.
+fn denial(hops: &[Hop], access: &[AgentMessage]) -> Option<String> {
+    let (_, cluster) = hops.iter().find(|hop| is_denied(hop))?.at.rsplit_once(" in ")?;
+    let there = access.iter().filter(|entry| entry.cluster == cluster);
+    let messages: Vec<&str> = there.map(|entry| entry.message.as_str()).collect();
+    (!messages.is_empty()).then(|| format!("the called cluster denied this caller: {}", messages.join("; ")))
 }
 
 /// The advice for the failed step of a test call. If the servers explain why there is no route, returns their explanation.
@@ -144,7 +153,7 @@ fn advice(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option
     if !no_route_reasons.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
         return Some(no_route_reasons.join(" "));
     }
-    if causes.iter().any(|cause| went_to(hops, cause)) { None } else { hint(broken) }
+    if causes.iter().any(|cause| went_to(hops, &cause.cluster)) { None } else { hint(broken) }
 }
 
 /// The advice for a call that failed at this step.
@@ -168,7 +177,7 @@ fn hint(hop: &Hop) -> Option<String> {
                 .to_owned(),
         );
     }
-    if hop.failed.as_ref().is_some_and(|why| why.contains("the peer does not accept its identity")) {
+    if is_denied(hop) {
         return Some(
             "the called side denied this caller, probably by an AccessPolicy: `sealane explain` names the policy, and the \
              callers that it denied"

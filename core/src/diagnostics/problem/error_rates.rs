@@ -117,7 +117,8 @@ fn of_callers(
     let guess = match failed > counts.errors.saturating_mul(2) {
         true => "they got no response; the application may hang, or be slower than its callers wait",
         false => {
-            "no pod reports such errors; a timeout, a circuit breaker, an injected fault or an invalid route may cause them"
+            "no pod reports such errors; a timeout, a response that breaks, a circuit breaker, an injected fault or an \
+             invalid route may cause them"
         }
     };
     let from = if callers.is_empty() { String::new() } else { format!(" from {}", list(callers)) };

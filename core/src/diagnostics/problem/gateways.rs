@@ -10,7 +10,7 @@ use super::formatting::{join_nonempty, list, quote_untrusted};
 use super::root_causes::RootCause;
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
 use crate::diagnostics::summary::{
-    CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyRole, ProxySummary,
+    CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyFaultKind, ProxyRole, ProxySummary,
 };
 use crate::identity::ClusterId;
 use crate::model::endpoint::Gateway;
@@ -267,6 +267,16 @@ impl GatewayHealth {
     }
 }
 
+/// A source address that a gateway of the cluster has just refused.
+fn denied_source(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<String> {
+    let (_, summary, _) = context.summaries().find(|(reporter, ..)| reporter.id == cluster.id)?;
+    let gateways = summary.proxies.iter().filter(|proxy| proxy.role == ProxyRole::Gateway);
+    let mut faults = gateways.filter_map(|proxy| proxy.fault.as_ref());
+    faults
+        .find(|fault| fault.kind == ProxyFaultKind::SourceDenied)
+        .map(|fault| quote_untrusted(&fault.message))
+}
+
 fn unreachable<'a>(
     context: &DiagnosisContext<'a>,
     calls: &mut FailureIndex<'a>,
@@ -300,7 +310,14 @@ fn unreachable<'a>(
             ),
         )
     } else {
-        describe_blocked_path(context, cluster, from)
+        let (message, next_step) = describe_blocked_path(context, cluster, from);
+        match denied_source(context, cluster) {
+            Some(source) => (
+                format!("{message}. A gateway of {name} refuses {source}, which is not in its --allow-from"),
+                format!("if that address is a member's, add it to --allow-from. Otherwise, {next_step}"),
+            ),
+            None => (message, next_step),
+        }
     };
     Problem {
         code: Code::GatewayUnreachable,

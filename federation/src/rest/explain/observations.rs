@@ -114,7 +114,33 @@ pub(super) fn pod_failure_causes(
     problems.iter().filter_map(cause).collect()
 }
 
-/// The problems that make these exporters unreachable: no endpoints, or unreachable gateways.
+/// The errors of a service's requests that no pod reports, for each exporter at which the importer's requests fail.
+pub(super) fn request_failure_causes(
+    key: &ServiceKey,
+    problems: &[Problem],
+    exporters: &[&ClusterName],
+    importer: Option<&ClusterObservation>,
+) -> Vec<Cause> {
+    let subject = AffectedObject::Service(key.clone(), None);
+    let problem = problems.iter().find(|problem| {
+        (problem.code, problem.severity, &problem.subject)
+            == (Code::HighErrorRate, ProblemSeverity::Error, &subject)
+    });
+    let (Some(problem), Some((summary, _))) = (problem, importer.and_then(|seen| seen.summary.as_ref()))
+    else {
+        return Vec::new();
+    };
+    let fails_at = |exporter: &&&ClusterName| {
+        summary.requests.edges.iter().any(|(edge, counts)| {
+            (edge.side, &edge.backend) == (ConnectionSide::Calling, key)
+                && counts.failures() > 0
+                && edge.peer_cluster.as_ref().is_none_or(|peer| peer == **exporter)
+        })
+    };
+    exporters.iter().filter(fails_at).map(|exporter| cause_in(exporter, problem)).collect()
+}
+
+/// The problems that make calls to these exporters fail: no endpoints, or gateways that do not work.
 pub(super) fn unreachable_causes<'a>(
     key: &ServiceKey,
     problems: &[Problem],

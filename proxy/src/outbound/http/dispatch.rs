@@ -368,7 +368,10 @@ impl Dispatch for RequestDispatch<'_> {
                 self.refused_by.extend(target);
                 self.refusal = Some(error);
             }
-            AttemptFailure::Broken => self.closed_by = target,
+            AttemptFailure::Broken => {
+                self.closed_by = target;
+                self.record.on_broken();
+            }
             AttemptFailure::Stale => {
                 self.closed_by = target;
                 return;

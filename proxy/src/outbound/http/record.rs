@@ -6,6 +6,7 @@ use crate::telemetry::connection_stats::StatsKey;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::{EdgeRef, RequestStatus};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
+use sealane_core::diagnostics::requests::RequestOutcome;
 use sealane_core::name::ServiceKey;
 use sealane_http::ProxyError;
 use sealane_route::matcher::RouteMatcher;
@@ -45,6 +46,17 @@ impl RequestRecord {
         if let Some(detail) = &mut self.detail {
             detail.record_retry(status, address(choice));
         }
+    }
+
+    /// Records that the upstream broke. A response that had begun as a success counts as 502.
+    pub(super) fn on_broken(&mut self) {
+        if self.status.outcome() != RequestOutcome::Success {
+            return;
+        }
+        if let Some(detail) = &mut self.detail {
+            detail.reason = format!("the response broke after its status {}", self.status.http);
+        }
+        self.status = RequestStatus { http: 502, grpc: None };
     }
 
     /// Records a response of the proxy.

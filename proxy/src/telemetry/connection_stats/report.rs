@@ -34,9 +34,13 @@ impl StatsReporter {
         let is_known = self.reported_expiry.replace(not_after) == Some(not_after);
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let metrics = &self.connections.metrics;
-        let (requests, limit) = (metrics.requests.edges.take_report(), metrics.last_refusal.take());
-        let is_empty =
-            failures.is_empty() && traffic.is_empty() && requests.edges.is_empty() && limit.is_empty();
+        let (requests, limit) = (metrics.requests.edges.take_report(), metrics.last_refusal.take_limit());
+        let denied_source = metrics.last_refusal.take_denied_source();
+        let is_empty = failures.is_empty()
+            && traffic.is_empty()
+            && requests.edges.is_empty()
+            && limit.is_empty()
+            && denied_source.is_empty();
         (!is_known || !is_empty).then_some(ProxyStatsReport {
             failures,
             traffic,
@@ -44,6 +48,7 @@ impl StatsReporter {
             version,
             requests,
             limit,
+            denied_source,
         })
     }
 }

@@ -102,6 +102,16 @@ fn a_gateway_without_file_descriptors_gives_its_own_reason() {
 }
 
 #[test]
+fn a_gateway_names_the_source_that_it_denies() {
+    in_lab(async |lab| {
+        let mut calls = Calls::start(lab).await?;
+        calls.west.gateway.take().context("no gateway")?.kill();
+        calls.west.run_gateway(&["--allow-from=192.0.2.0/24".into()]).await?;
+        wait_for_only(&calls.federation, Code::GatewayUnreachable, "not in its --allow-from").await.map(drop)
+    });
+}
+
+#[test]
 fn a_gateway_that_keeps_restarting_is_named() {
     in_lab(async |lab| {
         let Calls { federation, mut west, east: _east, _traffic } = Calls::start(lab).await?;

@@ -2,9 +2,11 @@
 
 use super::fixture::{self, APP_PORT};
 use anyhow::{Context, Result, ensure};
+use axum::body::Body;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use futures::{StreamExt, stream};
 use sealane_api::CallSide;
 use sealane_api::requests::{Requests, ServiceRequests, TappedRequest};
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, http, wait};
@@ -17,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 const ROUTE: &str = "apiVersion: gateway.networking.k8s.io/v1
@@ -41,7 +44,7 @@ async fn serve(address: SocketAddr, router: Router) -> Result<AbortOnDropHandle<
 }
 
 impl Mesh {
-    /// The application fails `/broken`, and every other request for `/flaky`.
+    /// The application fails `/broken`, and every other request for `/flaky`. It breaks off the body of `/truncated`.
     async fn start(lab: &LocalLab, options: &[&str]) -> Result<Self> {
         let federation = LocalFederation::of(lab, 1).await?;
         let spec = |name, block| LabClusterSpec {
@@ -58,6 +61,11 @@ impl Mesh {
         };
         let router = Router::new().route("/", get(async || "ok")).route("/flaky", get(flaky));
         let router = router.route("/broken", get(async || StatusCode::INTERNAL_SERVER_ERROR));
+        let truncated = async || {
+            let failure = stream::once(sleep(Duration::from_millis(30))).map(|()| Err(std::fmt::Error));
+            Body::from_stream(stream::iter([Ok("half")]).chain(failure))
+        };
+        let router = router.route("/truncated", get(truncated));
         let application = serve((pod.address, APP_PORT).into(), router).await?;
         tokio::try_join!(west.start_pod(pod), fixture::start_caller(lab, &mut east, &["cart"]))?;
         west.add_endpoint("cart", "cart-1", APP_PORT)?;
@@ -75,6 +83,16 @@ impl Mesh {
         Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
     }
 
+    fn call_steadily(&self, paths: [&'static str; 2]) -> AbortOnDropHandle<()> {
+        let address = self.address;
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            for path in paths.iter().cycle() {
+                drop(http::get(address, path).await);
+                sleep(Duration::from_millis(50)).await;
+            }
+        }))
+    }
+
     async fn tap(&self, filters: &[&str]) -> Result<Vec<TappedRequest>> {
         let lines = self
             .federation
@@ -89,13 +107,7 @@ impl Mesh {
 fn failing_requests_show_in_stat_tap_status_and_the_access_log() {
     in_lab(async |lab| {
         let mut mesh = Mesh::start(lab, &["--allow-tap", "--access-log", "failures"]).await?;
-        let address = mesh.address;
-        let _traffic = AbortOnDropHandle::new(tokio::spawn(async move {
-            for path in ["/", "/broken?token=secret"].iter().cycle() {
-                drop(http::get(address, path).await);
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }));
+        let _traffic = mesh.call_steadily(["/", "/broken?token=secret"]);
         let tapped = mesh.tap(&["--failures", "--count", "30"]).await?;
         for side in [CallSide::Calling, CallSide::Called] {
             let one = tapped
@@ -119,6 +131,21 @@ fn failing_requests_show_in_stat_tap_status_and_the_access_log() {
         }
         check_verdicts(lab, &mesh).await?;
         check_tap_rights(lab, &mut mesh).await
+    });
+}
+
+#[test]
+fn truncated_responses_fail_in_status_and_in_check() {
+    in_lab(async |lab| {
+        let mesh = Mesh::start(lab, &[]).await?;
+        let _traffic = mesh.call_steadily(["/", "/truncated"]);
+        wait::until_true("check has the verdict of status", WAIT_TIMEOUT, async || {
+            let (is_success, text) = mesh.run(lab, &["check", "shop/cart", "--from", "east"]).await?;
+            ensure!(!is_success && text.contains("high-error-rate"), "{text}");
+            Ok(mesh.run(lab, &["status"]).await?.1.contains("a response that breaks"))
+        })
+        .await
+        .map(drop)
     });
 }
 
@@ -164,6 +191,8 @@ async fn check_tap_rights(lab: &LocalLab, mesh: &mut Mesh) -> Result<()> {
         let tapped = mesh.tap(&["--failures", "--count", "40"]).await?;
         let has = |side, text: &str| tapped.iter().any(|one| one.side == side && one.reason.contains(text));
         ensure!(has(CallSide::Calling, "refuses") && has(CallSide::Called, "shop/none"), "{tapped:?}");
+        let (_, text) = mesh.run(lab, &["check", "shop/cart", "--from", "east"]).await?;
+        ensure!(text.contains("denied this caller") && text.contains("shop/none"), "{text}");
         Ok(true)
     })
     .await?;
