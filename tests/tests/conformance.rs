@@ -123,8 +123,8 @@ fn main() -> ExitCode {
     let grounds = match EnvironmentKind::running() {
         Ok(Some(ground)) => vec![ground],
         Ok(None) => match std::env::var(TIER).as_deref() {
-            Ok("integration") => vec![EnvironmentKind::Full, EnvironmentKind::SeparateNetworks],
-            Ok("nightly") => vec![EnvironmentKind::Standard],
+            Ok("integration") => vec![EnvironmentKind::Full],
+            Ok("nightly") => vec![EnvironmentKind::Standard, EnvironmentKind::SeparateNetworks],
             _ => vec![EnvironmentKind::Full, EnvironmentKind::Standard, EnvironmentKind::SeparateNetworks],
         },
         Err(error) => {
