@@ -5,6 +5,12 @@
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
+/// Whether this is a benchmark run.
+#[must_use]
+pub fn is_enabled() -> bool {
+    std::env::var_os("SEALANE_BENCHMARK").is_some()
+}
+
 /// Prints how long something took. In a benchmark run, also checks it against the limit.
 ///
 /// # Errors
@@ -12,6 +18,6 @@ use std::time::Duration;
 pub fn check_duration(what: &str, took: Duration, limit: Duration) -> Result<()> {
     let measured = format!("{what}: {took:?}, and the limit is {limit:?}");
     println!("{measured}");
-    ensure!(took <= limit || std::env::var_os("SEALANE_BENCHMARK").is_none(), "{measured}");
+    ensure!(took <= limit || !is_enabled(), "{measured}");
     Ok(())
 }

@@ -27,7 +27,7 @@ use crate::shared_map::{self, SharedMap};
 use crate::view::CachedView;
 use imbl::OrdMap;
 use sealane_core::model::endpoint::GatewayAddress;
-use sealane_core::model::service::{IpFamily, ServiceType, Tier, TrafficPolicy};
+use sealane_core::model::service::{IpFamily, ServiceType, TrafficPolicy};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey, TrustDomain};
 use sealane_core::time::Revision;

@@ -9,7 +9,7 @@ use crate::view::ViewOrigin;
 use sealane_core::identity::ClusterId;
 use sealane_core::model::endpoint::{Endpoint, GatewayHost, Locality};
 use sealane_core::model::service::{
-    Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, SessionAffinity,
+    Export, ExportSpec, InternalTrafficPolicy, Port, Protocol, SessionAffinity, Tier,
 };
 use sealane_core::name::PodKey;
 use sealane_core::time::Millis;

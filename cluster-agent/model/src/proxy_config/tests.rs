@@ -3,6 +3,7 @@ use super::testing::*;
 use super::*;
 use crate::catalog::{ExportBackend, endpoint_id};
 use proptest::prelude::*;
+use sealane_core::model::service::Tier;
 use sealane_core::state::LaneVerdict;
 use sealane_core::view::{Candidate, CandidateRoute};
 use std::collections::BTreeMap;
