@@ -7,6 +7,8 @@ use sealane_tests::{WAIT_TIMEOUT, beside_others, binary};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+const DEMO_TIMEOUT: Duration = Duration::from_secs(180);
+
 /// The processes whose command line or environment mentions a directory.
 fn processes_of(directory: &Path) -> Vec<String> {
     let needle = directory.to_string_lossy().into_owned();
@@ -25,9 +27,9 @@ fn left_in(directory: &Path) -> Vec<String> {
     entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect()
 }
 
-fn start(logs: &Path, dir: &Path) -> Result<ChildProcess> {
+fn start(logs: &Path, dir: &Path, options: &[&str]) -> Result<ChildProcess> {
     let launcher = ProcessLauncher::new(binary::path()?, logs.to_owned(), "warn");
-    launcher.start("demo", &["demo", "--dir", &dir.to_string_lossy()])
+    launcher.start("demo", &[&["demo", "--dir", &dir.to_string_lossy()], options].concat())
 }
 
 async fn enrolled(demo: &ChildProcess) -> Result<()> {
@@ -42,17 +44,13 @@ async fn enrolled(demo: &ChildProcess) -> Result<()> {
 fn the_demo_proves_what_it_claims_and_leaves_nothing() {
     beside_others(async || {
         let (logs, dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let mut demo = start(logs.path(), dir.path())?;
+        let mut demo = start(logs.path(), dir.path(), &[])?;
         let start = Instant::now();
         let status = loop {
             if let Some(status) = demo.exit_status() {
                 break status;
             }
-            assert!(
-                start.elapsed() < Duration::from_secs(180),
-                "the demo does not end:\n{}",
-                demo.log_text()
-            );
+            assert!(start.elapsed() < DEMO_TIMEOUT, "the demo does not end:\n{}", demo.log_text());
             tokio::time::sleep(wait::POLL_INTERVAL).await;
         };
         let log = demo.log_text();
@@ -66,10 +64,32 @@ fn the_demo_proves_what_it_claims_and_leaves_nothing() {
 }
 
 #[test]
+fn a_kept_demo_has_traffic_and_its_commands_work() {
+    beside_others(async || {
+        let (logs, dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let demo = start(logs.path(), dir.path(), &["--keep"])?;
+        let has_commands = async || Ok(demo.log_text().contains("(the logs are in"));
+        wait::until_true("the demo prints its commands", DEMO_TIMEOUT, has_commands)
+            .await
+            .with_context(|| demo.log_text())?;
+        let log = demo.log_text();
+        let (_, commands) = log.split_once("in another terminal:").context("no commands")?;
+        let commands =
+            commands.lines().filter(|line| line.starts_with("  ") && !line.ends_with("sealane ui"));
+        let script = commands.collect::<Vec<_>>().join("\n");
+        let output = tokio::process::Command::new("sh").args(["-ec", &script]).output().await?;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+        println!("{printed}");
+        ensure!(output.status.success() && printed.contains("shop/search-v2"), "{script}");
+        demo.terminate().await.map(drop)
+    });
+}
+
+#[test]
 fn a_demo_that_is_interrupted_leaves_nothing() {
     beside_others(async || {
         let (logs, dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let demo = start(logs.path(), dir.path())?;
+        let demo = start(logs.path(), dir.path(), &[])?;
         enrolled(&demo).await?;
         assert!(processes_of(dir.path()).len() >= 9, "{:?}", processes_of(dir.path()));
         demo.signal(Signal::INT)?;
@@ -85,7 +105,7 @@ fn a_demo_that_is_interrupted_leaves_nothing() {
 fn a_demo_that_is_killed_leaves_nothing() {
     beside_others(async || {
         let (logs, dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let demo = start(logs.path(), dir.path())?;
+        let demo = start(logs.path(), dir.path(), &[])?;
         enrolled(&demo).await?;
         demo.kill();
         gone(dir.path()).await?;

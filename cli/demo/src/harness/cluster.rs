@@ -294,10 +294,6 @@ impl LabCluster {
         if self.spec.no_gateway {
             return Ok(());
         }
-        if self.spec.tap_gateway && self.gateway_tap.is_none() {
-            self.gateway_tap =
-                Some(RecordingRelay::start(self.gateway_address(), self.gateway_listen()).await?);
-        }
         let token = self.workload_token("gateway", &["--gateway"]).await?;
         self.run_gateway(&["--token-file".into(), token.into()]).await
     }
@@ -315,6 +311,10 @@ impl LabCluster {
     /// # Errors
     /// Fails if the gateway does not become ready.
     pub async fn run_gateway(&mut self, options: &[OsString]) -> Result<()> {
+        if self.spec.tap_gateway && self.gateway_tap.is_none() {
+            self.gateway_tap =
+                Some(RecordingRelay::start(self.gateway_address(), self.gateway_listen()).await?);
+        }
         let state = self.root.join("gateway");
         let mut arguments = os_args(&["--role", "gateway", "--dir"]);
         arguments.push(state.into());

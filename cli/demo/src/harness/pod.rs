@@ -143,7 +143,8 @@ impl LocalPod {
         let state = site.root().join(format!("sidecar-{}", spec.name));
         // The admin listener gets its own address, since two pods may have the same pod address.
         let host = u8::try_from(site.pods.len()).unwrap_or(u8::MAX).saturating_add(20);
-        let admin = lab.socket(site.spec().block, host, 15_100);
+        let resumed = site.pods.get(&spec.name).map(|pod| pod.admin);
+        let admin = resumed.unwrap_or_else(|| lab.socket(site.spec().block, host, 15_100));
         let cluster = site.name().to_owned();
         LocalPod { lab: lab.clone(), cluster, spec, admin, state, app: None, sidecar: None, tap: None }
     }
