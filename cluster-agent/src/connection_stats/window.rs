@@ -144,12 +144,13 @@ impl StatsWindow {
 
 impl TrackedProxy {
     fn fault(&self, now: u64) -> Option<ProxyFault> {
-        let (kind, message) = match self.status.error == UNRESPONSIVE_PROXY_ERROR {
-            true => (
+        let (kind, message) = match &self.status.unreached {
+            _ if self.status.error == UNRESPONSIVE_PROXY_ERROR => (
                 ProxyFaultKind::Unresponsive,
                 "it answers no ping of its agent, so it hangs or its network is down".to_owned(),
             ),
-            false => self.faults.current(now)?,
+            Some(reason) => (ProxyFaultKind::WrongPort, truncate_text(reason)),
+            None => self.faults.current(now)?,
         };
         Some(ProxyFault { kind, message, address: truncate_text(&self.status.inbound_address) })
     }

@@ -175,6 +175,8 @@ pub enum ProxyFaultKind {
     Restarting,
     /// `--allow-from` refused a source, whose address is the message. This matters only if a cluster cannot reach the proxy.
     SourceDenied,
+    /// It listens on another port than its pod declares.
+    WrongPort,
 }
 
 /// The role of a proxy.

@@ -59,6 +59,9 @@ pub(super) async fn explain(
     let exporters: Vec<_> = report.exports.iter().map(|export| &export.cluster).collect();
     let importer_seen = collected.clusters.get(&importer.id);
     causes.extend(observations::request_failure_causes(&key, &problems, &exporters, importer_seen));
+    if ready == Some(true) {
+        causes.extend(observations::failed_call_causes(&key, &problems, &exporters, &failures));
+    }
     let mut unreachable = observations::unreachable_causes(&key, &problems, exporters.into_iter());
     // A gateway that restarts or sheds load fails calls while the import is ready.
     unreachable.retain(|cause| ready == Some(false) || cause.is_intermittent());

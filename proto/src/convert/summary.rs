@@ -30,7 +30,7 @@ wire_enum!(
     wire::RouteGap,
     [CallersWithoutProxy, Overridden, NotReported, NotApplied, OutdatedProxies, OutdatedAgent]
 );
-wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting, SourceDenied]);
+wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting, SourceDenied, WrongPort]);
 wire_enum!(ConnectionSide, wire::Side, [Calling, Called]);
 wire_enum!(
     CallFailureReason,

@@ -28,6 +28,7 @@ fn proxy() -> impl Strategy<Value = ProxySummary> {
         ProxyFaultKind::Limit,
         ProxyFaultKind::Restarting,
         ProxyFaultKind::SourceDenied,
+        ProxyFaultKind::WrongPort,
     ]);
     let fault =
         (kind, text(), text()).prop_map(|(kind, message, address)| ProxyFault { kind, message, address });

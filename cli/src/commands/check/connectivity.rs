@@ -8,6 +8,7 @@ use sealane_api::ask::{AnswerPart, Hop, Question, TestCall};
 use sealane_api::{AgentMessage, Cause};
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
+use sealane_core::diagnostics::problem::Code;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::one_line;
 use serde::Serialize;
@@ -75,7 +76,7 @@ pub(super) async fn run(
     let stands = |cause: &Cause| cause.is_intermittent() && went_to(&called.hops, &cause.cluster);
     causes.retain(|cause| {
         args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str())
-            && (!ok || cause.can_misroute() || stands(cause))
+            && (!ok || cause.can_misroute() || cause.code == Code::CallsFail.as_str() || stands(cause))
     });
     let report = TestCallReport {
         ok: ok && !causes.iter().any(stands),
@@ -124,7 +125,7 @@ fn text(report: &TestCallReport) -> String {
     text.push_str(match (ok, has_passed, is_answered) {
         (true, ..) => "\nthe call succeeded",
         (false, true, _) => "\nthe test call passed, but other calls to this application fail",
-        (false, false, true) => "\nthe call reached the application, which returned an error",
+        (false, false, true) => "\nthe call got an error response",
         (false, false, false) => "\nthe call did not reach the application",
     });
     text
@@ -153,7 +154,8 @@ fn advice(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option
     if !no_route_reasons.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
         return Some(no_route_reasons.join(" "));
     }
-    if causes.iter().any(|cause| went_to(hops, &cause.cluster)) { None } else { hint(broken) }
+    let explains = |cause: &Cause| cause.code != Code::CallsFail.as_str() && went_to(hops, &cause.cluster);
+    if causes.iter().any(explains) { None } else { hint(broken) }
 }
 
 /// The advice for a call that failed at this step.
@@ -182,6 +184,11 @@ fn hint(hop: &Hop) -> Option<String> {
             "the called side denied this caller, probably by an AccessPolicy: `sealane explain` names the policy, and the \
              callers that it denied"
                 .to_owned(),
+        );
+    }
+    if hop.name == "answer" && hop.failed.as_ref().is_some_and(|why| why.contains(" 429")) {
+        return Some(
+            "a rate limit refused the request: that of a TrafficPolicy, or the application's own".to_owned(),
         );
     }
     usual_hint(&hop.name).map(str::to_owned)
@@ -245,7 +252,7 @@ mod tests {
         assert!(output.ends_with("the call did not reach the application"));
         let answered =
             TestCallReport { hops: vec![hop("answer", Some("it answered: HTTP/1.1 404"))], ..report };
-        assert!(text(&answered).ends_with("the call reached the application, which returned an error"));
+        assert!(text(&answered).ends_with("the call got an error response"));
     }
 
     #[test]

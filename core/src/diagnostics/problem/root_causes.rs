@@ -189,6 +189,12 @@ fn proxy_fault<'a>(
             format!("is not responding: {seen}"),
             "restart the sidecar if it hangs. If it works, check its node, and the network between it and its agent",
         ),
+        ProxyFaultKind::WrongPort => (
+            Code::SidecarUnreachable,
+            ProblemSeverity::Warning,
+            format!("gets no calls: {seen}"),
+            "give the pod's annotation and the sidecar's --inbound the same port",
+        ),
         ProxyFaultKind::Limit => (
             Code::ProxyAtLimit,
             ProblemSeverity::Warning,

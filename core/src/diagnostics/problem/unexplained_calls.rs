@@ -5,6 +5,7 @@ use super::calls::{FailureImpact, FailureIndex, MIN_BROKEN_CALLS, ReportedFailur
 use super::context::DiagnosisContext;
 use super::formatting::{join_nonempty, list, quote_untrusted};
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use crate::compute::report::NotImportedReason;
 use crate::diagnostics::summary::{CallFailureReason, ConnectionSide};
 use crate::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +66,13 @@ fn problem(
         .and_then(|from| {
             *explanations -= 1;
             let from = context.facts.state.cluster_named(from)?;
-            context.computation.explain(from.id, service)?.reach?.err().map(|nowhere| nowhere.message)
+            let report = context.computation.explain(from.id, service)?;
+            if report.not_imported == Some(NotImportedReason::NoExport) {
+                return Some(
+                    "no cluster exports it; `sealane history` shows when an export was removed".to_owned(),
+                );
+            }
+            report.reach?.err().map(|nowhere| nowhere.message)
         });
     let why = computed.unwrap_or_else(|| {
         // Quote only the messages of proxies that know the specific failure reason: a rejected caller knows only the name of
@@ -87,6 +94,9 @@ fn problem(
         Some(to) if reason == CallFailureReason::PeerRefused && is_silent(to) => format!(
             "the agent of {to} is silent, so the reason is unknown: the application may be down, or a certificate may have expired"
         ),
+        None if calls.iter().any(|call| call.failure.message.starts_with("port ")) => {
+            exported_ports(context, service)
+        }
         _ => String::new(),
     };
     let next_step = match from {
@@ -105,6 +115,14 @@ fn problem(
         message: join_nonempty([format!("calls to {service}{there} failed: {why}"), expected]),
         next_step,
     }
+}
+
+/// The ports of a service's exports, for callers that ask for a port which their import lacks.
+fn exported_ports(context: &DiagnosisContext<'_>, service: &ServiceKey) -> String {
+    let specs =
+        context.facts.state.shards_of(service).filter_map(|(_, shard)| shard.export.spec.as_ref().ok());
+    let ports: BTreeSet<u16> = specs.flat_map(|spec| &spec.ports).map(|port| port.port).collect();
+    if ports.is_empty() { String::new() } else { format!("the exported ports are {}", list(ports)) }
 }
 
 /// The identities that callers expect from a cluster's sidecars. A sidecar with another ServiceAccount's token presents a

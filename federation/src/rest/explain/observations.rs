@@ -140,6 +140,31 @@ pub(super) fn request_failure_causes(
     exporters.iter().filter(fails_at).map(|exporter| cause_in(exporter, problem)).collect()
 }
 
+/// The problems for the importer's ongoing failed calls that have no other cause.
+pub(super) fn failed_call_causes(
+    key: &ServiceKey,
+    problems: &[Problem],
+    exporters: &[&ClusterName],
+    failures: &[SeenFailure],
+) -> Vec<Cause> {
+    let fails_at = |cluster: Option<&ClusterName>| {
+        failures.iter().any(|seen| {
+            (seen.side, seen.other.as_deref()) == (CallSide::Calling, cluster.map(ClusterName::as_str))
+                && seen.last_ms <= ONGOING_FAILURE_WINDOW_MS
+        })
+    };
+    let mut causes = Vec::new();
+    for problem in problems.iter().filter(|problem| problem.code == Code::CallsFail) {
+        let AffectedObject::Service(service, cluster) = &problem.subject else { continue };
+        if service == key && fails_at(cluster.as_ref()) {
+            let affected =
+                exporters.iter().filter(|it| cluster.as_ref().is_none_or(|cluster| cluster == **it));
+            causes.extend(affected.map(|exporter| cause_in(exporter, problem)));
+        }
+    }
+    causes
+}
+
 /// The problems that make calls to these exporters fail: no endpoints, or gateways that do not work.
 pub(super) fn unreachable_causes<'a>(
     key: &ServiceKey,

@@ -102,6 +102,29 @@ fn a_gateway_without_file_descriptors_gives_its_own_reason() {
 }
 
 #[test]
+fn a_sidecar_on_another_port_than_its_annotation_is_named() {
+    in_lab(async |lab| {
+        let calls = Calls::start(lab).await?;
+        let manifest = std::fs::read_to_string(calls.west.root().join("manifests/shop.cart-1.pod.yaml"))?;
+        calls.west.apply("shop.cart-1.pod", &manifest.replace("15008", "15009"))?;
+        wait_for_only(&calls.federation, Code::SidecarUnreachable, "listens on port 15008").await.map(drop)
+    });
+}
+
+#[test]
+fn a_changed_port_and_a_removed_export_are_named_by_status_and_explain() {
+    in_lab(async |lab| {
+        let calls = Calls::start(lab).await?;
+        calls.west.serve("shop", "cart", 8000)?;
+        wait_for_only(&calls.federation, Code::CallsFail, "the exported ports are 8000").await?;
+        let causes = calls.federation.client()?.explain("shop/cart", "east").await?.causes;
+        ensure!(causes.iter().any(|cause| cause.message.contains("8000")), "{causes:?}");
+        calls.west.remove("shop.cart.export")?;
+        wait_for_only(&calls.federation, Code::CallsFail, "no cluster exports it").await.map(drop)
+    });
+}
+
+#[test]
 fn a_gateway_names_the_source_that_it_denies() {
     in_lab(async |lab| {
         let mut calls = Calls::start(lab).await?;

@@ -29,6 +29,7 @@ fn a_fault_of_a_proxy_replaces_the_advice_about_firewalls() {
         (ProxyRole::Gateway, ProxyFaultKind::Limit, (Code::ProxyAtLimit, cluster("west"))),
         (ProxyRole::Gateway, ProxyFaultKind::Restarting, (Code::ProxyRestarting, cluster("west"))),
         (ProxyRole::Sidecar, ProxyFaultKind::Unresponsive, (Code::SidecarUnreachable, cart.clone())),
+        (ProxyRole::Sidecar, ProxyFaultKind::WrongPort, (Code::SidecarUnreachable, cart.clone())),
         (ProxyRole::Sidecar, ProxyFaultKind::Limit, (Code::ProxyAtLimit, cart)),
     ] {
         let mut fixture = failing_calls();

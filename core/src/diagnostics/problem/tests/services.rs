@@ -422,6 +422,19 @@ fn an_application_that_failed_earlier_does_not_hide_that_its_service_is_gone() {
 }
 
 #[test]
+fn calls_to_a_removed_export_or_port_name_what_is_exported() {
+    for (service, cause) in
+        [("shop/gone", "no cluster exports it"), ("shop/cart", "the exported ports are 80")]
+    {
+        let mut bench = DiagnosisFixture::shop();
+        bench.fail_calls(("east", None), service, CallFailureReason::NoHealthyUpstream, 4);
+        bench.summary("east").failures[0].message = format!("port 81 of {service} is not imported here");
+        let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
+        assert!(found.message.contains(cause), "{}", found.message);
+    }
+}
+
+#[test]
 fn request_for_unknown_service_suggests_misspelled_export() {
     let mut bench = DiagnosisFixture::shop();
     for export in ["shop/tlil", "shop/crat"] {
