@@ -172,10 +172,13 @@ impl<'a> FailureIndex<'a> {
         indices.filter_map(|index| self.all.get(*index)).any(|call| call.report.ongoing)
     }
 
-    /// Whether several calls to a service failed in the last minute, whichever problem explains them.
-    pub(super) fn has_failures(&self, service: &ServiceKey) -> bool {
+    /// Whether the failed calls to a service can account for so many failed requests, whichever problem explains the calls.
+    /// A few failures that are over cannot.
+    pub(super) fn account_for(&self, service: &ServiceKey, failed_requests: u64) -> bool {
         let all = self.of_service.get(service).into_iter().flatten().filter_map(|index| self.all.get(*index));
-        all.map(|call| call.report.failure.count).fold(0, u64::saturating_add) >= MIN_BROKEN_CALLS
+        let count = all.clone().map(|call| call.report.failure.count).fold(0, u64::saturating_add);
+        count >= MIN_BROKEN_CALLS
+            && (count >= failed_requests / 2 || all.clone().any(|call| call.report.ongoing))
     }
 
     /// The services that each cluster's programs requested and did not get: by name lookup, or by an unexplained failed

@@ -65,7 +65,9 @@ pub(super) fn find(
         })
         .collect();
     // A proxy answers 503 for a connection that fails. Other checks know why it failed.
-    by_backend.retain(|service, _| !explained.contains(*service) && !calls.has_failures(service));
+    by_backend.retain(|service, (counts, _)| {
+        !explained.contains(*service) && !calls.account_for(service, failed(counts))
+    });
     problems.extend(
         by_backend.iter().filter_map(|(service, (counts, callers))| of_callers(service, counts, callers)),
     );

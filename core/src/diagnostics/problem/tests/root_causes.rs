@@ -132,3 +132,11 @@ fn errors_that_no_pod_reports_are_a_problem_unless_connections_fail() {
     fixture.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::Broken, 50);
     assert_eq!(fixture.codes(), [(Code::CallsFail, service("shop/cart", Some("west")))]);
 }
+
+#[test]
+fn a_few_past_connection_failures_hide_no_error_rate() {
+    let mut fixture = with_errors(50, 0);
+    fixture.fail_calls(("east", Some("west")), "shop/cart", CallFailureReason::Broken, 4);
+    fixture.summary("east").failures[0].last_ms = 25_000;
+    assert_eq!(fixture.codes(), [(Code::HighErrorRate, service("shop/cart", None))]);
+}
