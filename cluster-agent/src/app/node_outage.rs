@@ -15,7 +15,11 @@ const API_RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Detects API server and node outages, and holds the time until which Kubernetes node status is not trusted.
 #[derive(Debug, Default)]
-pub(super) struct OutageDetector(Option<Instant>);
+pub(super) struct OutageDetector {
+    until: Option<Instant>,
+    /// The grace period of the last observed condition. The condition held until the next observation.
+    grace_period: Duration,
+}
 
 impl OutageDetector {
     /// Returns `Some(true)` when a node outage begins and `Some(false)` when it ends. `api_unreachable` says that endpoints
@@ -31,15 +35,16 @@ impl OutageDetector {
             (false, true) => API_RECOVERY_GRACE_PERIOD,
             (false, false) => Duration::ZERO,
         };
-        let until = self.0.unwrap_or(now).max(now + grace_period);
-        let (before, after) = (self.0.is_some(), until > now);
-        self.0 = after.then_some(until);
+        let previous = std::mem::replace(&mut self.grace_period, grace_period);
+        let until = self.until.unwrap_or(now).max(now + grace_period.max(previous));
+        let (before, after) = (self.until.is_some(), until > now);
+        self.until = after.then_some(until);
         (before != after).then_some(after)
     }
 
     /// Returns when the grace period ends; never if there is no outage.
     pub(super) async fn expired(&self) {
-        match self.0 {
+        match self.until {
             Some(until) => tokio::time::sleep_until(until).await,
             None => std::future::pending().await,
         }
@@ -64,10 +69,11 @@ mod tests {
         assert_eq!(see(false, true, 104), None, "the own node is taken for dead");
         assert_eq!(see(false, false, 120), None);
         assert_eq!(see(true, false, 130), None, "a short failure moves nothing");
-        assert_eq!(see(false, false, 163), None);
-        assert_eq!(see(false, false, 164), Some(false));
+        assert_eq!(see(false, false, 131), None);
+        assert_eq!(see(false, false, 179), None, "the grace period began when the node returned");
+        assert_eq!(see(false, false, 180), Some(false));
         assert_eq!(see(false, true, 200), Some(true), "nodes cannot reach an API server that the agent can");
         assert_eq!(see(false, false, 201), None);
-        assert_eq!(see(false, false, 260), Some(false));
+        assert_eq!(see(false, false, 261), Some(false));
     }
 }

@@ -178,13 +178,15 @@ mod tests {
     async fn unreachable_node_keeps_endpoints_for_grace_period_after_outage() {
         let fixture = CatalogFixture::start().await;
         fixture.send(SourceEvent::EndpointWatchDown(true)).await;
-        tokio::time::sleep(Duration::from_secs(300)).await;
+        // Both outages end just before a multiple of their grace period, which must not shorten it.
+        tokio::time::sleep(Duration::from_secs(299)).await;
         fixture.send(SourceEvent::EndpointWatchDown(false)).await;
+        tokio::time::sleep(Duration::from_secs(10)).await;
         // The endpoint stays ready even if its not-ready event arrives before the node's unreachable event.
         fixture.put(served(false)).await;
         assert!(fixture.is_ready());
         fixture.put(node(true)).await;
-        tokio::time::sleep(Duration::from_secs(600)).await;
+        tokio::time::sleep(Duration::from_secs(599)).await;
         assert!(fixture.is_ready(), "the agent is on that node, and lives");
         fixture.put(node(false)).await;
         tokio::time::sleep(Duration::from_secs(50)).await;

@@ -4,7 +4,7 @@
 //! `west`, so that happens once, after them.
 
 use crate::{power, silent_nodes};
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use rustix::process::Signal;
 use sealane_tests::benchmark;
 use sealane_tests::clusters::{ClusterLossFixture, Product, in_clusters};
@@ -33,13 +33,12 @@ fn run(name: &str) -> Option<Results> {
     let mut results = None;
     in_clusters(name, async |env_dir| {
         let losing = ClusterLossFixture::begin(env_dir, &Product::of_this_build().await?).await?;
-        let log_failure = async |result: Result<()>| {
-            if result.is_err() {
-                eprintln!("{}", losing.environment().diagnose_all().await);
-            }
-            result
+        // The logs go into the error, because the test that reports it may not be the one that runs the scenarios.
+        let with_logs = async |result: Result<()>| match result {
+            Ok(()) => Ok(()),
+            Err(error) => Err(anyhow!("{error:#}\n{}", losing.environment().diagnose_all().await)),
         };
-        let power = log_failure(power::scenario(&losing).await).await;
+        let power = with_logs(power::scenario(&losing).await).await;
         if power.is_err()
             && let Err(error) = power::recover(&losing).await
         {
@@ -47,8 +46,8 @@ fn run(name: &str) -> Option<Results> {
         }
         results = Some(Results {
             power,
-            silent_nodes: log_failure(silent_nodes::scenario(&losing).await).await,
-            final_loss: log_failure(final_loss(&losing).await).await,
+            silent_nodes: with_logs(silent_nodes::scenario(&losing).await).await,
+            final_loss: with_logs(final_loss(&losing).await).await,
         });
         Ok(())
     });
