@@ -19,7 +19,7 @@ pub struct HeldView {
 
 /// A reason why calls from the importing cluster to an exporting cluster fail, regardless of which endpoints the importing
 /// cluster routes to.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct Cause {
     /// The exporting cluster.
     pub cluster: String,
@@ -29,6 +29,12 @@ pub struct Cause {
     pub message: String,
     /// The recommended next step.
     pub next_step: String,
+    /// Whether the problem fails only some calls, so that one successful call does not rule it out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub intermittent: bool,
+    /// The service that has the problem, if a route sends the requests to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backend: Option<String>,
 }
 
 impl Cause {
@@ -38,18 +44,14 @@ impl Cause {
         self.code == Code::PodAddressesOverlap.as_str()
     }
 
-    /// Whether this cause fails only some calls, so that one successful call does not rule it out.
+    /// A phrase for what this cause does to calls to the exporting cluster, such as "fail".
     #[must_use]
-    pub fn is_intermittent(&self) -> bool {
-        [Code::ApplicationHangs, Code::HighErrorRate, Code::ProxyAtLimit, Code::ProxyRestarting]
-            .iter()
-            .any(|code| code.as_str() == self.code)
-    }
-
-    /// A phrase for what this cause does to calls to the exporting cluster: "fail", or "fail, or reach the wrong pod".
-    #[must_use]
-    pub fn effect(&self) -> &'static str {
-        if self.can_misroute() { "fail, or reach the wrong pod" } else { "fail" }
+    pub fn effect(&self) -> String {
+        match &self.backend {
+            Some(backend) => format!("fail if a route sends them to {backend}"),
+            None if self.can_misroute() => "fail, or reach the wrong pod".to_owned(),
+            None => "fail".to_owned(),
+        }
     }
 }
 

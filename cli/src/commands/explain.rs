@@ -137,7 +137,7 @@ fn title(e: &Explanation) -> String {
 
 /// Two lines: why calls to an exporter fail, and what to do.
 pub(super) fn cause(cause: &Cause) -> [String; 2] {
-    let Cause { cluster, code, message, next_step } = cause;
+    let Cause { cluster, code, message, next_step, .. } = cause;
     [
         format!("calls to {cluster} {}: {message}", cause.effect()),
         format!("next step: {next_step} (more: `sealane problem {code}`)"),

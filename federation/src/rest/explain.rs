@@ -1,6 +1,7 @@
 //! `/explain`: every endpoint and gateway, whether it was chosen, and why, from the same computation as the views.
 //! `/endpoints` uses the same decisions.
 
+mod causes;
 mod observations;
 
 use super::ApiJson;
@@ -53,19 +54,14 @@ pub(super) async fn explain(
         directly_dialled_clusters(&report).into_iter(),
         &collected.clusters,
     );
-    causes.extend(observations::pod_failure_causes(&key, &problems, &failures));
     let agent_messages = agent_errors(&reading, &key, !report.exports.is_empty());
     let (ready, reach) = reachability(&report, &agent_messages);
     let exporters: Vec<_> = report.exports.iter().map(|export| &export.cluster).collect();
-    let importer_seen = collected.clusters.get(&importer.id);
-    causes.extend(observations::request_failure_causes(&key, &problems, &exporters, importer_seen));
-    if ready == Some(true) {
-        causes.extend(observations::failed_call_causes(&key, &problems, &exporters, &failures));
-    }
-    let mut unreachable = observations::unreachable_causes(&key, &problems, exporters.into_iter());
-    // A gateway that restarts or sheds load fails calls while the import is ready.
-    unreachable.retain(|cause| ready == Some(false) || cause.is_intermittent());
-    causes.extend(unreachable);
+    let summary = collected.clusters.get(&importer.id).and_then(|seen| seen.summary.as_ref());
+    let edges = summary.map_or(&[][..], |(summary, _)| &summary.requests.edges);
+    let evidence =
+        causes::ImportEvidence { key: &key, exporters: &exporters, ready, failures: &failures, edges };
+    causes.extend(problems.iter().flat_map(|problem| evidence.causes(problem)));
     Ok(ApiJson(api::Explanation {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),

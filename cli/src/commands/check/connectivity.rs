@@ -72,8 +72,10 @@ pub(super) async fn run(
         Err(_) => Default::default(),
     };
     let ok = called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty();
-    // A test call that succeeds does not show that the application answers the other calls.
-    let stands = |cause: &Cause| cause.is_intermittent() && went_to(&called.hops, &cause.cluster);
+    // A test call that succeeds does not show that the application answers the other calls. It follows no route.
+    let stands = |cause: &Cause| {
+        cause.intermittent && (cause.backend.is_some() || went_to(&called.hops, &cause.cluster))
+    };
     causes.retain(|cause| {
         args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str())
             && (!ok || cause.can_misroute() || cause.code == Code::CallsFail.as_str() || stands(cause))
@@ -124,7 +126,7 @@ fn text(report: &TestCallReport) -> String {
     }
     text.push_str(match (ok, has_passed, is_answered) {
         (true, ..) => "\nthe call succeeded",
-        (false, true, _) => "\nthe test call passed, but other calls to this application fail",
+        (false, true, _) => "\nthe test call passed, but other calls to this service fail",
         (false, false, true) => "\nthe call got an error response",
         (false, false, false) => "\nthe call did not reach the application",
     });
@@ -281,7 +283,7 @@ mod tests {
     #[test]
     fn known_cause_replaces_generic_hint() {
         let [cluster, code, message, next_step] = ["west", "a-code", "why", "do it"].map(str::to_owned);
-        let causes = vec![Cause { cluster, code, message, next_step }];
+        let causes = vec![Cause { cluster, code, message, next_step, ..Cause::default() }];
         let to = |at: &str| {
             vec![Hop { at: at.to_owned(), ..hop("place", None) }, hop("connection", Some("refused"))]
         };

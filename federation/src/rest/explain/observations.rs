@@ -2,10 +2,7 @@
 //! and the failures that proxies saw. Agents may be silent or wrong.
 
 use sealane_api::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
-use sealane_core::diagnostics::problem::{
-    AffectedObject, ClusterObservation, Code, ONGOING_FAILURE_WINDOW_MS, PodCidrOverlap, Problem,
-    ProblemSeverity,
-};
+use sealane_core::diagnostics::problem::{ClusterObservation, Code, PodCidrOverlap};
 use sealane_core::diagnostics::summary::{CallFailure, CallFailureReason, ConnectionSide};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -74,123 +71,10 @@ pub(super) fn pod_cidr_causes<'a>(
             code: Code::PodAddressesOverlap.to_string(),
             message,
             next_step,
+            ..Cause::default()
         })
     };
     exporters.filter_map(cause).collect()
-}
-
-/// The pod problems that explain a service's ongoing failed calls. At least one reported failure must name the cluster at
-/// the other end of the call, because a gateway's report may include calls from other importing clusters.
-pub(super) fn pod_failure_causes(
-    key: &ServiceKey,
-    problems: &[Problem],
-    failures: &[SeenFailure],
-) -> Vec<Cause> {
-    let fails = |cluster: &str, reason: FailureReason| {
-        let there =
-            failures.iter().filter(|seen| seen.last_ms <= ONGOING_FAILURE_WINDOW_MS).filter(
-                |seen| match seen.side {
-                    CallSide::Calling => seen.other.as_deref() == Some(cluster),
-                    CallSide::Called => seen.cluster == cluster,
-                },
-            );
-        there.clone().any(|seen| seen.other.is_some()) && there.clone().any(|seen| seen.reason == reason)
-    };
-    let cause = |problem: &Problem| {
-        let Problem { code, severity, subject, .. } = problem;
-        let AffectedObject::Service(service, Some(cluster)) = subject else { return None };
-        let is_own_error = *severity == ProblemSeverity::Error && service == key;
-        let reason = match code {
-            Code::HighErrorRate | Code::ProxyAtLimit | Code::ProxyRestarting => {
-                return is_own_error.then(|| cause_in(cluster, problem));
-            }
-            Code::SidecarUnreachable => FailureReason::UpstreamUnreachable,
-            Code::ApplicationRefuses => FailureReason::ApplicationRefused,
-            Code::ApplicationHangs => FailureReason::ApplicationHangs,
-            _ => return None,
-        };
-        (is_own_error && fails(cluster.as_str(), reason)).then(|| cause_in(cluster, problem))
-    };
-    problems.iter().filter_map(cause).collect()
-}
-
-/// The errors of a service's requests that no pod reports, for each exporter at which the importer's requests fail.
-pub(super) fn request_failure_causes(
-    key: &ServiceKey,
-    problems: &[Problem],
-    exporters: &[&ClusterName],
-    importer: Option<&ClusterObservation>,
-) -> Vec<Cause> {
-    let subject = AffectedObject::Service(key.clone(), None);
-    let problem = problems.iter().find(|problem| {
-        (problem.code, problem.severity, &problem.subject)
-            == (Code::HighErrorRate, ProblemSeverity::Error, &subject)
-    });
-    let (Some(problem), Some((summary, _))) = (problem, importer.and_then(|seen| seen.summary.as_ref()))
-    else {
-        return Vec::new();
-    };
-    let fails_at = |exporter: &&&ClusterName| {
-        summary.requests.edges.iter().any(|(edge, counts)| {
-            (edge.side, &edge.backend) == (ConnectionSide::Calling, key)
-                && counts.failures() > 0
-                && edge.peer_cluster.as_ref().is_none_or(|peer| peer == **exporter)
-        })
-    };
-    exporters.iter().filter(fails_at).map(|exporter| cause_in(exporter, problem)).collect()
-}
-
-/// The problems for the importer's ongoing failed calls that have no other cause.
-pub(super) fn failed_call_causes(
-    key: &ServiceKey,
-    problems: &[Problem],
-    exporters: &[&ClusterName],
-    failures: &[SeenFailure],
-) -> Vec<Cause> {
-    let fails_at = |cluster: Option<&ClusterName>| {
-        failures.iter().any(|seen| {
-            (seen.side, seen.other.as_deref()) == (CallSide::Calling, cluster.map(ClusterName::as_str))
-                && seen.last_ms <= ONGOING_FAILURE_WINDOW_MS
-        })
-    };
-    let mut causes = Vec::new();
-    for problem in problems.iter().filter(|problem| problem.code == Code::CallsFail) {
-        let AffectedObject::Service(service, cluster) = &problem.subject else { continue };
-        if service == key && fails_at(cluster.as_ref()) {
-            let affected =
-                exporters.iter().filter(|it| cluster.as_ref().is_none_or(|cluster| cluster == **it));
-            causes.extend(affected.map(|exporter| cause_in(exporter, problem)));
-        }
-    }
-    causes
-}
-
-/// The problems that make calls to these exporters fail: no endpoints, or gateways that do not work.
-pub(super) fn unreachable_causes<'a>(
-    key: &ServiceKey,
-    problems: &[Problem],
-    exporters: impl Iterator<Item = &'a ClusterName>,
-) -> Vec<Cause> {
-    let exporters: Vec<&ClusterName> = exporters.collect();
-    let cause = |problem: &Problem| {
-        let cluster = match (problem.code, &problem.subject) {
-            (Code::NoEndpoints, AffectedObject::Service(service, _)) if service == key => exporters.first(),
-            (
-                Code::GatewayUnreachable | Code::AgentClockWrong | Code::ProxyAtLimit | Code::ProxyRestarting,
-                AffectedObject::Cluster(cluster),
-            ) if problem.code == Code::GatewayUnreachable || problem.severity == ProblemSeverity::Error => {
-                exporters.iter().find(|it| **it == cluster)
-            }
-            _ => None,
-        };
-        Some(cause_in(cluster?, problem))
-    };
-    problems.iter().filter_map(cause).collect()
-}
-
-fn cause_in(cluster: &ClusterName, problem: &Problem) -> Cause {
-    let Problem { code, message, next_step, .. } = problem.clone();
-    Cause { cluster: cluster.to_string(), code: code.to_string(), message, next_step }
 }
 
 /// One cluster's recent failed calls to a service, as seen by its own proxies and by those of the called clusters.

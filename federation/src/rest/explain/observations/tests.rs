@@ -1,10 +1,8 @@
-use super::{failures, held_view, pod_cidr_causes, pod_failure_causes, unreachable_causes};
+use super::{failures, held_view, pod_cidr_causes};
 use crate::replication::state_machine::FederationMachine;
 use sealane_api::{CallSide, Cause, FailureReason};
 use sealane_core::command::{Action, AdminAction, Command, admin_key};
-use sealane_core::diagnostics::problem::{
-    AffectedObject, ClusterObservation, Code, Problem, ProblemSeverity,
-};
+use sealane_core::diagnostics::problem::ClusterObservation;
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
 };
@@ -119,55 +117,6 @@ fn failures_come_from_both_ends_for_this_caller_only() {
 }
 
 #[test]
-fn a_pod_is_a_cause_only_while_calls_fail_there_for_that_reason() {
-    let (state, key) = (members(&["east", "west"]), "shop/cart".parse().unwrap());
-    let is_named = |refused_ms| {
-        let seen = |failure| ClusterObservation {
-            summary: Some((
-                Arc::new(ClusterHealthSummary { failures: vec![failure], ..ClusterHealthSummary::default() }),
-                0,
-            )),
-            ..ClusterObservation::default()
-        };
-        let vague = CallFailure {
-            reason: CallFailureReason::PeerRefused,
-            ..failure(ConnectionSide::Calling, "west", 500)
-        };
-        let refused = failure(ConnectionSide::Called, "east", refused_ms);
-        let clusters = BTreeMap::from([(ClusterId(1), seen(vague)), (ClusterId(2), seen(refused))]);
-        let problem = Problem {
-            code: Code::ApplicationRefuses,
-            severity: ProblemSeverity::Error,
-            subject: AffectedObject::Service("shop/cart".parse().unwrap(), Some("west".parse().unwrap())),
-            since: None,
-            affects: String::new(),
-            message: String::new(),
-            next_step: String::new(),
-        };
-        !pod_failure_causes(&key, &[problem], &failures(&state, &key, &cluster(&state, "east"), &clusters))
-            .is_empty()
-    };
-    assert_eq!([is_named(15_000), is_named(25_000)], [true, false]);
-}
-
-#[test]
-fn unreachable_service_lists_problems_of_its_exporters() {
-    let problem = |code, subject| {
-        let [affects, message, next_step] = ["", "why", "repair it"].map(str::to_owned);
-        Problem { code, severity: ProblemSeverity::Error, subject, since: None, affects, message, next_step }
-    };
-    let idle =
-        |service: &str| problem(Code::NoEndpoints, AffectedObject::Service(service.parse().unwrap(), None));
-    let cut =
-        |cluster: &str| problem(Code::GatewayUnreachable, AffectedObject::Cluster(cluster.parse().unwrap()));
-    let problems = [idle("shop/pay"), idle("shop/cart"), cut("north"), cut("west")];
-    let causes =
-        unreachable_causes(&"shop/cart".parse().unwrap(), &problems, [&"west".parse().unwrap()].into_iter());
-    let causes: Vec<_> = causes.iter().map(|it| [&it.cluster, &it.code, &it.next_step]).collect();
-    assert_eq!(causes, [["west", "no-endpoints", "repair it"], ["west", "gateway-unreachable", "repair it"]]);
-}
-
-#[test]
 fn exporters_of_the_same_network_with_the_same_pod_addresses_are_named_as_the_cause() {
     let networks = [
         ("east", "flat", "10.244.0.0/16"),
@@ -200,6 +149,7 @@ fn exporters_of_the_same_network_with_the_same_pod_addresses_are_named_as_the_ca
             .to_owned(),
         next_step: "make west a network of its own, so that gateways carry these calls: start its agent with `--network west`"
             .to_owned(),
+        ..Cause::default()
     }
     };
     assert_eq!([from("east"), from("west")], [[cause("west")], [cause("east")]]);

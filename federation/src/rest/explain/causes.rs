@@ -1,0 +1,197 @@
+//! Selects the problems of `sealane status` that fail one importer's calls to one service. Pure.
+
+use sealane_api::{CallSide, Cause, FailureReason, SeenFailure};
+use sealane_core::diagnostics::problem::{
+    AffectedObject, Code, ONGOING_FAILURE_WINDOW_MS, Problem, ProblemSeverity,
+};
+use sealane_core::diagnostics::requests::{RequestCounts, RequestEdge};
+use sealane_core::diagnostics::summary::ConnectionSide;
+use sealane_core::name::{ClusterName, ServiceKey};
+
+/// What is known about one importer's calls to one service.
+pub(super) struct ImportEvidence<'a> {
+    pub(super) key: &'a ServiceKey,
+    pub(super) exporters: &'a [&'a ClusterName],
+    /// Whether the import is ready; `None` if there is none.
+    pub(super) ready: Option<bool>,
+    /// The importer's failed calls, as both ends report them.
+    pub(super) failures: &'a [SeenFailure],
+    /// The importer's requests, to all services.
+    pub(super) edges: &'a [(RequestEdge, RequestCounts)],
+}
+
+impl ImportEvidence<'_> {
+    /// The problem as a cause, once for each exporter at which it fails the importer's calls.
+    pub(super) fn causes(&self, problem: &Problem) -> Vec<Cause> {
+        let cluster = match &problem.subject {
+            AffectedObject::Service(service, cluster) if service == self.key => cluster.as_ref(),
+            AffectedObject::Service(backend, cluster) => {
+                return Vec::from_iter(self.backend_cause(problem, backend, cluster.as_ref()));
+            }
+            AffectedObject::Cluster(cluster) => Some(cluster),
+            _ => return Vec::new(),
+        };
+        let intermittent = match problem.code {
+            Code::ApplicationHangs | Code::HighErrorRate | Code::ProxyAtLimit | Code::ProxyRestarting => true,
+            // A call that found no endpoint may have asked for another port, or came before the import.
+            Code::CallsFail => {
+                self.ongoing(cluster).any(|seen| seen.reason != FailureReason::NoHealthyUpstream)
+            }
+            _ => false,
+        };
+        let exporters = self.exporters.iter().filter(|exporter| {
+            cluster.is_none_or(|cluster| cluster == **exporter) && self.fails_at(problem, cluster, exporter)
+        });
+        let limit = if problem.code == Code::NoEndpoints { 1 } else { usize::MAX };
+        exporters.take(limit).map(|exporter| Cause { intermittent, ..cause(exporter, problem) }).collect()
+    }
+
+    /// `cluster` is the one that the problem names.
+    fn fails_at(&self, problem: &Problem, cluster: Option<&ClusterName>, exporter: &ClusterName) -> bool {
+        // A gateway's report may be about other importers, so one report must name the other end.
+        let calls_fail =
+            || self.ongoing(cluster).any(|seen| seen.side == CallSide::Calling || seen.other.is_some());
+        let calls_fail_with =
+            |reason| calls_fail() && self.ongoing(cluster).any(|seen| seen.reason == reason);
+        match problem.code {
+            Code::NoEndpoints | Code::GatewayUnreachable => self.ready == Some(false),
+            _ if problem.severity != ProblemSeverity::Error => false,
+            Code::AgentClockWrong => self.ready == Some(false),
+            Code::ProxyAtLimit | Code::ProxyRestarting => true,
+            Code::HighErrorRate => {
+                let is_there =
+                    |edge: &RequestEdge| edge.peer_cluster.as_ref().is_none_or(|peer| peer == exporter);
+                cluster.is_some() || self.failing_edges(self.key).any(is_there)
+            }
+            Code::SidecarUnreachable => calls_fail_with(FailureReason::UpstreamUnreachable),
+            Code::ApplicationRefuses => calls_fail_with(FailureReason::ApplicationRefused),
+            Code::ApplicationHangs => calls_fail_with(FailureReason::ApplicationHangs),
+            Code::CallsFail => self.ready == Some(true) && calls_fail(),
+            _ => false,
+        }
+    }
+
+    /// An error of another service, if a route sends failing requests to it.
+    fn backend_cause(
+        &self,
+        problem: &Problem,
+        backend: &ServiceKey,
+        cluster: Option<&ClusterName>,
+    ) -> Option<Cause> {
+        let is_routed = self.failing_edges(backend).any(|edge| edge.service == *self.key);
+        let cluster = cluster.or(self.exporters.first().copied())?;
+        (is_routed && problem.severity == ProblemSeverity::Error).then(|| Cause {
+            intermittent: true,
+            backend: Some(backend.to_string()),
+            ..cause(cluster, problem)
+        })
+    }
+
+    /// The ongoing failures of calls to a cluster, or of calls that reached none.
+    fn ongoing(&self, cluster: Option<&ClusterName>) -> impl Iterator<Item = &SeenFailure> {
+        self.failures.iter().filter(move |seen| {
+            let called = match seen.side {
+                CallSide::Calling => seen.other.as_deref(),
+                CallSide::Called => Some(seen.cluster.as_str()),
+            };
+            called == cluster.map(ClusterName::as_str) && seen.last_ms <= ONGOING_FAILURE_WINDOW_MS
+        })
+    }
+
+    fn failing_edges(&self, backend: &ServiceKey) -> impl Iterator<Item = &RequestEdge> {
+        let failing = self.edges.iter().filter(|(_, counts)| counts.failures() > 0).map(|(edge, _)| edge);
+        failing.filter(move |edge| edge.side == ConnectionSide::Calling && edge.backend == *backend)
+    }
+}
+
+fn cause(cluster: &ClusterName, problem: &Problem) -> Cause {
+    let Problem { code, message, next_step, .. } = problem.clone();
+    Cause { cluster: cluster.to_string(), code: code.to_string(), message, next_step, ..Cause::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error(code: Code, subject: AffectedObject) -> Problem {
+        let [affects, message, next_step] = ["", "why", "repair it"].map(str::to_owned);
+        Problem { code, severity: ProblemSeverity::Error, subject, since: None, affects, message, next_step }
+    }
+
+    fn in_west(service: &str) -> AffectedObject {
+        AffectedObject::Service(service.parse().unwrap(), "west".parse().ok())
+    }
+
+    /// A failed call from east to west.
+    fn failure(side: CallSide, reason: FailureReason, last_ms: u64) -> SeenFailure {
+        let (cluster, other) = if side == CallSide::Calling { ("east", "west") } else { ("west", "east") };
+        let (cluster, other, place, message) =
+            (cluster.into(), Some(other.into()), String::new(), String::new());
+        SeenFailure { cluster, side, other, reason, place, message, count: 3, last_ms, first_ms: 60_000 }
+    }
+
+    /// The causes for shop/cart, which west exports.
+    fn causes(
+        problem: &Problem,
+        ready: bool,
+        failures: &[SeenFailure],
+        edges: &[(RequestEdge, RequestCounts)],
+    ) -> Vec<Cause> {
+        let (key, west) = ("shop/cart".parse().unwrap(), "west".parse().unwrap());
+        ImportEvidence { key: &key, exporters: &[&west], ready: Some(ready), failures, edges }.causes(problem)
+    }
+
+    #[test]
+    fn a_pod_is_a_cause_only_while_calls_fail_there_for_that_reason() {
+        let count = |refused_ms| {
+            let failures = [
+                failure(CallSide::Calling, FailureReason::PeerRefused, 500),
+                failure(CallSide::Called, FailureReason::ApplicationRefused, refused_ms),
+            ];
+            causes(&error(Code::ApplicationRefuses, in_west("shop/cart")), true, &failures, &[]).len()
+        };
+        assert_eq!([count(15_000), count(25_000)], [1, 0]);
+    }
+
+    #[test]
+    fn unreachable_service_lists_problems_of_its_exporters() {
+        let idle =
+            |service: &str| error(Code::NoEndpoints, AffectedObject::Service(service.parse().unwrap(), None));
+        let cut = |cluster: &str| {
+            error(Code::GatewayUnreachable, AffectedObject::Cluster(cluster.parse().unwrap()))
+        };
+        let problems = [idle("shop/pay"), idle("shop/cart"), cut("north"), cut("west")];
+        assert_eq!(problems.map(|problem| causes(&problem, false, &[], &[]).len()), [0, 1, 0, 1]);
+    }
+
+    #[test]
+    fn one_successful_call_does_not_rule_out_a_limit() {
+        let is_intermittent = |side, reason| {
+            causes(&error(Code::CallsFail, in_west("shop/cart")), true, &[failure(side, reason, 0)], &[])[0]
+                .intermittent
+        };
+        assert!(is_intermittent(CallSide::Called, FailureReason::OwnLimit));
+        assert!(!is_intermittent(CallSide::Calling, FailureReason::NoHealthyUpstream));
+    }
+
+    #[test]
+    fn a_backend_is_a_cause_if_a_route_sends_failing_requests_to_it() {
+        let effects = |service: &str, errors| {
+            let edge = RequestEdge {
+                side: ConnectionSide::Calling,
+                service: service.parse().unwrap(),
+                backend: "shop/cart-v2".parse().unwrap(),
+                route: "shop/canary".to_owned(),
+                workload: String::new(),
+                peer_cluster: None,
+                peer_workload: String::new(),
+                is_encrypted: true,
+            };
+            let edges = [(edge, RequestCounts { requests: 9, errors, ..RequestCounts::default() })];
+            let found = causes(&error(Code::ApplicationRefuses, in_west("shop/cart-v2")), true, &[], &edges);
+            Vec::from_iter(found.iter().map(Cause::effect))
+        };
+        assert_eq!(effects("shop/cart", 9), ["fail if a route sends them to shop/cart-v2"]);
+        assert!(effects("shop/cart", 0).is_empty() && effects("shop/pay", 9).is_empty());
+    }
+}
