@@ -38,7 +38,8 @@ pub async fn leader_killed(world: &mut DemoEnvironment, console: &mut DemoConsol
         acknowledged.len()
     ));
     console.measure("acknowledged exports / lost", format!("{} / 0", acknowledged.len()));
-    Ok(())
+    // These services have no pods, so `sealane status` would warn of each.
+    (0..acknowledged.len()).try_for_each(|number| world.edge.unexport("shop", &bulk_service(number)))
 }
 
 /// Exports one service after another. Returns their names, and the longest time that an export took to be acknowledged.
@@ -65,9 +66,13 @@ async fn kill_in_the_middle(
     Ok(leader)
 }
 
+fn bulk_service(number: usize) -> String {
+    format!("bulk-{number}")
+}
+
 /// Exports one service, and waits until its cluster sees the acknowledgement.
 async fn export_one(site: &LabCluster, number: usize) -> Result<(String, Duration)> {
-    let name = format!("bulk-{number}");
+    let name = bulk_service(number);
     site.serve("shop", &name, 80)?;
     site.export("shop", &name)?;
     let what = format!("the export of {name} is acknowledged");
