@@ -65,6 +65,9 @@ pub(crate) struct PagesArgs {
     /// The total number of exported services.
     #[arg(long, default_value_t = 1_000)]
     services: usize,
+    /// The edges of the service graph that each cluster reports. A run with 0 shows what they cost.
+    #[arg(long, default_value_t = 20)]
+    edges: usize,
     /// The number of open browsers.
     #[arg(long, default_value_t = 100)]
     browsers: usize,
@@ -199,9 +202,10 @@ fn report(args: &PagesArgs, answers: &[PathTimings], spans: &[ServerUsage]) -> B
     let mut report = BenchReport::new("What it takes to look at a large federation");
     if let Some(slowest) = answers.iter().max_by_key(|answer| answer.times.quantile(0.5)) {
         report.ratios.push(format!(
-            "With {} clusters and {} services, the slowest answer is {}, with {} ms",
+            "With {} clusters, {} services and {} edges, the slowest answer is {}, with {} ms",
             args.clusters,
             args.services,
+            args.clusters * args.edges,
             slowest.path,
             slowest.times.millis(0.5)
         ));

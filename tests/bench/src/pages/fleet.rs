@@ -32,8 +32,6 @@ const ENROLL_CONCURRENCY: usize = 16;
 const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between an agent's status summaries to the server, as in a real agent.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
-/// The edges of the service graph that each simulated agent reports.
-const EDGES: usize = 20;
 /// The number of proxies that each simulated agent lists in its status summary.
 const PROXIES: usize = 20;
 /// The remaining lifetime of the proxies' certificates.
@@ -68,7 +66,7 @@ impl ClusterFleet {
                 let JoinedMember { member, channel, session, exports } = joined?;
                 let service = exports.first().context("a cluster exports nothing")?.clone();
                 let (synced_tx, synced_rx) = oneshot::channel();
-                fleet.watches.spawn(watch(member, channel, exports, synced_tx));
+                fleet.watches.spawn(watch(member, channel, (exports, args.edges), synced_tx));
                 fleet.sessions.push((session, service));
                 synced.push(synced_rx);
             }
@@ -126,7 +124,7 @@ async fn connect(registrar: Registrar, number: usize, services: usize) -> Result
 async fn watch(
     member: SimulatedMember,
     channel: Channel,
-    exports: Vec<ServiceKey>,
+    (exports, edges): (Vec<ServiceKey>, usize),
     synced: oneshot::Sender<()>,
 ) -> Result<()> {
     let (requests, stream) = mpsc::channel(4);
@@ -148,7 +146,7 @@ async fn watch(
                 }
                 _ => continue,
             },
-            _ = beats.tick() => Request::Summary(healthy_summary(&exports)),
+            _ = beats.tick() => Request::Summary(healthy_summary(&exports, edges)),
         };
         requests.send(pb::WatchRequest { kind: Some(kind) }).await?;
     }
@@ -159,7 +157,7 @@ fn applied(revision: Option<Revision>) -> pb::Applied {
 }
 
 /// A typical agent summary, without failures.
-fn healthy_summary(exports: &[ServiceKey]) -> summary::Summary {
+fn healthy_summary(exports: &[ServiceKey], edges: usize) -> summary::Summary {
     let now = clock::now().0;
     let proxy = |number: usize| summary::Proxy {
         role: summary::ProxyRole::Sidecar.into(),
@@ -188,7 +186,7 @@ fn healthy_summary(exports: &[ServiceKey]) -> summary::Summary {
         latency: vec![100; LATENCY_BUCKETS_US.len() + 1],
         ..summary::RequestEdge::default()
     };
-    let edges = exports.iter().cycle().take(EDGES).enumerate().map(edge).collect();
+    let edges = exports.iter().cycle().take(edges).enumerate().map(edge).collect();
     summary::Summary {
         requests: Some(summary::Requests { period_ms: 60_000, edges, ..summary::Requests::default() }),
         now_ms: now,
