@@ -24,19 +24,26 @@ pub(super) struct FaultHistory {
 impl FaultHistory {
     /// The current fault, and what was seen.
     pub(super) fn current(&self, now: u64) -> Option<(ProxyFaultKind, String)> {
-        let is_recent = |at: u64| now.saturating_sub(at) < FAULT_TTL_MS;
-        let reported = |kind, last: &Option<(u64, String)>| {
-            last.as_ref().filter(|(at, _)| is_recent(*at)).map(|(_, text)| (kind, text.clone()))
-        };
         let restarting = || {
-            (self.outages >= MIN_OUTAGES && is_recent(self.returned_at)).then(|| {
+            (self.outages >= MIN_OUTAGES && is_recent(self.returned_at, now)).then(|| {
                 (ProxyFaultKind::Restarting, format!("it left its agent and returned {} times", self.outages))
             })
         };
-        reported(ProxyFaultKind::Limit, &self.limit)
-            .or_else(restarting)
-            .or_else(|| reported(ProxyFaultKind::SourceDenied, &self.denied_source))
+        recent_text(self.limit.as_ref(), now).map(|text| (ProxyFaultKind::Limit, text)).or_else(restarting)
     }
+
+    /// The source address that `--allow-from` has just refused.
+    pub(super) fn denied_source(&self, now: u64) -> Option<String> {
+        recent_text(self.denied_source.as_ref(), now)
+    }
+}
+
+fn is_recent(at: u64, now: u64) -> bool {
+    now.saturating_sub(at) < FAULT_TTL_MS
+}
+
+fn recent_text(last: Option<&(u64, String)>, now: u64) -> Option<String> {
+    last.filter(|(at, _)| is_recent(*at, now)).map(|(_, text)| text.clone())
 }
 
 #[derive(Debug, Default)]

@@ -132,13 +132,18 @@ fn a_gateway_is_known_by_its_pod_or_else_by_its_address() {
     window.set_pod(1, "sealane-system/gateway-a".to_owned());
     window.set_pod(2, "sealane-system/gateway-b".to_owned());
     window.sync_proxies(&BTreeMap::from([(1, one.clone()), (2, one.clone()), (3, other)]), |_| false, 0);
-    window.sync_proxies(&BTreeMap::from([(2, one)]), |_| false, SECOND);
+    window.sync_proxies(&BTreeMap::from([(2, one.clone())]), |_| false, SECOND);
     let proxies = summarize(&mut window, SummaryExtras::default(), 20 * SECOND).proxies;
     let reported: Vec<(&str, bool)> =
         proxies.iter().map(|p| (p.pod.as_str(), p.disconnected_ms.is_some())).collect();
     let outside = "spiffe://east.fed/sealane/gateway";
     let expected = [("sealane-system/gateway-a", true), (outside, true), ("sealane-system/gateway-b", false)];
     assert_eq!(reported, expected);
+
+    window.sync_proxies(&BTreeMap::from([(2, one), (4, gateway("10.0.0.3:15444"))]), |_| false, 21 * SECOND);
+    let proxies = summarize(&mut window, SummaryExtras::default(), 40 * SECOND).proxies;
+    let hosts = proxies.iter().filter(|p| p.pod == outside).map(|p| (p.listen_port, p.disconnected_ms));
+    assert_eq!(Vec::from_iter(hosts), [(15444, None)], "a gateway at a new address replaces the lost one");
 }
 
 #[test]

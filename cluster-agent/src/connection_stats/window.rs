@@ -11,6 +11,7 @@ use sealane_core::diagnostics::summary::{
 };
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 /// How long a proxy that does not reconnect is reported as lost.
 const LOST_PROXY_TTL_MS: u64 = 600_000;
@@ -95,6 +96,12 @@ impl StatsWindow {
         now: u64,
     ) {
         let mut before = std::mem::take(&mut self.proxies);
+        let tracked = before.values().chain(self.lost.iter().map(|(_, tracked)| tracked));
+        let known: BTreeSet<_> = tracked.map(|tracked| reconnect_key(&tracked.status)).collect();
+        let is_new = |id, status| {
+            is_host_gateway(status) && !self.pods.contains_key(id) && !known.contains(&reconnect_key(status))
+        };
+        let mut new_gateways = proxies.iter().filter(|(id, status)| is_new(*id, *status)).count();
         for (id, status) in proxies {
             let pending_version = before.remove(id).and_then(|tracked| tracked.pending_version);
             let reported = self.reported.get(id).cloned().unwrap_or_default();
@@ -114,7 +121,10 @@ impl StatsWindow {
         self.lost.retain(|(since, tracked)| {
             let is_lost = now.saturating_sub(*since) < LOST_PROXY_TTL_MS
                 && !here.contains(&reconnect_key(&tracked.status));
-            is_lost && !is_pod_deleted(&tracked.status)
+            // A gateway that starts at a new address replaces a lost one.
+            let is_replaced = is_lost && is_host_gateway(&tracked.status) && new_gateways > 0;
+            new_gateways -= usize::from(is_replaced);
+            is_lost && !is_replaced && !is_pod_deleted(&tracked.status)
         });
     }
 
@@ -160,8 +170,10 @@ impl TrackedProxy {
         let more = [&status.unreached, &status.uncaptured, &status.bypassed].into_iter().flatten();
         let errors: Vec<&str> = std::iter::once(&status.error).chain(more).map(String::as_str).collect();
         let error = errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
+        let is_gateway = status.role == "gateway";
+        let listener = status.inbound_address.parse::<SocketAddr>().ok().filter(|_| is_gateway);
         ProxySummary {
-            role: if status.role == "gateway" { ProxyRole::Gateway } else { ProxyRole::Sidecar },
+            role: if is_gateway { ProxyRole::Gateway } else { ProxyRole::Sidecar },
             pod: truncate_text(status.pod.as_ref().unwrap_or(&status.spiffe_id)),
             version: version.clone(),
             disconnected_ms,
@@ -171,8 +183,14 @@ impl TrackedProxy {
             not_after: *not_after,
             error: truncate_text(&error),
             fault: self.fault(now),
+            listen_port: listener.map_or(0, |address| address.port()),
+            denied_source: self.faults.denied_source(now).unwrap_or_default(),
         }
     }
+}
+
+fn is_host_gateway(proxy: &ProxyStatus) -> bool {
+    proxy.role == "gateway" && proxy.pod.is_none()
 }
 
 /// The key that identifies a proxy across reconnects. All gateways of a cluster share one identity, so it includes their

@@ -122,7 +122,7 @@ pub enum SidecarFaultKind {
 }
 
 /// The status of one of the cluster's proxies.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProxySummary {
     /// The proxy's role.
     pub role: ProxyRole,
@@ -142,14 +142,17 @@ pub struct ProxySummary {
     pub error: String,
     /// What keeps the proxy from serving calls.
     pub fault: Option<ProxyFault>,
+    /// The port on which a gateway listens for other clusters; 0 if unknown.
+    pub listen_port: u16,
+    /// A source address that `--allow-from` has just refused, or empty. It is no fault, because port scans cause it too.
+    pub denied_source: String,
 }
 
 impl ProxySummary {
     /// Whether the proxy is connected and current, and has no error or fault.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        let has_fault = self.fault.as_ref().is_some_and(|fault| fault.kind != ProxyFaultKind::SourceDenied);
-        self.disconnected_ms.is_none() && !self.behind && self.error.is_empty() && !has_fault
+        self.disconnected_ms.is_none() && !self.behind && self.error.is_empty() && self.fault.is_none()
     }
 }
 
@@ -173,16 +176,15 @@ pub enum ProxyFaultKind {
     Limit,
     /// Its connection to the agent ends again and again.
     Restarting,
-    /// `--allow-from` refused a source, whose address is the message. This matters only if a cluster cannot reach the proxy.
-    SourceDenied,
     /// It listens on another port than its pod declares.
     WrongPort,
 }
 
 /// The role of a proxy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum ProxyRole {
     /// A sidecar, which serves one pod.
+    #[default]
     Sidecar,
     /// A gateway, which serves a whole cluster.
     Gateway,

@@ -265,8 +265,8 @@ fn from_wire(reply: Said) -> AnswerPart {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::diagnostics::summary::{ProxyRole, ProxySummary};
-    use sealane_core::time::{Millis, Revision};
+    use sealane_core::diagnostics::summary::ProxySummary;
+    use sealane_core::time::Millis;
 
     fn question(text: &str) -> Result<Asked, String> {
         let question = serde_json::from_str(text).map_err(|error| error.to_string())?;
@@ -314,15 +314,9 @@ mod tests {
     #[test]
     fn proxies_of_other_replicas_are_found_by_missing_logs() {
         let proxy = |pod: &str, disconnected_ms| ProxySummary {
-            fault: None,
-            role: ProxyRole::Sidecar,
             pod: pod.to_owned(),
-            version: String::new(),
             disconnected_ms,
-            revision: Revision::default(),
-            behind: false,
-            not_after: Millis(0),
-            error: String::new(),
+            ..ProxySummary::default()
         };
         let gateway = "spiffe://east.test/sealane/gateway";
         let proxies = vec![

@@ -187,20 +187,9 @@ impl SummaryMerger {
 mod tests {
     use super::*;
     use sealane_core::diagnostics::summary::CONNECT_LATENCY_BUCKETS_US;
-    use sealane_core::time::{Millis, Revision};
 
     fn proxy(pod: &str, disconnected_ms: Option<u64>) -> ProxySummary {
-        ProxySummary {
-            fault: None,
-            role: ProxyRole::Sidecar,
-            pod: pod.to_owned(),
-            version: String::new(),
-            disconnected_ms,
-            revision: Revision::default(),
-            behind: false,
-            not_after: Millis(0),
-            error: String::new(),
-        }
+        ProxySummary { pod: pod.to_owned(), disconnected_ms, ..ProxySummary::default() }
     }
 
     fn failure(address: &str, count: u64, last_ms: u64) -> CallFailure {

@@ -195,21 +195,10 @@ mod tests {
     use super::*;
     use futures::stream;
     use sealane_core::diagnostics::problem::ServerObservation;
-    use sealane_core::diagnostics::summary::{ProxyRole, ProxySummary};
-    use sealane_core::time::{Millis, Revision};
+    use sealane_core::diagnostics::summary::ProxySummary;
 
     fn with_proxy(pod: &str) -> Arc<ClusterHealthSummary> {
-        let proxy = ProxySummary {
-            fault: None,
-            role: ProxyRole::Sidecar,
-            pod: pod.to_owned(),
-            version: String::new(),
-            disconnected_ms: None,
-            revision: Revision::default(),
-            behind: false,
-            not_after: Millis(0),
-            error: String::new(),
-        };
+        let proxy = ProxySummary { pod: pod.to_owned(), ..ProxySummary::default() };
         Arc::new(ClusterHealthSummary { proxies: vec![proxy], ..ClusterHealthSummary::default() })
     }
 

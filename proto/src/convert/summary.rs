@@ -30,7 +30,7 @@ wire_enum!(
     wire::RouteGap,
     [CallersWithoutProxy, Overridden, NotReported, NotApplied, OutdatedProxies, OutdatedAgent]
 );
-wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting, SourceDenied, WrongPort]);
+wire_enum!(ProxyFaultKind, wire::ProxyFaultKind, [Unresponsive, Limit, Restarting, WrongPort]);
 wire_enum!(ConnectionSide, wire::Side, [Calling, Called]);
 wire_enum!(
     CallFailureReason,
@@ -221,6 +221,8 @@ impl Wire for ProxySummary {
             not_after_ms: self.not_after.0,
             error: self.error.clone(),
             fault: self.fault.as_ref().map(Wire::to_wire),
+            listen_port: self.listen_port.into(),
+            denied_source: self.denied_source.clone(),
         }
     }
 
@@ -238,6 +240,11 @@ impl Wire for ProxySummary {
             behind: m.behind,
             not_after: Millis(m.not_after_ms),
             error: text(m.error, "error")?,
+            listen_port: m
+                .listen_port
+                .try_into()
+                .map_err(|_| InvalidMessage::new("listen_port", "is no port"))?,
+            denied_source: text(m.denied_source, "denied_source")?,
         })
     }
 }

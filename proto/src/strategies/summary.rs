@@ -27,24 +27,44 @@ fn proxy() -> impl Strategy<Value = ProxySummary> {
         ProxyFaultKind::Unresponsive,
         ProxyFaultKind::Limit,
         ProxyFaultKind::Restarting,
-        ProxyFaultKind::SourceDenied,
         ProxyFaultKind::WrongPort,
     ]);
     let fault =
         (kind, text(), text()).prop_map(|(kind, message, address)| ProxyFault { kind, message, address });
-    (role, (text(), text(), text()), lost, revision(), any::<bool>(), millis(), option::of(fault)).prop_map(
-        |(role, (pod, version, error), disconnected_ms, revision, behind, not_after, fault)| ProxySummary {
-            fault,
-            role,
-            pod,
-            version,
-            disconnected_ms,
-            revision,
-            behind,
-            not_after,
-            error,
-        },
+    (
+        role,
+        (text(), text(), text(), text()),
+        any::<u16>(),
+        lost,
+        revision(),
+        any::<bool>(),
+        millis(),
+        option::of(fault),
     )
+        .prop_map(
+            |(
+                role,
+                (pod, version, error, denied_source),
+                listen_port,
+                disconnected_ms,
+                revision,
+                behind,
+                not_after,
+                fault,
+            )| ProxySummary {
+                fault,
+                listen_port,
+                denied_source,
+                role,
+                pod,
+                version,
+                disconnected_ms,
+                revision,
+                behind,
+                not_after,
+                error,
+            },
+        )
 }
 
 fn failure() -> impl Strategy<Value = CallFailure> {

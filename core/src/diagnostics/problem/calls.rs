@@ -172,13 +172,21 @@ impl<'a> FailureIndex<'a> {
         indices.filter_map(|index| self.all.get(*index)).any(|call| call.report.ongoing)
     }
 
+    fn failures_of(&self, service: &ServiceKey) -> impl Iterator<Item = &ReportedFailure<'a>> + Clone {
+        let indices = self.of_service.get(service).into_iter().flatten();
+        indices.filter_map(|index| Some(&self.all.get(*index)?.report))
+    }
+
+    /// Whether calls to a service failed, but none does any more.
+    pub(super) fn are_over(&self, service: &ServiceKey) -> bool {
+        self.of_service.contains_key(service) && !self.failures_of(service).any(|call| call.ongoing)
+    }
+
     /// Whether the failed calls to a service can account for so many failed requests, whichever problem explains the calls.
     /// A few failures that are over cannot.
     pub(super) fn account_for(&self, service: &ServiceKey, failed_requests: u64) -> bool {
-        let all = self.of_service.get(service).into_iter().flatten().filter_map(|index| self.all.get(*index));
-        let count = all.clone().map(|call| call.report.failure.count).fold(0, u64::saturating_add);
-        count >= MIN_BROKEN_CALLS
-            && (count >= failed_requests / 2 || all.clone().any(|call| call.report.ongoing))
+        let count = self.failures_of(service).map(|call| call.failure.count).fold(0, u64::saturating_add);
+        count >= MIN_BROKEN_CALLS && (count >= failed_requests / 2 || !self.are_over(service))
     }
 
     /// The services that each cluster's programs requested and did not get: by name lookup, or by an unexplained failed

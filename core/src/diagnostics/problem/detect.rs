@@ -6,7 +6,7 @@
 use super::calls::FailureIndex;
 use super::context::DiagnosisContext;
 use super::exports::ExportSurvey;
-use super::{AffectedObject, Code, DiagnosisInput, Problem, ProblemSeverity};
+use super::{AffectedObject, Code, DiagnosisInput, Problem};
 use super::{
     applications, certificates, clusters, error_rates, exports, gateways, imports, manifests, networks,
     root_causes, servers, sidecars, undeclared_http, unexplained_calls,
@@ -38,14 +38,17 @@ pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     problems.extend(error_rates::find(&context, &calls, &problems));
     problems.extend(undeclared_http::find(&context));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
-    problems.sort_by(|one, other| rank(one).cmp(&rank(other)));
+    problems.sort_by(|one, other| rank(one, &calls).cmp(&rank(other, &calls)));
     problems
 }
 
-/// The sort key for problems. At equal severity, federation-wide problems come first. A problem without a start time counts
-/// as newest.
-fn rank(problem: &Problem) -> (Reverse<ProblemSeverity>, bool, Millis, &AffectedObject, Code, &str) {
+/// The sort key for problems. At equal severity, federation-wide problems come first, and those whose failures are over come
+/// last. A problem without a start time counts as newest.
+fn rank<'a>(problem: &'a Problem, calls: &FailureIndex<'_>) -> impl Ord + use<'a> {
+    let Problem { severity, subject, code, message, .. } = problem;
     let since = problem.since.unwrap_or(Millis(u64::MAX));
-    let is_of_a_part = problem.subject != AffectedObject::Federation;
-    (Reverse(problem.severity), is_of_a_part, since, &problem.subject, problem.code, &problem.message)
+    let is_of_a_part = *subject != AffectedObject::Federation;
+    let is_over = matches!(code, Code::ApplicationRefuses | Code::ApplicationHangs)
+        && matches!(subject, AffectedObject::Service(service, _) if calls.are_over(service));
+    (Reverse(*severity), is_of_a_part, is_over, since, subject, code, message)
 }

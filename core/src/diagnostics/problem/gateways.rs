@@ -10,7 +10,7 @@ use super::formatting::{join_nonempty, list, quote_untrusted};
 use super::root_causes::RootCause;
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
 use crate::diagnostics::summary::{
-    CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyFaultKind, ProxyRole, ProxySummary,
+    CallFailureReason, ClusterHealthSummary, ConnectionSide, ProxyRole, ProxySummary,
 };
 use crate::identity::ClusterId;
 use crate::model::endpoint::Gateway;
@@ -267,14 +267,25 @@ impl GatewayHealth {
     }
 }
 
-/// A source address that a gateway of the cluster has just refused.
-fn denied_source(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<String> {
+/// A probable reason why gateways that run are unreachable, from their own reports: what was seen, and the fix.
+fn gateway_hint(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<(String, &'static str)> {
     let (_, summary, _) = context.summaries().find(|(reporter, ..)| reporter.id == cluster.id)?;
-    let gateways = summary.proxies.iter().filter(|proxy| proxy.role == ProxyRole::Gateway);
-    let mut faults = gateways.filter_map(|proxy| proxy.fault.as_ref());
-    faults
-        .find(|fault| fault.kind == ProxyFaultKind::SourceDenied)
-        .map(|fault| quote_untrusted(&fault.message))
+    let is_running =
+        |proxy: &&ProxySummary| proxy.role == ProxyRole::Gateway && proxy.disconnected_ms.is_none();
+    let (name, gateways) = (&cluster.name, summary.proxies.iter().filter(is_running));
+    if let Some(gateway) = gateways.clone().find(|gateway| !gateway.denied_source.is_empty()) {
+        let source = quote_untrusted(&gateway.denied_source);
+        let seen = format!("A gateway of {name} refuses {source}, which is not in its --allow-from");
+        return Some((seen, "if that address is a member's, add it to --allow-from"));
+    }
+    let ports: BTreeSet<u16> =
+        gateways.map(|gateway| gateway.listen_port).filter(|port| *port != 0).collect();
+    let is_published = cluster.gateways.iter().any(|gateway| ports.contains(&gateway.address.port));
+    // On Kubernetes, a Service maps the port.
+    (cluster.uid.is_none() && !ports.is_empty() && !is_published).then(|| {
+        let seen = format!("The gateways of {name} listen on another port: {}", list(ports));
+        (seen, "unless a load balancer maps the port, correct it in the agent's --gateway")
+    })
 }
 
 fn unreachable<'a>(
@@ -311,11 +322,8 @@ fn unreachable<'a>(
         )
     } else {
         let (message, next_step) = describe_blocked_path(context, cluster, from);
-        match denied_source(context, cluster) {
-            Some(source) => (
-                format!("{message}. A gateway of {name} refuses {source}, which is not in its --allow-from"),
-                format!("if that address is a member's, add it to --allow-from. Otherwise, {next_step}"),
-            ),
+        match gateway_hint(context, cluster) {
+            Some((seen, fix)) => (format!("{message}. {seen}"), format!("{fix}. Otherwise, {next_step}")),
             None => (message, next_step),
         }
     };

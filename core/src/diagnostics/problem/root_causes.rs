@@ -181,8 +181,6 @@ fn proxy_fault<'a>(
     let (code, severity, what, next_step) = match fault.kind {
         // The checks of gateways know whether another one works.
         ProxyFaultKind::Unresponsive if is_gateway => return None,
-        // Port scans cause this too, so it is only a hint for a gateway that is unreachable.
-        ProxyFaultKind::SourceDenied => return None,
         ProxyFaultKind::Unresponsive => (
             Code::SidecarUnreachable,
             ProblemSeverity::Error,

@@ -153,17 +153,7 @@ fn failure(
 }
 
 fn proxy(role: ProxyRole, pod: &str) -> ProxySummary {
-    ProxySummary {
-        role,
-        pod: pod.to_owned(),
-        version: String::new(),
-        disconnected_ms: None,
-        revision: Revision::default(),
-        behind: false,
-        not_after: FAR_FUTURE,
-        error: String::new(),
-        fault: None,
-    }
+    ProxySummary { role, pod: pod.to_owned(), not_after: FAR_FUTURE, ..ProxySummary::default() }
 }
 
 fn cluster(cluster: &str) -> AffectedObject {

@@ -45,6 +45,17 @@ fn a_fault_of_a_proxy_replaces_the_advice_about_firewalls() {
 }
 
 #[test]
+fn unreachable_gateway_that_listens_on_another_port_says_so() {
+    let published = gateway("west", 1, 1).address.port;
+    let names_port = |listen_port| {
+        let mut fixture = failing_calls();
+        fixture.summary("west").proxies.push(ProxySummary { listen_port, ..proxy(ProxyRole::Gateway, "g") });
+        fixture.problems()[0].message.ends_with(&format!("listen on another port: {listen_port}"))
+    };
+    assert_eq!([0, published, published + 1].map(names_port), [false, false, true]);
+}
+
+#[test]
 fn restarts_without_failed_calls_are_no_problem() {
     let mut fixture = DiagnosisFixture::shop();
     fixture.summary("west").proxies.push(faulty(ProxyRole::Gateway, ProxyFaultKind::Restarting));

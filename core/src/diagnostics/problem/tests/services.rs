@@ -394,6 +394,10 @@ fn past_failures_are_marked_as_over() {
     bench.summary("east").failures[0].last_ms = 25_000;
     let [found] = &bench.problems()[..] else { panic!("{:?}", bench.codes()) };
     assert_eq!(found.affects, "4 calls from east failed in the last minute, but none in the last 20 seconds");
+    bench.fail_calls(("east", Some("west")), "shop/pay", CallFailureReason::Broken, 4);
+    bench.summary("east").failures[1].first_ms = 2_000;
+    let codes: Vec<Code> = bench.problems().iter().map(|found| found.code).collect();
+    assert_eq!(codes, [Code::CallsFail, Code::ApplicationRefuses], "what still fails comes first");
 }
 
 #[test]

@@ -16,17 +16,8 @@ fn each_sidecar_fault_names_its_pod_once() {
         fault("shop/c", SidecarFaultKind::Disconnected, ""),
         fault("shop/lost", SidecarFaultKind::Disconnected, ""),
     ];
-    bench.summary("west").proxies = vec![ProxySummary {
-        fault: None,
-        role: ProxyRole::Sidecar,
-        pod: "shop/lost".to_owned(),
-        version: String::new(),
-        disconnected_ms: Some(60_000),
-        revision: Revision::default(),
-        behind: false,
-        not_after: FAR_FUTURE,
-        error: String::new(),
-    }];
+    bench.summary("west").proxies =
+        vec![ProxySummary { disconnected_ms: Some(60_000), ..proxy(ProxyRole::Sidecar, "shop/lost") }];
     let pod = |pod: &str| AffectedObject::Pod(name("west"), pod.to_owned());
     let expected = [
         (Code::ProxyOutdated, pod("shop/lost")),
