@@ -22,7 +22,8 @@ func factories() (otelcol.Factories, error) {
 }
 
 func main() {
-	resolver := confmap.ResolverSettings{ProviderFactories: []confmap.ProviderFactory{yamlprovider.NewFactory()}}
+	providers := []confmap.ProviderFactory{yamlprovider.NewFactory()}
+	resolver := confmap.ResolverSettings{ProviderFactories: providers, DefaultScheme: "yaml"}
 	settings := otelcol.CollectorSettings{
 		BuildInfo:              component.NewDefaultBuildInfo(),
 		Factories:              factories,
