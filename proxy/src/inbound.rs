@@ -27,6 +27,7 @@ use crate::io::tcp_stream::{PeerStream, ServerStream};
 use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
 use crate::telemetry::connection_stats::{ConnectFailure, TargetKind};
 use crate::telemetry::connections::{ConnectionGuard, OPAQUE_REVOKED, RevocationReason};
+use crate::telemetry::limits::RefusalCause;
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
 use crate::timeouts::APP_HEDGE_DELAY;
 use crate::tls::client_hello::TlsAlert;
@@ -82,7 +83,7 @@ pub(crate) async fn accept_hello(
     let permit = match limiter.acquire(from.ip()) {
         Ok(permit) => permit,
         Err(rejection) => {
-            context.metrics.rejected_at_limit(rejection.reason(), from.ip());
+            context.metrics.refused(rejection.reason(), from.ip());
             reset_on_drop(&stream);
             return None;
         }
@@ -102,9 +103,12 @@ pub(crate) async fn accept_hello(
         Ok(hello) => return Some((permit, stream, hello)),
         Err(error) => {
             tracing::debug!(%from, %error, "a connection did not begin with a TLS ClientHello");
-            context.metrics.rejected(error.reason());
             if matches!(error, HelloReadError::Invalid(_)) {
+                let why = "they do not begin with TLS (a PROXY protocol header needs --proxy-protocol-from)";
+                context.metrics.refused((error.reason(), RefusalCause::Client(why)), from.ip());
                 refuse(stream, TlsAlert::DecodeError).await;
+            } else {
+                context.metrics.rejected(error.reason());
             }
             return None;
         }

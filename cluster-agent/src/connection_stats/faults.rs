@@ -18,7 +18,7 @@ pub(super) struct FaultHistory {
     outages: u32,
     returned_at: u64,
     limit: Option<(u64, String)>,
-    denied_source: Option<(u64, String)>,
+    refusal: Option<(u64, String)>,
 }
 
 impl FaultHistory {
@@ -32,9 +32,9 @@ impl FaultHistory {
         recent_text(self.limit.as_ref(), now).map(|text| (ProxyFaultKind::Limit, text)).or_else(restarting)
     }
 
-    /// The source address that `--allow-from` has just refused.
-    pub(super) fn denied_source(&self, now: u64) -> Option<String> {
-        recent_text(self.denied_source.as_ref(), now)
+    /// Whom the proxy has just refused, and why.
+    pub(super) fn refusal(&self, now: u64) -> Option<String> {
+        recent_text(self.refusal.as_ref(), now)
     }
 }
 
@@ -82,9 +82,7 @@ impl FaultTracker {
         let Some((_, history)) = self.connected.get_mut(&proxy) else { return false };
         let kind = |history: &FaultHistory| history.current(now).map(|(kind, _)| kind);
         let before = kind(history);
-        for (last, text) in
-            [(&mut history.limit, &report.limit), (&mut history.denied_source, &report.denied_source)]
-        {
+        for (last, text) in [(&mut history.limit, &report.limit), (&mut history.refusal, &report.refusal)] {
             if !text.is_empty() {
                 *last = Some((now, text.clone()));
             }

@@ -184,7 +184,7 @@ impl TrackedProxy {
             error: truncate_text(&error),
             fault: self.fault(now),
             listen_port: listener.map_or(0, |address| address.port()),
-            denied_source: self.faults.denied_source(now).unwrap_or_default(),
+            refusal: self.faults.refusal(now).unwrap_or_default(),
         }
     }
 }

@@ -48,7 +48,7 @@ pub struct PodRequests {
     pub pod: String,
     /// The number of requests.
     pub requests: u64,
-    /// How many of them got an error response.
+    /// How many of them got an error response, or a connection that the application closed.
     pub errors: u64,
 }
 

@@ -46,8 +46,8 @@ pub struct ProxyStatsReport {
     pub requests: RequestSummary,
     /// The limit at which the proxy refused connections. Empty if it refused none.
     pub limit: String,
-    /// The last source address that `--allow-from` refused. Empty if it refused none.
-    pub denied_source: String,
+    /// Whom the proxy last refused before a service was named, and why. Empty if it refused nobody.
+    pub refusal: String,
 }
 
 /// The health summary of one cluster.
@@ -144,8 +144,8 @@ pub struct ProxySummary {
     pub fault: Option<ProxyFault>,
     /// The port on which a gateway listens for other clusters; 0 if unknown.
     pub listen_port: u16,
-    /// A source address that `--allow-from` has just refused, or empty. It is no fault, because port scans cause it too.
-    pub denied_source: String,
+    /// A recent [`ProxyStatsReport::refusal`]. It is no fault, because port scans cause it too.
+    pub refusal: String,
 }
 
 impl ProxySummary {

@@ -18,7 +18,7 @@ use sealane_core::compute::report::{
     DecisionSubject, ExportReport, NO_NAMESPACE_ADVICE, NotImportedReason, RejectionReason,
     STRAY_ENDPOINT_MESSAGE, SelectionOutcome, ServiceReport, TargetDecision,
 };
-use sealane_core::diagnostics::problem::misspelling;
+use sealane_core::diagnostics::problem::{is_unheard, misspelling};
 use sealane_core::identity::ClusterId;
 use sealane_core::model::service::{InvalidExportReason, Tier, TrafficPolicy};
 use sealane_core::name::{ClusterName, ServiceKey};
@@ -57,10 +57,22 @@ pub(super) async fn explain(
     let agent_messages = agent_errors(&reading, &key, !report.exports.is_empty());
     let (ready, reach) = reachability(&report, &agent_messages);
     let exporters: Vec<_> = report.exports.iter().map(|export| &export.cluster).collect();
+    let is_silent = |name: &&ClusterName| {
+        let cluster =
+            reading.state.cluster_named(name).filter(|_| reading.serving.leasing.suspected().is_some());
+        cluster.is_some_and(|cluster| is_unheard(cluster, collected.clusters.get(&cluster.id)))
+    };
+    let silent: Vec<_> = exporters.iter().copied().filter(is_silent).collect();
     let summary = collected.clusters.get(&importer.id).and_then(|seen| seen.summary.as_ref());
     let edges = summary.map_or(&[][..], |(summary, _)| &summary.requests.edges);
-    let evidence =
-        causes::ImportEvidence { key: &key, exporters: &exporters, ready, failures: &failures, edges };
+    let evidence = causes::ImportEvidence {
+        key: &key,
+        exporters: &exporters,
+        silent: &silent,
+        ready,
+        failures: &failures,
+        edges,
+    };
     causes.extend(problems.iter().flat_map(|problem| evidence.causes(problem)));
     Ok(ApiJson(api::Explanation {
         namespace: key.namespace.to_string(),
@@ -71,7 +83,7 @@ pub(super) async fn explain(
             let why = not_imported(why, &key, importer.name.as_str());
             misspelling(&reading.state, &key).map_or_else(|| why.clone(), |hint| format!("{why}; {hint}"))
         }),
-        exports: report.exports.iter().map(|e| export(e, now)).collect(),
+        exports: report.exports.iter().map(|e| export(e, silent.contains(&&e.cluster), now)).collect(),
         conflicts: report.conflicts.iter().map(conflict).collect(),
         ready,
         reach,
@@ -192,7 +204,7 @@ fn not_imported(why: &NotImportedReason, key: &ServiceKey, importer: &str) -> St
     }
 }
 
-fn export(export: &ExportReport, now: Millis) -> api::ExplainedExport {
+fn export(export: &ExportReport, is_silent: bool, now: Millis) -> api::ExplainedExport {
     api::ExplainedExport {
         cluster: export.cluster.to_string(),
         observed: export.observed,
@@ -201,13 +213,16 @@ fn export(export: &ExportReport, now: Millis) -> api::ExplainedExport {
         standing: standing(&export.liveness),
         lease: lease(export.liveness.lease, now),
         witnesses: witnesses(&export.liveness),
-        liveness: describe_liveness(&export.liveness, now),
+        liveness: describe_liveness(&export.liveness, is_silent, now),
     }
 }
 
-fn describe_liveness(liveness: &Liveness, now: Millis) -> String {
+fn describe_liveness(liveness: &Liveness, is_silent: bool, now: Millis) -> String {
     let lease = match liveness.lease {
         Lease::Never => return "joining: its agent has not opened a session yet".to_owned(),
+        Lease::Live { .. } if is_silent => {
+            return "live: its agent is silent, but its lease is kept, because most clusters fell silent at once".to_owned();
+        }
         Lease::Live { .. } => return "live: its agent is sending heartbeats".to_owned(),
         Lease::Lapsed { since } => {
             format!("its lease expired {} ago", humanize_seconds(now.since(since) / 1000))

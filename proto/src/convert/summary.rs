@@ -160,7 +160,7 @@ impl Wire for ProxyStatsReport {
             version: self.version.clone(),
             requests: to_optional(&self.requests),
             limit: self.limit.clone(),
-            denied_source: self.denied_source.clone(),
+            refusal: self.refusal.clone(),
         }
     }
 
@@ -178,7 +178,7 @@ impl Wire for ProxyStatsReport {
             version: text(m.version, "version")?,
             requests,
             limit: text(m.limit, "limit")?,
-            denied_source: text(m.denied_source, "denied_source")?,
+            refusal: text(m.refusal, "refusal")?,
         })
     }
 }
@@ -222,7 +222,7 @@ impl Wire for ProxySummary {
             error: self.error.clone(),
             fault: self.fault.as_ref().map(Wire::to_wire),
             listen_port: self.listen_port.into(),
-            denied_source: self.denied_source.clone(),
+            refusal: self.refusal.clone(),
         }
     }
 
@@ -244,7 +244,7 @@ impl Wire for ProxySummary {
                 .listen_port
                 .try_into()
                 .map_err(|_| InvalidMessage::new("listen_port", "is no port"))?,
-            denied_source: text(m.denied_source, "denied_source")?,
+            refusal: text(m.refusal, "refusal")?,
         })
     }
 }

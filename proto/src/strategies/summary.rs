@@ -44,7 +44,7 @@ fn proxy() -> impl Strategy<Value = ProxySummary> {
         .prop_map(
             |(
                 role,
-                (pod, version, error, denied_source),
+                (pod, version, error, refusal),
                 listen_port,
                 disconnected_ms,
                 revision,
@@ -54,7 +54,7 @@ fn proxy() -> impl Strategy<Value = ProxySummary> {
             )| ProxySummary {
                 fault,
                 listen_port,
-                denied_source,
+                refusal,
                 role,
                 pod,
                 version,
@@ -218,14 +218,14 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
 /// A proxy's connection stats.
 pub fn proxy_stats_report() -> impl Strategy<Value = ProxyStatsReport> {
     (vec(failure(), 0..3), vec(traffic(), 0..3), millis(), text(), requests(), text(), text()).prop_map(
-        |(failures, traffic, not_after, version, requests, limit, denied_source)| ProxyStatsReport {
+        |(failures, traffic, not_after, version, requests, limit, refusal)| ProxyStatsReport {
             failures,
             traffic,
             not_after,
             version,
             requests,
             limit,
-            denied_source,
+            refusal,
         },
     )
 }

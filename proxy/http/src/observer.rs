@@ -82,6 +82,11 @@ impl<R: RequestRecorder> HttpObserver<R> {
         HttpObserver { state: ObserverState::Detecting(Vec::new()), recorder, limits }
     }
 
+    /// The recorder of this connection.
+    pub fn recorder_mut(&mut self) -> &mut R {
+        &mut self.recorder
+    }
+
     /// Whether the rest of the connection is ignored.
     pub fn is_done(&self) -> bool {
         matches!(self.state, ObserverState::Opaque)

@@ -83,7 +83,7 @@ async fn handle_captured(
     let permit = match limiter.acquire(from.ip()) {
         Ok(permit) => permit,
         Err(rejection) => {
-            context.metrics.rejected_at_limit(rejection.reason(), from.ip());
+            context.metrics.refused(rejection.reason(), from.ip());
             return reset_on_drop(&stream);
         }
     };

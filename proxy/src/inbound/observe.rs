@@ -27,6 +27,8 @@ struct InboundRecorder {
     /// The caller's cluster and identity; `None` for a plaintext caller.
     caller: Option<(ClusterName, SpiffeId)>,
     application: SocketAddr,
+    /// The end that closed the connection first.
+    closed_by: Option<ConnectionSide>,
 }
 
 impl RequestRecorder for InboundRecorder {
@@ -47,7 +49,11 @@ impl RequestRecorder for InboundRecorder {
         };
         if self.metrics.sinks.counts_requests() {
             // A proxy's own error is not the pod's.
-            let application = response.proxy_error.is_none().then(|| self.application.ip());
+            let is_dropped = status.http == 0 && self.closed_by == Some(ConnectionSide::Called);
+            let application = response
+                .proxy_error
+                .is_none()
+                .then(|| (self.application.ip(), status.is_failure() || is_dropped));
             self.requests.record(labels, status, duration, application);
         }
         if let Some(mut detail) = detail {
@@ -75,8 +81,13 @@ impl<'a, S> ObservedStream<'a, S> {
             observer = info.service.as_ref().filter(|_| metrics.sinks.observes_requests()).map(|service| {
                 let requests = metrics.requests.edges.service(ConnectionSide::Called, service);
                 let caller = info.cluster.clone().zip(info.peer.clone());
-                let recorder =
-                    InboundRecorder { metrics: Arc::clone(metrics), requests, caller, application };
+                let recorder = InboundRecorder {
+                    metrics: Arc::clone(metrics),
+                    requests,
+                    caller,
+                    application,
+                    closed_by: None,
+                };
                 Box::new(HttpObserver::new(recorder, Limits::default()))
             });
         });
@@ -84,10 +95,21 @@ impl<'a, S> ObservedStream<'a, S> {
     }
 }
 
+/// Records which end closed first. A request without a response is the pod's failure only if the application did.
+fn record_close(observer: &mut Option<Box<HttpObserver<InboundRecorder>>>, by: ConnectionSide) {
+    if let Some(observer) = observer {
+        observer.recorder_mut().closed_by.get_or_insert(by);
+    }
+}
+
 impl<S: PeerStream> AsyncBufRead for ObservedStream<'_, S> {
     fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
         let ObservedStream { stream, observer: slot, observed } = self.get_mut();
-        let bytes = ready!(Pin::new(&mut **stream).poll_fill_buf(cx))?;
+        let read = ready!(Pin::new(&mut **stream).poll_fill_buf(cx));
+        if !matches!(read, Ok([_, ..])) {
+            record_close(slot, ConnectionSide::Calling);
+        }
+        let bytes = read?;
         if let Some((observer, new @ [_, ..])) = slot.as_mut().zip(bytes.get(*observed..)) {
             observer.on_client_bytes(new);
             *observed = bytes.len();
@@ -123,6 +145,7 @@ impl<S: PeerStream> AsyncWrite for ObservedStream<'_, S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        record_close(&mut self.observer, ConnectionSide::Called);
         Pin::new(&mut *self.stream).poll_shutdown(cx)
     }
 }
@@ -141,7 +164,9 @@ impl<S: PeerStream> PeerStream for ObservedStream<'_, S> {
     }
 
     fn poll_idle(&mut self, is_blocked: bool, cx: &mut Context<'_>) -> Poll<io::Error> {
-        self.stream.poll_idle(is_blocked, cx)
+        let error = ready!(self.stream.poll_idle(is_blocked, cx));
+        record_close(&mut self.observer, ConnectionSide::Calling);
+        Poll::Ready(error)
     }
 
     fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -153,6 +178,7 @@ impl<S: PeerStream> PeerStream for ObservedStream<'_, S> {
     }
 
     fn abort(&mut self) {
+        record_close(&mut self.observer, ConnectionSide::Called);
         self.stream.abort();
     }
 }

@@ -456,7 +456,7 @@ impl NewStream {
                 let permit = match limiter.acquire(session.origin.from.ip()) {
                     Ok(permit) => permit,
                     Err(rejection) => {
-                        context.metrics.rejected_at_limit(rejection.reason(), session.origin.from.ip());
+                        context.metrics.refused(rejection.reason(), session.origin.from.ip());
                         refuse(&mut respond, StreamRefusal::Full);
                         return None;
                     }

@@ -6,6 +6,7 @@
 //! is far exceeded: when a whole cluster reconnects from one address, its handshakes are not dropped just before they
 //! finish.
 
+use crate::telemetry::limits::RefusalCause;
 use sealane_core::net::cidr::Cidr;
 use sealane_runtime::eviction::EvictionQueue;
 use sealane_runtime::rate_limit::WindowCounter;
@@ -107,17 +108,20 @@ pub(crate) enum LimitRejection {
 impl LimitRejection {
     /// The label in metrics, and the limit in words. An address outside `--allow-from` is no sign of overload, so it has no
     /// limit, and explains no other failure.
-    pub(crate) fn reason(self) -> (&'static str, Option<&'static str>) {
+    pub(crate) fn reason(self) -> (&'static str, RefusalCause) {
         match self {
-            LimitRejection::NotAllowed => ("source_not_allowed", None),
+            LimitRejection::NotAllowed => {
+                ("source_not_allowed", RefusalCause::Client("the address is not in its --allow-from"))
+            }
             LimitRejection::TooManyConnections => {
-                ("too_many_connections", Some("it has reached --max-connections"))
+                ("too_many_connections", RefusalCause::Limit("it has reached --max-connections"))
             }
-            LimitRejection::TooManyFromSource => {
-                ("too_many_of_source", Some("the address has reached --max-connections-per-source"))
-            }
+            LimitRejection::TooManyFromSource => (
+                "too_many_of_source",
+                RefusalCause::Limit("the address has reached --max-connections-per-source"),
+            ),
             LimitRejection::RateLimited => {
-                ("source_too_fast", Some("the address exceeds --max-rate-per-source"))
+                ("source_too_fast", RefusalCause::Limit("the address exceeds --max-rate-per-source"))
             }
         }
     }

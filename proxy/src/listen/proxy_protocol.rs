@@ -6,6 +6,7 @@
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::listen::conn_limit::ConnectionLimiter;
+use crate::telemetry::limits::RefusalCause;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -64,7 +65,9 @@ pub(crate) async fn read_client_address(
         Ok(None) => None,
         Err(error) => {
             tracing::debug!(%from, %error, "rejected a connection from a load balancer");
-            context.metrics.rejected("no_proxy_header");
+            let why =
+                "the address is in its --proxy-protocol-from, but sends no valid PROXY protocol v2 header";
+            context.metrics.refused(("no_proxy_header", RefusalCause::Client(why)), from.ip());
             reset_on_drop(&stream);
             None
         }

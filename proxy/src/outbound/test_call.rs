@@ -292,7 +292,11 @@ async fn try_candidates(
 /// Records the HTTP response as the last step.
 fn record_response(trace: &mut TestCallTrace, line: &str, took: Duration) -> Result<(), TestCallFailed> {
     if is_bad(line) {
-        trace.add("answer", "", took, format!("it answered: {line}"));
+        let why = match line {
+            "" => "the connection closed without a response".to_owned(),
+            _ => format!("it answered: {line}"),
+        };
+        trace.add("answer", "", took, why);
         return Err(TestCallFailed);
     }
     trace.note("answer", line, took);

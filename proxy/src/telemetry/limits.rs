@@ -12,36 +12,48 @@ pub(crate) fn record_accept_error(error: String) {
     *ACCEPT_ERROR.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
 }
 
+/// Why a connection was refused before it named a service, as the end of a sentence.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RefusalCause {
+    /// The proxy has reached a limit.
+    Limit(&'static str),
+    /// The client is not what the proxy's options expect.
+    Client(&'static str),
+}
+
+type RefusalSlot = Mutex<Option<(&'static str, IpAddr)>>;
+
 /// The last refusals since the last report.
 #[derive(Debug, Default)]
 pub(crate) struct LastRefusal {
-    limit: Mutex<Option<(&'static str, IpAddr)>>,
-    denied_source: Mutex<Option<IpAddr>>,
+    limit: RefusalSlot,
+    client: RefusalSlot,
 }
 
 impl LastRefusal {
-    /// Records a refusal at a limit, or else by `--allow-from`.
-    pub(super) fn record(&self, limit: Option<&'static str>, from: IpAddr) {
-        match limit {
-            Some(why) => *self.limit.lock().unwrap_or_else(PoisonError::into_inner) = Some((why, from)),
-            None => *self.denied_source.lock().unwrap_or_else(PoisonError::into_inner) = Some(from),
-        }
+    pub(super) fn record(&self, cause: RefusalCause, from: IpAddr) {
+        let (slot, why) = match cause {
+            RefusalCause::Limit(why) => (&self.limit, why),
+            RefusalCause::Client(why) => (&self.client, why),
+        };
+        *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some((why, from));
     }
 
-    /// The source that `--allow-from` refused; empty if there was none since the last call.
-    pub(super) fn take_denied_source(&self) -> String {
-        let source = self.denied_source.lock().unwrap_or_else(PoisonError::into_inner).take();
-        source.map(|source| source.to_canonical().to_string()).unwrap_or_default()
+    /// Describes the refused client; empty if there was none since the last call.
+    pub(super) fn take_refusal(&self) -> String {
+        take_text(&self.client)
     }
 
     /// Describes the limit; empty if none was reached since the last call.
     pub(super) fn take_limit(&self) -> String {
-        let refusal = self.limit.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let refusal = take_text(&self.limit);
         let error = ACCEPT_ERROR.lock().unwrap_or_else(PoisonError::into_inner).take();
-        match (error, refusal) {
-            (Some(error), _) => truncate_text(&format!("cannot accept connections: {error}")),
-            (None, Some((why, from))) => format!("refuses connections from {}: {why}", from.to_canonical()),
-            (None, None) => String::new(),
-        }
+        error.map_or(refusal, |error| truncate_text(&format!("cannot accept connections: {error}")))
     }
+}
+
+fn take_text(slot: &RefusalSlot) -> String {
+    let last = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+    last.map(|(why, from)| format!("refuses connections from {}: {why}", from.to_canonical()))
+        .unwrap_or_default()
 }

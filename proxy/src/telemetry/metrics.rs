@@ -2,7 +2,7 @@
 
 use crate::authz::audit::AuthzAudit;
 use crate::telemetry::capture_check::CaptureTest;
-use crate::telemetry::limits::LastRefusal;
+use crate::telemetry::limits::{LastRefusal, RefusalCause};
 use crate::telemetry::requests::RequestMetrics;
 use crate::telemetry::session_metrics::SessionMetrics;
 use crate::telemetry::sinks::RequestSinks;
@@ -333,12 +333,8 @@ impl ProxyMetrics {
         self.rejected.get_or_create(&RejectionLabels { reason }).inc();
     }
 
-    /// Counts a connection that a limit refused. `reason` is its label, and `why` is for `sealane status`.
-    pub(crate) fn rejected_at_limit(
-        &self,
-        (reason, why): (&'static str, Option<&'static str>),
-        from: IpAddr,
-    ) {
+    /// Counts a connection as [`ProxyMetrics::rejected`] does, and keeps the cause for `sealane status`.
+    pub(crate) fn refused(&self, (reason, why): (&'static str, RefusalCause), from: IpAddr) {
         self.rejected(reason);
         self.last_refusal.record(why, from);
     }

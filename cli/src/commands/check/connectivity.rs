@@ -127,7 +127,7 @@ fn text(report: &TestCallReport) -> String {
     text.push_str(match (ok, has_passed, is_answered) {
         (true, ..) => "\nthe call succeeded",
         (false, true, _) => "\nthe test call passed, but other calls to this service fail",
-        (false, false, true) => "\nthe call got an error response",
+        (false, false, true) => "\nthe request failed",
         (false, false, false) => "\nthe call did not reach the application",
     });
     text
@@ -208,14 +208,14 @@ fn usual_hint(step: &str) -> Option<&'static str> {
             "check that the gateway or pod runs, and that no firewall or NetworkPolicy blocks its port"
         }
         "encryption" => {
-            "the two clusters do not accept each other's certificates: compare their clocks, and check \
-             whether something in between terminates TLS"
+            "check that a proxy of that cluster runs at this address, and that nothing in between terminates TLS. If a \
+             certificate was refused, compare their clocks"
         }
         "application" => {
             "the call reaches the called cluster: check the application's pods, and the AccessPolicies \
              there"
         }
-        "answer" => "the call works, but the application responds with an error: see its own log",
+        "answer" => "the call reaches the application, but the request fails: see its own log",
         _ => return None,
     })
 }
@@ -254,7 +254,7 @@ mod tests {
         assert!(output.ends_with("the call did not reach the application"));
         let answered =
             TestCallReport { hops: vec![hop("answer", Some("it answered: HTTP/1.1 404"))], ..report };
-        assert!(text(&answered).ends_with("the call got an error response"));
+        assert!(text(&answered).ends_with("the request failed"));
     }
 
     #[test]

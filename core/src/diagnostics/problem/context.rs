@@ -3,7 +3,7 @@
 use super::{ClusterObservation, DiagnosisInput};
 use crate::compute::ViewComputation;
 use crate::compute::liveness::{self, Liveness};
-use crate::diagnostics::summary::ClusterHealthSummary;
+use crate::diagnostics::summary::{ClusterHealthSummary, ProxySummary};
 use crate::identity::ClusterId;
 use crate::model::endpoint::Endpoint;
 use crate::name::{ClusterName, ServiceKey};
@@ -106,6 +106,14 @@ impl<'a> DiagnosisContext<'a> {
             Some((cluster, &**summary, *age))
         });
         summaries.filter(|(_, _, age)| *age <= MAX_SUMMARY_AGE_MS)
+    }
+
+    /// The proxies of a cluster that are connected to its agent.
+    pub(super) fn running_proxies(&self, cluster: &ClusterName) -> Vec<&'a ProxySummary> {
+        let own = self.summaries().filter(|(reporter, ..)| reporter.name == *cluster);
+        own.flat_map(|(_, summary, _)| &summary.proxies)
+            .filter(|proxy| proxy.disconnected_ms.is_none())
+            .collect()
     }
 
     /// The endpoints that a cluster exports for a service.

@@ -86,7 +86,7 @@ fn of_pods(
     let failing = pods.iter().filter(|pod| pod.errors > 0);
     let named =
         failing.map(|pod| format!("{} ({} of {})", quote_untrusted(&pod.pod), pod.errors, pod.requests));
-    let seen = callers.map(|counts| (counts.errors, counts.requests));
+    let seen = callers.map(|counts| (counts.failures(), counts.requests));
     // Retries, and the pods of other clusters, can hide the errors from the callers.
     let is_hidden = seen.is_some_and(|(errors, requests)| error_rate_severity(errors, requests).is_none());
     let (seen_errors, seen_requests) = seen.unwrap_or((errors, requests));
@@ -99,7 +99,7 @@ fn of_pods(
             "its callers got an error for {seen_errors} of {seen_requests} requests in the last minute"
         ),
         message: format!(
-            "the application of {service} in {cluster} responded to {}% of requests with a server error: {}",
+            "the application of {service} in {cluster} responded to {}% of requests with a server error or a closed connection: {}",
             percent(errors, requests),
             list(named)
         ),
@@ -117,7 +117,9 @@ fn of_callers(
 ) -> Option<Problem> {
     let (failed, requests) = (failed(counts), counts.requests);
     let guess = match failed > counts.errors.saturating_mul(2) {
-        true => "they got no response; the application may hang, or be slower than its callers wait",
+        true => {
+            "they got no response; the application may hang, close its connections, or be slower than its callers wait"
+        }
         false => {
             "no pod reports such errors; a timeout, a response that breaks, a circuit breaker, an injected fault or an \
              invalid route may cause them"

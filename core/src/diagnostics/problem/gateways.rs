@@ -267,24 +267,34 @@ impl GatewayHealth {
     }
 }
 
-/// A probable reason why gateways that run are unreachable, from their own reports: what was seen, and the fix.
+/// A probable reason why gateways that run are unreachable: what was seen, and the fix.
 fn gateway_hint(context: &DiagnosisContext<'_>, cluster: &Cluster) -> Option<(String, &'static str)> {
-    let (_, summary, _) = context.summaries().find(|(reporter, ..)| reporter.id == cluster.id)?;
-    let is_running =
-        |proxy: &&ProxySummary| proxy.role == ProxyRole::Gateway && proxy.disconnected_ms.is_none();
-    let (name, gateways) = (&cluster.name, summary.proxies.iter().filter(is_running));
-    if let Some(gateway) = gateways.clone().find(|gateway| !gateway.denied_source.is_empty()) {
-        let source = quote_untrusted(&gateway.denied_source);
-        let seen = format!("A gateway of {name} refuses {source}, which is not in its --allow-from");
-        return Some((seen, "if that address is a member's, add it to --allow-from"));
+    let (name, own) = (&cluster.name, addresses(cluster));
+    let mut gateways = context.running_proxies(name);
+    gateways.retain(|proxy| proxy.role == ProxyRole::Gateway);
+    if let Some(gateway) = gateways.iter().find(|gateway| !gateway.refusal.is_empty()) {
+        let seen = format!("A gateway of {name} {}", quote_untrusted(&gateway.refusal));
+        return Some((
+            seen,
+            "if that address is a member's or a load balancer's, correct this option of the gateway",
+        ));
+    }
+    if let Some(other) =
+        context.clusters().find(|other| other.id != cluster.id && !addresses(other).is_disjoint(&own))
+    {
+        let seen = format!("{} publishes the same address", other.name);
+        return Some((
+            seen,
+            "unless a load balancer routes by server name, correct --gateway or --advertise",
+        ));
     }
     let ports: BTreeSet<u16> =
-        gateways.map(|gateway| gateway.listen_port).filter(|port| *port != 0).collect();
+        gateways.iter().map(|gateway| gateway.listen_port).filter(|port| *port != 0).collect();
     let is_published = cluster.gateways.iter().any(|gateway| ports.contains(&gateway.address.port));
     // On Kubernetes, a Service maps the port.
     (cluster.uid.is_none() && !ports.is_empty() && !is_published).then(|| {
         let seen = format!("The gateways of {name} listen on another port: {}", list(ports));
-        (seen, "unless a load balancer maps the port, correct it in the agent's --gateway")
+        (seen, "unless a load balancer maps the port, correct it in --gateway or --advertise")
     })
 }
 
@@ -306,8 +316,16 @@ fn unreachable<'a>(
     };
     let only: Vec<&ServiceKey> =
         context.exclusive_services(cluster.id).into_iter().filter(|s| is_missed(s)).collect();
-    let mut impact =
-        calls.take_towards(name, |report| report.is_towards(name) && is_unreached(report.failure.reason));
+    let hint = gateway_hint(context, cluster).filter(|_| !gateways.are_down());
+    // With such a fault, whatever answers at the address also refuses the calls that it gets.
+    let is_refused = |report: &ReportedFailure<'_>| {
+        hint.is_some()
+            && report.failure.reason == CallFailureReason::PeerRefused
+            && from.contains_key(report.reporter)
+    };
+    let mut impact = calls.take_towards(name, |report| {
+        report.is_towards(name) && (is_unreached(report.failure.reason) || is_refused(report))
+    });
     for service in &only {
         impact = impact.merge(calls.take_of(service, |report| {
             report.ongoing && report.failure.reason == CallFailureReason::NoHealthyUpstream
@@ -322,7 +340,7 @@ fn unreachable<'a>(
         )
     } else {
         let (message, next_step) = describe_blocked_path(context, cluster, from);
-        match gateway_hint(context, cluster) {
+        match hint {
             Some((seen, fix)) => (format!("{message}. {seen}"), format!("{fix}. Otherwise, {next_step}")),
             None => (message, next_step),
         }

@@ -46,19 +46,46 @@ pub(super) fn find<'a>(
                 && addresses.contains(call.failure.address.as_str())
         });
         let at = list(addresses.into_iter().map(quote_untrusted));
+        let (what, next_step) = match refusal(context, (service, cluster), &group) {
+            Some(refusal) => (
+                format!("at {at} in {cluster} {refusal}"),
+                "if that address is a caller's or a gateway's, correct this option of the sidecar",
+            ),
+            None => (
+                format!("is not responding at {at} in {cluster}"),
+                "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that blocks \
+                 this port",
+            ),
+        };
         Problem {
             code: Code::SidecarUnreachable,
             severity: ProblemSeverity::Error,
             subject: AffectedObject::Service(service.clone(), Some(cluster.clone())),
             since: impact.since,
             affects: impact.describe(),
-            message: format!("the sidecar of {service} is not responding at {at} in {cluster}"),
-            next_step: "start the sidecar, or restart it if it hangs. If it works, look for a NetworkPolicy or a firewall that \
-                        blocks this port"
-                .to_owned(),
+            message: format!("the sidecar of {service} {what}"),
+            next_step: next_step.to_owned(),
         }
     };
     (groups.into_iter().map(problem).collect(), pods)
+}
+
+/// What a running sidecar reports about the connections that it refuses. Callers in another cluster do not know its pod, so
+/// the namespace must do for them.
+fn refusal(
+    context: &DiagnosisContext<'_>,
+    (service, cluster): (&ServiceKey, &ClusterName),
+    calls: &[ReportedFailure<'_>],
+) -> Option<String> {
+    let pods: BTreeSet<&str> = calls.iter().filter_map(ReportedFailure::pod).collect();
+    let is_called = |pod: &str| match pods.is_empty() {
+        true => pod.split('/').next() == Some(service.namespace.as_str()),
+        false => pods.contains(pod),
+    };
+    let mut proxies = context.running_proxies(cluster).into_iter();
+    proxies
+        .find(|proxy| !proxy.refusal.is_empty() && is_called(&proxy.pod))
+        .map(|proxy| quote_untrusted(&proxy.refusal))
 }
 
 /// Returns one problem for each sidecar fault that an agent reports. Skips `unreachable` pods, which already have a problem.

@@ -99,7 +99,12 @@ fn problem(
         }
         _ => String::new(),
     };
+    let stray = stray_addresses(context, service);
     let next_step = match from {
+        _ if reason == CallFailureReason::NoHealthyUpstream && !stray.is_empty() => format!(
+            "correct the EndpointSlice, or the Pod: no pod has the address {stray}. Use --allow-endpoints only for an endpoint \
+             that is no pod"
+        ),
         Some(from) => format!(
             "run `sealane explain {service} --from {from}`: it shows every endpoint and gateway, and why \
              it is used or not"
@@ -115,6 +120,13 @@ fn problem(
         message: join_nonempty([format!("calls to {service}{there} failed: {why}"), expected]),
         next_step,
     }
+}
+
+/// The addresses of a service's ready endpoints that belong to no pod.
+fn stray_addresses(context: &DiagnosisContext<'_>, service: &ServiceKey) -> String {
+    let shards = context.facts.state.shards_of(service).filter(|(_, shard)| shard.strict);
+    let endpoints = shards.flat_map(|(_, shard)| shard.endpoints.values());
+    list(endpoints.filter(|endpoint| endpoint.ready && endpoint.stray).map(|endpoint| endpoint.address))
 }
 
 /// The ports of a service's exports, for callers that ask for a port which their import lacks.

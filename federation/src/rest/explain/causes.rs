@@ -12,6 +12,8 @@ use sealane_core::name::{ClusterName, ServiceKey};
 pub(super) struct ImportEvidence<'a> {
     pub(super) key: &'a ServiceKey,
     pub(super) exporters: &'a [&'a ClusterName],
+    /// The exporters whose agents are silent although their leases are kept.
+    pub(super) silent: &'a [&'a ClusterName],
     /// Whether the import is ready; `None` if there is none.
     pub(super) ready: Option<bool>,
     /// The importer's failed calls, as both ends report them.
@@ -29,6 +31,7 @@ impl ImportEvidence<'_> {
                 return Vec::from_iter(self.backend_cause(problem, backend, cluster.as_ref()));
             }
             AffectedObject::Cluster(cluster) => Some(cluster),
+            AffectedObject::Federation => None,
             _ => return Vec::new(),
         };
         let intermittent = match problem.code {
@@ -58,6 +61,13 @@ impl ImportEvidence<'_> {
             _ if problem.severity != ProblemSeverity::Error => false,
             Code::AgentClockWrong => self.ready == Some(false),
             Code::ProxyAtLimit | Code::ProxyRestarting => true,
+            // Callers that wait report nothing new.
+            Code::ApplicationHangs => {
+                self.failures.iter().any(|seen| seen.reason == FailureReason::ApplicationHangs)
+            }
+            Code::MostClustersSilent => {
+                self.silent.contains(&exporter) && self.ongoing(Some(exporter)).next().is_some()
+            }
             Code::HighErrorRate => {
                 let is_there =
                     |edge: &RequestEdge| edge.peer_cluster.as_ref().is_none_or(|peer| peer == exporter);
@@ -65,7 +75,6 @@ impl ImportEvidence<'_> {
             }
             Code::SidecarUnreachable => calls_fail_with(FailureReason::UpstreamUnreachable),
             Code::ApplicationRefuses => calls_fail_with(FailureReason::ApplicationRefused),
-            Code::ApplicationHangs => calls_fail_with(FailureReason::ApplicationHangs),
             Code::CallsFail => self.ready == Some(true) && calls_fail(),
             _ => false,
         }
@@ -138,7 +147,8 @@ mod tests {
         edges: &[(RequestEdge, RequestCounts)],
     ) -> Vec<Cause> {
         let (key, west) = ("shop/cart".parse().unwrap(), "west".parse().unwrap());
-        ImportEvidence { key: &key, exporters: &[&west], ready: Some(ready), failures, edges }.causes(problem)
+        ImportEvidence { key: &key, exporters: &[&west], silent: &[], ready: Some(ready), failures, edges }
+            .causes(problem)
     }
 
     #[test]

@@ -106,7 +106,9 @@ impl RequestRecord {
         if sinks.counts_requests() {
             let application =
                 dial.filter(|_| mtls.is_none() && !self.is_local).and_then(|dial| match dial.address.host {
-                    sealane_core::model::endpoint::GatewayHost::Ip(address) => Some(address),
+                    sealane_core::model::endpoint::GatewayHost::Ip(address) => {
+                        Some((address, self.status.is_failure()))
+                    }
                     sealane_core::model::endpoint::GatewayHost::Dns(_) => None,
                 });
             client.metrics.record(labels, self.status, duration, application);

@@ -124,7 +124,7 @@ pub(crate) async fn handle_connection(
     let permit = match port_server.limiter.acquire(source) {
         Ok(permit) => permit,
         Err(rejection) => {
-            context.metrics.rejected_at_limit(rejection.reason(), source);
+            context.metrics.refused(rejection.reason(), source);
             return reset_on_drop(&client);
         }
     };

@@ -35,12 +35,12 @@ impl StatsReporter {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let metrics = &self.connections.metrics;
         let (requests, limit) = (metrics.requests.edges.take_report(), metrics.last_refusal.take_limit());
-        let denied_source = metrics.last_refusal.take_denied_source();
+        let refusal = metrics.last_refusal.take_refusal();
         let is_empty = failures.is_empty()
             && traffic.is_empty()
             && requests.edges.is_empty()
             && limit.is_empty()
-            && denied_source.is_empty();
+            && refusal.is_empty();
         (!is_known || !is_empty).then_some(ProxyStatsReport {
             failures,
             traffic,
@@ -48,7 +48,7 @@ impl StatsReporter {
             version,
             requests,
             limit,
-            denied_source,
+            refusal,
         })
     }
 }

@@ -124,13 +124,14 @@ impl ServiceRequests {
         }
     }
 
-    /// Counts a request that has ended. `application` is the pod that answered, if no later proxy counts that.
+    /// Counts a request that has ended. `application` is the pod that got it and whether it failed, if no later proxy counts
+    /// that.
     pub(crate) fn record(
         &self,
         mut labels: EdgeRef<'_>,
         status: RequestStatus,
         duration: Duration,
-        application: Option<IpAddr>,
+        application: Option<(IpAddr, bool)>,
     ) {
         labels.backend.take_if(|backend| **backend == self.service);
         let ServiceCounts { edges, pods } = &mut *lock(&self.counts);
@@ -153,11 +154,11 @@ impl ServiceRequests {
             at
         });
         edges[at].record(status, duration);
-        if let Some(address) =
-            application.filter(|address| pods.len() < MAX_PODS || pods.contains_key(address))
+        if let Some((address, has_failed)) =
+            application.filter(|(address, _)| pods.len() < MAX_PODS || pods.contains_key(address))
         {
             let (requests, errors) = pods.entry(address).or_default();
-            (*requests, *errors) = (*requests + 1, *errors + u64::from(status.is_failure()));
+            (*requests, *errors) = (*requests + 1, *errors + u64::from(has_failed));
         }
     }
 

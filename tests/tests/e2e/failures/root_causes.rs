@@ -10,6 +10,8 @@ use sealane_demo::harness::{
 };
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 /// `east` calls `shop/cart` in `west` steadily.
@@ -128,9 +130,41 @@ fn a_changed_port_and_a_removed_export_are_named_by_status_and_explain() {
 fn a_gateway_names_the_source_that_it_denies() {
     in_lab(async |lab| {
         let mut calls = Calls::start(lab).await?;
-        calls.west.gateway.take().context("no gateway")?.kill();
-        calls.west.run_gateway(&["--allow-from=192.0.2.0/24".into()]).await?;
-        wait_for_only(&calls.federation, Code::GatewayUnreachable, "not in its --allow-from").await.map(drop)
+        for (option, cause) in [
+            ("--allow-from=192.0.2.0/24", "not in its --allow-from"),
+            ("--proxy-protocol-from=127.0.0.0/8", "no valid PROXY protocol v2 header"),
+        ] {
+            calls.west.gateway.take().context("no gateway")?.kill();
+            calls.west.run_gateway(&[option.into()]).await?;
+            wait_for_only(&calls.federation, Code::GatewayUnreachable, cause).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn an_application_that_closes_without_a_response_is_named_by_its_pod() {
+    in_lab(async |lab| {
+        let mut calls = Calls::start(lab).await?;
+        calls.west.pods.get_mut("cart-1").and_then(|pod| pod.app.take()).context("no application")?.kill();
+        let listener = TcpListener::bind((lab.address(3, 101), 8080)).await?;
+        let closing = async {
+            loop {
+                drop(listener.accept().await?.0.read(&mut [0; 4096]).await);
+            }
+        };
+        let named = wait::until_true("the pod has an error rate", WAIT_TIMEOUT, async || {
+            let problems = calls.federation.client()?.problems().await?.context("no problems")?.problems;
+            ensure!(
+                problems.iter().any(|one| one.message.contains("closed connection: shop/cart-1")),
+                "{problems:?}"
+            );
+            Ok(true)
+        });
+        tokio::select! {
+            failed = closing => failed,
+            named = named => named.map(drop),
+        }
     });
 }
 

@@ -56,6 +56,32 @@ fn unreachable_gateway_that_listens_on_another_port_says_so() {
 }
 
 #[test]
+fn a_proxy_that_runs_says_whom_it_refuses() {
+    let refusing = |role| ProxySummary { refusal: "refuses them".to_owned(), ..proxy(role, "shop/p") };
+    let mut fixture = failing_calls();
+    fixture.summary("west").proxies.push(refusing(ProxyRole::Gateway));
+    fixture.fail_calls(("east", Some("west")), "shop/pay", CallFailureReason::PeerRefused, 40);
+    let [found] = &fixture.problems()[..] else { panic!("{:?}", fixture.codes()) };
+    assert!(found.message.ends_with("A gateway of west refuses them"), "{found:?}");
+
+    let mut fixture = failing_calls();
+    let pod = endpoint("west", 1);
+    fixture.summary("east").failures[0].address = format!("{}:{}", pod.address, pod.inbound_port.unwrap());
+    fixture.summary("west").proxies.push(refusing(ProxyRole::Sidecar));
+    assert!(fixture.problems()[0].message.ends_with("in west refuses them"), "{:?}", fixture.problems());
+}
+
+#[test]
+fn an_address_that_belongs_to_no_pod_is_named() {
+    let mut fixture = DiagnosisFixture::shop();
+    let stray = crate::model::endpoint::Endpoint { stray: true, ..endpoint("west", 1) };
+    let expected = format!("no pod has the address {}", stray.address);
+    fixture.world.put("west", vec![put_endpoints("shop/cart", vec![stray])]);
+    fixture.fail_calls(("east", None), "shop/cart", CallFailureReason::NoHealthyUpstream, 9);
+    assert!(fixture.problems()[0].next_step.contains(&expected), "{:?}", fixture.problems());
+}
+
+#[test]
 fn restarts_without_failed_calls_are_no_problem() {
     let mut fixture = DiagnosisFixture::shop();
     fixture.summary("west").proxies.push(faulty(ProxyRole::Gateway, ProxyFaultKind::Restarting));
@@ -115,7 +141,7 @@ fn a_high_error_rate_names_the_pods() {
         None,
         [
             "its callers got an error for 50 of 100 requests in the last minute",
-            "the application of shop/cart in west responded to 50% of requests with a server error: shop/cart-1 (50 of 50)",
+            "the application of shop/cart in west responded to 50% of requests with a server error or a closed connection: shop/cart-1 (50 of 50)",
             "read the log of these pods. `sealane tap shop/cart --failures` shows the requests",
         ],
     );
