@@ -63,6 +63,9 @@ const MAX_MESSAGE_SIZE: usize = 64 * 1024 * 1024;
 /// The error of a proxy with `--mesh` whose agent lacks the feature `local-calls`.
 const AGENT_TOO_OLD: &str =
     "this pod is meshed, but the agent does not support local calls: upgrade the agent";
+/// The error of a proxy with `--mesh` whose pod is not meshed.
+const POD_NOT_MESHED: &str =
+    "it accepts no connections, because it has --mesh, but its pod lacks the label sealane.dev/mesh=sidecar";
 
 /// The reason why the config stream ended.
 #[derive(Debug, thiserror::Error)]
@@ -398,11 +401,16 @@ impl DiscoveryClient {
     /// Builds the status report for the agent: the applied config version, errors and denied calls.
     fn report(&self) -> wire::ProxyApplied {
         let (version, revision) = self.applied;
-        let too_old = if self.is_agent_too_old() { AGENT_TOO_OLD } else { "" };
+        let lacks_mesh = self.requires_mesh && self.mesh.is_none() && version > 0;
+        let waits_for = match (self.is_agent_too_old(), lacks_mesh) {
+            (true, _) => AGENT_TOO_OLD,
+            (false, true) => POD_NOT_MESHED,
+            (false, false) => "",
+        };
         let errors = [
             self.rejected.error(),
             self.mesh_error.clone(),
-            too_old.to_owned(),
+            waits_for.to_owned(),
             self.current.gateway_port_status.borrow().error.clone(),
         ];
         let error = errors.into_iter().filter(|error| !error.is_empty()).collect::<Vec<_>>().join("; ");
@@ -624,6 +632,16 @@ mod tests {
         assert_eq!(features(discovery.hello_with_mesh_features()), [true, false]);
         discovery.apply(wire::ProxyDelta { mesh: Some(Default::default()), ..delta(1, true) }).unwrap();
         assert_eq!(features(discovery.hello_with_mesh_features()), [true, true]);
+    }
+
+    #[tokio::test]
+    async fn proxy_reports_that_its_pod_is_not_meshed() {
+        let mut discovery = discovery(&SharedConfig::new());
+        discovery.set_requires_mesh(true);
+        discovery.welcome.hello.get_or_insert_default().features.push(hello::FEATURE_LOCAL_CALLS.to_owned());
+        assert_eq!(discovery.apply(delta(1, true)).unwrap().error, POD_NOT_MESHED);
+        let meshed = wire::ProxyDelta { mesh: Some(Default::default()), ..delta(2, true) };
+        assert!(!discovery.apply(meshed).unwrap().error.contains(POD_NOT_MESHED));
     }
 
     #[tokio::test]
