@@ -2,6 +2,7 @@
 //! other clusters drop its endpoints.
 
 use crate::console::{DemoConsole, format_duration};
+use crate::harness::traffic::RequestTally;
 use crate::harness::{TrafficGenerator, inspect, wait};
 use crate::topology::{DemoEnvironment, PROPAGATION_TIMEOUT};
 use anyhow::{Result, ensure};
@@ -30,13 +31,14 @@ pub async fn agent_killed(
     })
     .await?;
     console.timed("the lease expired", "lease expired after an agent's death", lapsed);
-    while killed.elapsed() < lapsed + margin {
+    // A busy machine needs longer for enough requests.
+    let needs_more = |tally: RequestTally| tally.failed == 0 && tally.answered() < 100;
+    while killed.elapsed() < lapsed + margin || needs_more(traffic.so_far()) {
         assert_not_withdrawn(world).await?;
         tokio::time::sleep(wait::POLL_INTERVAL).await;
     }
     let tally = traffic.stop().await;
     ensure!(tally.failed == 0, "{} requests failed: {:?}", tally.failed, tally.failures);
-    ensure!(tally.answered() > 100, "only {} requests were answered", tally.answered());
     console.proved(&format!(
         "{} after the kill, east and edge still have west's endpoints, because west's gateway answers their probes",
         format_duration(killed.elapsed())
