@@ -41,7 +41,7 @@ pub enum BodyFraming {
 }
 
 impl BodyFraming {
-    fn from_length(length: u64) -> Self {
+    pub(crate) fn from_length(length: u64) -> Self {
         if length == 0 { Self::None } else { Self::Length(length) }
     }
 }

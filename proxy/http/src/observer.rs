@@ -7,6 +7,7 @@ mod hpack;
 mod http1;
 mod http2;
 mod huffman;
+mod outline;
 #[cfg(test)]
 mod tests;
 

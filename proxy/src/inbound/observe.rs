@@ -3,7 +3,7 @@
 use crate::io::tcp_stream::{PeerStream, poll_read_filled};
 use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::ProxyMetrics;
-use crate::telemetry::requests::{EdgeRef, RequestStatus, ServiceRequests};
+use crate::telemetry::requests::{EdgePosition, EdgeRef, RequestStatus, ServiceRequests};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::identity::SpiffeId;
@@ -24,6 +24,7 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 struct InboundRecorder {
     metrics: Arc<ProxyMetrics>,
     requests: Arc<ServiceRequests>,
+    position: Option<EdgePosition>,
     /// The caller's cluster and identity; `None` for a plaintext caller.
     caller: Option<(ClusterName, SpiffeId)>,
     application: SocketAddr,
@@ -41,7 +42,7 @@ impl RequestRecorder for InboundRecorder {
     fn end(&mut self, (began, detail): Self::Request, response: ObservedResponse) {
         let (status, duration) =
             (RequestStatus { http: response.status, grpc: response.grpc_status }, began.elapsed());
-        let labels = EdgeRef {
+        let labels = || EdgeRef {
             peer_cluster: self.caller.as_ref().map(|(cluster, _)| cluster),
             peer_workload: self.caller.as_ref().and_then(|(_, id)| id.workload_name()),
             is_encrypted: self.caller.is_some(),
@@ -54,11 +55,11 @@ impl RequestRecorder for InboundRecorder {
                 .proxy_error
                 .is_none()
                 .then(|| (self.application.ip(), status.is_failure() || is_dropped));
-            self.requests.record(labels, status, duration, application);
+            self.requests.record(&mut self.position, labels, (status, duration), application);
         }
         if let Some(mut detail) = detail {
             detail.reason = response.proxy_error.unwrap_or_default();
-            let (edge, address) = (self.requests.edge(labels), self.application.to_string());
+            let (edge, address) = (self.requests.edge(labels()), self.application.to_string());
             self.metrics.sinks.end(CompletedRequest { detail: *detail, edge, address, status, duration });
         }
     }
@@ -84,6 +85,7 @@ impl<'a, S> ObservedStream<'a, S> {
                 let recorder = InboundRecorder {
                     metrics: Arc::clone(metrics),
                     requests,
+                    position: None,
                     caller,
                     application,
                     closed_by: None,

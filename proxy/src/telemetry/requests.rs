@@ -6,7 +6,7 @@ mod edges;
 mod exposition;
 mod status;
 
-pub(crate) use edges::{EdgeRef, ServiceRequests};
+pub(crate) use edges::{EdgePosition, EdgeRef, ServiceRequests};
 pub(crate) use status::RequestStatus;
 
 use super::metrics::TrafficDirection;
@@ -155,7 +155,7 @@ pub fn sample_edge_metrics(service: &ServiceKey) -> Result<String, std::fmt::Err
     let (edges, mut registry, mut text) =
         (Arc::<EdgeTable>::default(), Registry::with_prefix("sealane_proxy"), String::new());
     let requests = edges.service(ConnectionSide::Calling, service);
-    requests.record(EdgeRef::default(), RequestStatus::default(), std::time::Duration::ZERO, None);
+    requests.record(&mut None, EdgeRef::default, Default::default(), None);
     registry.register_collector(Box::new(exposition::EdgeCollector(edges)));
     prometheus_client::encoding::text::encode(&mut text, &registry).map(|()| text)
 }

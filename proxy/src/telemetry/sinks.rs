@@ -7,6 +7,7 @@ mod access_log;
 pub(crate) mod otlp;
 mod span;
 mod tap;
+mod trace_context;
 
 use super::requests::RequestStatus;
 use access_log::AccessLog;
@@ -22,11 +23,11 @@ use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1::{ProxyWelcome, Telemetry};
 use sealane_proto::summary::v1::{Tap, TapEvents};
 use sealane_route::matches::RouteRequest;
-use span::SpanContext;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 use tap::TapRegistry;
+use trace_context::SpanContext;
 
 /// Longer methods and paths are cut.
 const MAX_METHOD_BYTES: usize = 32;

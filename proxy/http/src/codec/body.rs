@@ -117,7 +117,7 @@ impl BodyScanner {
 
     /// Whether the body has ended. This is never true for `UntilClose`.
     pub fn is_done(&self) -> bool {
-        self.state == State::Done
+        matches!(self.state, State::Done)
     }
 
     /// Whether the next byte is payload, not chunked framing.

@@ -74,7 +74,7 @@ pub(super) fn is_framing_header(name: &[u8]) -> bool {
 }
 
 /// The elements of a comma-separated list, without surrounding whitespace. Empty elements are included.
-pub(super) fn list_elements(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn list_elements(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
@@ -85,7 +85,7 @@ pub(super) fn is_connection_auth(value: &[u8]) -> bool {
 }
 
 /// Parses a Content-Length value, and checks it against the earlier one of the same head.
-pub(super) fn parse_content_length(value: &[u8], earlier: Option<u64>) -> Result<u64, ParseError> {
+pub(crate) fn parse_content_length(value: &[u8], earlier: Option<u64>) -> Result<u64, ParseError> {
     let append_digit =
         |length: u64, byte: &u8| length.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
     match value.iter().try_fold(0, append_digit).filter(|length| !value.is_empty() && *length <= MAX_LENGTH) {
@@ -125,8 +125,11 @@ pub(super) fn offset_of(part: &[u8], bytes: &[u8]) -> usize {
 }
 
 /// The lines of the input, each with its line ending.
-pub(crate) fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    bytes.split_inclusive(|byte| *byte == b'\n')
+pub(crate) fn lines(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let end = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
+        bytes.split_off(..end).filter(|line| !line.is_empty())
+    })
 }
 
 /// Splits a head after its start line. Empty lines before the start line belong to the first part.

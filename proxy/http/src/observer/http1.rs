@@ -1,7 +1,8 @@
 //! Follows the messages of an HTTP/1 connection.
 
+use super::outline::{HeadOutline, RequestMethod};
 use super::{HeadBuffer, ObservedResponse, RequestRecorder, proxy_error};
-use crate::codec::{BodyScanner, ParseError, RequestHead, head, parse_request, parse_response};
+use crate::codec::{BodyScanner, ParseError, head};
 use crate::http1::{RequestView, may_end_head};
 use crate::limits::Limits;
 use std::collections::VecDeque;
@@ -14,7 +15,7 @@ pub(super) struct Http1Observer<T> {
     request_body: Option<BodyScanner>,
     /// Whether the client sent bytes that are no request. The earlier requests may still get their responses.
     is_client_lost: bool,
-    waiting: VecDeque<(RequestHead, T)>,
+    waiting: VecDeque<(RequestMethod, T)>,
     response_head: HeadBuffer,
     /// The response to the first waiting request, once its head is complete.
     response: Option<(ObservedResponse, BodyScanner)>,
@@ -35,29 +36,34 @@ impl<T> Default for Http1Observer<T> {
 }
 
 impl HeadBuffer {
-    /// Takes a head from the start of `bytes`, or else keeps them all. `parse` returns a complete head with its length. The outer
-    /// `None` means that this is no head.
+    /// Takes a head from the start of `bytes`, or else keeps them all. `read` gets a complete head. The outer `None` means that
+    /// this is no head.
     fn take_head<H>(
         &mut self,
         bytes: &mut &[u8],
         limits: &Limits,
-        parse: impl FnOnce(&[u8]) -> Result<Option<(H, usize)>, ParseError>,
+        read: impl FnOnce(&HeadOutline<'_>, &[u8]) -> Result<H, ParseError>,
     ) -> Option<Option<H>> {
         let earlier = self.bytes.len();
-        let parsed = if earlier == 0 {
-            parse(bytes).ok()?
+        let new = &bytes[..bytes.len().min(limits.max_head_bytes - earlier)];
+        let all = if earlier == 0 {
+            new
         } else {
-            self.push(&bytes[..bytes.len().min(limits.max_head_bytes - earlier)], limits)?;
-            if may_end_head(&self.bytes, earlier, limits) { parse(&self.bytes).ok()? } else { None }
+            self.push(new, limits)?;
+            if may_end_head(&self.bytes, earlier, limits) { &self.bytes[..] } else { &[] }
         };
-        let Some((head, length)) = parsed else {
+        let Some(outline) = HeadOutline::scan(all) else {
+            if new.len() < bytes.len() {
+                return None;
+            }
             if earlier == 0 {
-                self.push(bytes, limits)?;
+                self.push(new, limits)?;
             }
             *bytes = &[];
             return Some(None);
         };
-        *bytes = bytes.get(length.checked_sub(earlier)?..)?;
+        let head = read(&outline, &all[..outline.len]).ok()?;
+        *bytes = bytes.get(outline.len.checked_sub(earlier)?..)?;
         if earlier > 0 {
             *self = HeadBuffer::default();
         }
@@ -88,16 +94,13 @@ impl<T> Http1Observer<T> {
             *bytes = &bytes[body.scan(bytes).ok()?..];
             return Some(());
         }
-        let parse = |bytes: &[u8]| {
-            Ok(parse_request(bytes, limits)?.map(|head| {
-                let (length, request) = (head.len, recorder.begin(&RequestView::new(&bytes[..head.len])));
-                ((head, request), length)
-            }))
+        let read = |outline: &HeadOutline<'_>, bytes: &[u8]| {
+            Ok((outline.request()?, recorder.begin(&RequestView::new(bytes))))
         };
-        if let Some((head, request)) = self.request_head.take_head(bytes, limits, parse)? {
+        if let Some(((method, framing), request)) = self.request_head.take_head(bytes, limits, read)? {
             // Accept what a lenient server accepts.
-            self.request_body = Some(BodyScanner::response(head.body, limits));
-            self.waiting.push_back((head, request));
+            self.request_body = Some(BodyScanner::response(framing, limits));
+            self.waiting.push_back((method, request));
         }
         (self.waiting.len() < MAX_PIPELINED_REQUESTS).then_some(())
     }
@@ -114,8 +117,8 @@ impl<T> Http1Observer<T> {
                 None => self.read_response_head(&mut bytes, limits)?,
             }
             if let Some((response, _)) = self.response.take_if(|(_, body)| body.is_done()) {
-                let (head, request) = self.waiting.pop_front()?;
-                let is_tunnel = response.status == 101 || head.is_connect && response.status < 300;
+                let (method, request) = self.waiting.pop_front()?;
+                let is_tunnel = method.opens_tunnel(response.status);
                 recorder.end(request, response);
                 if is_tunnel {
                     return None;
@@ -126,19 +129,20 @@ impl<T> Http1Observer<T> {
     }
 
     fn read_response_head(&mut self, bytes: &mut &[u8], limits: &Limits) -> Option<()> {
-        let (request, _) = self.waiting.front()?;
-        let parse = |bytes: &[u8]| {
-            Ok(parse_response(bytes, request, limits)?.map(|head| {
-                let find_error = || {
-                    let mut headers = head::lines(&bytes[..head.len]).filter_map(head::split_header);
-                    proxy_error(headers.find(|(name, _)| name.eq_ignore_ascii_case(b"proxy-status"))?.1)
-                };
-                let proxy_error = if head.status >= 400 { find_error() } else { None };
-                let response = ObservedResponse { status: head.status, grpc_status: None, proxy_error };
-                ((response, BodyScanner::response(head.body, limits)), head.len)
-            }))
+        let (method, _) = self.waiting.front()?;
+        let read = |outline: &HeadOutline<'_>, bytes: &[u8]| {
+            let (status, framing) = outline.response(*method)?;
+            let find_error = || {
+                let mut headers = head::lines(bytes).filter_map(head::split_header);
+                proxy_error(headers.find(|(name, _)| name.eq_ignore_ascii_case(b"proxy-status"))?.1)
+            };
+            let proxy_error = if status >= 400 { find_error() } else { None };
+            Ok((
+                ObservedResponse { status, grpc_status: None, proxy_error },
+                BodyScanner::response(framing, limits),
+            ))
         };
-        let response = self.response_head.take_head(bytes, limits, parse)?;
+        let response = self.response_head.take_head(bytes, limits, read)?;
         self.response = response.filter(|(response, _)| response.status >= 200 || response.status == 101);
         Some(())
     }

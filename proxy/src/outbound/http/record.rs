@@ -111,7 +111,7 @@ impl RequestRecord {
                     }
                     sealane_core::model::endpoint::GatewayHost::Dns(_) => None,
                 });
-            client.metrics.record(labels, self.status, duration, application);
+            client.metrics.record(&mut None, || labels, (self.status, duration), application);
         }
         if let Some(detail) = self.detail.take() {
             let (edge, address) = (client.metrics.edge(labels), address(choice));

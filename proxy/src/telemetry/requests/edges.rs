@@ -89,8 +89,17 @@ impl EdgeSeries {
 struct ServiceCounts {
     /// Sorted by [`EdgeRef`].
     edges: Vec<EdgeSeries>,
+    /// Changes whenever edges move.
+    generation: u64,
     /// The requests and errors of each application since the last report.
     pods: BTreeMap<IpAddr, (u64, u64)>,
+}
+
+/// Where an edge was found. A connection whose labels never change keeps it, so that its requests compare no labels.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EdgePosition {
+    generation: u64,
+    index: usize,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -124,17 +133,10 @@ impl ServiceRequests {
         }
     }
 
-    /// Counts a request that has ended. `application` is the pod that got it and whether it failed, if no later proxy counts
-    /// that.
-    pub(crate) fn record(
-        &self,
-        mut labels: EdgeRef<'_>,
-        status: RequestStatus,
-        duration: Duration,
-        application: Option<(IpAddr, bool)>,
-    ) {
+    /// Finds or creates an edge.
+    fn locate(&self, counts: &mut ServiceCounts, mut labels: EdgeRef<'_>) -> EdgePosition {
         labels.backend.take_if(|backend| **backend == self.service);
-        let ServiceCounts { edges, pods } = &mut *lock(&self.counts);
+        let ServiceCounts { edges, generation, .. } = counts;
         let find =
             |edges: &[EdgeSeries], labels| edges.binary_search_by(|series| EdgeRef::of(series).cmp(&labels));
         let mut found = find(edges, labels);
@@ -143,8 +145,9 @@ impl ServiceRequests {
                 EdgeRef { route: OVERFLOW_ROUTE, is_encrypted: labels.is_encrypted, ..EdgeRef::default() };
             found = find(edges, labels);
         }
-        let at = found.unwrap_or_else(|at| {
+        let index = found.unwrap_or_else(|at| {
             self.edge_count.fetch_add(1, Ordering::Relaxed);
+            *generation += 1;
             let (edge, has_backend) = (self.edge(labels), labels.backend.is_some());
             let (counts, reported, duration_sum, statuses) = Default::default();
             edges.insert(
@@ -153,7 +156,23 @@ impl ServiceRequests {
             );
             at
         });
-        edges[at].record(status, duration);
+        EdgePosition { generation: *generation, index }
+    }
+
+    /// Counts a request that has ended. `position` is from an earlier request with the same labels, or `None`. `application` is
+    /// the pod that got the request and whether it failed, if no later proxy counts that.
+    pub(crate) fn record<'a>(
+        &self,
+        position: &mut Option<EdgePosition>,
+        labels: impl FnOnce() -> EdgeRef<'a>,
+        (status, duration): (RequestStatus, Duration),
+        application: Option<(IpAddr, bool)>,
+    ) {
+        let counts = &mut *lock(&self.counts);
+        position.take_if(|position| position.generation != counts.generation);
+        let index = position.get_or_insert_with(|| self.locate(counts, labels())).index;
+        let ServiceCounts { edges, pods, .. } = counts;
+        edges[index].record(status, duration);
         if let Some((address, has_failed)) =
             application.filter(|(address, _)| pods.len() < MAX_PODS || pods.contains_key(address))
         {
@@ -164,7 +183,7 @@ impl ServiceRequests {
 
     /// Takes the counts since the last report, and removes idle edges.
     fn take_report(&self) -> RequestSummary {
-        let (ServiceCounts { edges, pods }, mut report) =
+        let (ServiceCounts { edges, generation, pods }, mut report) =
             (&mut *lock(&self.counts), RequestSummary::default());
         let before = edges.len();
         edges.retain_mut(|series| {
@@ -173,6 +192,7 @@ impl ServiceRequests {
             report.edges.extend((new.requests > 0).then(|| (series.edge.clone(), new)));
             series.idle_reports < MAX_IDLE_REPORTS
         });
+        *generation += u64::from(edges.len() < before);
         self.edge_count.fetch_sub(before - edges.len(), Ordering::Relaxed);
         let pod = |(address, (requests, errors)): (IpAddr, _)| PodRequests {
             service: self.service.clone(),
@@ -233,9 +253,9 @@ mod tests {
     fn record(table: &EdgeTable, route: &str, http: u16) {
         let cart = table.service(ConnectionSide::Calling, &"shop/cart".parse().unwrap());
         cart.record(
-            EdgeRef { route, ..EdgeRef::default() },
-            RequestStatus { http, grpc: None },
-            Duration::ZERO,
+            &mut None,
+            || EdgeRef { route, ..EdgeRef::default() },
+            (RequestStatus { http, grpc: None }, Duration::ZERO),
             None,
         );
     }
@@ -251,6 +271,25 @@ mod tests {
         assert_eq!(
             series.iter().flat_map(|series| &series.statuses).map(|(_, count)| count).sum::<u64>(),
             3_800
+        );
+    }
+
+    #[test]
+    fn a_kept_position_follows_its_edge_when_others_come_and_go() {
+        let (table, mut position) = (EdgeTable::default(), None);
+        let cart = table.service(ConnectionSide::Calling, &"shop/cart".parse().unwrap());
+        for report in 0..=MAX_IDLE_REPORTS + 1 {
+            let labels = || EdgeRef { route: "shop/z", ..EdgeRef::default() };
+            cart.record(&mut position, labels, Default::default(), None);
+            if report == 0 {
+                record(&table, "shop/a", 200);
+            }
+            table.take_report();
+        }
+        let [series] = &table.series()[..] else { panic!("not one edge") };
+        assert_eq!(
+            (series.edge.route.as_str(), series.counts.requests),
+            ("shop/z", u64::from(MAX_IDLE_REPORTS) + 2)
         );
     }
 

@@ -1,6 +1,7 @@
 //! Sends spans to a collector, as OTLP over HTTP. A batch that fails is dropped.
 
-use super::{CompletedRequest, RequestSinks, span};
+use super::span::{Attributes, text, write_spans};
+use super::{CompletedRequest, RequestSinks};
 use anyhow::{Context, Result, ensure};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{Request, Uri};
@@ -9,7 +10,7 @@ use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
 use sealane_core::identity::SpiffeId;
 use sealane_runtime::egress::{Egress, EgressTarget};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -19,6 +20,8 @@ use tokio::time::{sleep, timeout};
 const MAX_QUEUED_REQUESTS: usize = 1024;
 /// How long a batch collects spans.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
+/// Requests share the exporter's thread, and must not wait for a whole batch to be encoded.
+const REQUESTS_PER_YIELD: usize = 16;
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The traced requests that wait for the exporter.
@@ -51,10 +54,11 @@ pub(crate) async fn run_exporter(sinks: &RequestSinks, own_id: impl Fn() -> Spif
     loop {
         let batch = sinks.spans.next_batch().await;
         let settings = sinks.settings.load_full();
-        let (endpoint, body) =
-            (&settings.telemetry.otlp_endpoint, encode(own_id(), &settings.cluster, &batch).await);
+        let endpoint = &settings.telemetry.otlp_endpoint;
+        let id = own_id();
+        let export = async { post(endpoint, encode(id, &settings.cluster, &batch).await?, mark).await };
         // Box the future, so that a proxy without traces does not keep its memory.
-        let result = timeout(EXPORT_TIMEOUT, Box::pin(post(endpoint, body, mark))).await;
+        let result = timeout(EXPORT_TIMEOUT, Box::pin(export)).await;
         let result = result.context("it did not answer in time").flatten();
         match &result {
             Ok(()) if is_failing => tracing::info!(endpoint, "the collector accepts spans again"),
@@ -74,22 +78,23 @@ pub(crate) async fn run_exporter(sinks: &RequestSinks, own_id: impl Fn() -> Spif
     }
 }
 
-async fn encode(id: SpiffeId, cluster: &str, batch: &[CompletedRequest]) -> Bytes {
+async fn encode(id: SpiffeId, cluster: &str, batch: &[CompletedRequest]) -> Result<Bytes> {
     let (namespace, name) = id.workload_name().unwrap_or(("", "sealane-gateway"));
-    let resource = Value::from(span::attributes([
-        ("service.name", json!(name)),
-        ("service.namespace", json!(namespace)),
-        ("k8s.cluster.name", json!(cluster)),
-    ]));
+    let resource = json!({"attributes": Attributes(&[
+        ("service.name", text(name)),
+        ("service.namespace", text(namespace)),
+        ("k8s.cluster.name", text(cluster)),
+    ])});
     let scope = json!({"name": "sealane-proxy", "version": env!("CARGO_PKG_VERSION")});
-    let mut spans = Vec::new();
-    for request in batch {
-        spans.extend(span::spans(request).iter().map(Value::to_string));
-        // Requests share this thread, and must not wait for a whole batch.
+    let mut body =
+        format!(r#"{{"resourceSpans":[{{"resource":{resource},"scopeSpans":[{{"scope":{scope},"spans":["#)
+            .into_bytes();
+    for requests in batch.chunks(REQUESTS_PER_YIELD) {
+        requests.iter().try_for_each(|request| write_spans(request, &mut body))?;
         tokio::task::yield_now().await;
     }
-    let spans = spans.join(",");
-    format!(r#"{{"resourceSpans":[{{"resource":{{"attributes":{resource}}},"scopeSpans":[{{"scope":{scope},"spans":[{spans}]}}]}}]}}"#).into()
+    body.extend(b"]}]}]}");
+    Ok(body.into())
 }
 
 async fn post(endpoint: &str, body: Bytes, mark: Option<u32>) -> Result<()> {
