@@ -198,7 +198,7 @@ fn is_host_gateway(proxy: &ProxyStatus) -> bool {
 fn reconnect_key(proxy: &ProxyStatus) -> (&str, &str) {
     match &proxy.pod {
         Some(pod) => (pod, ""),
-        None if proxy.role == "gateway" => (&proxy.spiffe_id, &proxy.inbound_address),
+        None if is_host_gateway(proxy) => (&proxy.spiffe_id, &proxy.inbound_address),
         None => (&proxy.spiffe_id, ""),
     }
 }

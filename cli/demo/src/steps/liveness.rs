@@ -32,7 +32,7 @@ pub async fn agent_killed(
     .await?;
     console.timed("the lease expired", "lease expired after an agent's death", lapsed);
     // A busy machine needs longer for enough requests.
-    let needs_more = |tally: RequestTally| tally.failed == 0 && tally.answered() < 100;
+    let needs_more = |tally: RequestTally| tally.failed == 0 && tally.answered() <= 100;
     while killed.elapsed() < lapsed + margin || needs_more(traffic.so_far()) {
         assert_not_withdrawn(world).await?;
         tokio::time::sleep(wait::POLL_INTERVAL).await;

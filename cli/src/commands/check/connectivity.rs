@@ -74,7 +74,8 @@ pub(super) async fn run(
     let ok = called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty();
     // A test call that succeeds does not show that the application answers the other calls. It follows no route.
     let stands = |cause: &Cause| {
-        cause.intermittent && (cause.backend.is_some() || went_to(&called.hops, &cause.cluster))
+        // An older server marks no cause as intermittent.
+        (cause.intermittent || cause.code == Code::ApplicationHangs.as_str()) && (cause.backend.is_some() || went_to(&called.hops, &cause.cluster))
     };
     causes.retain(|cause| {
         args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str())

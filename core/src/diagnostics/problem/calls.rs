@@ -172,7 +172,7 @@ impl<'a> FailureIndex<'a> {
         indices.filter_map(|index| self.all.get(*index)).any(|call| call.report.ongoing)
     }
 
-    fn failures_of(&self, service: &ServiceKey) -> impl Iterator<Item = &ReportedFailure<'a>> + Clone {
+    fn failures_of(&self, service: &ServiceKey) -> impl Iterator<Item = &ReportedFailure<'a>> {
         let indices = self.of_service.get(service).into_iter().flatten();
         indices.filter_map(|index| Some(&self.all.get(*index)?.report))
     }

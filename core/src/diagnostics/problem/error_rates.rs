@@ -86,7 +86,7 @@ fn of_pods(
     let failing = pods.iter().filter(|pod| pod.errors > 0);
     let named =
         failing.map(|pod| format!("{} ({} of {})", quote_untrusted(&pod.pod), pod.errors, pod.requests));
-    let seen = callers.map(|counts| (counts.failures(), counts.requests));
+    let seen = callers.map(|counts| (failed(counts), counts.requests));
     // Retries, and the pods of other clusters, can hide the errors from the callers.
     let is_hidden = seen.is_some_and(|(errors, requests)| error_rate_severity(errors, requests).is_none());
     let (seen_errors, seen_requests) = seen.unwrap_or((errors, requests));

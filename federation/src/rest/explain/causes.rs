@@ -62,9 +62,7 @@ impl ImportEvidence<'_> {
             Code::AgentClockWrong => self.ready == Some(false),
             Code::ProxyAtLimit | Code::ProxyRestarting => true,
             // Callers that wait report nothing new.
-            Code::ApplicationHangs => {
-                self.failures.iter().any(|seen| seen.reason == FailureReason::ApplicationHangs)
-            }
+            Code::ApplicationHangs => self.at(cluster).any(|seen| seen.reason == FailureReason::ApplicationHangs),
             Code::MostClustersSilent => {
                 self.silent.contains(&exporter) && self.ongoing(Some(exporter)).next().is_some()
             }
@@ -87,23 +85,27 @@ impl ImportEvidence<'_> {
         backend: &ServiceKey,
         cluster: Option<&ClusterName>,
     ) -> Option<Cause> {
-        let is_routed = self.failing_edges(backend).any(|edge| edge.service == *self.key);
+        let is_routed = || self.failing_edges(backend).any(|edge| edge.service == *self.key);
         let cluster = cluster.or(self.exporters.first().copied())?;
-        (is_routed && problem.severity == ProblemSeverity::Error).then(|| Cause {
+        (problem.severity == ProblemSeverity::Error && is_routed()).then(|| Cause {
             intermittent: true,
             backend: Some(backend.to_string()),
             ..cause(cluster, problem)
         })
     }
 
-    /// The ongoing failures of calls to a cluster, or of calls that reached none.
     fn ongoing(&self, cluster: Option<&ClusterName>) -> impl Iterator<Item = &SeenFailure> {
+        self.at(cluster).filter(|seen| seen.last_ms <= ONGOING_FAILURE_WINDOW_MS)
+    }
+
+    /// The failures of calls to a cluster, or of calls that reached none.
+    fn at(&self, cluster: Option<&ClusterName>) -> impl Iterator<Item = &SeenFailure> {
         self.failures.iter().filter(move |seen| {
             let called = match seen.side {
                 CallSide::Calling => seen.other.as_deref(),
                 CallSide::Called => Some(seen.cluster.as_str()),
             };
-            called == cluster.map(ClusterName::as_str) && seen.last_ms <= ONGOING_FAILURE_WINDOW_MS
+            called == cluster.map(ClusterName::as_str)
         })
     }
 
@@ -171,7 +173,11 @@ mod tests {
             error(Code::GatewayUnreachable, AffectedObject::Cluster(cluster.parse().unwrap()))
         };
         let problems = [idle("shop/pay"), idle("shop/cart"), cut("north"), cut("west")];
-        assert_eq!(problems.map(|problem| causes(&problem, false, &[], &[]).len()), [0, 1, 0, 1]);
+        let found = problems.iter().flat_map(|problem| causes(problem, false, &[], &[]));
+        assert_eq!(
+            Vec::from_iter(found.map(|cause| [cause.cluster, cause.code, cause.next_step])),
+            [["west", "no-endpoints", "repair it"], ["west", "gateway-unreachable", "repair it"]]
+        );
     }
 
     #[test]
