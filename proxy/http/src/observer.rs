@@ -70,9 +70,10 @@ pub struct HttpObserver<R: RequestRecorder> {
     limits: Limits,
 }
 
+#[allow(clippy::large_enum_variant, reason = "a box would cost each HTTP/1 request a cache miss")]
 enum ObserverState<T> {
     Detecting(Vec<u8>),
-    Http1(Box<Http1Observer<T>>),
+    Http1(Http1Observer<T>),
     Http2(Box<Http2Observer<T>>),
     Opaque,
 }
@@ -117,7 +118,7 @@ impl<R: RequestRecorder> HttpObserver<R> {
     fn detect(&mut self, bytes: &[u8]) {
         self.state = match detect(bytes) {
             Detection::NeedMore => return self.state = ObserverState::Detecting(bytes.to_vec()),
-            Detection::Http1 => ObserverState::Http1(Box::default()),
+            Detection::Http1 => ObserverState::Http1(Http1Observer::default()),
             Detection::Http2 => ObserverState::Http2(Box::default()),
             Detection::Opaque => ObserverState::Opaque,
         };

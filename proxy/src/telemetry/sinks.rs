@@ -1,6 +1,6 @@
 //! What gets single requests: the access log, taps and traces.
 //!
-//! Invariants: while none is on, a request costs one atomic load here. No sink makes a request wait: a full queue drops. A sink
+//! Invariants: while none is on, a request costs three atomic loads here. No sink makes a request wait: a full queue drops. A sink
 //! gets the method and the path, and no query, other header or body.
 
 mod access_log;
@@ -24,7 +24,7 @@ use sealane_proto::agent::v1::{ProxyWelcome, Telemetry};
 use sealane_proto::summary::v1::{Tap, TapEvents};
 use sealane_route::matches::RouteRequest;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 use tap::TapRegistry;
 use trace_context::SpanContext;
@@ -124,8 +124,10 @@ fn is_drawn(per_million: u32) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct RequestSinks {
     settings: ArcSwap<SinkSettings>,
-    /// Whether the settings turn on the access log or traces.
-    is_configured: AtomicBool,
+    /// Copies of the settings that every request reads, which cost less than loading `settings`.
+    is_logging: AtomicBool,
+    is_tracing: AtomicBool,
+    trace_per_million: AtomicU32,
     no_metrics: AtomicBool,
     access_log: AccessLog,
     spans: SpanQueue,
@@ -142,11 +144,11 @@ impl RequestSinks {
     /// Applies the settings of the proxy's agent.
     pub(crate) fn configure(&self, welcome: &ProxyWelcome) {
         let telemetry = welcome.telemetry.clone().unwrap_or_default();
-        let is_configured =
-            telemetry.log_failures || telemetry.log_successes || !telemetry.otlp_endpoint.is_empty();
         self.no_metrics.store(telemetry.no_request_metrics, Ordering::Relaxed);
+        self.is_logging.store(telemetry.log_failures || telemetry.log_successes, Ordering::Relaxed);
+        self.is_tracing.store(!telemetry.otlp_endpoint.is_empty(), Ordering::Relaxed);
+        self.trace_per_million.store(telemetry.trace_per_million, Ordering::Relaxed);
         self.settings.store(Arc::new(SinkSettings { cluster: welcome.cluster.clone(), telemetry }));
-        self.is_configured.store(is_configured, Ordering::Relaxed);
     }
 
     /// Whether requests are counted.
@@ -156,7 +158,9 @@ impl RequestSinks {
 
     /// Whether a called proxy looks for requests in a new connection.
     pub(crate) fn observes_requests(&self) -> bool {
-        self.counts_requests() || self.is_configured.load(Ordering::Relaxed)
+        self.counts_requests()
+            || self.is_logging.load(Ordering::Relaxed)
+            || self.is_tracing.load(Ordering::Relaxed)
     }
 
     /// Begins a request; `None` if no sink wants it. Only the calling side starts a trace.
@@ -165,17 +169,14 @@ impl RequestSinks {
         side: ConnectionSide,
         request: &impl RouteRequest,
     ) -> Option<Box<RequestDetail>> {
-        let is_tapped = self.taps.is_active();
-        if !is_tapped && !self.is_configured.load(Ordering::Relaxed) {
-            return None;
-        }
-        let telemetry = &self.settings.load().telemetry;
-        let span = (!telemetry.otlp_endpoint.is_empty()).then(|| {
-            let starts_trace = || side == ConnectionSide::Calling && is_drawn(telemetry.trace_per_million);
+        let span = self.is_tracing.load(Ordering::Relaxed).then(|| {
+            let starts_trace = || {
+                side == ConnectionSide::Calling && is_drawn(self.trace_per_million.load(Ordering::Relaxed))
+            };
             SpanContext::new(request.header("traceparent").as_deref(), starts_trace)
         });
         let span = span.flatten();
-        (is_tapped || span.is_some() || telemetry.log_failures || telemetry.log_successes)
+        (span.is_some() || self.taps.is_active() || self.is_logging.load(Ordering::Relaxed))
             .then(|| Box::new(RequestDetail::new(request.method(), request.path(), span)))
     }
 

@@ -32,6 +32,20 @@ impl RequestMethod {
     }
 }
 
+/// The offset of the first LF. Header lines are short, so testing a word at a time is faster than a call of `memchr`.
+fn line_end(bytes: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let (words, tail) = bytes.as_chunks::<8>();
+    for (index, word) in words.iter().enumerate() {
+        let other_bits = u64::from_le_bytes(*word) ^ (ONES * u64::from(b'\n'));
+        let zero_bytes = other_bits.wrapping_sub(ONES) & !other_bits & (ONES << 7);
+        if zero_bytes != 0 {
+            return Some(index * 8 + zero_bytes.trailing_zeros() as usize / 8);
+        }
+    }
+    Some(words.len() * 8 + tail.iter().position(|byte| *byte == b'\n')?)
+}
+
 fn header_value<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     let (own, rest) = line.split_at_checked(name.len())?;
     rest.trim_ascii_start().strip_prefix(b":").filter(|_| own.eq_ignore_ascii_case(name))
@@ -42,7 +56,9 @@ impl<'a> HeadOutline<'a> {
     pub(super) fn scan(bytes: &'a [u8]) -> Option<Self> {
         let mut outline =
             HeadOutline { len: 0, start_line: &[], content_length: None, transfer_framing: None };
-        for line in head::lines(bytes) {
+        while outline.len < bytes.len() {
+            let rest = &bytes[outline.len..];
+            let line = &rest[..=line_end(rest)?];
             outline.len += line.len();
             match line {
                 [b'\r', b'\n'] | [b'\n'] if outline.start_line.is_empty() => {}
