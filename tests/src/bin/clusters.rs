@@ -51,6 +51,11 @@ enum ClustersCommand {
         #[arg(last = true, required = true)]
         words: Vec<String>,
     },
+    /// Reboot a node that has no control plane, as a power loss does.
+    Reboot {
+        /// The name of the node, such as `east-2`.
+        node: String,
+    },
     /// Load images into the nodes; there is no registry.
     #[command(subcommand)]
     Images(ImagesCommand),
@@ -131,6 +136,7 @@ fn run(command: ClustersCommand) -> Result<ExitCode> {
             let error = running()?.node_command(&node, &words)?.exec();
             return Err(error).context("cannot enter the node");
         }
+        ClustersCommand::Reboot { node } => runtime.block_on(running()?.reboot(&node))?,
         ClustersCommand::Images(ImagesCommand::Load { file }) => {
             for line in runtime.block_on(running()?.load(&file))? {
                 println!("{line}");

@@ -91,6 +91,11 @@ impl EnvironmentCgroups {
         self.below(&Path::new(&self.name).join(cluster))
     }
 
+    /// The IDs of all processes of a node.
+    pub(super) fn processes_on(&self, node: NodePlan<'_>) -> BTreeSet<i32> {
+        self.below(&self.node_group(node))
+    }
+
     fn below(&self, group: &Path) -> BTreeSet<i32> {
         let mut inside = BTreeSet::new();
         for group in self.hierarchies.iter().flat_map(|h| tree(&h.mount.join(group))) {
@@ -101,7 +106,20 @@ impl EnvironmentCgroups {
     }
 
     fn remove(&self) -> bool {
-        let all = self.hierarchies.iter().flat_map(|h| tree(&h.mount.join(&self.name)));
+        self.remove_tree(Path::new(&self.name))
+    }
+
+    /// Removes a node's cgroups. Returns whether all are gone.
+    pub(super) fn remove_node(&self, node: NodePlan<'_>) -> bool {
+        self.remove_tree(&self.node_group(node))
+    }
+
+    fn node_group(&self, node: NodePlan<'_>) -> PathBuf {
+        Path::new(&self.name).join(&node.cluster.name).join(node.name())
+    }
+
+    fn remove_tree(&self, group: &Path) -> bool {
+        let all = self.hierarchies.iter().flat_map(|h| tree(&h.mount.join(group)));
         // Try to remove every cgroup, even if one of them is not empty yet.
         all.filter(|group| std::fs::remove_dir(group).is_err()).count() == 0
     }

@@ -1,6 +1,7 @@
-//! Fault injection: kills, freezes, resumes or restarts one program or a whole cluster.
+//! Fault injection: kills, freezes, resumes or restarts one program or a whole cluster, and reboots a node.
 
 use super::cgroup::EnvironmentCgroups;
+use super::node::StartingNode;
 use super::node::daemon::NodeDaemon;
 use super::{Environment, RunningCluster};
 use crate::WAIT_TIMEOUT;
@@ -60,6 +61,36 @@ impl Environment {
         started.iter().try_for_each(|node| NodeDaemon::restart(node, program).map(drop))
     }
 
+    /// Reboots a node as a power loss does: every process is killed, and `/run` and the cgroups are lost. Its disk and its address stay.
+    ///
+    /// # Errors
+    /// Fails if there is no such node, if it has a control plane, or if it does not start.
+    pub async fn reboot(&mut self, name: &str) -> Result<()> {
+        let groups = EnvironmentCgroups::of(&self.state_dir.group())?;
+        let has_node = |cluster: &&mut RunningCluster| cluster.plan.nodes().any(|node| node.name() == name);
+        let cluster = self
+            .record
+            .clusters
+            .iter_mut()
+            .find(has_node)
+            .with_context(|| format!("there is no node {name}"))?;
+        let found =
+            cluster.plan.nodes().zip(&mut cluster.inits).skip(1).find(|(node, _)| node.name() == name);
+        let (plan, init) =
+            found.with_context(|| format!("{name} runs the control plane: reboot a node of --worker"))?;
+        until_true(&format!("{name} is off"), WAIT_TIMEOUT, async || {
+            Ok(send(groups.processes_on(plan).into_iter().collect(), Signal::KILL)? == 0
+                && groups.remove_node(plan))
+        })
+        .await?;
+        let pki = self.state_dir.cluster(&plan.cluster.name).join("pki");
+        let mut node = StartingNode::make(&self.state_dir, &groups, plan, &pki)?;
+        *init = node.boot().await?;
+        node.start_kubelet_and_proxy().await?;
+        drop(node);
+        self.state_dir.write(&self.record)
+    }
+
     /// The IDs of all processes of a cluster, including its pods.
     pub(super) fn processes(&self, cluster: &str) -> Result<Vec<i32>> {
         let RunningCluster { plan, .. } = self.cluster(cluster)?;
@@ -74,7 +105,7 @@ fn runs(pid: i32, program: &str) -> bool {
 }
 
 /// Whether `argument` is on the process's command line.
-fn has_argument(pid: i32, argument: &str) -> bool {
+pub(super) fn has_argument(pid: i32, argument: &str) -> bool {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0).any(|arg| arg == argument.as_bytes())
 }

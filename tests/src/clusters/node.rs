@@ -57,7 +57,7 @@ impl<'a> StartingNode<'a> {
         plan.nodes().map(|node| Self::make(env_dir, groups, node, &pki)).collect()
     }
 
-    fn make(
+    pub(super) fn make(
         env_dir: &EnvironmentDir,
         groups: &EnvironmentCgroups,
         plan: NodePlan<'a>,

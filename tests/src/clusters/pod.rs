@@ -126,6 +126,13 @@ impl Pod {
         }
     }
 
+    /// The PID of a process of the pod that still runs, and was started with this argument.
+    #[must_use]
+    pub fn process_with_argument(&self, argument: &str) -> Option<u32> {
+        let mut pids = self.processes.iter().map(|process| process.pid);
+        pids.find(|pid| super::faults::has_argument(pid.cast_signed(), argument))
+    }
+
     /// A shell command in a container's namespaces, which ends with the container. Unlike `kubectl exec`, it does not need
     /// the API server.
     ///
