@@ -282,3 +282,24 @@ injection:
     requests: {cpu: 10m, memory: 24Mi}
     # -- A sidecar's default resource limits; a pod can override them
     limits: {memory: 256Mi}
+
+nodeProxy:
+  # -- Whether to install the node proxy, a privileged DaemonSet in the namespace `sealane-node`. It meshes the pods that have the
+  # label `sealane.dev/mesh: node`, or whose namespace has it. It needs `injection.enabled`
+  enabled: false
+  # -- How long open connections may continue after an upgrade of the node proxy, or after their pod has left the mesh
+  drainSeconds: 86400
+  # -- The memory that one pod's worker may allocate, in MiB. A worker that needs more is restarted
+  workerMemoryMiB: 512
+  # -- The threads that serve connections in each worker
+  workerThreads: 1
+  # -- The resource requests of the supervisor and all workers of one node. There is no limit, because it would end all of them
+  requests: {cpu: 100m, memory: 256Mi}
+  # -- The nodes that run the node proxy. Pods in node mode cannot start on others
+  nodeSelector: {kubernetes.io/os: linux}
+  # -- The node proxy's PriorityClass. With a lower one, the kubelet may evict it and leave the node's pods without a network
+  priorityClassName: system-node-critical
+  # -- Annotations for the node proxy's pods
+  podAnnotations: {}
+  # -- The log filter of the supervisor and the workers
+  log: info

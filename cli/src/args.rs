@@ -283,6 +283,9 @@ pub enum Command {
     /// command.
     #[command(hide = true)]
     Capture(CaptureArgs),
+    /// Run the node proxy, or wait for it. The chart's DaemonSet and the pods' init containers run this command.
+    #[command(hide = true)]
+    NodeProxy(Box<sealane_node::Args>),
     /// Run the demo's sample application.
     #[command(hide = true)]
     App(AppArgs),

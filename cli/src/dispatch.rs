@@ -57,6 +57,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Call(args) => run_single_threaded(echo_app::call::run(args))?,
         Command::Overhear(args) => run_single_threaded(echo_app::sniff::run(args))?,
         Command::Capture(args) => sealane_capture::write(&args)?,
+        Command::NodeProxy(args) => sealane_node::run(*args)?,
         Command::Problem { code } => commands::problem::run(code, global.output)?,
         Command::Completion { shell } => completion::script(shell)?,
         Command::Complete { words } => {

@@ -6,6 +6,7 @@
 //! working agent. The agents are stopped first, because they would recreate everything.
 
 mod kinds;
+mod node_proxy;
 mod ownership;
 mod pagination;
 mod routes;
@@ -79,6 +80,7 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
             return cleaner.print_dry_run().await;
         }
     }
+    cleaner.remove_node_proxy().await?;
     cleaner.stop_agents().await?;
     for (kind, label) in &LABELLED_KINDS {
         cleaner.delete_labelled(kind, label).await?;
@@ -118,6 +120,9 @@ impl Uninstaller {
     /// Prints what would be removed.
     async fn print_dry_run(&self) -> Result<()> {
         println!("nothing was removed; with --yes, the command removes these objects:");
+        if let Some(daemon_set) = self.find_node_proxy().await? {
+            println!("{:24} {}", kinds::DAEMON_SET.kind, display_name(&daemon_set));
+        }
         for (kind, label) in &LABELLED_KINDS {
             let Some(resource) = kind.served(&self.client).await? else { continue };
             let all: Api<LenientObject> = Api::all_with(self.client.clone(), &resource);

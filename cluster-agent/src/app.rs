@@ -10,6 +10,7 @@ mod lease_holder;
 mod legacy_gateway;
 mod loops;
 mod maintenance;
+mod node_mode;
 mod node_outage;
 mod platform;
 mod route_status;
@@ -22,6 +23,7 @@ use crate::connection_stats::SummarySources;
 use crate::dns;
 use crate::health::gateways::{self, ExternalAddressChannels, GatewayPortProber, PodInfoPublisher};
 use crate::health::peer_probe;
+use crate::node_mode::{NodeModeController, NodeService};
 use crate::proxy_api::config_service::{ConfigService, PROBE_QUEUE_CAPACITY};
 use crate::proxy_api::listener::proxy_acceptor;
 use crate::route_queries::RouteQuerySources;
@@ -58,6 +60,7 @@ use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
 use sealane_proto::agent::v1::config_server::ConfigServer;
 use sealane_proto::agent::v1::identity_server::IdentityServer;
+use sealane_proto::agent::v1::node_server::NodeServer;
 use sealane_runtime::acceptor;
 use sealane_trust::tls::TlsIdentity;
 use shutdown::AgentShutdown;
@@ -304,6 +307,7 @@ impl Agent {
         tasks.spawn(expiry_warning::run_expiry_monitor(watched, stop.clone()));
         let index = self.spawn_source(&tasks, &stop, &platform)?;
         self.spawn_uplink(&tasks, &stop, &leadership, &index);
+        let node_mode = self.spawn_node_mode(&tasks, &stop, &platform, (&index, &leadership));
         let injected = self.spawn_injection(&tasks, &stop, &platform, (&index, &leadership))?;
         let sync_state = self.channels.source_status.sync_state();
         let pods = PodAttestor::new(index.clone(), sync_state, platform.reviews(), &self.own.trust_domain)
@@ -327,7 +331,7 @@ impl Agent {
         writers.close();
         let gate = ProxyAuthenticator::new(&self.ca);
         self.spawn_roots(&tasks, &stop, &gate, (&leadership, &pods));
-        self.spawn_services(&tasks, &stop, listener, &gate, (index, pods));
+        self.spawn_services(&tasks, &stop, listener, &gate, (index, pods, node_mode));
         self.spawn_dns(&tasks, &stop, dns);
         tasks.spawn(loops::persist_removal(
             self.state.clone(),
@@ -664,7 +668,7 @@ impl Agent {
         stop: &CancellationToken,
         listener: TcpListener,
         gate: &ProxyAuthenticator,
-        (index, pods): (Arc<RwLock<ClusterIndex>>, PodAttestor),
+        (index, pods, node_mode): (Arc<RwLock<ClusterIndex>>, PodAttestor, Option<NodeModeController>),
     ) {
         let c = &self.channels;
         let (probes, lane_events) = mpsc::channel(PROBE_QUEUE_CAPACITY);
@@ -685,6 +689,8 @@ impl Agent {
             stop.clone(),
         ));
         let grants = Arc::new(WorkloadTokenStore::of(&self.key_store, &self.ca));
+        let nodes =
+            node_mode.map(|controller| NodeService { controller, pods: pods.clone(), ca: self.ca.clone() });
         let identity = IdentityService {
             ca: self.ca.clone(),
             tokens: grants.clone(),
@@ -709,8 +715,11 @@ impl Agent {
             connections: Arc::new(AtomicU64::new(1)),
         };
         let acceptor = proxy_acceptor(listener, gate, &self.serving, stop);
-        let routes =
+        let mut routes =
             tonic::service::Routes::new(IdentityServer::new(identity)).add_service(ConfigServer::new(config));
+        if let Some(nodes) = nodes {
+            routes = routes.add_service(NodeServer::new(nodes));
+        }
         tasks.spawn(sealane_runtime::grpc::serve(acceptor, routes));
         let (ca, serving, ttl) = (self.ca.clone(), self.serving.clone(), self.args.svid_ttl);
         tasks.spawn(loops::run_maintenance(ca, serving, ttl, grants, stop.clone()));

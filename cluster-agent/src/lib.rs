@@ -10,6 +10,7 @@ pub mod args;
 pub mod connection_stats;
 pub mod dns;
 pub mod health;
+mod node_mode;
 pub mod proxy_api;
 pub mod route_queries;
 pub mod status;

@@ -19,7 +19,7 @@ pub const GATEWAY_ADDRESS_ANNOTATION: &str = "sealane.dev/gateway-address";
 
 /// The label with which a namespace or a pod opts in to sidecar injection (`enabled`), or a pod opts out (`disabled`).
 pub const INJECT_LABEL: &str = "sealane.dev/inject";
-/// The label with which a namespace or a pod joins the mesh (`sidecar`), or stays out of it (`disabled`).
+/// The label with which a namespace or a pod joins the mesh (`sidecar` or `node`), or stays out of it (`disabled`).
 pub const MESH_LABEL: &str = "sealane.dev/mesh";
 /// The annotation of a pod whose sidecar was injected for [`MESH_LABEL`]. Its value is `sidecar`.
 pub const INJECTED_MESH: &str = "sealane.dev/injected-mesh";
@@ -88,11 +88,13 @@ pub enum MeshMode {
     ImportsOnly,
     /// A sidecar for all calls.
     Sidecar,
+    /// A worker of the node proxy for all calls.
+    Node,
 }
 
 /// A value of [`MESH_LABEL`] that this version does not know.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the label {MESH_LABEL} is {0:?}; it must be sidecar or disabled")]
+#[error("the label {MESH_LABEL} is {0:?}; it must be sidecar, node or disabled")]
 pub struct UnknownMeshMode(pub String);
 
 impl MeshMode {
@@ -104,6 +106,7 @@ impl MeshMode {
     pub fn requested<'a>(label: impl Fn(&str) -> Option<&'a str>) -> Result<Option<Self>, UnknownMeshMode> {
         match (label(MESH_LABEL), label(INJECT_LABEL)) {
             (Some("sidecar"), _) => Ok(Some(MeshMode::Sidecar)),
+            (Some("node"), _) => Ok(Some(MeshMode::Node)),
             (Some("disabled"), _) => Ok(Some(MeshMode::Disabled)),
             (Some(unknown), _) => Err(UnknownMeshMode(unknown.to_owned())),
             (None, Some("enabled")) => Ok(Some(MeshMode::ImportsOnly)),

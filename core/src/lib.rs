@@ -12,6 +12,7 @@ pub mod labels;
 pub mod model;
 pub mod name;
 pub mod net;
+pub mod node_mode;
 pub mod reply;
 pub mod state;
 #[cfg(test)]

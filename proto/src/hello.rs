@@ -31,6 +31,8 @@ pub const FEATURE_LOCAL_CALLS: &str = "local-calls";
 pub const FEATURE_REQUIRES_MESH: &str = "requires-mesh";
 /// The sidecar has a mesh configuration from an earlier stream.
 pub const FEATURE_HAS_MESH_CONFIG: &str = "has-mesh-config";
+/// The proxy is a worker of the node proxy. It needs its mesh configuration before its pod counts as meshed, and after.
+pub const FEATURE_NODE_WORKER: &str = "node-worker";
 /// The proxy or the agent applies routes and TrafficPolicies, or the server stores those that travel.
 pub const FEATURE_ROUTES: &str = "routes";
 /// The proxy enforces access rules with methods and paths, and rate limits.

@@ -22,6 +22,7 @@ use crate::role::gateway::gateway_port::GatewayPortServer;
 use crate::role::gateway::port_listeners;
 use crate::role::{gateway, sidecar};
 use crate::session::memory_budget;
+use crate::supervisor::SupervisorLink;
 use crate::telemetry::capture_check;
 use crate::telemetry::connection_stats::StatsReporter;
 use crate::telemetry::connections::ConnectionLog;
@@ -29,6 +30,7 @@ use crate::telemetry::metrics::ProxyMetrics;
 use crate::telemetry::sinks::otlp;
 use anyhow::{Context as _, bail};
 use args::{Args, Role};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_proto::agent::v1 as wire;
 use sealane_runtime::{acceptor, file};
@@ -60,6 +62,10 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn run(args: Args) -> anyhow::Result<()> {
     if let Some((flag, why)) = args.inapplicable_flag() {
         bail!("{flag} does not apply to this role, so remove it: {why}");
+    }
+    if let Some(bytes) = args.max_memory_mib.map(|mib| u64::from(mib) << 20) {
+        let limit = Rlimit { current: Some(bytes), maximum: Some(bytes) };
+        setrlimit(Resource::Data, limit).context("--max-memory-mib")?;
     }
     let runtime = args.runtime().context("cannot start the runtime")?;
     let ended = runtime.block_on(run_until_signal(args));
@@ -144,6 +150,24 @@ impl BackgroundTasks {
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(tokio::spawn(task));
     }
+
+    /// Spawns an accept loop that a sidecar keeps during its drain. A worker ends it, because its successor accepts from the
+    /// same socket.
+    fn spawn_listener(
+        &mut self,
+        args: &Args,
+        drain: &Drain,
+        accept: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (drain, is_shared) = (drain.clone(), args.node_worker);
+        self.spawn(async move {
+            tokio::select! {
+                biased;
+                () = drain.wait_draining(), if is_shared => {}
+                () = accept => {}
+            }
+        });
+    }
 }
 
 impl Drop for BackgroundTasks {
@@ -170,6 +194,17 @@ struct TrafficListeners {
 }
 
 impl ProxyListeners {
+    /// Binds the listeners, or receives them from the supervisor.
+    async fn open(args: &Args) -> anyhow::Result<(Self, Option<Arc<SupervisorLink>>)> {
+        if !args.node_worker {
+            return Ok((Self::bind(args)?, None));
+        }
+        let (supervisor, [inbound, capture, capture_inbound, admin]) = SupervisorLink::open().await?;
+        let (capture, capture_inbound) = (Some(capture), Some(capture_inbound));
+        let traffic = TrafficListeners { inbound, outbound: Vec::new(), capture, capture_inbound };
+        Ok((ProxyListeners { admin, probes: None, traffic }, Some(Arc::new(supervisor))))
+    }
+
     fn bind(args: &Args) -> anyhow::Result<Self> {
         let at = |flag, address: SocketAddr| {
             acceptor::bind(address).with_context(|| format!("{flag}: cannot listen on {address}"))
@@ -230,7 +265,7 @@ impl TrafficListeners {
             background.spawn(listeners::sync_listeners(Arc::clone(context)));
         }
         if let Some(listener) = self.capture {
-            background.spawn(capture::serve(Arc::clone(context), listener));
+            background.spawn_listener(args, &context.drain, capture::serve(Arc::clone(context), listener));
             if let Some(trial) = args.test_capture {
                 background.spawn(capture_check::run_capture_test(Arc::clone(&context.metrics), trial));
             }
@@ -253,7 +288,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     let directory = args.dir.as_deref().map(lock_state_dir).transpose()?;
     let mut background = BackgroundTasks { tasks: Vec::new(), _directory: directory };
     warn_without_pod(&args);
-    let listeners = ProxyListeners::bind(&args)?;
+    let (listeners, supervisor) = ProxyListeners::open(&args).await?;
     let own_addresses = listeners.own_addresses(args.advertise)?;
     let metrics = Arc::new(ProxyMetrics::new());
     let admin_state = Arc::new(admin::ProxyAdminState {
@@ -265,7 +300,8 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     });
     let admin_address = listeners.admin.local_addr()?;
     tracing::info!(address = %admin_address, "admin listener started");
-    background.spawn(admin::serve(Arc::clone(&admin_state), listeners.admin, admin_proxy_header(&args)));
+    let admin = admin::serve(Arc::clone(&admin_state), listeners.admin, admin_proxy_header(&args));
+    background.spawn_listener(&args, &drain, admin);
     if let Some(listener) = listeners.probes {
         // Serve the application's health probes before the proxy has an identity, because the application's health does not
         // depend on it.
@@ -294,24 +330,12 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         max_outbound: args.max_connections.get(),
         http_limits: args.http_limits(),
         identity_header_ports: args.identity_header_ports.clone(),
+        supervisor,
     });
     let delegated_certs = (args.role == Role::Gateway).then(|| identity_manager.delegated_certs());
     let inbound_address = listeners.traffic.inbound.local_addr()?;
-    let mut discovery = DiscoveryClient::new(
-        identity_manager.channel(),
-        hello(&args, inbound_address),
-        SnapshotBuilder::new(identity_manager.identity.clone()),
-        Arc::clone(&context.current),
-        Arc::clone(&metrics),
-        args.dir.as_deref().map(ConfigStore::new),
-    );
-    discovery.set_app_ports(InboundCapture::from_listener(args.capture_inbound));
-    discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(&context), delegated_certs.clone()));
-    discovery.report_drain(context.drain.clone());
-    discovery.set_requires_mesh(args.mesh);
-    discovery.restore();
-    discovery
-        .set_stats_reporter(StatsReporter::new(Arc::clone(&context.connections), context.identity.clone()));
+    let discovery =
+        discovery_client(&args, &context, (&identity_manager, delegated_certs.clone()), inbound_address);
     let (results, probed) = mpsc::channel(PROBE_RESULT_QUEUE_LEN);
     background.spawn(identity_manager.run_renewal(metrics, discovery.welcomed()));
     background.spawn(discovery.run(probed));
@@ -326,15 +350,47 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     port_listeners::wait_first_bind_attempt(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
     // Setting the admin listener's proxy context cannot fail, because it is set only here.
-    let _ = admin_state.context.set(context);
+    let _ = admin_state.context.set(Arc::clone(&context));
+    if let Some(supervisor) = context.supervisor.clone() {
+        supervisor.report_ready().await?;
+        background.spawn(async move {
+            context.drain.wait_draining().await;
+            supervisor.report_draining();
+        });
+    }
     tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
+}
+
+/// Creates the client of the agent, and applies the saved configuration.
+fn discovery_client(
+    args: &Args,
+    context: &Arc<ProxyContext>,
+    (identity_manager, delegated_certs): (&IdentityManager, Option<Arc<DelegatedCertCache>>),
+    inbound_address: SocketAddr,
+) -> DiscoveryClient {
+    let mut discovery = DiscoveryClient::new(
+        identity_manager.channel(),
+        hello(args, inbound_address),
+        SnapshotBuilder::new(identity_manager.identity.clone()),
+        Arc::clone(&context.current),
+        Arc::clone(&context.metrics),
+        args.dir.as_deref().map(ConfigStore::new),
+    );
+    discovery.set_app_ports(InboundCapture::from_listener(args.capture_inbound));
+    discovery.set_query_handler(ProxyQueryHandler::new(Arc::clone(context), delegated_certs));
+    discovery.report_drain(context.drain.clone());
+    discovery.set_requires_mesh(args.mesh);
+    discovery.restore();
+    discovery
+        .set_stats_reporter(StatsReporter::new(Arc::clone(&context.connections), context.identity.clone()));
+    discovery
 }
 
 /// The mark for the proxy's own sockets, if it captures traffic and may set one.
 fn socket_mark(args: &Args) -> Option<u32> {
     let mark = (args.capture.is_some() && capture::may_mark()).then_some(capture::SOCKET_MARK);
-    if args.capture.is_some() && mark.is_none() {
+    if args.capture.is_some() && mark.is_none() && !args.node_worker {
         tracing::warn!(
             "the proxy cannot mark its sockets (CAP_NET_ADMIN is missing): the redirect rule must exclude \
              the proxy's user"
@@ -406,6 +462,7 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
     hello.features.push(sealane_proto::hello::FEATURE_ROUTES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_REQUEST_POLICIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
+    hello.features.extend(args.node_worker.then(|| sealane_proto::hello::FEATURE_NODE_WORKER.to_owned()));
     wire::ProxyHello {
         hello: Some(hello),
         role: role.into(),
@@ -429,7 +486,6 @@ fn lock_state_dir(directory: &Path) -> anyhow::Result<File> {
 /// Raises the file descriptor limit to the hard limit. A connection needs two descriptors, one more for each side whose send
 /// buffer was ever full, and two for each splice pipe.
 fn raise_descriptor_limit() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         limit.current = limit.maximum;

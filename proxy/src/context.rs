@@ -6,6 +6,7 @@ use crate::io::drain::Drain;
 use crate::io::splice::PipePool;
 use crate::session::memory_budget::MemoryBudget;
 use crate::session::migration::pending::MigrationRegistry;
+use crate::supervisor::SupervisorLink;
 use crate::telemetry::connections::ConnectionLog;
 use crate::telemetry::metrics::{ProxyMetrics, TrafficDirection};
 use sealane_trust::tls::TlsIdentity;
@@ -44,6 +45,8 @@ pub(crate) struct ProxyContext {
     pub(crate) http_limits: sealane_http::Limits,
     /// The application ports whose inbound requests get the identity header.
     pub(crate) identity_header_ports: Vec<u16>,
+    /// The channel to the supervisor, if this proxy is a worker of the node proxy.
+    pub(crate) supervisor: Option<Arc<SupervisorLink>>,
 }
 
 impl ProxyContext {

@@ -19,6 +19,7 @@ mod outbound;
 pub mod preview;
 mod role;
 mod session;
+mod supervisor;
 mod telemetry;
 mod timeouts;
 mod tls;

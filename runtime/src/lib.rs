@@ -5,6 +5,7 @@
 
 pub mod acceptor;
 pub mod backoff;
+pub mod descriptor_channel;
 pub mod egress;
 pub mod env;
 pub mod error_text;

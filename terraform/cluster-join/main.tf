@@ -156,8 +156,8 @@ resource "helm_release" "cluster" {
       healthChecksFrom = [for range in var.cloud.gateway_load_balancer.health_checks_from : { ipBlock = { cidr = range } }]
     }
     rbac      = { coreDNS = { create = var.cloud.dns.multicluster } }
-    injection = { enabled = var.sidecars }
-  })], var.values)
+    injection = { enabled = var.sidecars || var.node_proxy }
+  })], var.node_proxy ? [yamlencode({ nodeProxy = { enabled = true } })] : [], var.values)
 
   depends_on = [helm_release.admission, helm_release.crds, kubernetes_labels.namespace]
 }

@@ -154,6 +154,12 @@ variable "sidecars" {
   default     = false
 }
 
+variable "node_proxy" {
+  description = "Whether to install the node proxy, a privileged DaemonSet that meshes the pods with the label `sealane.dev/mesh: node`. It also turns `sidecars` on."
+  type        = bool
+  default     = false
+}
+
 variable "node_local_dns" {
   description = "Whether the nodes run NodeLocal DNSCache, which asks the cluster's DNS server only for the cluster's own names. It then gets a stub domain for `clusterset.local`. Not needed on GKE."
   type        = bool

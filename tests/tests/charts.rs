@@ -374,6 +374,7 @@ fn every_rbac_rule_is_in_the_golden_list_with_its_reason() -> Result<()> {
                 "rbac.coreDNS.create=true",
                 "openshift=always",
                 "injection.enabled=true",
+                "nodeProxy.enabled=true",
             ][..],
         ),
         ("sealane-federation", &["backup.enabled=true", "backup.destination=s3://safe"]),

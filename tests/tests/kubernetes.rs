@@ -45,6 +45,8 @@ mod kind;
 mod lost_volume;
 #[path = "kubernetes/member.rs"]
 mod member;
+#[path = "kubernetes/node_mode.rs"]
+mod node_mode;
 #[path = "kubernetes/outage.rs"]
 mod outage;
 #[path = "kubernetes/platforms.rs"]

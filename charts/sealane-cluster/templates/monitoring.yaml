@@ -36,6 +36,15 @@ spec:
   podMetricsEndpoints:
     - port: sealane-admin
       interval: {{ $podMonitor.interval | default "30s" }}
+    {{- if include "sealane.nodeProxy" . }}
+    # A pod in node mode does not declare its worker's port. Without the label `container`, it is one target.
+    - interval: {{ $podMonitor.interval | default "30s" }}
+      relabelings:
+        - {sourceLabels: [__meta_kubernetes_pod_annotation_sealane_dev_node_proxy], regex: required, action: keep}
+        - {sourceLabels: [__meta_kubernetes_pod_ip], regex: "([0-9.]+)", targetLabel: __address__, replacement: "$1:15020"}
+        - {sourceLabels: [__meta_kubernetes_pod_ip], regex: "(.*:.*)", targetLabel: __address__, replacement: "[$1]:15020"}
+        - {regex: container, action: labeldrop}
+    {{- end }}
 {{- end }}
 {{- if .Values.gateway.enabled }}
 ---

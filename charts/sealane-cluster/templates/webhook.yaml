@@ -28,6 +28,9 @@ true
 {{- if eq ($injection.unknownDestinations | default "forward") "refuse" }}
 - --mesh-unknown-destinations=refuse
 {{- end }}
+{{- if include "sealane.nodeProxy" . }}
+- --node-proxy
+{{- end }}
 {{- range $injection.serviceRanges }}
 - --service-range={{ . }}
 {{- end }}

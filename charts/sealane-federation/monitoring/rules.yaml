@@ -230,6 +230,28 @@ groups:
           description: >-
             They get no configuration or certificate. `sealane status` names the pods, and the next step.
           runbook_url: docs/troubleshoot/problems.md#sidecar-disconnected
+      - alert: SealaneWorkersMissing
+        expr: >-
+          max(sealane_federation_problems{code="worker-missing"}) > 0
+        for: 5m
+        labels: {severity: warning, code: worker-missing}
+        annotations:
+          summary: >-
+            {{ $value }} pods in node mode have no working worker
+          description: >-
+            Their connections are not captured, or fail. `sealane status` names the pods, and the next step.
+          runbook_url: docs/troubleshoot/problems.md#worker-missing
+      - alert: SealanePodsStartUncaptured
+        expr: >-
+          max(sealane_federation_problems{code="starts-uncaptured"}) > 0
+        for: 5m
+        labels: {severity: warning, code: starts-uncaptured}
+        annotations:
+          summary: >-
+            {{ $value }} namespaces have pods in node mode without its init container
+          description: >-
+            After a reboot they call in plaintext until their workers run. `sealane status` names the pods.
+          runbook_url: docs/troubleshoot/problems.md#starts-uncaptured
       - alert: SealaneSidecarsUnreachable
         expr: >-
           max(sealane_federation_problems{code="sidecar-unreachable"}) > 0

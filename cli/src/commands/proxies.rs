@@ -260,7 +260,7 @@ impl ProxyEntry {
 /// agent answered the injection webhook when the pod was created.
 fn lacks_sidecar(pod: &KubectlPodMetadata, inject_namespaces: &BTreeSet<&str>) -> bool {
     let asks = match labels::MeshMode::requested(|name| pod.labels.get(name).map(String::as_str)) {
-        Ok(Some(own)) => own != labels::MeshMode::Disabled,
+        Ok(Some(own)) => matches!(own, labels::MeshMode::ImportsOnly | labels::MeshMode::Sidecar),
         Ok(None) => inject_namespaces.contains(pod.namespace.as_str()),
         Err(_) => false,
     };

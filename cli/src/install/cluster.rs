@@ -18,6 +18,7 @@ use crate::k8s::tools::selector;
 use anyhow::{Context, Result, bail};
 use sealane_client::output::{self, OutputFormat};
 use sealane_core::name::NetworkName;
+use sealane_core::node_mode::NODE_PROXY;
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
 use sealane_trust::oidc;
 use serde::Serialize;
@@ -100,6 +101,9 @@ pub async fn run(
     .await?;
     admission::write(servers, args, &issuer).await?;
     step("start the agent", rollout::wait_ready(&cluster, "agent", Duration::ZERO)).await?;
+    if args.node_proxy {
+        step("start the node proxy", wait_for_node_proxy(&cluster)).await?;
+    }
     if !orphans.is_empty() {
         step(
             "replace the gateways that have the cluster's previous root",
@@ -122,6 +126,15 @@ pub async fn run(
         &ClusterAddOutput { cluster, federation, trust_domain, reached, uncalled: not_callable },
         text,
     )
+}
+
+async fn wait_for_node_proxy(cluster: &KubectlCluster) -> Result<()> {
+    let (namespace, daemon_set) = (format!("--namespace={NODE_PROXY}"), format!("daemonset/{NODE_PROXY}"));
+    let waited =
+        cluster.kubectl(&["rollout", "status", &namespace, &daemon_set, "--timeout=280s"], b"").await;
+    waited
+        .map(drop)
+        .with_context(|| format!("`kubectl describe {namespace} {daemon_set}` and its pods' logs show why"))
 }
 
 /// The values that a new release starts from. Values files override them, and an existing release keeps its own.
@@ -275,6 +288,9 @@ fn join_values(added: &JoinValues, args: &AddArgs) -> Value {
         "root": added.root,
         "servers": added.servers,
     }});
+    if args.node_proxy {
+        (values["nodeProxy"], values["injection"]) = (json!({"enabled": true}), json!({"enabled": true}));
+    }
     if let Some(network) = &args.network {
         values["cluster"]["network"] = json!(network.to_string());
     }

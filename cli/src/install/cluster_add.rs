@@ -86,6 +86,10 @@ pub struct AddArgs {
     /// refuses the cluster if it finds an overlap [default: a network of its own, or for a member the one that it has].
     #[arg(long, value_name = "NAME", requires = "kube_context")]
     pub network: Option<NetworkName>,
+    /// Also install the node proxy, a privileged DaemonSet that meshes the pods with the label sealane.dev/mesh=node without
+    /// sidecars. It stays installed until the chart's value nodeProxy.enabled is false.
+    #[arg(long, requires = "kube_context")]
+    pub node_proxy: bool,
     /// The installation options.
     #[command(flatten)]
     pub common: InstallOptions,

@@ -42,6 +42,7 @@ const SERVICE: UninstallKind = v1("", "Service", "services");
 const ENDPOINT_SLICE: UninstallKind = v1("discovery.k8s.io", "EndpointSlice", "endpointslices");
 pub(super) const POD: UninstallKind = v1("", "Pod", "pods");
 pub(super) const STATEFUL_SET: UninstallKind = v1("apps", "StatefulSet", "statefulsets");
+pub(super) const DAEMON_SET: UninstallKind = v1("apps", "DaemonSet", "daemonsets");
 const LEASE: UninstallKind = v1("coordination.k8s.io", "Lease", "leases");
 const SECRET: UninstallKind = v1("", "Secret", "secrets");
 pub(super) const CLUSTER_PROPERTY: UninstallKind = UninstallKind {

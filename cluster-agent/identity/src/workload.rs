@@ -8,13 +8,15 @@
 mod bound_token;
 mod denial_events;
 mod grant_store;
+mod node_grant;
 mod pods;
 mod token_file;
 
 pub use grant_store::WorkloadTokenStore;
-pub use pods::PodAttestor;
+pub use node_grant::node_grant;
 pub(crate) use pods::ProxiedPod;
 pub use pods::audience;
+pub use pods::{NodeSupervisor, PodAttestor};
 pub(crate) use token_file::key_store_of;
 pub use token_file::{TokenFileError, await_agent, make_workload_token, write_workload_token};
 
@@ -83,7 +85,12 @@ impl Identity for IdentityService {
         let from = remote.ip().to_canonical();
         let wire::IssueToPodRequest { token, csr } = request.into_inner();
         let csr = Csr::parse(&csr).map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let pod_identity = self.pods.attest(&token, from).await.inspect_err(|denial| {
+        let attested = match node_grant::is_node_grant(&token) {
+            true => node_grant::verify(&self.ca, &token, sealane_trust::clock::now())
+                .and_then(|(namespace, uid)| self.pods.attest_worker(&namespace, uid, from)),
+            false => self.pods.attest(&token, from).await,
+        };
+        let pod_identity = attested.inspect_err(|denial| {
             tracing::warn!(%from, reason = denial.reason(), "no certificate issued for a pod's ServiceAccount token");
             self.pods.report_refusal(denial);
         })?;

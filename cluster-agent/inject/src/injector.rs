@@ -5,11 +5,11 @@
 //! or is refused if the `failurePolicy` is `Fail` or the pod asks for the identity header.
 
 use super::dry_run::{self, DRY_RUN_ANNOTATION, DryRunError, NamespaceState};
-use super::options::InjectOptions;
+use super::options::{InjectOptions, NamespaceMetadata};
 use super::plan::{self, AdmissionOutcome, InjectionVerdict, PodReview};
-use super::{SidecarSettings, mesh, patch, reinvocation};
+use super::{SidecarSettings, mesh, node_mode, patch, reinvocation};
 use sealane_agent_model::index::policy::PodMtlsMode;
-use sealane_agent_model::index::{ClusterIndex, PolicyKey};
+use sealane_agent_model::index::{ClusterIndex, NodeProxyInstallation, PolicyKey};
 use sealane_core::name::{NameError, Namespace};
 use sealane_core::net::cidr::Cidr;
 use serde_json::Value;
@@ -135,6 +135,11 @@ impl SidecarInjector {
             Ok(outcome) => return Ok(outcome),
             Err(error) => error,
         };
+        // The init container of node mode is the same for every pod, so it is added without a dry run.
+        let indexed = self.indexed_namespace(&review.namespace);
+        if review.requests_node_mode(&indexed) {
+            return Ok(review.node_outcome(&indexed, self.wait_patch(&review, &indexed)));
+        }
         if let Some(outcome) = self.cached_outcome(&review) {
             tracing::warn!(namespace = %review.namespace, %error, "the webhook is using the cached result of an earlier dry run");
             return Ok(outcome);
@@ -168,6 +173,9 @@ impl SidecarInjector {
     async fn check(&self, review: &PodReview) -> Result<AdmissionOutcome, ReviewError> {
         let state = dry_run::read_namespace(&self.client, &review.namespace).await?;
         self.cache().namespaces.insert(review.namespace.clone(), state.clone());
+        if review.requests_node_mode(&state.metadata) {
+            return self.check_node_mode(review, &state.metadata).await;
+        }
         let options = match review.inject_options(&state) {
             Ok(options) => options,
             Err(outcome) => return Ok(outcome),
@@ -201,6 +209,38 @@ impl SidecarInjector {
         outcome(review, &options, &verdict).ok_or(ReviewError::Ranges)
     }
 
+    /// Adds the init container, unless the API server admits the pod only without it.
+    async fn check_node_mode(
+        &self,
+        review: &PodReview,
+        namespace: &NamespaceMetadata,
+    ) -> Result<AdmissionOutcome, ReviewError> {
+        let PodReview { namespace: name, pod, .. } = review;
+        let mut patch = self.wait_patch(review, namespace);
+        if let Ok(changes) = &patch
+            && let Some(reason) = dry_run::refusal(&self.client, name, pod, changes).await?
+            && dry_run::refusal(&self.client, name, pod, &[]).await?.is_none()
+        {
+            patch = Err(reason);
+        }
+        Ok(review.node_outcome(namespace, patch))
+    }
+
+    fn wait_patch(&self, review: &PodReview, namespace: &NamespaceMetadata) -> Result<Vec<Value>, String> {
+        if self.index.read().unwrap_or_else(PoisonError::into_inner).node_proxy
+            == NodeProxyInstallation::Absent
+        {
+            return Err("the node proxy is not installed".to_owned());
+        }
+        node_mode::wait_patch(&review.pod, namespace, &self.settings)
+    }
+
+    fn indexed_namespace(&self, namespace: &Namespace) -> NamespaceMetadata {
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let part = index.namespaces.get(namespace).cloned().unwrap_or_default();
+        NamespaceMetadata { labels: part.labels, annotations: part.annotations }
+    }
+
     fn cached_outcome(&self, review: &PodReview) -> Option<AdmissionOutcome> {
         let state = self.cache().namespaces.get(&review.namespace)?;
         let options = match review.inject_options(&state) {
@@ -220,12 +260,7 @@ impl SidecarInjector {
     /// Compares the pod's sidecar with the indexed labels. If these are stale, the sidecar is only injected again, from the
     /// namespace's current state.
     fn has_sidecar_of_other_mode(&self, namespace: &Namespace, pod: &Value) -> bool {
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let unlabelled = BTreeMap::new();
-        mesh::has_sidecar_of_other_mode(
-            pod,
-            index.namespaces.get(namespace).map_or(&unlabelled, |part| &part.labels),
-        )
+        mesh::has_sidecar_of_other_mode(pod, &self.indexed_namespace(namespace).labels)
     }
 
     /// The AccessPolicy that refuses or reports plaintext callers of a pod. The index is complete here, because an agent is

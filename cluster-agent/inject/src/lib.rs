@@ -15,6 +15,7 @@ mod inbound;
 mod injector;
 mod mesh;
 mod namespaces;
+mod node_mode;
 mod options;
 mod patch;
 mod plan;
@@ -28,6 +29,7 @@ mod uid;
 mod webhook_config;
 
 pub use namespaces::follow as follow_namespaces;
+pub use options::ProxyOptions;
 pub use resources::{ResourceAmounts, SidecarResources};
 
 use clap::Args as ClapArgs;
@@ -39,6 +41,10 @@ use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_model::index::ClusterIndex;
 use sealane_core::name::{DnsName, NameError, Namespace, TrustDomain};
 use sealane_core::net::cidr::Cidr;
+use sealane_core::net::ports::{
+    APP_PROBE_PORT, CAPTURE_TEST_PORT, INBOUND_CAPTURE_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT,
+    SIDECAR_INBOUND_PORT,
+};
 use sealane_trust::tls::TlsIdentity;
 use std::net::SocketAddr;
 use std::sync::{Arc, RwLock};
@@ -49,16 +55,6 @@ use tokio_util::sync::CancellationToken;
 
 /// The annotation with the fingerprint of the configuration that a sidecar was injected for.
 const INJECTED_BY: &str = "sealane.dev/injected-by";
-/// The sidecar's ports: for other proxies, for redirected outbound traffic, and for probes and metrics.
-const SIDECAR_INBOUND_PORT: u16 = 15_008;
-const OUTBOUND_CAPTURE_PORT: u16 = 15_001;
-const SIDECAR_ADMIN_PORT: u16 = 15_020;
-/// The source port from which a sidecar tests that its pod's connections are captured.
-const CAPTURE_TEST_PORT: u16 = 15_003;
-/// The sidecar's additional ports if it captures inbound traffic: for redirected inbound traffic, and for the
-/// kubelet's probes of the application.
-const INBOUND_CAPTURE_PORT: u16 = 15_006;
-const APP_PROBE_PORT: u16 = 15_021;
 
 /// Sidecar injection options.
 #[derive(Debug, Clone, PartialEq, Eq, ClapArgs)]
@@ -88,6 +84,9 @@ pub struct InjectArgs {
     /// ranges [default: discovered from the API server].
     #[arg(long = "service-range", value_name = "CIDR", requires = "inject_listen")]
     pub service_ranges: Vec<Cidr>,
+    /// Enrol the pods with the label sealane.dev/mesh=node, while the DaemonSet sealane-node/sealane-node exists.
+    #[arg(long, requires = "inject_listen")]
+    pub node_proxy: bool,
 }
 
 /// The settings common to all injected sidecars.

@@ -15,7 +15,7 @@ pub(super) fn has_sidecar_of_other_mode(pod: &Value, namespace_labels: &BTreeMap
             Ok(MeshMode::Sidecar) => !has_mesh_sidecar(pod),
             Ok(MeshMode::ImportsOnly) => has_mesh_sidecar(pod),
             Ok(MeshMode::Disabled) => false,
-            Err(_) => true,
+            Ok(MeshMode::Node) | Err(_) => true,
         }
 }
 

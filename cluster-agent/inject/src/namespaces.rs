@@ -1,10 +1,11 @@
-//! Finds the namespaces that need the cluster's root certificates: the agents' own, and those with pods that have or will
+//! Finds the namespaces that need the cluster's root certificates: the agents' own, the node proxy's, and those with pods that have or will
 //! have a sidecar.
 
 use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_source::SourceSyncState;
 use sealane_core::labels::MeshMode;
 use sealane_core::name::Namespace;
+use sealane_core::node_mode::NODE_PROXY;
 use sealane_runtime::watch_ext;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -46,7 +47,9 @@ fn namespaces_needing_roots(index: &ClusterIndex, own: &Namespace) -> BTreeSet<N
         .namespaces
         .iter()
         .filter(|(_, part)| matches!(part.mesh_mode(), Ok(Some(MeshMode::ImportsOnly | MeshMode::Sidecar))));
-    let served = index.pods.iter().filter(|(_, pod)| pod.inbound_port.is_some());
+    let served = index.pods.iter().filter(|(key, pod)| {
+        pod.inbound_port.is_some() && !pod.mesh.node.is_announced() || key.namespace.as_str() == NODE_PROXY
+    });
     let all = enabled.map(|(name, _)| name).chain(served.map(|(key, _)| &key.namespace)).chain([own]);
     let is_active = |name: &&Namespace| index.namespaces.get(*name).is_none_or(|part| !part.terminating);
     all.filter(is_active).cloned().collect()

@@ -2,7 +2,7 @@
 
 use super::resources::{ResourceAmounts, SidecarResources};
 use super::uid::ProxyUid;
-use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, patch};
+use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, identity_header, patch};
 use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS};
 use sealane_core::labels::{
     IDENTITY_HEADER_PORTS, MIRROR_ANNOTATION, MeshMode, PROXY_LIMITS, PROXY_UID, UnknownMeshMode,
@@ -89,7 +89,7 @@ impl InjectOptions {
             return Ok(None);
         }
         let meshed = match requested_mode(pod, &namespace.labels).map_err(|error| error.to_string())? {
-            MeshMode::Disabled => return Ok(None),
+            MeshMode::Disabled | MeshMode::Node => return Ok(None),
             MeshMode::ImportsOnly => false,
             MeshMode::Sidecar => true,
         };
@@ -107,25 +107,79 @@ impl InjectOptions {
         let amounts = |name: &str| {
             annotation(name).parse::<ResourceAmounts>().map_err(|error| format!("{name}: {error}"))
         };
-        let port = |text: &str| text.parse::<NonZeroU16>().map_err(|_| format!("{text:?} is not a port"));
+        let ProxyOptions { excluded_ports, open_ports, excluded_ranges, identity_header_ports, proxy_limits } =
+            ProxyOptions::parse(annotation)?;
         Ok(Some(InjectOptions {
             meshed,
             mode,
             outbound,
-            excluded_ports: list(EXCLUDE_PORTS_ANNOTATION, annotation(EXCLUDE_PORTS_ANNOTATION), port)?,
-            open_ports: list(OPEN_PORTS, annotation(OPEN_PORTS), port)?,
-            excluded_ranges: list(
-                EXCLUDE_CIDRS_ANNOTATION,
-                annotation(EXCLUDE_CIDRS_ANNOTATION),
-                str::parse::<Cidr>,
-            )?,
-            identity_header_ports: list(IDENTITY_HEADER_PORTS, annotation(IDENTITY_HEADER_PORTS), port)?,
-            proxy_limits: proxy_limits(annotation)?,
+            excluded_ports,
+            open_ports,
+            excluded_ranges,
+            identity_header_ports,
+            proxy_limits,
             resources: defaults
                 .with_overrides(amounts(PROXY_REQUESTS_ANNOTATION)?, amounts(PROXY_LIMITS_ANNOTATION)?)?,
             uid: ProxyUid::choose(pod, namespace, annotation(PROXY_UID))?,
         }))
     }
+}
+
+/// The options that a sidecar and a worker of the node proxy share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProxyOptions {
+    /// The destination ports that are not captured.
+    pub excluded_ports: Vec<NonZeroU16>,
+    /// The application ports that bypass the proxy.
+    pub open_ports: Vec<NonZeroU16>,
+    /// The destination ranges that are not captured.
+    pub excluded_ranges: Vec<Cidr>,
+    /// The application ports whose requests get the caller's identity in a header.
+    pub identity_header_ports: Vec<NonZeroU16>,
+    proxy_limits: Vec<(&'static str, u32)>,
+}
+
+impl ProxyOptions {
+    /// Reads the options from annotations. `annotation` is empty for one that is not set.
+    ///
+    /// # Errors
+    /// Fails with the name of an invalid annotation, and the reason.
+    pub fn parse<'a>(annotation: impl Fn(&str) -> &'a str) -> Result<Self, String> {
+        let port = |text: &str| text.parse::<NonZeroU16>().map_err(|_| format!("{text:?} is not a port"));
+        let ports = |name: &str| list(name, annotation(name), port);
+        Ok(ProxyOptions {
+            excluded_ports: ports(EXCLUDE_PORTS_ANNOTATION)?,
+            open_ports: ports(OPEN_PORTS)?,
+            excluded_ranges: list(
+                EXCLUDE_CIDRS_ANNOTATION,
+                annotation(EXCLUDE_CIDRS_ANNOTATION),
+                str::parse::<Cidr>,
+            )?,
+            identity_header_ports: ports(IDENTITY_HEADER_PORTS)?,
+            proxy_limits: proxy_limits(&annotation)?,
+        })
+    }
+
+    /// Like [`ProxyOptions::parse`], but ignores an invalid annotation. `None` if that of the identity header is invalid, because
+    /// callers could forge the header without it.
+    pub fn parse_valid<'a>(annotation: impl Fn(&str) -> &'a str) -> Option<Self> {
+        let is_valid =
+            |name: &str| Self::parse(|other| if other == name { annotation(name) } else { "" }).is_ok();
+        let valid =
+            |name: &str| if name == IDENTITY_HEADER_PORTS || is_valid(name) { annotation(name) } else { "" };
+        Self::parse(&annotation).or_else(|_| Self::parse(valid)).ok()
+    }
+
+    /// The proxy's flags for the identity header and the limits.
+    #[must_use]
+    pub fn proxy_flags(&self) -> Vec<String> {
+        proxy_flags(&self.identity_header_ports, &self.proxy_limits)
+    }
+}
+
+pub(super) fn proxy_flags(identity_header_ports: &[NonZeroU16], limits: &[(&str, u32)]) -> Vec<String> {
+    let limits = limits.iter().map(|(name, value)| format!("--{name}={value}"));
+    identity_header::proxy_arg(identity_header_ports).into_iter().chain(limits).collect()
 }
 
 /// A pod's annotation, or else its namespace's; empty if neither has it.

@@ -4,9 +4,8 @@
 //! capture, an init container with CAP_NET_ADMIN runs first, writes the nftables redirect rules (the counterpart of
 //! Linkerd's iptables init container) and exits.
 
-use super::identity_header;
 use super::inbound::InboundCapturePlan;
-use super::options::InjectOptions;
+use super::options::{InjectOptions, proxy_flags};
 use super::{
     CAPTURE_TEST_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, SidecarSettings,
 };
@@ -137,7 +136,7 @@ pub(super) fn annotate(pod: &Value, annotations: &[(&str, String)]) -> Vec<Value
 }
 
 /// The patch that prepends values to a list in the pod's spec.
-fn prepend(pod: &Value, list: &str, values: Vec<Value>) -> Vec<Value> {
+pub(super) fn prepend(pod: &Value, list: &str, values: Vec<Value>) -> Vec<Value> {
     let path = format!("/spec/{list}");
     if !pod["spec"][list].is_array() {
         return vec![json!({"op": "add", "path": path, "value": values})];
@@ -228,8 +227,7 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
         args.extend(inbound.into_iter().flat_map(InboundCapturePlan::proxy_args));
     }
     args.extend(options.outbound.iter().map(|outbound| format!("--outbound={outbound}")));
-    args.extend(identity_header::proxy_arg(&options.identity_header_ports));
-    args.extend(options.proxy_limits.iter().map(|(name, value)| format!("--{name}={value}")));
+    args.extend(proxy_flags(&options.identity_header_ports, &options.proxy_limits));
     let mut container = container(PROXY_CONTAINER, &args, options, settings);
     let own =
         |name: &str, field: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field}}});

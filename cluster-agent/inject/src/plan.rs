@@ -2,12 +2,13 @@
 
 use super::dry_run::NamespaceState;
 use super::inbound::InboundCapturePlan;
-use super::options::{InjectOptions, NamespaceMetadata, SidecarCaptureMode};
+use super::options::{InjectOptions, NamespaceMetadata, SidecarCaptureMode, requested_mode};
 use super::patch::{self, CapturePlan};
 use super::uid::ProxyUid;
 use super::{INJECTED_BY, SidecarSettings, identity_header, sizing, strip};
 use data_encoding::HEXLOWER;
 use sealane_agent_model::index::PolicyKey;
+use sealane_core::labels::MeshMode;
 use sealane_core::name::Namespace;
 use sealane_core::net::cidr::Cidr;
 use serde_json::{Value, json};
@@ -125,6 +126,29 @@ impl PodReview {
         let options = options.map_err(refused)?.ok_or_else(AdmissionOutcome::default)?;
         let resources = sizing::fit(&options.resources, &self.pod, &namespace.constraints);
         Ok(InjectOptions { resources: resources.map_err(refused)?, ..options })
+    }
+
+    /// Whether the pod requests node mode.
+    pub(super) fn requests_node_mode(&self, namespace: &NamespaceMetadata) -> bool {
+        requested_mode(&self.pod, &namespace.labels) == Ok(MeshMode::Node)
+    }
+
+    /// The outcome for a pod in node mode: the patch with its init container, or the reason why it gets none.
+    pub(super) fn node_outcome(
+        &self,
+        namespace: &NamespaceMetadata,
+        patch: Result<Vec<Value>, String>,
+    ) -> AdmissionOutcome {
+        match patch {
+            Ok(changes) => AdmissionOutcome {
+                changes: [self.removal.clone(), changes].concat(),
+                ..AdmissionOutcome::default()
+            },
+            Err(reason) => AdmissionOutcome {
+                warning: Some(format!("the pod starts without waiting for the node proxy: {reason}")),
+                ..self.refused(&reason, namespace)
+            },
+        }
     }
 
     /// Whether the requested sidecar captures connections.

@@ -50,6 +50,7 @@ fn opt_out_reason(pod: &Value) -> &'static str {
         Ok(Some(MeshMode::ImportsOnly)) => {
             "the pod's label sealane.dev/inject requests a sidecar for imports only"
         }
+        Ok(Some(MeshMode::Node)) => "the pod's label sealane.dev/mesh requests the node proxy",
         _ => "the pod's label sealane.dev/mesh or sealane.dev/inject disables the sidecar",
     }
 }

@@ -10,6 +10,7 @@ pub mod ownership;
 mod restore_detection;
 mod token_file;
 mod token_review;
+pub mod worker_condition;
 
 pub use error_text::describe_api_error;
 pub use error_text::describe_watch_error;

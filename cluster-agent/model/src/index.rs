@@ -3,6 +3,7 @@
 //! An update that changes none of those fields is a no-op: [`ClusterIndex::apply`] reports no affected service, and nothing
 //! wakes up. A failed conversion names the field and the reason.
 
+mod containers;
 mod endpoint_slice;
 mod endpoints;
 mod export;
@@ -15,6 +16,7 @@ mod membership;
 mod mesh_changes;
 mod namespace;
 mod node;
+mod node_mode;
 mod node_outage;
 mod parse_error;
 mod pod;
@@ -27,6 +29,7 @@ mod route;
 mod routing_objects;
 pub mod service;
 
+pub use containers::ContainerList;
 pub use endpoint_slice::{PodRef, SERVICE_LABEL, SliceEndpoint, SliceInfo, SliceKey, SlicePort};
 pub use endpoints::EndpointsPart;
 pub use export::{
@@ -40,6 +43,7 @@ pub use membership::AnnouncedPods;
 pub use mesh_changes::MeshChanges;
 pub use namespace::{NamespacePart, NamespaceSelector};
 pub use node::NodeInfo;
+pub use node_mode::{NodeProxyInstallation, PodNodeState, WorkerCondition};
 pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PodInfo, SidecarBypass};
 pub use pod_mesh::PodMeshSettings;
 pub use policy::{IndexedPolicy, PolicyKey};
@@ -279,6 +283,8 @@ pub struct ClusterIndex {
     pub policies: BTreeMap<PolicyKey, IndexedPolicy>,
     /// The cluster's routes, TrafficPolicies and ReferenceGrants.
     pub routing: RoutingObjects,
+    /// Whether the node proxy is installed.
+    pub node_proxy: NodeProxyInstallation,
     system: SystemNamespace,
     slices_of: BTreeMap<ServiceKey, BTreeSet<SliceKey>>,
     /// Pods by IP. An address has several pods only until the agent learns that the old ones ended.

@@ -6,7 +6,7 @@ use sealane_core::diagnostics::requests::{RequestSummary, RoutingObjectSummary};
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
     ClusterHealthSummary, InvalidObjectReport, MAX_SUMMARY_BYTES, ProxyRole, ProxySummary, SidecarFault,
-    SidecarFaultKind, TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
+    TrafficStats, UndeclaredHttpPort, UnknownServiceLookup,
 };
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::Millis;
@@ -92,7 +92,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     // With several agent replicas, most sidecars are connected to another replica and look disconnected here. Their entries
     // get a separate byte budget in the summary, so that they do not displace other sidecar faults.
     let (disconnected, others): (Vec<_>, Vec<_>) =
-        sidecar_faults.into_iter().partition(|fault| fault.kind == SidecarFaultKind::Disconnected);
+        sidecar_faults.into_iter().partition(|fault| fault.kind.is_disconnection());
     let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);
     sidecar_faults.extend(take_within_budget(&mut left, MAX_DISCONNECTED_SIDECARS_BYTES, disconnected).0);
     let (undeclared_http, _) = take_within_budget(&mut left, MAX_UNDECLARED_HTTP_BYTES, undeclared_http);

@@ -3,6 +3,7 @@
 //! The audit also runs while injection is off: the pods of an earlier installation keep their labels and their sidecars.
 
 use crate::connection_stats::ProxyStatsCollector;
+use crate::node_mode;
 use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState};
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_core::diagnostics::summary::{ALL_PODS_SUFFIX, SidecarFault, SidecarFaultKind, truncate_text};
@@ -71,17 +72,23 @@ impl SidecarAudit {
         let found = pods.filter_map(|(key, pod)| {
             self.injection_fault(index, key, pod).map(|(kind, reason)| fault(key, kind, &reason))
         });
-        let mut faults: Vec<SidecarFault> =
-            self.namespace_faults(index).chain(found).take(MAX_FAULTS).collect();
+        let mut faults: Vec<SidecarFault> = self
+            .namespace_faults(index)
+            .chain(found)
+            .chain(node_mode::faults(index))
+            .take(MAX_FAULTS)
+            .collect();
 
         let previous = std::mem::take(&mut self.disconnected);
         let mut overdue = Vec::new();
         for (key, pod) in &index.pods {
-            if should_be_connected(index, pod) && !connected.contains(&key.to_string()) {
+            if let Some(kind) = disconnection_kind(index, key, pod)
+                && !connected.contains(&key.to_string())
+            {
                 let since = previous.get(key).copied().unwrap_or(now);
                 self.disconnected.insert(key.clone(), since);
                 if now - since >= RECONNECT_GRACE_PERIOD {
-                    overdue.push((pod.started, key));
+                    overdue.push((pod.started, key, kind));
                 }
             }
         }
@@ -89,7 +96,7 @@ impl SidecarAudit {
         // before the cluster rejoined.
         overdue.sort();
         let overdue = overdue.into_iter().take(MAX_FAULTS);
-        faults.extend(overdue.map(|(_, key)| fault(key, SidecarFaultKind::Disconnected, "")));
+        faults.extend(overdue.map(|(_, key, kind)| fault(key, kind, "")));
         faults
     }
 
@@ -152,7 +159,7 @@ impl SidecarAudit {
                     false => INJECTION_OFF,
                 };
                 let reason = match index.mesh_mode(key, pod) {
-                    Ok(None | Some(MeshMode::Disabled)) => return None,
+                    Ok(None | Some(MeshMode::Disabled | MeshMode::Node)) => return None,
                     Ok(Some(_)) => reason.as_deref().unwrap_or(unseen).to_owned(),
                     Err(unknown) => unknown.to_string(),
                 };
@@ -162,13 +169,15 @@ impl SidecarAudit {
     }
 }
 
-/// Whether a pod's sidecar should be connected to the agent. Excludes pods on unreachable nodes: they stay ready in the
-/// index, but their sidecars are not at fault.
-fn should_be_connected(index: &ClusterIndex, pod: &PodInfo) -> bool {
+/// The fault of a pod whose proxy is not connected to the agent; `None` if it need not be. Excludes pods on unreachable nodes:
+/// they stay ready in the index, but their proxies are not at fault.
+fn disconnection_kind(index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> Option<SidecarFaultKind> {
+    let kind = match pod.injection {
+        PodInjectionState::Injected { .. } => pod.ready.then_some(SidecarFaultKind::Disconnected),
+        _ => node_mode::should_have_worker(index, key, pod).then_some(SidecarFaultKind::WorkerDisconnected),
+    };
     let node = || index.nodes.get(pod.node.as_ref()?);
-    matches!(pod.injection, PodInjectionState::Injected { .. })
-        && pod.ready
-        && node().is_none_or(|node| node.unreachable_since.is_none())
+    kind.filter(|_| node().is_none_or(|node| node.unreachable_since.is_none()))
 }
 
 #[cfg(test)]
@@ -187,9 +196,10 @@ mod tests {
         let mut index = ClusterIndex::default();
         for name in ["shop", "kube-system"] {
             let labels = [(INJECT_LABEL.to_owned(), "enabled".to_owned())].into();
-            index
-                .namespaces
-                .insert(Namespace::parse(name).unwrap(), NamespacePart { labels, terminating: false });
+            index.namespaces.insert(
+                Namespace::parse(name).unwrap(),
+                NamespacePart { labels, ..NamespacePart::default() },
+            );
         }
         for (key, mut pod) in pods {
             let (namespace, name) = key.split_once('/').unwrap();
@@ -272,11 +282,13 @@ mod tests {
         ]);
         for name in ["empty", "mesh"] {
             let labels = [(MESH_LABEL.to_owned(), "sidecar".to_owned())].into();
-            index.namespaces.insert(name.parse().unwrap(), NamespacePart { labels, terminating: false });
+            index
+                .namespaces
+                .insert(name.parse().unwrap(), NamespacePart { labels, ..NamespacePart::default() });
         }
         let faults = |injects| {
             let faults = SidecarAudit { injects, ..audit() }.faults(&index, &BTreeSet::new(), Instant::now());
-            assert!(faults.last().unwrap().reason.contains("must be sidecar or disabled"));
+            assert!(faults.last().unwrap().reason.contains("must be sidecar, node or disabled"));
             faults
                 .iter()
                 .map(|fault| format!("{} {:?}", fault.pod, fault.kind))

@@ -24,6 +24,7 @@ use tonic::Status;
 pub struct SubscriptionRegistry {
     state: Arc<Mutex<RegistryState>>,
     announcements: watch::Sender<()>,
+    pod_changes: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +57,9 @@ impl SubscriptionRegistry {
     pub fn publish(&self, index: &ClusterIndex, changes: MeshChanges) {
         if changes.announcements {
             self.announcements.send_replace(());
+        }
+        if !changes.pods.is_empty() {
+            self.pod_changes.send_replace(());
         }
         if changes.addresses.is_empty() && changes.pods.is_empty() {
             return;
@@ -93,6 +97,11 @@ impl SubscriptionRegistry {
     #[must_use]
     pub fn announcements(&self) -> watch::Receiver<()> {
         self.announcements.subscribe()
+    }
+
+    /// Signals each change of a pod, or of what applies to it.
+    pub(crate) fn pod_changes(&self) -> watch::Receiver<()> {
+        self.pod_changes.subscribe()
     }
 
     /// Registers the stream of a pod's sidecar until the result is dropped.

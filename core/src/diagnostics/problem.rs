@@ -215,6 +215,10 @@ codes! {
     SidecarBypassed = "sidecar-bypassed",
     /// The sidecar of a ready pod is not connected to any replica of the agent.
     SidecarDisconnected = "sidecar-disconnected",
+    /// A pod in node mode has no working worker.
+    WorkerMissing = "worker-missing",
+    /// Pods in node mode would start before their workers after a reboot.
+    StartsUncaptured = "starts-uncaptured",
     /// The sidecar of a ready endpoint accepts no connections.
     SidecarUnreachable = "sidecar-unreachable",
     /// Nothing listens at an application's address.

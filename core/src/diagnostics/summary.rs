@@ -119,6 +119,20 @@ pub enum SidecarFaultKind {
     Bypassed,
     /// The sidecar is not connected to the reporting agent replica. It is a fault only if every replica reports it.
     Disconnected,
+    /// The pod requests node mode, but the node proxy cannot serve it.
+    WorkerMissing,
+    /// The pod's worker is not connected to the reporting agent replica.
+    WorkerDisconnected,
+    /// Pods of this namespace lack the init container of node mode. The reason lists them.
+    StartsUncaptured,
+}
+
+impl SidecarFaultKind {
+    /// Whether it is a fault only if every replica of the agent reports it.
+    #[must_use]
+    pub fn is_disconnection(self) -> bool {
+        matches!(self, SidecarFaultKind::Disconnected | SidecarFaultKind::WorkerDisconnected)
+    }
 }
 
 /// The status of one of the cluster's proxies.

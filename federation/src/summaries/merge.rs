@@ -7,7 +7,7 @@
 use sealane_core::diagnostics::requests::{RequestSummary, RequestTally};
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, InvalidObjectReport, ProxyRole,
-    ProxySummary, SidecarFault, SidecarFaultKind, TrafficStats, UnknownServiceLookup,
+    ProxySummary, SidecarFault, TrafficStats, UnknownServiceLookup,
 };
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::cidr::{self, Cidr};
@@ -86,9 +86,9 @@ fn sidecar_faults(pieces: &[ReplicaSummary]) -> Vec<SidecarFault> {
             reports.entry((fault.kind, &fault.pod)).or_insert((fault, BTreeSet::new())).1.insert(replica);
         }
     }
-    let confirmed = reports.into_values().filter(|(fault, replicas)| {
-        fault.kind != SidecarFaultKind::Disconnected || replicas.len() == pieces.len()
-    });
+    let confirmed = reports
+        .into_values()
+        .filter(|(fault, replicas)| !fault.kind.is_disconnection() || replicas.len() == pieces.len());
     confirmed.map(|(fault, _)| fault.clone()).collect()
 }
 
@@ -187,6 +187,7 @@ impl SummaryMerger {
 mod tests {
     use super::*;
     use sealane_core::diagnostics::summary::CONNECT_LATENCY_BUCKETS_US;
+    use sealane_core::diagnostics::summary::SidecarFaultKind;
 
     fn proxy(pod: &str, disconnected_ms: Option<u64>) -> ProxySummary {
         ProxySummary { pod: pod.to_owned(), disconnected_ms, ..ProxySummary::default() }

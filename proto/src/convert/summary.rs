@@ -24,7 +24,11 @@ const MAX_PROXY_STATS_BYTES: usize = 512 * 1024;
 const MAX_LIST_ENTRIES: usize = 1_000;
 
 wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node]);
-wire_enum!(SidecarFaultKind, wire::SidecarFaultKind, [Missing, Bypassed, Disconnected]);
+wire_enum!(
+    SidecarFaultKind,
+    wire::SidecarFaultKind,
+    [Missing, Bypassed, Disconnected, WorkerMissing, WorkerDisconnected, StartsUncaptured]
+);
 wire_enum!(
     RouteGap,
     wire::RouteGap,

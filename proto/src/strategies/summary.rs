@@ -125,7 +125,14 @@ fn unknown() -> impl Strategy<Value = UnknownServiceLookup> {
 }
 
 fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
-    let kinds = vec![SidecarFaultKind::Missing, SidecarFaultKind::Bypassed, SidecarFaultKind::Disconnected];
+    let kinds = vec![
+        SidecarFaultKind::Missing,
+        SidecarFaultKind::Bypassed,
+        SidecarFaultKind::Disconnected,
+        SidecarFaultKind::WorkerMissing,
+        SidecarFaultKind::WorkerDisconnected,
+        SidecarFaultKind::StartsUncaptured,
+    ];
     (text(), select(kinds), text()).prop_map(|(pod, kind, reason)| SidecarFault { pod, kind, reason })
 }
 

@@ -3,11 +3,12 @@
 //!
 //! It runs once, as the pod's first init container. It is the only privileged part of a sidecar (CAP_NET_ADMIN, in the
 //! pod's network namespace only). Building the rules and encoding the messages are pure; this file has the netlink
-//! socket.
+//! socket. In node mode, the supervisor writes the rules through [`node`].
 //!
 //! Invariant: the rules are applied atomically. A second run replaces them.
 
 mod nfnetlink;
+pub mod node;
 mod rules;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -27,7 +28,7 @@ use std::{fs, io};
 const RECV_BUFFER_SIZE: usize = 64 * 1024;
 
 /// The file that lists a pod's IPv6 addresses. It is missing if IPv6 is disabled.
-const IPV6_ADDRESSES_FILE: &str = "/proc/net/if_inet6";
+const IPV6_ADDRESSES_FILE: &str = "/proc/thread-self/net/if_inet6";
 
 /// The advice for when the kernel rejects the rules.
 const FALLBACK_HINT: &str =
@@ -80,7 +81,7 @@ pub struct CaptureArgs {
 /// # Errors
 /// Fails if the kernel rejects the rules.
 pub fn write(args: &CaptureArgs) -> Result<()> {
-    let has_ipv6 = fs::read_to_string(IPV6_ADDRESSES_FILE).is_ok_and(|list| has_ipv6(&list));
+    let has_ipv6 = pod_has_ipv6();
     let api_server = args.api_server.as_deref().and_then(|host| host.parse().ok());
     let inbound = args.inbound_to_port.map(|port| InboundRules {
         port: port.get(),
@@ -98,10 +99,15 @@ pub fn write(args: &CaptureArgs) -> Result<()> {
         test_port: args.test_port.map(NonZeroU16::get),
         inbound,
         peer_port: args.peer_port.map(NonZeroU16::get),
+        node: None,
     };
     let batch = nfnetlink::batch(&rules.messages());
     apply_batch(&batch)
         .with_context(|| format!("cannot redirect this pod's connections to its sidecar ({FALLBACK_HINT})"))
+}
+
+fn pod_has_ipv6() -> bool {
+    fs::read_to_string(IPV6_ADDRESSES_FILE).is_ok_and(|list| has_ipv6(&list))
 }
 
 /// Whether the pod has an IPv6 address other than loopback. `list` is the content of /proc/net/if_inet6, where each line

@@ -9,10 +9,12 @@
 
 use super::nfnetlink::{NetlinkAttributes, NftMessage};
 use sealane_core::net::cidr::Cidr;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU16;
 
-const TABLE_NAME: &str = "sealane";
+const SIDECAR_TABLE: &str = "sealane";
+/// The node proxy has its own table, so that its cleanup never removes a sidecar's rules.
+pub(super) const NODE_TABLE: &str = "sealane-node";
 const OUTBOUND_CHAIN: &str = "outbound";
 const INBOUND_CHAIN: &str = "inbound";
 const RESTART_CHAIN: &str = "restart";
@@ -58,7 +60,11 @@ const SOURCE_PORT: (u32, u32) = (0, 2);
 const TARGET_PORT: (u32, u32) = (2, 2);
 const TCP_SEQUENCE_FIELD: (u32, u32) = (4, 4);
 const TCP_FLAGS_FIELD: (u32, u32) = (13, 1);
+const TCP_FLAG_SYN: u8 = 0x02;
 const TCP_FLAG_RST: u8 = 0x04;
+const TCP_FLAG_ACK: u8 = 0x10;
+/// The key of the `socket` expression that every socket has.
+const SOCKET_TRANSPARENT: u32 = 0;
 
 /// The settings for the capture rules.
 #[derive(Debug)]
@@ -84,6 +90,34 @@ pub(super) struct CaptureRules<'a> {
     pub(super) inbound: Option<InboundRules<'a>>,
     /// The port at which other proxies connect to the sidecar.
     pub(super) peer_port: Option<u16>,
+    /// What node mode adds.
+    pub(super) node: Option<NodeRules<'a>>,
+}
+
+/// The additions for a pod that joins and leaves while it runs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NodeRules<'a> {
+    /// Whether a first rule lets every new connection pass. The redirects must stay behind it: without any, the kernel stops
+    /// tracking connections, and those that were captured freeze.
+    pub(super) is_bypassed: bool,
+    /// An IPv4 address, and the port that it is redirected to.
+    pub(super) test_redirect: (SocketAddr, u16),
+    /// The ports that are captured only while the application listens.
+    pub(super) probe_ports: &'a [NonZeroU16],
+}
+
+impl NodeRules<'_> {
+    /// The first rules of both NAT chains. Only a SYN is redirected, because a connection from before the rules would freeze.
+    fn prologue(self) -> Vec<Vec<NetlinkAttributes>> {
+        let is_open = vec![
+            meta(META_L4_PROTOCOL),
+            compare(CMP_EQUAL, &[TCP]),
+            field(TRANSPORT_HEADER, TCP_FLAGS_FIELD),
+            mask(&[TCP_FLAG_SYN | TCP_FLAG_ACK]),
+            compare(CMP_NOT_EQUAL, &[TCP_FLAG_SYN]),
+        ];
+        vec![[if self.is_bypassed { Vec::new() } else { is_open }, vec![decide(VERDICT_RETURN)]].concat()]
+    }
 }
 
 /// The settings for capturing all outbound TCP.
@@ -166,11 +200,13 @@ impl CaptureRules<'_> {
             family: family.number(),
             attributes,
         };
-        let table = || NetlinkAttributes::default().text(1, TABLE_NAME);
+        let table = if self.node.is_some() { NODE_TABLE } else { SIDECAR_TABLE };
+        let chain = |name, kind, hook| chain(table, name, kind, hook);
+        let [create, delete] = delete_table(table, family);
         let mut messages = vec![
-            message("a table", NEW_TABLE, NLM_F_CREATE, table()),
-            message("to replace its previous table", DELETE_TABLE, 0, table()),
-            message("a table", NEW_TABLE, NLM_F_CREATE, table()),
+            create.clone(),
+            delete,
+            create,
             message(
                 "a NAT chain",
                 NEW_CHAIN,
@@ -184,17 +220,21 @@ impl CaptureRules<'_> {
                 NLM_F_CREATE,
                 chain(RESTART_CHAIN, "filter", (HOOK_OUTPUT, -300)),
             ),
-            message("a set of ports", NEW_SET, NLM_F_CREATE, refused_ports_set()),
+            message("a set of ports", NEW_SET, NLM_F_CREATE, refused_ports_set(table)),
         ];
         if self.inbound.is_some() {
             let chain = chain(INBOUND_CHAIN, "nat", (HOOK_PREROUTING, -100));
             messages.push(message("an inbound NAT chain", NEW_CHAIN, NLM_F_CREATE, chain));
         }
         let rule = |chain, expressions: Vec<NetlinkAttributes>| {
-            message("a rule", NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, rule(chain, &expressions))
+            message("a rule", NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, rule(table, chain, &expressions))
         };
-        messages.extend(self.outbound(family).into_iter().map(|e| rule(OUTBOUND_CHAIN, e)));
-        messages.extend(self.inbound.iter().flat_map(InboundRules::rules).map(|e| rule(INBOUND_CHAIN, e)));
+        let prologue = || self.node.into_iter().flat_map(NodeRules::prologue);
+        messages.extend(prologue().chain(self.outbound(family)).map(|e| rule(OUTBOUND_CHAIN, e)));
+        if let Some(inbound) = self.inbound {
+            let rules = inbound.rules(self.node.map_or(&[], |node| node.probe_ports));
+            messages.extend(prologue().chain(rules).map(|e| rule(INBOUND_CHAIN, e)));
+        }
         let listeners = [Some(self.port), self.inbound.map(|inbound| inbound.port), self.peer_port];
         messages
             .extend(listeners.into_iter().flatten().flat_map(restart_rules).map(|e| rule(RESTART_CHAIN, e)));
@@ -213,6 +253,12 @@ impl CaptureRules<'_> {
             // Redirect the connections with which the sidecar tests that capture works. This rule must precede the one that
             // excludes the sidecar's other traffic.
             rules.insert(1, [is_sidecar, is_test, redirect(self.port)].concat());
+        }
+        if let Some((from, port)) =
+            self.node.filter(|_| family == NftFamily::V4).map(|node| node.test_redirect)
+        {
+            rules
+                .push([match_range(family, from.ip(), 32), match_port(from.port()), redirect(port)].concat());
         }
         let of_family = |ranges: &[Cidr]| -> Vec<(IpAddr, u8)> {
             let all = ranges.iter().map(|range| (range.network(), range.bits()));
@@ -241,7 +287,7 @@ impl CaptureRules<'_> {
 
 impl InboundRules<'_> {
     /// The inbound rules. The first match wins.
-    fn rules(&self) -> Vec<Vec<NetlinkAttributes>> {
+    fn rules(&self, probe_ports: &[NonZeroU16]) -> Vec<Vec<NetlinkAttributes>> {
         let mut rules = vec![
             vec![meta(META_L4_PROTOCOL), compare(CMP_NOT_EQUAL, &[TCP]), decide(VERDICT_RETURN)],
             // Exclude pod-local traffic, including the sidecar's connections to the application.
@@ -252,6 +298,14 @@ impl InboundRules<'_> {
             ],
         ];
         rules.extend(self.excluded_ports.iter().map(|port| exclude_port(*port)));
+        for port in probe_ports {
+            // The expression ends the rule if no socket would get the packet.
+            let key = NetlinkAttributes::default().number(1, SOCKET_TRANSPARENT).number(2, DATA_REGISTER);
+            rules.push(
+                [match_port(port.get()), vec![expression("socket", &key)], redirect(self.port)].concat(),
+            );
+            rules.push(exclude_port(*port));
+        }
         rules.push(redirect(self.port));
         rules
     }
@@ -259,8 +313,27 @@ impl InboundRules<'_> {
 
 /// A rule that excludes a destination port.
 fn exclude_port(port: NonZeroU16) -> Vec<NetlinkAttributes> {
-    let is_port = compare(CMP_EQUAL, &port.get().to_be_bytes());
-    vec![field(TRANSPORT_HEADER, TARGET_PORT), is_port, decide(VERDICT_RETURN)]
+    [match_port(port.get()), vec![decide(VERDICT_RETURN)]].concat()
+}
+
+fn match_port(port: u16) -> Vec<NetlinkAttributes> {
+    vec![field(TRANSPORT_HEADER, TARGET_PORT), compare(CMP_EQUAL, &port.to_be_bytes())]
+}
+
+/// The messages that delete a table. It is created first, because deleting a missing table is an error.
+fn delete_table(table: &str, family: NftFamily) -> [NftMessage; 2] {
+    [("a table", NEW_TABLE, NLM_F_CREATE), ("to replace its previous table", DELETE_TABLE, 0)].map(
+        |(name, kind, flags)| {
+            let attributes = NetlinkAttributes::default().text(1, table);
+            NftMessage { name, kind, flags, family: family.number(), attributes }
+        },
+    )
+}
+
+/// The messages that delete a table in each address family of a pod.
+pub(super) fn delete_tables(table: &str, has_ipv6: bool) -> Vec<NftMessage> {
+    let families = std::iter::once(NftFamily::V4).chain(has_ipv6.then_some(NftFamily::V6));
+    families.flat_map(|family| delete_table(table, family)).collect()
 }
 
 /// Rules that drop the first RST from a sidecar port without a listener, so that the caller retransmits its SYN while the
@@ -294,16 +367,16 @@ fn restart_rules(port: u16) -> [Vec<NetlinkAttributes>; 2] {
     ]
 }
 
-fn chain(name: &str, kind: &str, (hook, priority): (u32, i32)) -> NetlinkAttributes {
+fn chain(table: &str, name: &str, kind: &str, (hook, priority): (u32, i32)) -> NetlinkAttributes {
     let hook = NetlinkAttributes::default().number(1, hook).bytes(2, &priority.to_be_bytes());
-    NetlinkAttributes::default().text(1, TABLE_NAME).text(3, name).nested(4, &hook).text(7, kind)
+    NetlinkAttributes::default().text(1, table).text(3, name).nested(4, &hook).text(7, kind)
 }
 
 /// The nftables set of caller source ports whose first RST was dropped.
-fn refused_ports_set() -> NetlinkAttributes {
+fn refused_ports_set(table: &str) -> NetlinkAttributes {
     let size = NetlinkAttributes::default().number(1, u16::MAX.into());
     NetlinkAttributes::default()
-        .text(1, TABLE_NAME)
+        .text(1, table)
         .text(2, REFUSED_PORTS_SET)
         .number(3, SET_FLAGS_TIMEOUT_DYNAMIC)
         .number(4, TYPE_PORT)
@@ -313,10 +386,10 @@ fn refused_ports_set() -> NetlinkAttributes {
         .bytes(11, &REFUSED_PORT_TTL_MS.to_be_bytes())
 }
 
-fn rule(chain: &str, expressions: &[NetlinkAttributes]) -> NetlinkAttributes {
+fn rule(table: &str, chain: &str, expressions: &[NetlinkAttributes]) -> NetlinkAttributes {
     let list =
         expressions.iter().fold(NetlinkAttributes::default(), |list, expression| list.nested(1, expression));
-    NetlinkAttributes::default().text(1, TABLE_NAME).text(2, chain).nested(4, &list)
+    NetlinkAttributes::default().text(1, table).text(2, chain).nested(4, &list)
 }
 
 fn expression(name: &str, data: &NetlinkAttributes) -> NetlinkAttributes {
@@ -414,6 +487,7 @@ mod tests {
             test_port: None,
             inbound: None,
             peer_port: None,
+            node: None,
         }
     }
 
@@ -491,7 +565,7 @@ mod tests {
             messages.into_iter().map(|message| message.attributes).collect();
         for port in [15_001, 15_006, 15_008] {
             for expressions in restart_rules(port) {
-                assert!(written.contains(&rule(RESTART_CHAIN, &expressions)), "{port}");
+                assert!(written.contains(&rule(SIDECAR_TABLE, RESTART_CHAIN, &expressions)), "{port}");
             }
         }
     }
@@ -521,13 +595,16 @@ mod tests {
             ],
             redirect(15_006),
         ];
-        assert_eq!(InboundRules { port: 15_006, excluded_ports: &ports, has_ipv6: false }.rules(), expected);
+        assert_eq!(
+            InboundRules { port: 15_006, excluded_ports: &ports, has_ipv6: false }.rules(&[]),
+            expected
+        );
     }
 
     #[cfg(target_endian = "little")]
     #[test]
     fn a_rule_is_written_as_the_kernel_reads_it() {
-        let written = rule("outbound", &[decide(VERDICT_RETURN)]);
+        let written = rule(SIDECAR_TABLE, "outbound", &[decide(VERDICT_RETURN)]);
         let verdict = [8, 0, 1, 0, 0xff, 0xff, 0xff, 0xfb];
         let data = [&[16, 0, 2, 0x80, 12, 0, 2, 0x80][..], &verdict].concat();
         let immediate = [&[28, 0, 2, 0x80, 8, 0, 1, 0, 0, 0, 0, 0][..], &data].concat();

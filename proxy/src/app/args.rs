@@ -71,6 +71,12 @@ pub struct Args {
     /// cluster.
     #[arg(long)]
     pub(crate) mesh: bool,
+    /// Run as a worker of the node proxy, whose supervisor passes the listeners over standard input.
+    #[arg(long, hide = true, requires_all = ["mesh", "capture", "capture_inbound"])]
+    pub(crate) node_worker: bool,
+    /// The memory that the proxy may allocate. It ends if it needs more.
+    #[arg(long, hide = true, value_name = "MIB")]
+    pub(crate) max_memory_mib: Option<u32>,
     /// Listen on the address and ports of every import.
     #[arg(long)]
     pub(crate) listen_imports: bool,

@@ -6,7 +6,7 @@
 //! application would loop forever.
 //!
 //! The application sees the pod's own address as the source of forwarded connections. The kubelet's probes are plaintext
-//! too, so the proxy answers them at `--probe-port`.
+//! too, so a sidecar answers them at `--probe-port`, and a worker of the node proxy forwards those that its supervisor confirms.
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::policy::MtlsMode;
@@ -93,6 +93,12 @@ async fn handle_captured(
         context.metrics.rejected("made_to_the_capture_listener");
         return reset_on_drop(&stream);
     };
+    if let Some(supervisor) = &context.supervisor
+        && supervisor.is_probe(from, to).await
+    {
+        let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
+        return forward_plain(&context, stream, to, connection).await;
+    }
     forward_or_reject(&context, stream, from, to).await;
 }
 

@@ -69,6 +69,7 @@ fn with_identity(identity: TlsIdentity, own_addresses: Vec<SocketAddr>, drain: D
         max_outbound: 1000,
         http_limits: sealane_http::Limits::default(),
         identity_header_ports: Vec::new(),
+        supervisor: None,
     })
 }
 

@@ -75,7 +75,8 @@ pub(super) async fn run(
     // A test call that succeeds does not show that the application answers the other calls. It follows no route.
     let stands = |cause: &Cause| {
         // An older server marks no cause as intermittent.
-        (cause.intermittent || cause.code == Code::ApplicationHangs.as_str()) && (cause.backend.is_some() || went_to(&called.hops, &cause.cluster))
+        (cause.intermittent || cause.code == Code::ApplicationHangs.as_str())
+            && (cause.backend.is_some() || went_to(&called.hops, &cause.cluster))
     };
     causes.retain(|cause| {
         args.to.as_ref().is_none_or(|to| cause.cluster == to.as_str())

@@ -11,7 +11,8 @@ use sealane_agent_model::index::{ClusterIndex, WorkloadIdentity};
 use sealane_agent_source::SourceSyncState;
 use sealane_agent_source::kubernetes::PODS_RESOURCE;
 use sealane_core::identity::SpiffeId;
-use sealane_core::name::{PodKey, PodUid, TrustDomain};
+use sealane_core::name::{Namespace, PodKey, PodUid, TrustDomain};
+use sealane_core::node_mode::{NODE_PROXY, NODE_PROXY_AUDIENCE};
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
@@ -48,6 +49,14 @@ pub(crate) struct ProxiedPod {
     pub(crate) is_gateway: bool,
     /// The pod's IP addresses.
     pub(crate) ips: Vec<IpAddr>,
+}
+
+/// A supervisor of the node proxy that has proved its pod.
+#[derive(Debug, Clone)]
+pub struct NodeSupervisor {
+    /// The node that it runs on.
+    pub node: String,
+    binding: PodBinding,
 }
 
 /// The reason why a pod is denied a certificate.
@@ -152,16 +161,80 @@ impl PodAttestor {
 
     /// Verifies a ServiceAccount token that came from `from`, and returns its pod.
     pub(crate) async fn attest(&self, token: &str, from: IpAddr) -> Result<PodBinding, AttestationError> {
-        let Some(reviews) = &self.reviews else {
-            return Err(AttestationError::Refused(
+        self.reviews()?;
+        let (claimed, audience) = self.unverified_binding(token)?;
+        self.review(token, claimed, audience, from).await
+    }
+
+    fn reviews(&self) -> Result<&TokenReviewClient, AttestationError> {
+        self.reviews.as_ref().ok_or_else(|| {
+AttestationError::Refused(
                 "this agent reads no API server that could check a ServiceAccount token: use a token from `sealane agent \
                  workload-token`"
                     .to_owned(),
-            ));
+            )
+})
+    }
+
+    /// Verifies the token of a supervisor of the node proxy that came from `from`.
+    ///
+    /// # Errors
+    /// Fails for the token of any other ServiceAccount, and if it cannot be verified now.
+    pub async fn attest_supervisor(&self, token: &str, from: IpAddr) -> Result<NodeSupervisor, Status> {
+        let claimed = PodBinding::from_unverified_token(token, NODE_PROXY_AUDIENCE)
+            .map_err(AttestationError::Refused)?;
+        if (claimed.pod.namespace.as_str(), claimed.account.as_str()) != (NODE_PROXY, NODE_PROXY) {
+            return Err(Status::permission_denied(format!(
+                "only the ServiceAccount {NODE_PROXY}/{NODE_PROXY} may serve a node"
+            )));
+        }
+        let binding = self.review(token, claimed, NODE_PROXY_AUDIENCE, from).await?;
+        let node = self.synced_index()?.pods.get(&binding.pod).and_then(|pod| pod.node.clone());
+        Ok(NodeSupervisor {
+            node: node.ok_or_else(|| Status::unavailable("the supervisor's pod is on no node"))?,
+            binding,
+        })
+    }
+
+    /// Whether a supervisor's pod still exists.
+    #[must_use]
+    pub fn has_supervisor(&self, supervisor: &NodeSupervisor) -> bool {
+        let PodBinding { pod, uid, .. } = &supervisor.binding;
+        self.index.read().unwrap_or_else(PoisonError::into_inner).pod_by_uid(&pod.namespace, uid).is_some()
+    }
+
+    /// The pod of a verified grant that came from `from`, if it is enrolled. An enrolled pod is never a gateway.
+    pub(crate) fn attest_worker(
+        &self,
+        namespace: &Namespace,
+        uid: PodUid,
+        from: IpAddr,
+    ) -> Result<PodBinding, AttestationError> {
+        let binding = {
+            let index = self.synced_index()?;
+            let enrolled = index.pod_by_uid(namespace, &uid).filter(|(key, pod)| index.is_enrolled(key, pod));
+            enrolled.and_then(|(key, pod)| {
+                Some(PodBinding { pod: key.clone(), uid, account: pod.account.clone()? })
+            })
         };
-        let (claimed, audience) = self.unverified_binding(token)?;
+        // A worker that still drains renews with its certificate after this error.
+        let binding = binding.ok_or_else(|| {
+            AttestationError::Unavailable("the pod of this grant is not enrolled".to_owned())
+        })?;
+        self.check_source_address(&binding, from)?;
+        Ok(binding)
+    }
+
+    /// Has the API server confirm that a token belongs to the `claimed` pod.
+    async fn review(
+        &self,
+        token: &str,
+        claimed: PodBinding,
+        audience: &str,
+        from: IpAddr,
+    ) -> Result<PodBinding, AttestationError> {
         self.check_source_address(&claimed, from)?;
-        let status = reviews.review(token, audience).await;
+        let status = self.reviews()?.review(token, audience).await;
         let status = status.map_err(|why| {
             AttestationError::Unavailable(format!(
                 "cannot verify the ServiceAccount token with the API server: {why}"
@@ -333,6 +406,30 @@ mod tests {
         assert!(later(from("10.0.0.1", |pod| pod.ips.clear())), "the kubelet has not told it yet");
         assert!(later(from("10.0.0.1", |pod| pod.uid = Some("u-9".to_owned()))), "another pod of its name");
         assert!(later(from("10.0.0.1", |pod| pod.account = Some("other".parse().unwrap()))));
+    }
+
+    #[tokio::test]
+    async fn a_grant_counts_only_from_its_enrolled_pod_and_a_node_only_from_the_node_proxy() {
+        use sealane_agent_model::index::NodeProxyInstallation;
+        let (index, findings) =
+            (Arc::new(RwLock::new(ClusterIndex::default())), SourceStatusPublisher::default());
+        let pods = PodAttestor::new(index.clone(), findings.sync_state(), None, &"east.fed".parse().unwrap());
+        let attest = |from: &str| pods.attest_worker(&key().namespace, cart().uid, from.parse().unwrap());
+        index.write().unwrap().node_proxy = NodeProxyInstallation::Present;
+        index.write().unwrap().apply(pod(|_| ()));
+        findings.ready();
+        assert!(attest("10.0.0.1").unwrap_err().reason().contains("not enrolled"));
+        index
+            .write()
+            .unwrap()
+            .apply(pod(|pod| pod.mesh.requested = Ok(Some(sealane_core::labels::MeshMode::Node))));
+        assert_eq!(attest("10.0.0.1"), Ok(cart()));
+        assert!(matches!(attest("10.0.9.9"), Err(AttestationError::Refused(_))), "from another node");
+
+        let owner = json!({"namespace": "shop", "pod": {"name": "a", "uid": "u-1"}, "serviceaccount": {"name": NODE_PROXY, "uid": "u-2"}});
+        let token = unsigned(&json!({"aud": [NODE_PROXY_AUDIENCE], "kubernetes.io": owner}));
+        let refusal = pods.attest_supervisor(&token, "10.0.0.1".parse().unwrap()).await.unwrap_err();
+        assert!(refusal.message().starts_with("only the ServiceAccount"), "{refusal}");
     }
 
     #[test]

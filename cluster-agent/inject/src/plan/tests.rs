@@ -173,7 +173,7 @@ fn unknown_mesh_value_is_reported_and_a_claimed_annotation_is_removed() {
     let mut pod = app(json!({"name": "app"}));
     pod["metadata"]["annotations"][INJECTED_MESH] = json!("sidecar");
     let (pod, warning) = admitted_with_label(pod, "on");
-    let reason = "the label sealane.dev/mesh is \"on\"; it must be sidecar or disabled";
+    let reason = "the label sealane.dev/mesh is \"on\"; it must be sidecar, node or disabled";
     assert_eq!(warning, Some(format!("the pod gets no sidecar: {reason}")));
     let annotations = json!({"a": "b", STATUS_ANNOTATION: format!("not injected: {reason}")});
     assert_eq!((&pod["metadata"]["annotations"], patch::has_sidecar(&pod)), (&annotations, false));

@@ -22,7 +22,7 @@ impl ClusterIndex {
         }
     }
 
-    /// Whether a pod makes and accepts mTLS calls inside the cluster. On Kubernetes the webhook's annotation decides. In a
+    /// Whether a pod makes and accepts mTLS calls inside the cluster. On Kubernetes the webhook's annotation decides, or the worker's condition. In a
     /// manifest cluster the label must request it, and the sidecar must have announced the feature.
     #[must_use]
     pub fn is_meshed(&self, key: &PodKey, pod: &PodInfo, on_kubernetes: bool) -> bool {
@@ -30,7 +30,7 @@ impl ClusterIndex {
             return false;
         }
         if on_kubernetes {
-            return pod.mesh.injected;
+            return pod.mesh.injected || pod.mesh.node.is_announced();
         }
         self.announced.get(key) == Some(&pod.uid) && self.mesh_mode(key, pod) == Ok(Some(MeshMode::Sidecar))
     }

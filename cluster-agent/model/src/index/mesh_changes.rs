@@ -65,7 +65,9 @@ impl ClusterIndex {
             IndexedObject::Pod(key, pod) => self.pods.get(key) != Some(pod),
             IndexedObject::Policy(key, policy) => self.policies.get(key) != Some(policy),
             IndexedObject::Namespace(name, namespace) => {
-                self.namespaces.get(name).map_or(Ok(None), NamespacePart::mesh_mode) != namespace.mesh_mode()
+                let old = self.namespaces.get(name);
+                old.map_or(Ok(None), NamespacePart::mesh_mode) != namespace.mesh_mode()
+                    || old.is_some_and(|old| old.annotations != namespace.annotations)
             }
             IndexedObject::Node(name, node) => {
                 self.nodes.get(name).and_then(|old| old.zone.as_ref()) != node.zone.as_ref()

@@ -18,6 +18,8 @@ const FEDERATED_ROUTES_LABEL: &str = "sealane.dev/federated-routes";
 pub struct NamespacePart {
     /// The namespace's labels, which the `NamespaceSelector` for imports matches.
     pub labels: BTreeMap<String, String>,
+    /// The namespace's annotations that begin with `sealane.dev/`. Its pods in node mode inherit them.
+    pub annotations: BTreeMap<String, String>,
     /// Whether the namespace is being deleted, so that no object can be created in it.
     pub terminating: bool,
 }
@@ -31,7 +33,11 @@ impl NamespacePart {
         let name =
             Namespace::parse(name_of(&object.metadata)?).map_err(|e| FieldError::new("metadata.name", e))?;
         let terminating = object.metadata.deletion_timestamp.is_some();
-        Ok((name, NamespacePart { labels: object.metadata.labels.unwrap_or_default(), terminating }))
+        let annotations = super::node_mode::own_annotations(&object.metadata);
+        Ok((
+            name,
+            NamespacePart { labels: object.metadata.labels.unwrap_or_default(), annotations, terminating },
+        ))
     }
 
     /// The mode that the namespace's labels request for its pods; `None` if it has neither label.
@@ -126,7 +132,7 @@ mod tests {
     fn namespace_imports_unless_it_opts_out() {
         let labelled = |value: &str| NamespacePart {
             labels: BTreeMap::from([(IMPORT_LABEL.to_owned(), value.to_owned())]),
-            terminating: false,
+            ..NamespacePart::default()
         };
         assert!(NamespacePart::default().imports() && labelled("enabled").imports());
         assert!(!labelled("disabled").imports());

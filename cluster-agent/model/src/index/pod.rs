@@ -2,13 +2,14 @@
 
 use super::policy::PodLabels;
 use super::{
-    FieldError, FieldErrors, PodInjectionState, PodMeshSettings, PodObject, PodStatus, collect_valid, millis,
-    name_of, namespace_of,
+    FieldError, FieldErrors, PodInjectionState, PodMeshSettings, PodNodeState, PodObject, PodStatus,
+    collect_valid, millis, name_of, namespace_of,
 };
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::name::PodKey;
 use sealane_core::name::{NetworkName, ServiceAccount};
+use sealane_core::net::ports::SIDECAR_INBOUND_PORT;
 use sealane_core::time::Millis;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -105,6 +106,7 @@ impl PodInfo {
         }
         let spec = object.spec.unwrap_or_default();
         let injection = PodInjectionState::of(&object.metadata, &spec, &status);
+        let node_state = PodNodeState::of(&object.metadata, &spec, &status);
         let account = spec.service_account_name.or(spec.service_account).filter(|a| !a.is_empty());
         let mut found = FieldErrors::new();
         let name = account.as_deref().unwrap_or("default");
@@ -122,12 +124,23 @@ impl PodInfo {
             }
         };
         // Ignore the inbound proxy port of a pod without a SPIFFE identity: peers could not authenticate its proxy.
-        let inbound_port = inbound_port(&object.metadata, &mut found).filter(|_| account.is_some());
-        let bypass = SidecarBypass::of(&object.metadata);
+        let sidecar_port = inbound_port(&object.metadata, &mut found);
+        let worker_port = node_state.is_announced().then_some(SIDECAR_INBOUND_PORT);
+        let inbound_port = sidecar_port.or(worker_port).filter(|_| account.is_some());
+        let bypass = match &node_state.condition {
+            Some(worker) if worker.captures_inbound => SidecarBypass::Nothing,
+            Some(_) => SidecarBypass::Everything,
+            None => SidecarBypass::of(&object.metadata),
+        };
         let network = network(&object.metadata, &mut found);
         let notes = found.iter().map(ToString::to_string).collect();
         field_errors.append(&mut found);
-        let mesh = PodMeshSettings::of(&object.metadata, inbound_port.is_some(), field_errors);
+        let mesh = PodMeshSettings::of(
+            &object.metadata,
+            sidecar_port.and(inbound_port).is_some(),
+            node_state,
+            field_errors,
+        );
         let ready = object.metadata.deletion_timestamp.is_none()
             && is_ready(status.conditions.as_deref().unwrap_or_default());
         let started = millis(status.start_time.clone().or(object.metadata.creation_timestamp));

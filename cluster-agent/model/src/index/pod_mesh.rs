@@ -1,6 +1,6 @@
 //! The labels and annotations of a pod that decide whether and how it is meshed.
 
-use super::{FieldError, FieldErrors, OPEN_PORTS};
+use super::{FieldError, FieldErrors, OPEN_PORTS, PodNodeState};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::labels::{INJECTED_MESH, MESH_LABEL, MeshMode, UnknownMeshMode};
 use std::collections::BTreeSet;
@@ -18,16 +18,28 @@ pub struct PodMeshSettings {
     pub injected: bool,
     /// The ports that callers dial directly, sorted. Empty for a pod without a sidecar.
     pub excluded_inbound_ports: Box<[u16]>,
+    /// What node mode needs to know.
+    pub node: Box<PodNodeState>,
 }
 
 impl Default for PodMeshSettings {
     fn default() -> Self {
-        PodMeshSettings { requested: Ok(None), injected: false, excluded_inbound_ports: Box::default() }
+        PodMeshSettings {
+            requested: Ok(None),
+            injected: false,
+            excluded_inbound_ports: Box::default(),
+            node: Box::default(),
+        }
     }
 }
 
 impl PodMeshSettings {
-    pub(super) fn of(metadata: &ObjectMeta, has_sidecar: bool, field_errors: &mut FieldErrors) -> Self {
+    pub(super) fn of(
+        metadata: &ObjectMeta,
+        has_sidecar: bool,
+        node: PodNodeState,
+        field_errors: &mut FieldErrors,
+    ) -> Self {
         let annotation = |name: &str| metadata.annotations.as_ref()?.get(name).map(String::as_str);
         let requested = MeshMode::requested(|name| metadata.labels.as_ref()?.get(name).map(String::as_str));
         field_errors.extend(requested.as_ref().err().map(mesh_label_error));
@@ -36,6 +48,7 @@ impl PodMeshSettings {
             requested,
             injected: annotation(INJECTED_MESH) == Some("sidecar"),
             excluded_inbound_ports: excluded_ports(excluded, field_errors),
+            node: Box::new(node),
         }
     }
 
@@ -48,11 +61,14 @@ impl PodMeshSettings {
 
 /// The field error for an unknown value of the mesh label.
 pub(super) fn mesh_label_error(UnknownMeshMode(value): &UnknownMeshMode) -> FieldError {
-    FieldError::new(format!("metadata.labels[{MESH_LABEL}]"), format!("{value:?} is not sidecar or disabled"))
+    FieldError::new(
+        format!("metadata.labels[{MESH_LABEL}]"),
+        format!("{value:?} is not sidecar, node or disabled"),
+    )
 }
 
 /// Parses a comma-separated list of ports. Reports the first invalid entry.
-fn excluded_ports(list: &str, field_errors: &mut FieldErrors) -> Box<[u16]> {
+pub(super) fn excluded_ports(list: &str, field_errors: &mut FieldErrors) -> Box<[u16]> {
     let (mut ports, mut error) = (BTreeSet::new(), None);
     for entry in list.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
         match entry.parse::<NonZeroU16>() {

@@ -1,8 +1,9 @@
 //! Minimal deserialization types for Pods, Nodes and Namespaces.
 //!
-//! Invariant: only the fields that the agent reads are declared. The parser skips the rest, such as containers and volumes,
+//! Invariant: only the fields that the agent reads are declared. The parser skips the rest, such as volumes,
 //! so they are not validated and no code is generated for their hundreds of types.
 
+use super::ContainerList;
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde::de::value::MapAccessDeserializer;
@@ -88,6 +89,18 @@ pub struct PodSpec {
     pub host_network: Option<bool>,
     /// The pod's security context, not validated. Only `runAsUser` is read.
     pub security_context: serde_json::Value,
+    /// The pod's containers.
+    pub containers: ContainerList,
+    /// The pod's init containers.
+    pub init_containers: ContainerList,
+    /// The pod's RuntimeClass, not validated.
+    pub runtime_class_name: serde_json::Value,
+    /// The pod's scheduler, not validated.
+    pub scheduler_name: serde_json::Value,
+    /// Whether the pod shares the node's user namespace, not validated.
+    pub host_users: serde_json::Value,
+    /// The pod's operating system, not validated.
+    pub os: serde_json::Value,
 }
 
 /// The status of a Pod.

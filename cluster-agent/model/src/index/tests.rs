@@ -95,7 +95,7 @@ fn change_reports_affected_services_and_repeat_is_noop() {
 fn a_selector_selects_by_labels() {
     let part = |labels: &[(&str, &str)]| NamespacePart {
         labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
-        terminating: false,
+        ..NamespacePart::default()
     };
     let selector: NamespaceSelector = "team=a, mesh".parse().unwrap();
     assert!(selector.selects(&part(&[("team", "a"), ("mesh", "")])));

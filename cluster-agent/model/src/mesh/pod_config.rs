@@ -7,16 +7,12 @@ use crate::routing::RouteTables;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::service::{Port, Protocol};
 use sealane_core::name::{PodKey, ServiceKey};
+use sealane_core::net::ports::{APP_PROBE_PORT, SIDECAR_ADMIN_PORT};
 use sealane_proto::Wire;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use sealane_route::object::TargetKind;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The admin port of an injected sidecar.
-const SIDECAR_ADMIN_PORT: u16 = 15_020;
-/// The port on which an injected sidecar with inbound capture answers the kubelet's probes.
-const APP_PROBE_PORT: u16 = 15_021;
 
 /// The configuration of a pod's sidecar for local calls; `None` unless the pod is meshed.
 #[must_use]
@@ -59,8 +55,9 @@ pub(super) fn meshed_peer(
     pod: &PodInfo,
 ) -> Option<wire::MeshedPeer> {
     let inbound_port = pod.inbound_port.filter(|_| index.is_meshed(key, pod, own.on_kubernetes))?;
-    let mut direct_ports: BTreeSet<u16> = pod.mesh.excluded_inbound_ports.iter().copied().collect();
+    let mut direct_ports: BTreeSet<u16> = index.excluded_inbound_ports(key, pod).into_iter().collect();
     direct_ports.insert(inbound_port);
+    direct_ports.extend(pod.mesh.node.is_announced().then_some(SIDECAR_ADMIN_PORT));
     if pod.mesh.injected {
         direct_ports.insert(SIDECAR_ADMIN_PORT);
         direct_ports.extend((pod.bypass != SidecarBypass::Everything).then_some(APP_PROBE_PORT));

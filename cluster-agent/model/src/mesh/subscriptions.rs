@@ -12,7 +12,8 @@ use sealane_proto::convert::field;
 use sealane_proto::federation::v1::Hello;
 use sealane_proto::hello::has_feature;
 use sealane_proto::hello::{
-    FEATURE_HAS_MESH_CONFIG, FEATURE_REQUEST_POLICIES, FEATURE_REQUIRES_MESH, FEATURE_ROUTES,
+    FEATURE_HAS_MESH_CONFIG, FEATURE_NODE_WORKER, FEATURE_REQUEST_POLICIES, FEATURE_REQUIRES_MESH,
+    FEATURE_ROUTES,
 };
 use sealane_route::object::{Target, TargetKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,8 @@ enum MeshFlag {
     Waiting,
     /// The sidecar has a mesh configuration.
     Configured,
+    /// A worker of the node proxy, which serves its pod before that counts as meshed, and after.
+    Worker,
 }
 
 #[derive(Debug, Default)]
@@ -104,6 +107,7 @@ impl LocalCallsState {
     pub fn with_hello(self, hello: &Hello) -> Self {
         let mesh_flag =
             match [FEATURE_REQUIRES_MESH, FEATURE_HAS_MESH_CONFIG].map(|name| has_feature(hello, name)) {
+                _ if has_feature(hello, FEATURE_NODE_WORKER) => MeshFlag::Worker,
                 [false, _] => MeshFlag::Unset,
                 [true, false] => MeshFlag::Waiting,
                 [true, true] => MeshFlag::Configured,
@@ -232,6 +236,10 @@ impl LocalCallsState {
                 caller = Some(Caller::new(index, own, &self.pod, pod));
                 let meshed = config_of(index, &self.pod, pod, self.refuse_unknown);
                 config = Some(wire::MeshConfig { addresses: Vec::new(), ..meshed });
+            }
+            if config.is_none() && self.mesh_flag == MeshFlag::Worker {
+                caller = Some(Caller::new(index, own, &self.pod, pod));
+                config = Some(config_of(index, &self.pod, pod, self.refuse_unknown));
             }
             if let Some(config) = config.as_mut().filter(|_| self.supports_rate_limits) {
                 add_rate_limits(config, index, &self.routes, &self.pod);

@@ -64,7 +64,7 @@ fn node(name: &str, zone: &str) -> IndexedObject {
 
 fn namespace(label: &str) -> IndexedObject {
     let labels = [(MESH_LABEL.to_owned(), label.to_owned())].into();
-    IndexedObject::Namespace("shop".parse().unwrap(), NamespacePart { labels, terminating: false })
+    IndexedObject::Namespace("shop".parse().unwrap(), NamespacePart { labels, ..NamespacePart::default() })
 }
 
 fn policy(namespace: &str, caller: &str) -> IndexedObject {

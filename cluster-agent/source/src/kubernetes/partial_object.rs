@@ -1,5 +1,5 @@
 //! Minimal wire types with only the fields that the index needs. The parser skips everything else, above all managed fields
-//! and the containers of thousands of pods.
+//! and most of the containers of thousands of pods.
 
 use super::kind::{ObjectName, WatchedKind};
 use k8s_openapi::api::core::v1 as core_v1;

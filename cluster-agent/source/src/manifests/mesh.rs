@@ -17,13 +17,17 @@ pub(super) fn report_injection_annotations(metadata: &ObjectMeta, field_errors: 
     }
 }
 
-/// The error for an unknown value of the mesh label on a Pod or a Namespace.
+/// The error for an unusable value of the mesh label on a Pod or a Namespace.
 pub(super) fn label_error(object: &IndexedObject) -> Option<FieldError> {
-    match object {
-        IndexedObject::Namespace(_, namespace) => namespace.mesh_label_error(),
-        IndexedObject::Pod(_, pod) => pod.mesh.mesh_label_error(),
-        _ => None,
-    }
+    let (mode, error) = match object {
+        IndexedObject::Namespace(_, namespace) => (namespace.mesh_mode(), namespace.mesh_label_error()),
+        IndexedObject::Pod(_, pod) => (pod.mesh.requested.clone(), pod.mesh.mesh_label_error()),
+        _ => return None,
+    };
+    let needs_kubernetes = || {
+        FieldError::new(format!("metadata.labels[{MESH_LABEL}]"), "\"node\" needs Kubernetes: use sidecar")
+    };
+    error.or_else(|| (mode == Ok(Some(MeshMode::Node))).then(needs_kubernetes))
 }
 
 /// The error for a Pod that a label asks to mesh, but that has no inbound port. `objects` has its Namespace.

@@ -97,7 +97,7 @@ pub(super) fn find_faults(context: &DiagnosisContext<'_>, unreachable: &PodSet<'
         let listed: BTreeSet<&str> = summary.proxies.iter().map(|proxy| proxy.pod.as_str()).collect();
         let is_duplicate = |fault: &SidecarFault| {
             let pod = fault.pod.as_str();
-            fault.kind == SidecarFaultKind::Disconnected
+            fault.kind.is_disconnection()
                 && (listed.contains(pod) || unreachable.contains(&(&cluster.name, pod)))
         };
         let faults = summary.sidecar_faults.iter().filter(|fault| !is_duplicate(fault));
@@ -136,6 +136,27 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
             "this pod: its sidecar gets no configuration or certificate. If the cluster was removed and added again, \
              calls to and from the pod fail",
             "check that the chart has injection.enabled=true, then replace the pod",
+        ),
+        SidecarFaultKind::WorkerMissing => (
+            Code::WorkerMissing,
+            format!("the node proxy does not serve {pod} in {cluster}"),
+            "a pod without a worker: its connections are not captured, or fail if they are. A new pod may wait at its start",
+            "fix the cause, or label the pod sealane.dev/mesh=sidecar or disabled",
+        ),
+        SidecarFaultKind::WorkerDisconnected => (
+            Code::WorkerMissing,
+            format!("no worker of pod {pod} in {cluster} is connected to an agent"),
+            "this pod: its connections are not captured, or its worker gets no configuration. A new pod waits at its start",
+            "check that a pod of the DaemonSet sealane-node/sealane-node runs on this pod's node, and read its log",
+        ),
+        SidecarFaultKind::StartsUncaptured => (
+            Code::StartsUncaptured,
+            format!(
+                "pods of namespace {} in {cluster} lack the init container of node mode",
+                pod.trim_end_matches(ALL_PODS_SUFFIX)
+            ),
+            "these pods: after a reboot of their node they start before their workers, and call in plaintext until then",
+            "replace the pods when it suits you, for example with `kubectl rollout restart`",
         ),
     };
     Problem {

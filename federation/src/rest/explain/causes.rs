@@ -62,7 +62,9 @@ impl ImportEvidence<'_> {
             Code::AgentClockWrong => self.ready == Some(false),
             Code::ProxyAtLimit | Code::ProxyRestarting => true,
             // Callers that wait report nothing new.
-            Code::ApplicationHangs => self.at(cluster).any(|seen| seen.reason == FailureReason::ApplicationHangs),
+            Code::ApplicationHangs => {
+                self.at(cluster).any(|seen| seen.reason == FailureReason::ApplicationHangs)
+            }
             Code::MostClustersSilent => {
                 self.silent.contains(&exporter) && self.ongoing(Some(exporter)).next().is_some()
             }

@@ -15,8 +15,8 @@ sections:
       - name: mesh
         kind: label
         objects: Namespace, Pod
-        values: "`sidecar`, `disabled`"
-        description: Adds pods to the mesh, with a sidecar for all TCP calls. On the same object, it wins over `sealane.dev/inject`.
+        values: "`sidecar`, `node`, `disabled`"
+        description: Adds pods to the mesh, with a sidecar or the [node proxy](../guides/node-mode.md) for all TCP calls. On the same object, it wins over `sealane.dev/inject`.
       - name: inject
         kind: label
         objects: Namespace, Pod
@@ -151,6 +151,11 @@ sections:
         objects: Pod
         values: "`sidecar`"
         description: Marks a pod whose sidecar was injected for the label `sealane.dev/mesh`. An admission policy rejects changes.
+      - name: node-proxy
+        kind: annotation
+        objects: Pod
+        values: "`required`"
+        description: Marks a pod in node mode. Its init container waits for the pod's worker only while it is set.
       - name: injected-by
         kind: annotation
         objects: Pod

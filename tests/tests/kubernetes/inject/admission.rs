@@ -156,7 +156,7 @@ pub(super) async fn mesh_label_decides_the_sidecar(plane: &ControlPlane) -> Resu
         .apply(&json!({"apiVersion": "v1", "kind": "List", "items": [namespace, account]}).to_string())
         .await?;
     let run = ["run", "trial", "--image=trial", "--namespace=meshed", "--dry-run=server", "--output=json"];
-    let unknown = "not injected: the label sealane.dev/mesh is \"on\"; it must be sidecar or disabled";
+    let unknown = "not injected: the label sealane.dev/mesh is \"on\"; it must be sidecar, node or disabled";
     for (labels, expected) in [
         ("--labels=app=a", json!(["injected", "sidecar"])),
         ("--labels=sealane.dev/inject=enabled", json!(["injected", null])),

@@ -66,7 +66,7 @@ fn local_objects_replace_received_ones_of_their_kind() {
 fn received_objects_lapse_and_return() {
     let label = |cluster: &mut Cluster, lapses: bool| {
         let labels = lapses.then(|| ("sealane.dev/federated-routes".to_owned(), "disabled".to_owned()));
-        let namespace = NamespacePart { labels: labels.into_iter().collect(), terminating: false };
+        let namespace = NamespacePart { labels: labels.into_iter().collect(), ..NamespacePart::default() };
         cluster.put(IndexedObject::Namespace(name("shop"), namespace));
     };
     let withdraw = |cluster: &mut Cluster, lapses: bool| {

@@ -48,6 +48,8 @@ struct EnforcementGaps {
     not_strict: TruncatedList,
     /// Pods that should have inbound capture but do not, according to their sidecar or the webhook's annotation.
     uncaptured: TruncatedList,
+    /// Pods in node mode without the init container, which a reboot starts before their worker.
+    starts_uncaptured: TruncatedList,
     /// Pods with inbound capture that exclude some ports.
     excluded: TruncatedList,
     /// For a policy with methods or paths: the pods whose proxy is too old for them.
@@ -114,7 +116,11 @@ fn gaps<'a>(
                 gaps.not_strict.add(key);
             } else if is_uncaptured || pod.bypass == SidecarBypass::Everything {
                 gaps.uncaptured.add(key);
-            } else if pod.bypass == SidecarBypass::SomePorts {
+            } else if pod.mesh.node.is_announced() && !pod.mesh.node.has_wait_container {
+                gaps.starts_uncaptured.add(key);
+            } else if pod.bypass == SidecarBypass::SomePorts
+                || !index.excluded_inbound_ports(key, pod).is_empty()
+            {
                 gaps.excluded.add(key);
             }
         }
@@ -143,6 +149,34 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
         let message = "spec.mode is Audit: callers that match no rule are allowed and reported";
         why.push(("Audit", message.to_owned()));
     }
+    why.extend(bypasses(gaps));
+    if !gaps.outdated.is_empty() {
+        let effect = match policy.access.mode {
+            AccessPolicyMode::Enforce => "refuse every caller",
+            AccessPolicyMode::Audit => "report no request",
+        };
+        let message = format!(
+            "the sidecars or gateways of these pods are too old for methods and paths, and {effect}: {}. \
+             Replace these proxies",
+            gaps.outdated
+        );
+        why.push(("OutdatedProxies", message));
+    }
+    if why.is_empty() {
+        return ConditionDraft::new(
+            "Enforced",
+            "True",
+            "Enforced",
+            "it applies to every caller of its pods".to_owned(),
+        );
+    }
+    let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
+    ConditionDraft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
+}
+
+/// The ways in which callers reach a policy's pods without a proxy, each with its reason.
+fn bypasses(gaps: &EnforcementGaps) -> Vec<(&'static str, String)> {
+    let mut why = Vec::new();
     if !gaps.without_sidecar.is_empty() {
         let message = format!(
             "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies \
@@ -174,28 +208,14 @@ fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
         );
         why.push(("ExcludedPorts", message));
     }
-    if !gaps.outdated.is_empty() {
-        let effect = match policy.access.mode {
-            AccessPolicyMode::Enforce => "refuse every caller",
-            AccessPolicyMode::Audit => "report no request",
-        };
+    if !gaps.starts_uncaptured.is_empty() {
         let message = format!(
-            "the sidecars or gateways of these pods are too old for methods and paths, and {effect}: {}. \
-             Replace these proxies",
-            gaps.outdated
+            "these pods were enrolled while they ran, so after a reboot they start before their workers: {}. Replace them",
+            gaps.starts_uncaptured
         );
-        why.push(("OutdatedProxies", message));
+        why.push(("StartsUncaptured", message));
     }
-    if why.is_empty() {
-        return ConditionDraft::new(
-            "Enforced",
-            "True",
-            "Enforced",
-            "it applies to every caller of its pods".to_owned(),
-        );
-    }
-    let (reasons, messages): (Vec<&str>, Vec<String>) = why.into_iter().unzip();
-    ConditionDraft::new("Enforced", "False", &reasons.join(","), messages.join("; "))
+    why
 }
 
 /// The `Shadowed` condition: whether a broader rule admits a caller that the policy limits to some methods or paths.

@@ -1,0 +1,72 @@
+//! Removes the node proxy while the agents still run, so that they can take its pods out of the mesh without a failed call.
+
+use super::kinds::{DAEMON_SET, POD, UninstallKind};
+use super::pagination::PagedList;
+use super::{POLL_INTERVAL, Uninstaller, api_call, delete};
+use anyhow::{Result, anyhow};
+use kube::Api;
+use kube::api::ListParams;
+use kube::core::ObjectMeta;
+use sealane_agent_k8s::object::LenientObject;
+use sealane_agent_k8s::worker_condition::PodTarget;
+use sealane_core::node_mode::{NODE_PROXY, WORKER_ANNOTATION};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long the agents get to release the pods. They do not see pods that have ended.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Uninstaller {
+    /// The node proxy's DaemonSet. It is read only if it has pods, because the chart grants that right only with the node proxy.
+    pub(super) async fn find_node_proxy(&self) -> Result<Option<ObjectMeta>> {
+        let pods = self.node_proxy_api(&POD);
+        let some = ListParams::default().labels("app.kubernetes.io/component=node-proxy").limit(1);
+        if api_call("list the node proxy's pods", pods.list(&some)).await?.items.is_empty() {
+            return Ok(None);
+        }
+        let found =
+            api_call("read the node proxy's DaemonSet", self.node_proxy_api(&DAEMON_SET).get_opt(NODE_PROXY))
+                .await?;
+        Ok(found.map(|daemon_set| daemon_set.metadata))
+    }
+
+    fn node_proxy_api(&self, kind: &UninstallKind) -> Api<LenientObject> {
+        Api::namespaced_with(self.client.clone(), NODE_PROXY, &kind.resource(kind.versions[0]))
+    }
+
+    pub(super) async fn remove_node_proxy(&self) -> Result<()> {
+        let daemon_set = self.find_node_proxy().await?;
+        if let Some(daemon_set) = &daemon_set {
+            delete(&self.node_proxy_api(&DAEMON_SET), &DAEMON_SET, daemon_set).await?;
+            let deadline = Instant::now() + RELEASE_TIMEOUT;
+            while Instant::now() < deadline && !self.enrolled_pods().await?.is_empty() {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        for pod in self.enrolled_pods().await? {
+            let [namespace, name, uid] =
+                [&pod.namespace, &pod.name, &pod.uid].map(|text| text.as_deref().unwrap_or_default());
+            let released = PodTarget { namespace, name, uid }.release(&self.client).await;
+            released.map_err(|error| {
+                anyhow!("cannot release the pod {namespace}/{name} from node mode: {error}")
+            })?;
+        }
+        if daemon_set.is_some() {
+            // The agents tell the supervisors after their next scan.
+            sleep(3 * POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn enrolled_pods(&self) -> Result<Vec<ObjectMeta>> {
+        let pods: Api<LenientObject> = Api::all_with(self.client.clone(), &POD.resource(POD.versions[0]));
+        let (mut pages, mut enrolled) = (PagedList::new(&pods, &POD, None), Vec::new());
+        while let Some(page) = pages.next().await? {
+            let all = page.into_iter().map(|pod| pod.metadata);
+            enrolled.extend(all.filter(|pod| {
+                pod.annotations.as_ref().is_some_and(|all| all.contains_key(WORKER_ANNOTATION))
+            }));
+        }
+        Ok(enrolled)
+    }
+}

@@ -1,0 +1,123 @@
+//! The parts of a pod's containers that node mode needs. Nothing in them is validated.
+
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use std::fmt;
+
+/// A pod's containers. Anything that is no container counts as none.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct ContainerList(Vec<Container>);
+
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Container {
+    name: Value,
+    ports: Value,
+    liveness_probe: Value,
+    readiness_probe: Value,
+    startup_probe: Value,
+    lifecycle: Value,
+}
+
+impl ContainerList {
+    pub(super) fn first_name(&self) -> Option<&str> {
+        self.0.first()?.name.as_str()
+    }
+
+    /// The ports to which the kubelet connects, for probes and lifecycle hooks.
+    pub(super) fn probe_ports(&self) -> impl Iterator<Item = u16> {
+        self.0.iter().flat_map(|container| {
+            let Container { liveness_probe, readiness_probe, startup_probe, lifecycle, .. } = container;
+            let actions = [
+                liveness_probe,
+                readiness_probe,
+                startup_probe,
+                &lifecycle["postStart"],
+                &lifecycle["preStop"],
+            ];
+            let ports = actions
+                .into_iter()
+                .flat_map(|action| ["httpGet", "tcpSocket", "grpc"].map(|kind| &action[kind]["port"]));
+            ports.filter_map(|port| container.port_number(port))
+        })
+    }
+}
+
+impl Container {
+    /// Resolves a port number, or the name of one of the container's ports.
+    fn port_number(&self, port: &Value) -> Option<u16> {
+        let number = match port {
+            Value::String(_) => {
+                &self.ports.as_array()?.iter().find(|declared| declared["name"] == *port)?["containerPort"]
+            }
+            number => number,
+        };
+        number.as_u64()?.try_into().ok()
+    }
+}
+
+impl<'de> Deserialize<'de> for ContainerList {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ContainerVisitor)
+    }
+}
+
+struct ContainerVisitor;
+
+macro_rules! ignore_scalars {
+    ($($visit:ident($($value:ty)?)),*) => {
+        $(fn $visit<E>(self $(, _: $value)?) -> Result<ContainerList, E> {
+            Ok(ContainerList::default())
+        })*
+    };
+}
+
+impl<'de> Visitor<'de> for ContainerVisitor {
+    type Value = ContainerList;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of containers")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<ContainerList, A::Error> {
+        let mut containers = Vec::new();
+        while let Some(ContainerList(item)) = items.next_element()? {
+            containers.extend(item);
+        }
+        Ok(ContainerList(containers))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<ContainerList, A::Error> {
+        Ok(ContainerList(vec![Container::deserialize(MapAccessDeserializer::new(map))?]))
+    }
+
+    ignore_scalars!(
+        visit_unit(),
+        visit_none(),
+        visit_bool(bool),
+        visit_i64(i64),
+        visit_u64(u64),
+        visit_f64(f64),
+        visit_str(&str)
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn probe_ports_are_found_by_number_and_by_name() {
+        let containers: ContainerList = serde_json::from_value(json!([
+            {"name": "app", "ports": [{"name": "web", "containerPort": 8080}], "livenessProbe": {"httpGet": {"port": "web"}},
+             "readinessProbe": {"grpc": {"port": 9090}}, "lifecycle": {"preStop": {"httpGet": {"port": 8081}}}},
+            {"name": 7, "ports": 5, "startupProbe": {"tcpSocket": {"port": "web"}}, "livenessProbe": {"exec": {}}},
+            "no container",
+        ]))
+        .unwrap();
+        assert_eq!(Vec::from_iter(containers.probe_ports()), [8080, 9090, 8081]);
+    }
+}

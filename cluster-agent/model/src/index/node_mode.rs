@@ -1,0 +1,160 @@
+//! Decides which pods the node proxy serves.
+//!
+//! Invariant: a label alone never makes callers encrypt. The pod's condition does, which says that its worker has been ready.
+
+use super::pod_mesh::excluded_ports;
+use super::{ClusterIndex, INBOUND_PORT, OPEN_PORTS, PodInfo, PodSpec, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_core::diagnostics::summary::truncate_text;
+use sealane_core::labels::{MIRROR_ANNOTATION, MeshMode};
+use sealane_core::name::PodKey;
+use sealane_core::node_mode::{
+    NODE_PROXY, REASON_INBOUND_CAPTURED, WAIT_CONTAINER, WORKER_ANNOTATION, WORKER_CONDITION, WORKER_REQUIRED,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Parts of the names of the RuntimeClasses that run a pod on a kernel of its own.
+const SANDBOXED_RUNTIMES: [&str; 3] = ["gvisor", "runsc", "kata"];
+
+/// Whether the node proxy's DaemonSet exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum NodeProxyInstallation {
+    /// It does not exist, or node mode is off.
+    #[default]
+    Absent,
+    /// The API server has not answered yet. No pod joins or leaves.
+    Unknown,
+    /// It exists.
+    Present,
+}
+
+/// A pod's condition [`WORKER_CONDITION`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkerCondition {
+    /// Whether the worker has been ready, so that callers encrypt.
+    pub is_true: bool,
+    /// Whether plaintext inbound connections are captured.
+    pub captures_inbound: bool,
+    /// The supervisor's error; empty if it has none.
+    pub message: String,
+}
+
+/// What node mode needs to know of a pod.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PodNodeState {
+    /// The pod's annotations that begin with `sealane.dev/`.
+    pub annotations: BTreeMap<String, String>,
+    /// The ports of the pod's probes and lifecycle hooks, sorted.
+    pub probe_ports: Box<[u16]>,
+    /// Why the node proxy cannot serve the pod.
+    pub unsupported: Option<&'static str>,
+    /// Whether the pod's first init container is [`WAIT_CONTAINER`].
+    pub has_wait_container: bool,
+    /// The pod's condition.
+    pub condition: Option<Box<WorkerCondition>>,
+}
+
+/// The annotations of an object that begin with `sealane.dev/`.
+pub(super) fn own_annotations(metadata: &ObjectMeta) -> BTreeMap<String, String> {
+    let own = metadata.annotations.iter().flatten().filter(|(name, _)| name.starts_with("sealane.dev/"));
+    own.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+impl PodNodeState {
+    /// Reduces a pod.
+    #[must_use]
+    pub fn of(metadata: &ObjectMeta, spec: &PodSpec, status: &PodStatus) -> Self {
+        let condition =
+            status.conditions.iter().flatten().find(|condition| condition.type_ == WORKER_CONDITION);
+        let probe_ports: BTreeSet<u16> =
+            spec.containers.probe_ports().chain(spec.init_containers.probe_ports()).collect();
+        PodNodeState {
+            annotations: own_annotations(metadata),
+            probe_ports: probe_ports.into_iter().collect(),
+            unsupported: unsupported_reason(metadata, spec),
+            has_wait_container: spec.init_containers.first_name() == Some(WAIT_CONTAINER),
+            condition: condition.map(|condition| {
+                Box::new(WorkerCondition {
+                    is_true: condition.status == "True",
+                    captures_inbound: condition.reason.as_deref() == Some(REASON_INBOUND_CAPTURED),
+                    message: truncate_text(condition.message.as_deref().unwrap_or_default()),
+                })
+            }),
+        }
+    }
+
+    /// Whether the pod's worker has been ready.
+    #[must_use]
+    pub fn is_announced(&self) -> bool {
+        self.condition.as_ref().is_some_and(|condition| condition.is_true)
+    }
+
+    /// Whether the pod has the annotation for which its init container waits.
+    #[must_use]
+    pub fn requires_worker(&self) -> bool {
+        self.annotations.get(WORKER_ANNOTATION).is_some_and(|value| value == WORKER_REQUIRED)
+    }
+
+    /// Whether the pod has a sidecar, injected or not.
+    #[must_use]
+    pub fn has_sidecar(&self) -> bool {
+        self.annotations.contains_key(INBOUND_PORT)
+    }
+}
+
+fn unsupported_reason(metadata: &ObjectMeta, spec: &PodSpec) -> Option<&'static str> {
+    let runtime = spec.runtime_class_name.as_str().unwrap_or_default();
+    let is_mirror =
+        metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(MIRROR_ANNOTATION));
+    let reasons = [
+        (spec.host_network == Some(true), "the pod uses the network of its node (hostNetwork)"),
+        (is_mirror, "the pod is a static pod"),
+        (spec.os["name"] == "windows", "the pod runs on Windows"),
+        (spec.scheduler_name == "fargate-scheduler", "the pod runs on Fargate, which has no DaemonSets"),
+        (spec.host_users == false, "the pod has its own user namespace (hostUsers: false)"),
+        (
+            SANDBOXED_RUNTIMES.iter().any(|name| runtime.contains(name)),
+            "the pod's RuntimeClass gives it a kernel of its own",
+        ),
+    ];
+    reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+impl ClusterIndex {
+    /// Whether the labels ask the node proxy to serve a pod. It never serves the namespaces that it depends on to start.
+    #[must_use]
+    pub fn requests_node_mode(&self, key: &PodKey, pod: &PodInfo) -> bool {
+        let namespace = key.namespace.as_str();
+        self.mesh_mode(key, pod) == Ok(Some(MeshMode::Node))
+            && !self.is_system(namespace)
+            && !["kube-system", NODE_PROXY].contains(&namespace)
+    }
+
+    /// Whether the node proxy should serve a pod. A pod with a sidecar keeps that.
+    #[must_use]
+    pub fn is_enrolled(&self, key: &PodKey, pod: &PodInfo) -> bool {
+        // A label with a typing error must not take a pod out of the mesh.
+        let is_kept = pod.mesh.node.is_announced() && self.mesh_mode(key, pod).is_err();
+        self.node_proxy != NodeProxyInstallation::Absent
+            && (self.requests_node_mode(key, pod) || is_kept)
+            && pod.mesh.node.unsupported.is_none()
+            && !pod.mesh.node.has_sidecar()
+            && pod.account.is_some()
+    }
+
+    /// The application ports that callers dial directly. A sidecar's are fixed, and a worker's follow the annotations.
+    #[must_use]
+    pub fn excluded_inbound_ports(&self, key: &PodKey, pod: &PodInfo) -> Box<[u16]> {
+        match pod.mesh.node.is_announced() {
+            true => excluded_ports(self.inherited_annotation(key, pod, OPEN_PORTS), &mut Vec::new()),
+            false => pod.mesh.excluded_inbound_ports.clone(),
+        }
+    }
+
+    /// A pod's annotation `sealane.dev/…`, or else its namespace's; empty if neither has it.
+    #[must_use]
+    pub fn inherited_annotation<'a>(&'a self, key: &PodKey, pod: &'a PodInfo, name: &str) -> &'a str {
+        let inherited = || self.namespaces.get(&key.namespace)?.annotations.get(name);
+        pod.mesh.node.annotations.get(name).or_else(inherited).map_or("", String::as_str)
+    }
+}

@@ -1,0 +1,112 @@
+//! Computes which pods each node serves, and which conditions their workers' states ask for. Pure.
+
+use sealane_agent_inject::ProxyOptions;
+use sealane_agent_model::index::policy::PodMtlsMode;
+use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState, WorkerCondition};
+use sealane_core::diagnostics::summary::truncate_text;
+use sealane_core::name::PodKey;
+use sealane_core::node_mode::NODE_PROXY;
+use sealane_proto::agent::v1::{EnrolledPod, WorkerSettings, WorkerState};
+use sealane_proto::convert::field;
+use std::collections::BTreeMap;
+use std::num::NonZeroU16;
+
+/// The label by which the DaemonSet selects its pods, and its value.
+pub(super) const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
+const SUPERVISOR_COMPONENT: &str = "node-proxy";
+
+/// One pod that a supervisor serves.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Assignment {
+    pub(super) key: PodKey,
+    /// The message for the supervisor, without the grant.
+    pub(super) message: EnrolledPod,
+    /// False for a pod that is leaving the mesh: its callers still encrypt.
+    pub(super) is_enrolled: bool,
+    pub(super) condition: Option<WorkerCondition>,
+    /// Whether the pod has the annotation that is written with the condition.
+    pub(super) is_annotated: bool,
+}
+
+/// The result of one scan of all pods.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(super) struct NodeAssignments {
+    /// By the node's name.
+    pub(super) nodes: BTreeMap<String, Vec<Assignment>>,
+    /// The pods that are not enrolled, but still have the condition or the annotation, by UID.
+    pub(super) to_release: BTreeMap<String, PodKey>,
+    /// The terminating supervisors that their DaemonSet still selects, by UID.
+    pub(super) to_detach: BTreeMap<String, PodKey>,
+}
+
+impl NodeAssignments {
+    pub(super) fn of(index: &ClusterIndex) -> Self {
+        let mut all = NodeAssignments::default();
+        for (key, pod) in &index.pods {
+            let Some(uid) = &pod.uid else { continue };
+            if key.namespace.as_str() == NODE_PROXY
+                && pod.injection == PodInjectionState::Exempt
+                && pod.labels.get(COMPONENT_LABEL) == Some(SUPERVISOR_COMPONENT)
+            {
+                all.to_detach.insert(uid.clone(), key.clone());
+            }
+            let (is_enrolled, state) = (index.is_enrolled(key, pod), &pod.mesh.node);
+            if !is_enrolled && (state.condition.is_some() || state.requires_worker()) {
+                all.to_release.insert(uid.clone(), key.clone());
+            }
+            if let Some(node) =
+                pod.node.as_ref().filter(|_| !pod.ips.is_empty() && (is_enrolled || state.is_announced()))
+            {
+                let (message, condition) =
+                    (message(index, key, pod, is_enrolled), state.condition.as_deref().cloned());
+                all.nodes.entry(node.clone()).or_default().push(Assignment {
+                    key: key.clone(),
+                    message,
+                    is_enrolled,
+                    condition,
+                    is_annotated: state.requires_worker(),
+                });
+            }
+        }
+        all
+    }
+}
+
+fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool) -> EnrolledPod {
+    let options = ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name));
+    let needs_inbound =
+        index.mtls_of(&key.namespace, pod).is_some_and(|(_, mode)| mode != PodMtlsMode::Permissive)
+            || options.as_ref().is_some_and(|options| !options.identity_header_ports.is_empty());
+    // The callers of a running pod must encrypt before their plaintext is refused. A pod that waits has no callers yet.
+    let may_refuse = pod.mesh.node.is_announced() || pod.mesh.node.has_wait_container && !pod.ready;
+    let numbers = |ports: &[NonZeroU16]| ports.iter().map(|port| port.get().into()).collect();
+    EnrolledPod {
+        namespace: key.namespace.to_string(),
+        name: key.name.clone(),
+        uid: pod.uid.clone().unwrap_or_default(),
+        addresses: pod.ips.iter().copied().map(field::address_bytes).collect(),
+        grant: String::new(),
+        settings: options.map(|options| WorkerSettings {
+            proxy_flags: options.proxy_flags(),
+            excluded_ports: numbers(&options.excluded_ports),
+            excluded_ranges: options.excluded_ranges.iter().map(ToString::to_string).collect(),
+            excluded_inbound_ports: numbers(&options.open_ports),
+        }),
+        capture_inbound: is_enrolled && needs_inbound && may_refuse,
+        probe_ports: pod.mesh.node.probe_ports.iter().copied().map(u32::from).collect(),
+    }
+}
+
+impl Assignment {
+    /// The condition that a worker's state asks for; `None` if the pod's is right. A true condition never becomes false.
+    pub(super) fn next_condition(&self, state: &WorkerState) -> Option<WorkerCondition> {
+        let current = self.condition.as_ref();
+        let next = WorkerCondition {
+            is_true: state.is_ready || current.is_some_and(|current| current.is_true),
+            captures_inbound: state.captures_inbound,
+            message: truncate_text(&state.error),
+        };
+        let is_starting = !state.is_ready && state.error.is_empty();
+        (self.is_enrolled && !is_starting && (current != Some(&next) || !self.is_annotated)).then_some(next)
+    }
+}

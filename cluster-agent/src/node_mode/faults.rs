@@ -1,0 +1,68 @@
+//! Finds the pods in node mode that are not captured, or would not be after a reboot, for `sealane status`. Pure.
+
+use sealane_agent_inject::ProxyOptions;
+use sealane_agent_model::index::{ClusterIndex, NodeProxyInstallation, PodInfo, PodInjectionState};
+use sealane_agent_model::truncated_list::TruncatedList;
+use sealane_core::diagnostics::summary::{ALL_PODS_SUFFIX, SidecarFault, SidecarFaultKind, truncate_text};
+use sealane_core::name::{Namespace, PodKey};
+use std::collections::BTreeMap;
+
+const NOT_INSTALLED: &str = "the node proxy is not installed: run `sealane cluster add` with --node-proxy";
+
+/// The pods that cannot get a worker, and for each namespace those without the init container.
+pub(crate) fn faults(index: &ClusterIndex) -> Vec<SidecarFault> {
+    let fault = |pod: String, kind, reason: &str| SidecarFault {
+        pod: truncate_text(&pod),
+        kind,
+        reason: truncate_text(reason),
+    };
+    let (mut faults, mut by_namespace) = (Vec::new(), BTreeMap::<&Namespace, TruncatedList>::new());
+    let is_installed = index.node_proxy != NodeProxyInstallation::Absent;
+    let is_ending = |pod: &PodInfo| pod.injection == PodInjectionState::Exempt;
+    for (key, pod) in index
+        .pods
+        .iter()
+        .filter(|(key, pod)| index.requests_node_mode(key, pod) && !is_ending(pod) && !pod.mesh.injected)
+    {
+        match unserved_reason(index, key, pod).filter(|_| is_installed) {
+            Some(reason) => faults.push(fault(key.to_string(), SidecarFaultKind::WorkerMissing, &reason)),
+            None if is_installed && pod.mesh.node.has_wait_container => {}
+            None => by_namespace.entry(&key.namespace).or_default().add(&key.name),
+        }
+    }
+    faults.extend(by_namespace.into_iter().map(|(namespace, pods)| match is_installed {
+        true => fault(
+            format!("{namespace}{ALL_PODS_SUFFIX}"),
+            SidecarFaultKind::StartsUncaptured,
+            &pods.to_string(),
+        ),
+        false => {
+            fault(format!("{namespace}{ALL_PODS_SUFFIX}"), SidecarFaultKind::WorkerMissing, NOT_INSTALLED)
+        }
+    }));
+    faults
+}
+
+fn unserved_reason(index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> Option<String> {
+    let state = &pod.mesh.node;
+    let reason = state.unsupported.or(state
+        .has_sidecar()
+        .then_some("the pod has a sidecar that does not serve calls inside the cluster: replace the pod"));
+    let reason = reason.or(pod
+        .account
+        .is_none()
+        .then_some("the name of the pod's ServiceAccount is too long for an identity"));
+    let reported = || Some(state.condition.as_ref()?.message.clone()).filter(|message| !message.is_empty());
+    reason
+        .map(str::to_owned)
+        .or_else(|| ProxyOptions::parse(|name| index.inherited_annotation(key, pod, name)).err())
+        .or_else(reported)
+}
+
+/// Whether a pod's worker should be connected to the agent. A pod whose supervisor names a cause is reported with that instead.
+pub(crate) fn should_have_worker(index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> bool {
+    index.is_enrolled(key, pod)
+        && !pod.ips.is_empty()
+        && pod.injection != PodInjectionState::Exempt
+        && unserved_reason(index, key, pod).is_none()
+}

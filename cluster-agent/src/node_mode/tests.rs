@@ -1,0 +1,137 @@
+use super::assignments::NodeAssignments;
+use super::faults;
+use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, NamespacePart, NodeProxyInstallation, PodInfo};
+use sealane_core::labels::{IDENTITY_HEADER_PORTS, INJECTED_MESH, MESH_LABEL};
+use sealane_core::node_mode::{WAIT_CONTAINER, WORKER_ANNOTATION, WORKER_CONDITION};
+use sealane_proto::agent::v1::WorkerState;
+use serde_json::{Value, json};
+
+/// An index whose namespaces `shop` and `kube-system` have this mesh label. Each pod is a key, a node and more fields.
+fn index(label: &str, pods: &[(&str, &str, Value)]) -> ClusterIndex {
+    let mut index = ClusterIndex::default();
+    index.node_proxy = NodeProxyInstallation::Present;
+    for name in ["shop", "kube-system"] {
+        let labels = [(MESH_LABEL.to_owned(), label.to_owned())].into();
+        index.namespaces.insert(name.parse().unwrap(), NamespacePart { labels, ..NamespacePart::default() });
+    }
+    for (key, node, pod) in pods {
+        let ((namespace, name), mut pod) = (key.split_once('/').unwrap(), pod.clone());
+        (pod["metadata"]["namespace"], pod["metadata"]["name"], pod["metadata"]["uid"]) =
+            (json!(namespace), json!(name), json!(name));
+        (pod["spec"]["nodeName"], pod["status"]["podIP"]) = (json!(node), json!("10.1.0.7"));
+        index.pods.extend(PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut Vec::new()).unwrap());
+    }
+    index
+}
+
+fn announced() -> Value {
+    let condition = json!({"type": WORKER_CONDITION, "status": "True", "reason": "Captured"});
+    json!({"metadata": {"annotations": {WORKER_ANNOTATION: "required"}}, "status": {"conditions": [condition]}})
+}
+
+fn waiting() -> Value {
+    json!({"spec": {"initContainers": [{"name": WAIT_CONTAINER}]}})
+}
+
+fn mixed_pods() -> ClusterIndex {
+    index(
+        "node",
+        &[
+            ("kube-system/dns", "n1", json!({})),
+            ("other/plain", "n1", json!({})),
+            ("shop/host", "n1", json!({"spec": {"hostNetwork": true}})),
+            ("shop/new", "n2", waiting()),
+            ("shop/old", "n1", json!({})),
+            (
+                "shop/sidecar",
+                "n1",
+                json!({"metadata": {"annotations": {INBOUND_PORT: "15008", INJECTED_MESH: "sidecar"}}}),
+            ),
+        ],
+    )
+}
+
+#[test]
+fn a_node_gets_only_its_own_enrolled_pods() {
+    let all = NodeAssignments::of(&mixed_pods());
+    let pods =
+        all.nodes.iter().flat_map(|(node, pods)| pods.iter().map(move |pod| format!("{node} {}", pod.key)));
+    assert_eq!(Vec::from_iter(pods), ["n1 shop/old", "n2 shop/new"]);
+}
+
+#[test]
+fn status_lists_unserved_pods_and_those_that_a_reboot_would_start_uncaptured() {
+    let mut index = mixed_pods();
+    let lines = |index: &ClusterIndex| {
+        Vec::from_iter(faults(index).iter().map(|f| format!("{} {:?}: {}", f.pod, f.kind, f.reason)))
+    };
+    assert_eq!(
+        lines(&index),
+        [
+            "shop/host WorkerMissing: the pod uses the network of its node (hostNetwork)",
+            "shop/* StartsUncaptured: old"
+        ]
+    );
+    index.node_proxy = NodeProxyInstallation::Absent;
+    assert!(
+        matches!(&lines(&index)[..], [only] if only.starts_with("shop/* WorkerMissing: the node proxy is not installed"))
+    );
+}
+
+#[test]
+fn callers_encrypt_once_the_worker_was_ready_and_an_error_does_not_undo_that() {
+    let next = |pod: Value, is_ready, error: &str| {
+        let index = index("node", &[("shop/cart", "n1", pod)]);
+        let is_meshed = index.pods.iter().all(|(key, pod)| index.is_meshed(key, pod, true));
+        let state = WorkerState { is_ready, captures_inbound: false, error: error.to_owned() };
+        (
+            is_meshed,
+            NodeAssignments::of(&index).nodes["n1"][0]
+                .next_condition(&state)
+                .map(|condition| condition.is_true),
+        )
+    };
+    assert_eq!(next(json!({}), false, ""), (false, None));
+    assert_eq!(next(json!({}), false, "port taken"), (false, Some(false)));
+    assert_eq!(next(json!({}), true, ""), (false, Some(true)));
+    assert_eq!(next(announced(), true, ""), (true, None));
+    assert_eq!(next(announced(), false, "crashed"), (true, Some(true)));
+    assert_eq!(
+        next(json!({"status": announced()["status"]}), true, ""),
+        (true, Some(true)),
+        "the annotation is restored"
+    );
+}
+
+#[test]
+fn an_invalid_annotation_is_reported_and_ignored_unless_it_names_the_identity_header() {
+    let excluded_ports = |invalid: &str| {
+        let annotations = json!({"sealane.dev/exclude-ports": "25", invalid: "x"});
+        let index = index("node", &[("shop/cart", "n1", json!({"metadata": {"annotations": annotations}}))]);
+        assert!(faults(&index)[0].reason.starts_with(invalid));
+        NodeAssignments::of(&index).nodes["n1"][0]
+            .message
+            .settings
+            .clone()
+            .map(|settings| settings.excluded_ports)
+    };
+    assert_eq!(
+        ["sealane.dev/exclude-cidrs", IDENTITY_HEADER_PORTS].map(excluded_ports),
+        [Some(vec![25]), None]
+    );
+}
+
+#[test]
+fn plaintext_is_captured_after_callers_encrypt_and_released_before_they_stop() {
+    let state = |label, mut pod: Value| {
+        pod["metadata"]["annotations"][IDENTITY_HEADER_PORTS] = json!("8080");
+        let all = NodeAssignments::of(&index(label, &[("shop/cart", "n1", pod)]));
+        (all.nodes["n1"][0].message.capture_inbound, all.to_release.len())
+    };
+    assert_eq!(
+        [json!({}), waiting(), announced()].map(|pod| state("node", pod)),
+        [(false, 0), (true, 0), (true, 0)]
+    );
+    assert_eq!(state("disabled", announced()), (false, 1));
+    assert_eq!(state("nodes", announced()), (true, 0));
+}

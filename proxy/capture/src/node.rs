@@ -1,0 +1,75 @@
+//! The capture rules of a pod in node mode. The calling thread must be in the pod's network namespace.
+
+use crate::rules::{AllOutbound, CaptureRules, InboundRules, NODE_TABLE, NodeRules, delete_tables};
+use crate::{apply_batch, nfnetlink, pod_has_ipv6};
+use anyhow::Result;
+use sealane_core::net::cidr::Cidr;
+use sealane_core::net::ports::{
+    CAPTURE_TEST_PORT, INBOUND_CAPTURE_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT,
+};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroU16;
+
+/// A loopback address that a rule redirects to the worker's admin port. Without the rules, it refuses connections.
+pub const CAPTURE_TEST_ADDRESS: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 94, 161, 1)), CAPTURE_TEST_PORT);
+
+/// The settings of one pod's rules.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkerRules {
+    /// The worker's user ID, whose connections are not captured.
+    pub worker_uid: u32,
+    /// The API server's address, which is not captured.
+    pub api_server: Option<IpAddr>,
+    /// The address ranges that are not captured.
+    pub excluded_ranges: Vec<Cidr>,
+    /// The destination ports that are not captured.
+    pub excluded_ports: Vec<NonZeroU16>,
+    /// Whether plaintext inbound connections are captured.
+    pub captures_inbound: bool,
+    /// The application's ports that are not captured.
+    pub excluded_inbound_ports: Vec<NonZeroU16>,
+    /// The ports of the kubelet's probes. They are captured only while the application listens, so that a TCP probe can fail.
+    pub probe_ports: Vec<NonZeroU16>,
+    /// Whether new connections bypass the worker. Open ones need the rules until they end.
+    pub is_bypassed: bool,
+}
+
+impl WorkerRules {
+    /// Writes the rules, and replaces earlier ones atomically. Open connections are not affected.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the rules.
+    pub fn write(&self) -> Result<()> {
+        let has_ipv6 = pod_has_ipv6();
+        let own_ports = [SIDECAR_INBOUND_PORT, SIDECAR_ADMIN_PORT].into_iter().filter_map(NonZeroU16::new);
+        let excluded_ports: Vec<_> = own_ports.chain(self.excluded_inbound_ports.iter().copied()).collect();
+        let inbound = InboundRules { port: INBOUND_CAPTURE_PORT, excluded_ports: &excluded_ports, has_ipv6 };
+        let rules = CaptureRules {
+            port: OUTBOUND_CAPTURE_PORT,
+            user: self.worker_uid,
+            ranges: &[],
+            all_outbound: Some(AllOutbound { has_ipv6 }),
+            api_server: self.api_server,
+            excluded_ranges: &self.excluded_ranges,
+            excluded_ports: &self.excluded_ports,
+            test_port: None,
+            inbound: self.captures_inbound.then_some(inbound),
+            peer_port: Some(SIDECAR_INBOUND_PORT),
+            node: Some(NodeRules {
+                is_bypassed: self.is_bypassed,
+                test_redirect: (CAPTURE_TEST_ADDRESS, SIDECAR_ADMIN_PORT),
+                probe_ports: &self.probe_ports,
+            }),
+        };
+        apply_batch(&nfnetlink::batch(&rules.messages()))
+    }
+}
+
+/// Removes the rules, if there are any. A connection that they captured would freeze.
+///
+/// # Errors
+/// Fails if the kernel rejects the change.
+pub fn remove() -> Result<()> {
+    apply_batch(&nfnetlink::batch(&delete_tables(NODE_TABLE, pod_has_ipv6())))
+}

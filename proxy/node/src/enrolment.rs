@@ -1,0 +1,303 @@
+//! The reconciler of one pod: its listeners, its workers and its capture rules.
+//!
+//! Joining: the listeners open, the worker becomes ready, and only then are the rules written. Leaving: the rules stop
+//! capturing new connections, the workers drain, and only then are the rules removed.
+
+use crate::context::NodeContext;
+use crate::handover::{PodListeners, SharedListeners};
+use crate::pod_dir::{PodDir, worker_uid};
+use crate::sandbox::Sandbox;
+use crate::worker::{Worker, WorkerPhase, WorkerSpec};
+use anyhow::{Context, Result, bail};
+use sealane_capture::node::WorkerRules;
+use sealane_core::net::ports::WORKER_PORTS;
+use sealane_proto::agent::v1::{EnrolledPod, WorkerSettings, WorkerState};
+use sealane_proto::convert::field;
+use sealane_runtime::acceptor;
+use sealane_runtime::backoff::Backoff;
+use std::net::{IpAddr, Ipv6Addr};
+use std::num::NonZeroU16;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+
+/// How often a served pod's sandbox is checked.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(3);
+/// The interval while a pod joins, leaves or is handed over.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A pod that is starting or ending has no sandbox for a moment, so the first failures to find it are not reported.
+const UNREPORTED_FAILURES: u32 = 5;
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long a pod is served after the agent has dropped it. Its callers stop encrypting in this time.
+const LEAVE_DELAY: Duration = Duration::from_secs(5);
+/// How long the worker still accepts after the rules stop capturing, for connections that are in their handshake.
+const ACCEPT_LINGER: Duration = Duration::from_millis(1500);
+/// A worker that is not ready after this time is reported, with its last log line.
+const WORKER_START_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most workers of one pod. Beyond them the oldest one's drain is cut short, so that no pod can fill the node's memory.
+const MAX_WORKERS: usize = 4;
+/// A worker that ran this long is restarted without backoff.
+const BACKOFF_RESET_AGE: Duration = Duration::from_secs(30);
+
+/// What the agent last said about a pod.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct PodAssignment {
+    pub(crate) pod: EnrolledPod,
+    /// Since when the agent no longer lists the pod.
+    pub(crate) unlisted_since: Option<Instant>,
+}
+
+/// Serves a pod in each of its sandboxes, until it has left the mesh or another supervisor has taken it over.
+pub(crate) async fn serve_pod(node: Arc<NodeContext>, mut assignment: watch::Receiver<PodAssignment>) {
+    let uid = assignment.borrow().pod.uid.clone();
+    let mut backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
+    loop {
+        let PodAssignment { pod, unlisted_since } = assignment.borrow_and_update().clone();
+        if unlisted_since.is_some() || *node.is_terminating.borrow() {
+            return node.set_state(&uid, None);
+        }
+        let error = match Enrolment::open(&node, &pod).await {
+            Ok(Some(enrolment)) => {
+                enrolment.run(&mut assignment).await;
+                backoff.reset();
+                continue;
+            }
+            Ok(None) => "no process of the pod runs in a network namespace with the pod's address".to_owned(),
+            Err(error) => format!("{error:#}"),
+        };
+        if backoff.failures() >= UNREPORTED_FAILURES {
+            node.set_state(&uid, Some(WorkerState { error, ..WorkerState::default() }));
+        }
+        tokio::select! {
+            () = sleep(backoff.next_delay()) => {}
+            Ok(()) = assignment.changed() => {}
+        }
+    }
+}
+
+/// A pod in one sandbox.
+struct Enrolment {
+    node: Arc<NodeContext>,
+    sandbox: Sandbox,
+    directory: PodDir,
+    listeners: Option<PodListeners>,
+    workers: Vec<Worker>,
+    worker_changed: Arc<Notify>,
+    /// The rules that this supervisor wrote last.
+    rules: Option<WorkerRules>,
+    is_handed_over: bool,
+    restart_backoff: Backoff,
+    restart_at: Instant,
+    /// Why the last worker ended; empty once another is ready.
+    exit_reason: String,
+}
+
+impl Enrolment {
+    async fn open(node: &Arc<NodeContext>, pod: &EnrolledPod) -> Result<Option<Self>> {
+        let addresses: Result<Vec<IpAddr>, _> =
+            pod.addresses.iter().map(|bytes| field::address(bytes, "addresses")).collect();
+        let Some(sandbox) = node.sandboxes.find(&pod.uid, &addresses?).await? else { return Ok(None) };
+        sandbox.network.mark_in_use().context("cannot lock the pod's network namespace")?;
+        Ok(Some(Enrolment {
+            node: Arc::clone(node),
+            directory: PodDir::open(&node.args.dir, &pod.uid)?,
+            sandbox,
+            listeners: None,
+            workers: Vec::new(),
+            worker_changed: Arc::default(),
+            rules: None,
+            is_handed_over: false,
+            restart_backoff: Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY),
+            restart_at: Instant::now(),
+            exit_reason: String::new(),
+        }))
+    }
+
+    /// Reconciles until the sandbox is gone, or the last worker has drained.
+    async fn run(mut self, assignment: &mut watch::Receiver<PodAssignment>) {
+        let (mut terminating, mut last_error) = (self.node.is_terminating.subscribe(), String::new());
+        let name = format!("{}/{}", assignment.borrow().pod.namespace, assignment.borrow().pod.name);
+        while self.sandbox.is_running() {
+            let PodAssignment { pod, unlisted_since } = assignment.borrow_and_update().clone();
+            let has_left = unlisted_since.is_some_and(|since| since.elapsed() >= LEAVE_DELAY);
+            let is_terminating = *terminating.borrow_and_update();
+            self.reap_workers();
+            if is_terminating && !self.is_handed_over {
+                let peer = self.node.handover.ask_peers(self.sandbox.network.inode).await;
+                self.is_handed_over = peer.is_some_and(|peer| peer.is_serving);
+            }
+            let is_serving = !has_left && !self.is_handed_over;
+            let result = if is_serving { self.serve(&pod).await } else { self.drain(has_left).await };
+            let error = result.err().map(|error| format!("{error:#}")).unwrap_or_default();
+            if !error.is_empty() && error != last_error {
+                tracing::warn!(pod = name, error, "cannot serve a pod");
+            }
+            let state = self.publish(&pod.uid, is_serving, is_terminating, error);
+            if !is_serving && self.workers.is_empty() {
+                if unlisted_since.is_some() {
+                    self.remove_rules(&name).await;
+                }
+                break;
+            }
+            let is_pending = is_serving && (is_terminating || unlisted_since.is_some() || !state.is_ready);
+            let is_failing = !state.error.is_empty() && self.restart_at <= Instant::now();
+            last_error = state.error;
+            tokio::select! {
+                () = sleep(if is_pending && !is_failing { POLL_INTERVAL } else { RESYNC_INTERVAL }) => {}
+                () = tokio::time::sleep_until(self.restart_at), if self.restart_at > Instant::now() => {}
+                () = self.worker_changed.notified() => {}
+                Ok(()) = assignment.changed() => {}
+                Ok(()) = terminating.changed() => {}
+            }
+        }
+        self.workers.clear();
+        self.node.handover.share(self.sandbox.network.inode, None);
+        self.node.set_state(&assignment.borrow().pod.uid, None);
+        if let Err(error) = self.directory.remove() {
+            tracing::warn!(pod = name, error = format!("{error:#}"), "cannot remove a pod's state");
+        }
+    }
+
+    fn reap_workers(&mut self) {
+        self.workers.retain(|worker| {
+            let WorkerPhase::Exited(status) = worker.phase() else { return true };
+            if !worker.is_retired {
+                if worker.started.elapsed() >= BACKOFF_RESET_AGE {
+                    self.restart_backoff.reset();
+                }
+                self.restart_at = Instant::now() + self.restart_backoff.next_delay();
+                self.exit_reason = format!(
+                    "the worker ended ({status}); its last log line: {}",
+                    without_timestamp(&worker.last_log_line())
+                );
+            }
+            false
+        });
+    }
+
+    async fn serve(&mut self, pod: &EnrolledPod) -> Result<()> {
+        let settings =
+            pod.settings.as_ref().context("the annotation sealane.dev/identity-header-ports is invalid")?;
+        let listeners = match self.listeners.clone() {
+            Some(listeners) => listeners,
+            None => self.open_listeners().await?,
+        };
+        self.listeners = Some(Arc::clone(&listeners));
+        self.directory.write_grant(&pod.grant)?;
+        let is_current = |worker: &Worker| worker.is_active() && worker.proxy_flags == settings.proxy_flags;
+        if !self.workers.iter().any(is_current) && self.restart_at <= Instant::now() {
+            let state_dir = self
+                .directory
+                .state_dir(|path| self.workers.iter().any(|worker| worker.state_dir == path))?;
+            let (proxy_flags, grant_file) = (&settings.proxy_flags[..], self.directory.grant_file());
+            let spec = WorkerSpec { pod, proxy_flags, grant_file, state_dir, listeners };
+            let worker =
+                Worker::start(&self.node, &self.sandbox.network, spec, Arc::clone(&self.worker_changed));
+            self.workers.push(worker.await?);
+            self.workers.drain(..self.workers.len().saturating_sub(MAX_WORKERS));
+        }
+        let current = self.workers.iter().find(|worker| is_current(worker));
+        let is_ready = current.is_some_and(|worker| worker.phase() == WorkerPhase::Ready);
+        let late = current.filter(|worker| !is_ready && worker.started.elapsed() >= WORKER_START_TIMEOUT);
+        if let Some(line) = late.map(Worker::last_log_line) {
+            self.exit_reason =
+                format!("the worker is not ready; its last log line: {}", without_timestamp(&line));
+        }
+        if is_ready {
+            self.exit_reason.clear();
+            self.workers.iter_mut().filter(|worker| !is_current(worker)).for_each(Worker::retire);
+        }
+        if is_ready || self.rules.as_ref().is_some_and(|rules| !rules.is_bypassed) {
+            self.write_rules(self.wanted_rules(pod, settings)?).await?;
+        }
+        if !self.exit_reason.is_empty() {
+            bail!("{}", self.exit_reason);
+        }
+        Ok(())
+    }
+
+    async fn open_listeners(&self) -> Result<PodListeners> {
+        if let Some(peer) = self.node.handover.ask_peers(self.sandbox.network.inode).await {
+            self.node.has_predecessor.fetch_or(peer.is_serving, Ordering::Relaxed);
+            return Ok(peer.listeners);
+        }
+        let listen = |port: u16| -> Result<OwnedFd> {
+            let listener = acceptor::bind((Ipv6Addr::UNSPECIFIED, port).into());
+            Ok(listener
+                .with_context(|| format!("cannot listen on port {port} in the pod"))?
+                .into_std()?
+                .into())
+        };
+        self.sandbox.network.run(move || WORKER_PORTS.into_iter().map(listen).collect()).await.map(Arc::new)
+    }
+
+    fn wanted_rules(&self, pod: &EnrolledPod, settings: &WorkerSettings) -> Result<WorkerRules> {
+        let ports =
+            |list: &[u32]| list.iter().filter_map(|port| NonZeroU16::new((*port).try_into().ok()?)).collect();
+        Ok(WorkerRules {
+            worker_uid: worker_uid(&pod.uid),
+            api_server: self.node.args.api_server.as_deref().and_then(|host| host.parse().ok()),
+            excluded_ranges: settings
+                .excluded_ranges
+                .iter()
+                .map(|range| range.parse())
+                .collect::<Result<_, _>>()
+                .map_err(anyhow::Error::msg)?,
+            excluded_ports: ports(&settings.excluded_ports),
+            captures_inbound: pod.capture_inbound,
+            excluded_inbound_ports: ports(&settings.excluded_inbound_ports),
+            probe_ports: ports(&pod.probe_ports),
+            is_bypassed: false,
+        })
+    }
+
+    async fn write_rules(&mut self, rules: WorkerRules) -> Result<()> {
+        if self.rules.as_ref() != Some(&rules) {
+            let written = self.sandbox.network.run(move || rules.write().map(|()| rules));
+            self.rules = Some(written.await.context("cannot write the capture rules")?);
+        }
+        Ok(())
+    }
+
+    /// Stops accepting connections. If the pod has left the mesh, new ones are no longer captured.
+    async fn drain(&mut self, has_left: bool) -> Result<()> {
+        if let Some(rules) = self.rules.clone().filter(|rules| has_left && !rules.is_bypassed) {
+            self.write_rules(WorkerRules { is_bypassed: true, ..rules }).await?;
+            sleep(ACCEPT_LINGER).await;
+        }
+        self.workers.iter_mut().for_each(Worker::retire);
+        self.listeners = None;
+        Ok(())
+    }
+
+    async fn remove_rules(&self, name: &str) {
+        match self.sandbox.network.remove_rules_if_unused().await {
+            Ok(()) => tracing::info!(pod = name, "the pod has left the mesh"),
+            Err(error) => {
+                tracing::warn!(pod = name, error = format!("{error:#}"), "cannot remove the capture rules")
+            }
+        }
+    }
+
+    /// Tells the agent and the other supervisors about the pod.
+    fn publish(&self, uid: &str, is_serving: bool, is_terminating: bool, error: String) -> WorkerState {
+        let rules = self.rules.as_ref().filter(|rules| !rules.is_bypassed);
+        let has_worker =
+            self.workers.iter().any(|worker| worker.is_active() && worker.phase() == WorkerPhase::Ready);
+        let captures_inbound = rules.is_some_and(|rules| rules.captures_inbound);
+        let state = WorkerState { is_ready: has_worker && rules.is_some(), captures_inbound, error };
+        let share = |listeners| SharedListeners { listeners, is_serving: state.is_ready && !is_terminating };
+        self.node.handover.share(self.sandbox.network.inode, self.listeners.clone().map(share));
+        self.node.set_state(uid, is_serving.then(|| state.clone()));
+        state
+    }
+}
+
+/// A log line without its timestamp. Each change of an error is a write to the API server.
+fn without_timestamp(line: &str) -> &str {
+    line.split_once(' ').filter(|(first, _)| first.ends_with('Z')).map_or(line, |(_, rest)| rest.trim_start())
+}

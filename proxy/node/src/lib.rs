@@ -1,0 +1,33 @@
+//! The node proxy: a privileged supervisor that runs one unprivileged worker, a sidecar's code, for each enrolled pod.
+//!
+//! Invariants: the supervisor never reads an application's bytes, and never holds a pod's key. Only the agent's list takes a
+//! pod out of the mesh: a silent agent, a crashed worker or a restart of the supervisor leaves its connections captured.
+
+mod agent_stream;
+mod args;
+mod context;
+mod enrolment;
+mod handover;
+mod netns;
+mod pod_dir;
+mod sandbox;
+mod sock_diag;
+mod supervisor;
+mod wait;
+mod worker;
+
+pub use args::Args;
+
+/// Runs a subcommand of `sealane node-proxy`.
+///
+/// # Errors
+/// Fails if the supervisor cannot start.
+pub fn run(args: Args) -> anyhow::Result<()> {
+    args.log.start();
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        match args.command {
+            args::Command::Run(args) => supervisor::run(args).await,
+            args::Command::Wait(args) => wait::until_captured(&args).await,
+        }
+    })
+}

@@ -1,0 +1,181 @@
+//! Finds a pod's network namespace in the node's `/proc`.
+//!
+//! Invariant: a namespace counts only if a process in the pod's cgroup is in it, it has the pod's addresses, and it is not the
+//! node's. If several fit, that of the oldest process counts, which is the sandbox's.
+
+use crate::netns::{NetworkNamespace, namespace_inode};
+use anyhow::{Context, Result, ensure};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// The network namespace of a running pod.
+#[derive(Debug)]
+pub(crate) struct Sandbox {
+    pub(crate) network: NetworkNamespace,
+    pid: u32,
+}
+
+impl Sandbox {
+    /// Whether the sandbox's first process still runs in it.
+    pub(crate) fn is_running(&self) -> bool {
+        namespace_inode(self.pid, "net").is_ok_and(|inode| inode == self.network.inode)
+    }
+}
+
+/// The processes of each pod, by the pod's UID.
+type PodProcesses = BTreeMap<String, Vec<u32>>;
+
+#[derive(Debug)]
+pub(crate) struct SandboxFinder {
+    node_inode: u64,
+    /// The last scan, and when it began. Pods that wait for the lock share the next one.
+    last_scan: Mutex<Option<(Instant, Arc<PodProcesses>)>>,
+}
+
+impl SandboxFinder {
+    pub(crate) fn new(node: &NetworkNamespace) -> Self {
+        SandboxFinder { node_inode: node.inode, last_scan: Mutex::default() }
+    }
+
+    async fn scan(&self) -> Result<Arc<PodProcesses>> {
+        let requested = Instant::now();
+        let mut last_scan = self.last_scan.lock().await;
+        if let Some((_, processes)) = last_scan.as_ref().filter(|(began, _)| *began >= requested) {
+            return Ok(Arc::clone(processes));
+        }
+        let began = Instant::now();
+        let processes = Arc::new(tokio::task::spawn_blocking(scan_processes).await??);
+        *last_scan = Some((began, Arc::clone(&processes)));
+        Ok(processes)
+    }
+
+    /// The pod's sandbox; `None` while no process of the pod has its addresses.
+    pub(crate) async fn find(&self, uid: &str, addresses: &[IpAddr]) -> Result<Option<Sandbox>> {
+        let processes = self.scan().await?;
+        let mut namespaces = self.namespaces(processes.get(uid).map_or(&[], Vec::as_slice));
+        let Some(sandbox) = namespaces.find(|sandbox| has_addresses(sandbox.pid, addresses)) else {
+            return Ok(None);
+        };
+        // The rules exempt the worker by its UID, which a pod's own user namespace does not map.
+        ensure!(
+            namespace_inode(sandbox.pid, "user")? == namespace_inode("self", "user")?,
+            "the pod has its own user namespace: give it a sidecar instead"
+        );
+        Ok(sandbox.is_running().then_some(sandbox))
+    }
+
+    /// The network namespaces of all pods for which `is_excluded` is false.
+    pub(crate) async fn others(&self, is_excluded: impl Fn(&str) -> bool) -> Result<Vec<NetworkNamespace>> {
+        let processes = self.scan().await?;
+        let pods = processes.iter().filter(|(uid, _)| !is_excluded(uid));
+        Ok(pods.filter_map(|(_, pids)| Some(self.namespaces(pids).next()?.network)).collect())
+    }
+
+    /// The namespaces of these processes, the oldest first.
+    fn namespaces(&self, pids: &[u32]) -> impl Iterator<Item = Sandbox> {
+        let mut by_age: Vec<_> = pids.iter().filter_map(|pid| Some((start_time(*pid)?, *pid))).collect();
+        by_age.sort_unstable();
+        let open = |(_, pid)| Some(Sandbox { network: NetworkNamespace::of_process(pid).ok()?, pid });
+        by_age.into_iter().filter_map(open).filter(|sandbox| sandbox.network.inode != self.node_inode)
+    }
+}
+
+fn read_proc(pid: u32, file: &str) -> String {
+    // A process may end at any time.
+    std::fs::read(format!("/proc/{pid}/{file}"))
+        .map(|text| String::from_utf8_lossy(&text).into_owned())
+        .unwrap_or_default()
+}
+
+fn scan_processes() -> Result<PodProcesses> {
+    let mut pods = PodProcesses::new();
+    for entry in std::fs::read_dir("/proc").context("cannot list /proc")?.flatten() {
+        if let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok())
+            && let Some(uid) = pod_uid(&read_proc(pid, "cgroup"))
+        {
+            pods.entry(uid).or_default().push(pid);
+        }
+    }
+    Ok(pods)
+}
+
+/// The UID of the pod in a process's cgroup path, for the cgroupfs and the systemd driver. The outermost pod counts, because a
+/// pod may name the cgroups below its own.
+fn pod_uid(cgroups: &str) -> Option<String> {
+    cgroups.split(['/', '\n']).find_map(|name| {
+        let uid = match name.strip_suffix(".slice") {
+            Some(slice) => slice.rsplit_once("-pod")?.1,
+            None => name.strip_prefix("pod")?,
+        };
+        let is_uid =
+            uid.len() >= 32 && uid.bytes().all(|byte| byte.is_ascii_hexdigit() || b"-_".contains(&byte));
+        is_uid.then(|| uid.replace('_', "-"))
+    })
+}
+
+fn start_time(pid: u32) -> Option<u64> {
+    // The process's name, in parentheses, may contain any character.
+    read_proc(pid, "stat").rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()
+}
+
+fn has_addresses(pid: u32, addresses: &[IpAddr]) -> bool {
+    let local = local_addresses(&read_proc(pid, "net/fib_trie"), &read_proc(pid, "net/if_inet6"));
+    !addresses.is_empty() && addresses.iter().all(|address| local.contains(address))
+}
+
+/// The addresses of a network namespace, from its files `fib_trie` and `if_inet6`.
+fn local_addresses(fib_trie: &str, if_inet6: &str) -> Vec<IpAddr> {
+    let (mut addresses, mut leaf) = (Vec::new(), None);
+    for line in fib_trie.lines().map(str::trim) {
+        match line.strip_prefix("|-- ") {
+            Some(address) => leaf = address.parse::<IpAddr>().ok(),
+            None if line == "/32 host LOCAL" => addresses.extend(leaf),
+            None => {}
+        }
+    }
+    let ipv6 = if_inet6.lines().filter_map(|line| u128::from_str_radix(line.get(..32)?, 16).ok());
+    addresses.extend(ipv6.map(|bits| IpAddr::V6(Ipv6Addr::from(bits))));
+    addresses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UID: &str = "0f8c1b2a-3d4e-4f50-8a61-7b8c9d0e1f23";
+
+    #[test]
+    fn the_outermost_pod_of_a_cgroup_path_counts() {
+        let (systemd, other) = (UID.replace('-', "_"), UID.replace('0', "1"));
+        for path in [
+            format!("0::/kubepods/burstable/pod{UID}/c1\n"),
+            format!("0::/../../kubepods-besteffort-pod{systemd}.slice/cri-containerd-c1.scope\n"),
+            format!("3:rdma:/\n2:pids:/kubepods/pod{UID}/c1/pod{other}\n"),
+        ] {
+            assert_eq!(pod_uid(&path).as_deref(), Some(UID), "{path}");
+        }
+        assert_eq!(pod_uid("0::/system.slice/podman.service\n"), None);
+    }
+
+    #[test]
+    fn routes_and_broadcast_addresses_are_not_local() {
+        let fib_trie = "Main:\n +-- 10.1.0.0/24 2 0 2\n  |-- 10.1.0.0\n   /24 link UNICAST\n  |-- 10.1.0.7\n   /32 host LOCAL\n  \
+                        |-- 10.1.0.255\n   /32 link BROADCAST\n";
+        let if_inet6 = "fd000000000000000000000000000007 02 40 00 80     eth0\n";
+        assert_eq!(
+            local_addresses(fib_trie, if_inet6),
+            ["10.1.0.7", "fd00::7"].map(|text| text.parse::<IpAddr>().unwrap())
+        );
+    }
+
+    #[test]
+    fn the_nodes_own_namespace_is_never_a_sandbox() {
+        let own = std::process::id();
+        let finder = SandboxFinder::new(&NetworkNamespace::of_process(own).unwrap());
+        assert_eq!(finder.namespaces(&[own]).count(), 0);
+        assert_eq!(SandboxFinder { node_inode: 0, ..finder }.namespaces(&[own]).count(), 1);
+    }
+}

@@ -1,0 +1,219 @@
+//! The supervisor's main loop: it keeps one reconciler for each pod that the agent lists.
+
+use crate::args::SupervisorArgs;
+use crate::context::NodeContext;
+use crate::enrolment::{PodAssignment, serve_pod};
+use crate::handover::Handover;
+use crate::netns::{NetworkNamespace, namespace_inode};
+use crate::sandbox::SandboxFinder;
+use crate::sock_diag::NodeSockets;
+use crate::{agent_stream, pod_dir};
+use anyhow::{Context, Result, ensure};
+use prost::Message;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use sealane_core::name::PodUid;
+use sealane_proto::agent::v1::{NodePods, WorkerReport, WorkerState};
+use sealane_runtime::file::{self, FileAccess};
+use sealane_runtime::{acceptor, watch_ext};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// The file with the agent's last list, so that a restarted supervisor needs no agent.
+const PODS_FILE: &str = "pods.pb";
+const MAX_PODS_FILE_BYTES: u64 = 4 << 20;
+/// How long readiness waits for workers that fail. One broken pod must not block the rollout of a node.
+const FAILING_WORKERS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time between the end of `--drain-timeout` and the kubelet's SIGKILL, in which the last pods are released.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the agent gets to record the last report.
+const LAST_REPORT_DELAY: Duration = Duration::from_secs(3);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+struct Supervisor {
+    node: Arc<NodeContext>,
+    /// By the pod's UID.
+    assignments: BTreeMap<String, watch::Sender<PodAssignment>>,
+    /// Each task returns its pod's UID.
+    reconcilers: JoinSet<String>,
+}
+
+/// Runs until SIGTERM, and then until each pod has another supervisor or has left the mesh, and its connections have ended.
+pub(crate) async fn run(args: SupervisorArgs) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let node = Arc::new(open(args).await?);
+    let (sender, mut lists) = watch::channel(NodePods::default());
+    tokio::spawn(agent_stream::run(Arc::clone(&node), sender));
+    tokio::spawn(serve_readiness(Arc::clone(&node), lists.clone()));
+    let peers = Arc::clone(&node);
+    tokio::spawn(async move { peers.handover.serve().await });
+    let mut supervisor =
+        Supervisor { node: Arc::clone(&node), assignments: BTreeMap::new(), reconcilers: JoinSet::new() };
+    let pods_file = node.args.dir.join(PODS_FILE);
+    if let Some(saved) = file::read_if_exists(&pods_file, MAX_PODS_FILE_BYTES)? {
+        supervisor.assign(NodePods::decode(&saved[..]).context("the saved list of pods is damaged")?);
+    }
+    let (mut deadline, mut is_swept) = (None, false);
+    while deadline.is_none() || !supervisor.reconcilers.is_empty() {
+        tokio::select! {
+            Ok(()) = lists.changed() => {
+                let list = supervisor.with_last_settings(lists.borrow_and_update().clone());
+                if let Err(error) = file::write(&pods_file, &list.encode_to_vec(), FileAccess::Private) {
+                    tracing::warn!(%error, "cannot save the list of pods");
+                }
+                supervisor.assign(list);
+                if !std::mem::replace(&mut is_swept, true) && let Err(error) = supervisor.sweep().await {
+                    tracing::warn!(error = format!("{error:#}"), "cannot clean up after pods that have left the mesh");
+                }
+            }
+            Some(ended) = supervisor.reconcilers.join_next() => supervisor.on_ended(ended?),
+            _ = terminate.recv(), if deadline.is_none() => {
+                tracing::info!("stopping: each pod is served until another supervisor serves it, or it leaves the mesh");
+                deadline = Some(Instant::now() + node.args.drain_timeout);
+                node.is_terminating.send_replace(true);
+            }
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => supervisor.release_all().await,
+        }
+    }
+    node.handover.remove_socket();
+    tracing::info!("stopped");
+    Ok(())
+}
+
+async fn open(args: SupervisorArgs) -> Result<NodeContext> {
+    // The supervisor holds eight descriptors for each pod.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    let network = NetworkNamespace::of_process(1)
+        .context("cannot open the node's network namespace: SYS_PTRACE is needed")?;
+    ensure!(
+        network.inode != namespace_inode("self", "net")?,
+        "the supervisor needs the node's processes (hostPID), and a network namespace of its own"
+    );
+    Ok(NodeContext {
+        sandboxes: SandboxFinder::new(&network),
+        node_sockets: network.run(|| NodeSockets::open().context("the kernel has no sock_diag")).await?,
+        handover: Handover::open(&args.handover_dir)?,
+        report: watch::Sender::default(),
+        has_predecessor: AtomicBool::new(false),
+        is_terminating: watch::Sender::new(false),
+        args,
+    })
+}
+
+impl Supervisor {
+    /// Fills in the last valid settings for pods whose annotations are invalid.
+    fn with_last_settings(&self, mut list: NodePods) -> NodePods {
+        for pod in list.pods.iter_mut().filter(|pod| pod.settings.is_none()) {
+            pod.settings = self.assignments.get(&pod.uid).and_then(|last| last.borrow().pod.settings.clone());
+        }
+        list
+    }
+
+    fn assign(&mut self, list: NodePods) {
+        let listed: BTreeSet<String> = list.pods.iter().map(|pod| pod.uid.clone()).collect();
+        for (_, assignment) in self.assignments.iter().filter(|(uid, _)| !listed.contains(*uid)) {
+            assignment.send_modify(|assignment| {
+                assignment.unlisted_since = assignment.unlisted_since.or(Some(Instant::now()))
+            });
+        }
+        // The UID becomes a file name.
+        for pod in list.pods.into_iter().filter(|pod| PodUid::parse(&pod.uid).is_ok()) {
+            match self.assignments.get(&pod.uid) {
+                Some(assignment) => {
+                    watch_ext::send_if_changed(assignment, PodAssignment { pod, unlisted_since: None });
+                }
+                None => self.start(watch::Sender::new(PodAssignment { pod, unlisted_since: None })),
+            }
+        }
+    }
+
+    fn start(&mut self, assignment: watch::Sender<PodAssignment>) {
+        if !*self.node.is_terminating.borrow() {
+            let uid = assignment.borrow().pod.uid.clone();
+            let reconciler = serve_pod(Arc::clone(&self.node), assignment.subscribe());
+            self.assignments.insert(uid.clone(), assignment);
+            self.reconcilers.spawn(async move {
+                reconciler.await;
+                uid
+            });
+        }
+    }
+
+    fn on_ended(&mut self, uid: String) {
+        // The pod may have been listed again since its reconciler last looked.
+        if let Some(assignment) =
+            self.assignments.remove(&uid).filter(|sender| sender.borrow().unlisted_since.is_none())
+        {
+            self.start(assignment);
+        }
+    }
+
+    /// Removes the rules and the state of pods that left the mesh while no supervisor ran.
+    async fn sweep(&self) -> Result<()> {
+        let is_listed = |uid: &str| {
+            self.assignments.get(uid).is_some_and(|sender| sender.borrow().unlisted_since.is_none())
+        };
+        pod_dir::remove_others(&self.node.args.dir, |uid| self.assignments.contains_key(uid))?;
+        for network in self.node.sandboxes.others(is_listed).await? {
+            network.remove_rules_if_unused().await?;
+        }
+        Ok(())
+    }
+
+    /// Ends the drain. A pod that no other supervisor serves would have no network, so it leaves the mesh.
+    async fn release_all(&mut self) {
+        // Dropping a reconciler kills its workers.
+        self.reconcilers.shutdown().await;
+        self.assignments.clear();
+        let error = "its supervisor stopped without a successor".to_owned();
+        let stopped = WorkerState { error, ..WorkerState::default() };
+        self.node
+            .report
+            .send_modify(|report| report.workers.values_mut().for_each(|state| state.clone_from(&stopped)));
+        sleep(LAST_REPORT_DELAY).await;
+        if !matches!(timeout(RELEASE_TIMEOUT, self.sweep()).await, Ok(Ok(()))) {
+            tracing::error!("cannot remove the capture rules of all pods: replace the pods of this node");
+        }
+    }
+}
+
+/// Whether each listed pod has a ready worker.
+fn serves_all(list: &NodePods, report: &WorkerReport) -> bool {
+    list.pods.iter().all(|pod| report.workers.get(&pod.uid).is_some_and(|state| state.is_ready))
+}
+
+/// Opens the readiness port once the pods of the agent's list are served. A version whose workers all fail never gets ready, so
+/// its rollout stops at the first node.
+async fn serve_readiness(node: Arc<NodeContext>, mut lists: watch::Receiver<NodePods>) {
+    watch_ext::next_change(&mut lists).await;
+    let (mut report, deadline) = (node.report.subscribe(), Instant::now() + FAILING_WORKERS_TIMEOUT);
+    loop {
+        let is_late = deadline <= Instant::now();
+        let serves_any = report.borrow_and_update().workers.values().any(|state| state.is_ready);
+        let is_no_worse = serves_any || !node.has_predecessor.load(Ordering::Relaxed);
+        if serves_all(&lists.borrow_and_update(), &report.borrow()) || is_late && is_no_worse {
+            break;
+        }
+        tokio::select! {
+            () = watch_ext::next_change(&mut report) => {}
+            () = watch_ext::next_change(&mut lists) => {}
+            () = sleep_until(deadline), if !is_late => {}
+        }
+    }
+    let listener = match acceptor::bind(node.args.ready_listen) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(%error, "--ready-listen: cannot listen"),
+    };
+    tracing::info!(pods = lists.borrow().pods.len(), "ready");
+    loop {
+        if listener.accept().await.is_err() {
+            sleep(ACCEPT_RETRY_DELAY).await;
+        }
+    }
+}
