@@ -252,6 +252,17 @@ groups:
           description: >-
             After a reboot they call in plaintext until their workers run. `sealane status` names the pods.
           runbook_url: docs/troubleshoot/problems.md#starts-uncaptured
+      - alert: SealaneAnnotationsInvalid
+        expr: >-
+          max(sealane_federation_problems{code="annotation-invalid"}) > 0
+        for: 5m
+        labels: {severity: warning, code: annotation-invalid}
+        annotations:
+          summary: >-
+            {{ $value }} pods in node mode have an invalid annotation
+          description: >-
+            It has no effect on their workers. `sealane status` names the pods and the annotation.
+          runbook_url: docs/troubleshoot/problems.md#annotation-invalid
       - alert: SealaneSidecarsUnreachable
         expr: >-
           max(sealane_federation_problems{code="sidecar-unreachable"}) > 0

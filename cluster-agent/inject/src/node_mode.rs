@@ -99,6 +99,7 @@ mod tests {
         for (pod, reason) in [
             (json!({"spec": {"hostNetwork": true}}), "hostNetwork"),
             (json!({"spec": {"hostUsers": false}}), "user namespace"),
+            (json!({"spec": {"containers": [{"ports": [{"containerPort": 15008}]}]}}), "worker's ports"),
             (json!({"spec": {"runtimeClassName": "kata-qemu"}}), "RuntimeClass"),
             (json!({"metadata": {"annotations": {"sealane.dev/exclude-ports": "x"}}}), "is not a port"),
         ] {

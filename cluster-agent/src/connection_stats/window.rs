@@ -71,7 +71,10 @@ impl StatsWindow {
     }
 
     fn mark_lost(&mut self, tracked: impl IntoIterator<Item = TrackedProxy>, now: u64) {
-        self.lost.extend(tracked.into_iter().map(|tracked| (now, tracked)));
+        // A worker also ends when its pod leaves the mesh. The sidecar audit reports one that is missing.
+        self.lost.extend(
+            tracked.into_iter().filter(|tracked| !tracked.status.is_worker).map(|tracked| (now, tracked)),
+        );
         let too_many = self.lost.len().saturating_sub(MAX_LOST_PROXIES);
         self.lost.drain(..too_many);
     }

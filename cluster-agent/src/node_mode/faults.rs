@@ -24,7 +24,12 @@ pub(crate) fn faults(index: &ClusterIndex) -> Vec<SidecarFault> {
         .iter()
         .filter(|(key, pod)| index.requests_node_mode(key, pod) && !is_ending(pod) && !pod.mesh.injected)
     {
-        match unserved_reason(index, key, pod).filter(|_| is_installed) {
+        if is_installed
+            && let Err(error) = ProxyOptions::parse(|name| index.inherited_annotation(key, pod, name))
+        {
+            faults.push(fault(key.to_string(), SidecarFaultKind::InvalidAnnotation, &error));
+        }
+        match unserved_reason(pod).filter(|_| is_installed) {
             Some(reason) => faults.push(fault(key.to_string(), SidecarFaultKind::WorkerMissing, &reason)),
             None if is_installed && pod.mesh.node.has_wait_container => {}
             None => by_namespace.entry(&key.namespace).or_default().add(&key.name),
@@ -43,7 +48,7 @@ pub(crate) fn faults(index: &ClusterIndex) -> Vec<SidecarFault> {
     faults
 }
 
-fn unserved_reason(index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> Option<String> {
+fn unserved_reason(pod: &PodInfo) -> Option<String> {
     let state = &pod.mesh.node;
     let reason = state.unsupported.or(state
         .has_sidecar()
@@ -52,11 +57,8 @@ fn unserved_reason(index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> Option<
         .account
         .is_none()
         .then_some("the name of the pod's ServiceAccount is too long for an identity"));
-    let reported = || Some(state.condition.as_ref()?.message.clone()).filter(|message| !message.is_empty());
-    reason
-        .map(str::to_owned)
-        .or_else(|| ProxyOptions::parse(|name| index.inherited_annotation(key, pod, name)).err())
-        .or_else(reported)
+    let reported = state.condition.as_ref().map(|condition| condition.message.as_str());
+    reason.or(reported.filter(|message| !message.is_empty())).map(str::to_owned)
 }
 
 /// Whether a pod's worker should be connected to the agent. A pod whose supervisor names a cause is reported with that instead.
@@ -64,5 +66,5 @@ pub(crate) fn should_have_worker(index: &ClusterIndex, key: &PodKey, pod: &PodIn
     index.is_enrolled(key, pod)
         && !pod.ips.is_empty()
         && pod.injection != PodInjectionState::Exempt
-        && unserved_reason(index, key, pod).is_none()
+        && unserved_reason(pod).is_none()
 }

@@ -177,6 +177,7 @@ impl Config for ConfigService {
                 uncaptured: None,
                 bypassed: None,
                 is_outdated: !proxy.supports_request_policies,
+                is_worker: hello::has_feature(&proxy.hello, hello::FEATURE_NODE_WORKER),
                 judged: Vec::new(),
             },
         );

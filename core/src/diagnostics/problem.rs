@@ -219,6 +219,8 @@ codes! {
     WorkerMissing = "worker-missing",
     /// Pods in node mode would start before their workers after a reboot.
     StartsUncaptured = "starts-uncaptured",
+    /// A pod in node mode has an invalid annotation, which has no effect.
+    AnnotationInvalid = "annotation-invalid",
     /// The sidecar of a ready endpoint accepts no connections.
     SidecarUnreachable = "sidecar-unreachable",
     /// Nothing listens at an application's address.

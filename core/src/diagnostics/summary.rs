@@ -125,6 +125,8 @@ pub enum SidecarFaultKind {
     WorkerDisconnected,
     /// Pods of this namespace lack the init container of node mode. The reason lists them.
     StartsUncaptured,
+    /// A pod in node mode has, or inherits, an invalid annotation.
+    InvalidAnnotation,
 }
 
 impl SidecarFaultKind {

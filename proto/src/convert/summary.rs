@@ -27,7 +27,7 @@ wire_enum!(ProxyRole, wire::ProxyRole, [Sidecar, Gateway, Node]);
 wire_enum!(
     SidecarFaultKind,
     wire::SidecarFaultKind,
-    [Missing, Bypassed, Disconnected, WorkerMissing, WorkerDisconnected, StartsUncaptured]
+    [Missing, Bypassed, Disconnected, WorkerMissing, WorkerDisconnected, StartsUncaptured, InvalidAnnotation]
 );
 wire_enum!(
     RouteGap,

@@ -132,6 +132,7 @@ fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
         SidecarFaultKind::WorkerMissing,
         SidecarFaultKind::WorkerDisconnected,
         SidecarFaultKind::StartsUncaptured,
+        SidecarFaultKind::InvalidAnnotation,
     ];
     (text(), select(kinds), text()).prop_map(|(pod, kind, reason)| SidecarFault { pod, kind, reason })
 }

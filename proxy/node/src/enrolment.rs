@@ -128,7 +128,8 @@ impl Enrolment {
             self.reap_workers();
             if is_terminating && !self.is_handed_over {
                 let peer = self.node.handover.ask_peers(self.sandbox.network.inode).await;
-                self.is_handed_over = peer.is_some_and(|peer| peer.is_serving);
+                // A pod that was never captured loses nothing without this supervisor.
+                self.is_handed_over = self.rules.is_none() || peer.is_some_and(|peer| peer.is_serving);
             }
             let is_serving = !has_left && !self.is_handed_over;
             let result = if is_serving { self.serve(&pod).await } else { self.drain(has_left).await };

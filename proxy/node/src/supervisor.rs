@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// The file with the agent's last list, so that a restarted supervisor needs no agent.
 const PODS_FILE: &str = "pods.pb";
 const MAX_PODS_FILE_BYTES: u64 = 4 << 20;
-/// How long readiness waits for workers that fail. One broken pod must not block the rollout of a node.
-const FAILING_WORKERS_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long readiness waits for pods that have neither a ready worker nor an error.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time between the end of `--drain-timeout` and the kubelet's SIGKILL, in which the last pods are released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the agent gets to record the last report.
@@ -183,21 +183,23 @@ impl Supervisor {
     }
 }
 
-/// Whether each listed pod has a ready worker.
-fn serves_all(list: &NodePods, report: &WorkerReport) -> bool {
-    list.pods.iter().all(|pod| report.workers.get(&pod.uid).is_some_and(|state| state.is_ready))
+/// Whether the supervisor may replace its predecessor. One broken pod must not block a rollout, but a version whose workers all
+/// fail never gets ready, so its rollout stops at the first node.
+fn is_ready(list: &NodePods, report: &WorkerReport, has_predecessor: bool, is_late: bool) -> bool {
+    let is_settled = |state: &WorkerState| state.is_ready || !state.error.is_empty();
+    let are_settled = list.pods.iter().all(|pod| report.workers.get(&pod.uid).is_some_and(is_settled));
+    let serves_any = report.workers.values().any(|state| state.is_ready);
+    list.pods.is_empty() || (are_settled || is_late) && (serves_any || !has_predecessor)
 }
 
-/// Opens the readiness port once the pods of the agent's list are served. A version whose workers all fail never gets ready, so
-/// its rollout stops at the first node.
+/// Opens the readiness port once the agent has answered, and the supervisor is ready.
 async fn serve_readiness(node: Arc<NodeContext>, mut lists: watch::Receiver<NodePods>) {
     watch_ext::next_change(&mut lists).await;
-    let (mut report, deadline) = (node.report.subscribe(), Instant::now() + FAILING_WORKERS_TIMEOUT);
+    let (mut report, deadline) = (node.report.subscribe(), Instant::now() + SETTLE_TIMEOUT);
     loop {
         let is_late = deadline <= Instant::now();
-        let serves_any = report.borrow_and_update().workers.values().any(|state| state.is_ready);
-        let is_no_worse = serves_any || !node.has_predecessor.load(Ordering::Relaxed);
-        if serves_all(&lists.borrow_and_update(), &report.borrow()) || is_late && is_no_worse {
+        let has_predecessor = node.has_predecessor.load(Ordering::Relaxed);
+        if is_ready(&lists.borrow_and_update(), &report.borrow_and_update(), has_predecessor, is_late) {
             break;
         }
         tokio::select! {
@@ -215,5 +217,32 @@ async fn serve_readiness(node: Arc<NodeContext>, mut lists: watch::Receiver<Node
         if listener.accept().await.is_err() {
             sleep(ACCEPT_RETRY_DELAY).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sealane_proto::agent::v1::EnrolledPod;
+
+    #[test]
+    fn one_broken_pod_does_not_block_a_rollout_but_a_broken_version_does() {
+        let check = |states: &[(bool, &str)], has_predecessor| {
+            let state = |(is_ready, error): &(bool, &str)| WorkerState {
+                is_ready: *is_ready,
+                captures_inbound: false,
+                error: (*error).to_owned(),
+            };
+            let workers: BTreeMap<_, _> =
+                states.iter().enumerate().map(|(at, it)| (at.to_string(), state(it))).collect();
+            let pods = workers
+                .keys()
+                .map(|uid| EnrolledPod { uid: uid.clone(), ..EnrolledPod::default() })
+                .collect();
+            is_ready(&NodePods { pods }, &WorkerReport { workers }, has_predecessor, false)
+        };
+        let (ready, starting, broken) = ((true, ""), (false, ""), (false, "port taken"));
+        assert!(check(&[ready, broken], true) && check(&[broken], false));
+        assert!(!check(&[ready, starting], true) && !check(&[broken, broken], true));
     }
 }

@@ -26,6 +26,14 @@ impl ContainerList {
         self.0.first()?.name.as_str()
     }
 
+    pub(super) fn declares_port(&self, number: u16) -> bool {
+        let mut ports = self.0.iter().filter_map(|container| container.ports.as_array()).flatten();
+        ports.any(|port| {
+            port["containerPort"] == number
+                && port["protocol"].as_str().is_none_or(|protocol| protocol == "TCP")
+        })
+    }
+
     /// The ports to which the kubelet connects, for probes and lifecycle hooks.
     pub(super) fn probe_ports(&self) -> impl Iterator<Item = u16> {
         self.0.iter().flat_map(|container| {

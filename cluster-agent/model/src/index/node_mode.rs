@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::labels::{MIRROR_ANNOTATION, MeshMode};
 use sealane_core::name::PodKey;
+use sealane_core::net::ports::WORKER_PORTS;
 use sealane_core::node_mode::{
     NODE_PROXY, REASON_INBOUND_CAPTURED, WAIT_CONTAINER, WORKER_ANNOTATION, WORKER_CONDITION, WORKER_REQUIRED,
 };
@@ -109,6 +110,10 @@ fn unsupported_reason(metadata: &ObjectMeta, spec: &PodSpec) -> Option<&'static 
     let reasons = [
         (spec.host_network == Some(true), "the pod uses the network of its node (hostNetwork)"),
         (is_mirror, "the pod is a static pod"),
+        (
+            WORKER_PORTS.into_iter().any(|port| spec.containers.declares_port(port)),
+            "a container has one of the worker's ports: 15001, 15006, 15008 or 15020",
+        ),
         (spec.os["name"] == "windows", "the pod runs on Windows"),
         (spec.scheduler_name == "fargate-scheduler", "the pod runs on Fargate, which has no DaemonSets"),
         (spec.host_users == false, "the pod has its own user namespace (hostUsers: false)"),

@@ -40,6 +40,9 @@ pub struct ProxyStatus {
     /// Whether the proxy is too old for routes, TrafficPolicies, and access rules with methods or paths.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
+    /// Whether the proxy is a worker of the node proxy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_worker: bool,
     /// The callers that policies denied, or would deny.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub judged: Vec<DeniedCalls>,

@@ -303,7 +303,7 @@ mod tests {
             })
         };
         let key = PodKey { namespace: "shop".parse().unwrap(), name: "cart-0".to_owned() };
-        let expected = index::PodInfo {
+        let mut expected = index::PodInfo {
             uid: Some("u-1".to_owned()),
             account: Some("cart".parse().unwrap()),
             ips: ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().unwrap()).to_vec(),
@@ -319,6 +319,7 @@ mod tests {
             started: Millis(1_000),
             notes: vec![],
         };
+        expected.mesh.node.unsupported = Some("the pod uses the network of its node (hostNetwork)");
         assert_eq!(part::<SlimPod>(pod("Running")), Ok(Some(IndexedObject::Pod(key, expected))));
         for ended in ["Succeeded", "Failed"] {
             assert_eq!(part::<SlimPod>(pod(ended)), Ok(None));

@@ -151,6 +151,7 @@ fn proxy(gateway: bool, pod: Option<String>) -> ProxyStatus {
         uncaptured: None,
         bypassed: None,
         is_outdated: false,
+        is_worker: false,
         judged: Vec::new(),
     }
 }

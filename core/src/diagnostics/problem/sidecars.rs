@@ -141,13 +141,19 @@ fn fault_problem(cluster: &ClusterName, fault: &SidecarFault) -> Problem {
             Code::WorkerMissing,
             format!("the node proxy does not serve {pod} in {cluster}"),
             "a pod without a worker: its connections are not captured, or fail if they are. A new pod may wait at its start",
-            "fix the cause, or label the pod sealane.dev/mesh=sidecar or disabled",
+            "fix the cause. If the pod need not be in the mesh, label it sealane.dev/mesh=disabled",
         ),
         SidecarFaultKind::WorkerDisconnected => (
             Code::WorkerMissing,
             format!("no worker of pod {pod} in {cluster} is connected to an agent"),
             "this pod: its connections are not captured, or its worker gets no configuration. A new pod waits at its start",
             "check that a pod of the DaemonSet sealane-node/sealane-node runs on this pod's node, and read its log",
+        ),
+        SidecarFaultKind::InvalidAnnotation => (
+            Code::AnnotationInvalid,
+            format!("an annotation of pod {pod} in {cluster}, or of its namespace, is invalid"),
+            "this pod: the whole annotation has no effect on its worker",
+            "correct the annotation. The pod needs no restart",
         ),
         SidecarFaultKind::StartsUncaptured => (
             Code::StartsUncaptured,
