@@ -46,7 +46,8 @@ const PLACEHOLDERS: [(&str, &str); 2] = [("--dir DIR", "--dir s1"), ("s1.example
 /// The page whose commands must all go through an HTTP proxy.
 const HTTP_PROXY_PAGE: &str = "http-proxy.md";
 /// The pages with `kubectl` or `helm` commands that the kind lab does not run.
-const KIND_LAB_EXEMPT_PAGES: [&str; 4] = ["backup.md", "certificates.md", "members.md", "sessions.md"];
+const KIND_LAB_EXEMPT_PAGES: [&str; 5] =
+    ["backup.md", "certificates.md", "members.md", "node-mode.md", "sessions.md"];
 /// The pages whose commands `kubernetes::routes::guides` runs.
 const ROUTE_GUIDES: [&str; 4] = ["canary.md", "rollouts.md", "ingress.md", "spill-over.md"];
 /// The exit code if a network namespace is unavailable.
