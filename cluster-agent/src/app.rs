@@ -689,8 +689,12 @@ impl Agent {
             stop.clone(),
         ));
         let grants = Arc::new(WorkloadTokenStore::of(&self.key_store, &self.ca));
-        let nodes =
-            node_mode.map(|controller| NodeService { controller, pods: pods.clone(), ca: self.ca.clone() });
+        let nodes = node_mode.map(|controller| NodeService {
+            controller,
+            pods: pods.clone(),
+            ca: self.ca.clone(),
+            config: c.common.subscribe(),
+        });
         let identity = IdentityService {
             ca: self.ca.clone(),
             tokens: grants.clone(),

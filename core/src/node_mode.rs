@@ -18,3 +18,5 @@ pub const WORKER_ANNOTATION: &str = "sealane.dev/node-proxy";
 pub const WORKER_REQUIRED: &str = "required";
 /// The init container that holds a pod back until its connections are captured.
 pub const WAIT_CONTAINER: &str = "sealane-wait";
+/// How often a ready worker tells its supervisor that it is alive.
+pub const WORKER_HEARTBEAT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);

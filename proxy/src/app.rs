@@ -352,11 +352,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     // Setting the admin listener's proxy context cannot fail, because it is set only here.
     let _ = admin_state.context.set(Arc::clone(&context));
     if let Some(supervisor) = context.supervisor.clone() {
-        supervisor.report_ready().await?;
-        background.spawn(async move {
-            context.drain.wait_draining().await;
-            supervisor.report_draining();
-        });
+        background.spawn(async move { supervisor.report_until(context.drain.wait_draining()).await });
     }
     tracing::info!(role = ?args.role, inbound = %inbound_address, admin = %admin_address, %spiffe_id, "ready");
     Ok(background)
@@ -462,7 +458,10 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
     hello.features.push(sealane_proto::hello::FEATURE_ROUTES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_REQUEST_POLICIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
-    hello.features.extend(args.node_worker.then(|| sealane_proto::hello::FEATURE_NODE_WORKER.to_owned()));
+    if args.node_worker {
+        hello.features.push(sealane_proto::hello::FEATURE_NODE_WORKER.to_owned());
+        hello.features.push(sealane_proto::hello::FEATURE_IMPORT_LOOKUPS.to_owned());
+    }
     wire::ProxyHello {
         hello: Some(hello),
         role: role.into(),

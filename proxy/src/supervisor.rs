@@ -3,18 +3,24 @@
 use anyhow::{Context, Result, anyhow};
 use prost::Message;
 use sealane_core::net::ports::WORKER_PORTS;
+use sealane_core::node_mode::WORKER_HEARTBEAT_INTERVAL;
 use sealane_proto::agent::v1::worker_message::Kind;
-use sealane_proto::agent::v1::{ProbeAnswer, ProbeQuery, WorkerMessage, WorkerReady};
+use sealane_proto::agent::v1::{
+    ImportItems, ImportQuery, ProbeQuery, ProxyItem, SupervisorAnswer, WorkerMessage, WorkerReady,
+};
+use sealane_proto::convert::field;
 use sealane_runtime::descriptor_channel::DescriptorChannel;
-use std::io;
-use std::net::SocketAddr;
+use std::fs::File;
+use std::io::{self, Read};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
 
 /// The shortest timeout of a kubelet's probe.
-const PROBE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct SupervisorLink {
@@ -24,6 +30,10 @@ pub(crate) struct SupervisorLink {
 }
 
 impl SupervisorLink {
+    pub(crate) fn new(channel: DescriptorChannel) -> Self {
+        SupervisorLink { channel, last_query: Mutex::new(0) }
+    }
+
     /// Opens the channel, and receives the pod's listeners in the order of [`WORKER_PORTS`].
     pub(crate) async fn open() -> Result<(Self, [TcpListener; WORKER_PORTS.len()])> {
         let receive = async {
@@ -37,39 +47,57 @@ impl SupervisorLink {
             receive.await.context("--node-worker: standard input is not a supervisor's socket")?;
         let listeners =
             listeners.try_into().map_err(|_| anyhow!("the supervisor sent the wrong number of listeners"))?;
-        Ok((SupervisorLink { channel, last_query: Mutex::new(0) }, listeners))
+        Ok((Self::new(channel), listeners))
     }
 
     async fn send(&self, kind: Kind) -> io::Result<()> {
         self.channel.send(&WorkerMessage { kind: Some(kind) }.encode_to_vec(), &[]).await
     }
 
-    pub(crate) async fn report_ready(&self) -> Result<()> {
-        self.send(Kind::Ready(WorkerReady {})).await.context("cannot report to the supervisor")
+    /// Reports that the worker is ready and alive. After `draining`, reports that it accepts no more connections.
+    pub(crate) async fn report_until(&self, draining: impl Future<Output = ()>) {
+        let heartbeats = async {
+            while self.send(Kind::Ready(WorkerReady {})).await.is_ok() {
+                sleep(WORKER_HEARTBEAT_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = heartbeats => {}
+            () = draining => self.channel.shutdown(),
+        }
     }
 
-    /// Tells the supervisor that this worker accepts no more connections.
-    pub(crate) fn report_draining(&self) {
-        self.channel.shutdown();
+    async fn query(&self, query: impl FnOnce(u64) -> Kind) -> Option<(SupervisorAnswer, Vec<OwnedFd>)> {
+        let exchange = async {
+            let mut id = self.last_query.lock().await;
+            *id += 1;
+            self.send(query(*id)).await.ok()?;
+            loop {
+                // Skip the answers to queries that timed out.
+                let (message, files) = self.channel.receive().await.ok()?;
+                let answer = SupervisorAnswer::decode(&message[..]).ok()?;
+                if answer.id == *id {
+                    return Some((answer, files));
+                }
+            }
+        };
+        timeout(QUERY_TIMEOUT, exchange).await.ok()?
     }
 
     /// Whether a plaintext connection is a probe by the node's kubelet. Without an answer it is not.
     pub(crate) async fn is_probe(&self, source: SocketAddr, destination: SocketAddr) -> bool {
-        let query = async {
-            let mut id = self.last_query.lock().await;
-            *id += 1;
-            let source = SocketAddr::new(source.ip().to_canonical(), source.port()).to_string();
-            self.send(Kind::Probe(ProbeQuery { id: *id, source, destination: destination.to_string() }))
-                .await
-                .ok()?;
-            loop {
-                // Skip the answers to queries that timed out.
-                let answer = ProbeAnswer::decode(&self.channel.receive().await.ok()?.0[..]).ok()?;
-                if answer.id == *id {
-                    return Some(answer.is_probe);
-                }
-            }
-        };
-        tokio::time::timeout(PROBE_QUERY_TIMEOUT, query).await == Ok(Some(true))
+        let source = SocketAddr::new(source.ip().to_canonical(), source.port()).to_string();
+        let query = |id| Kind::Probe(ProbeQuery { id, source, destination: destination.to_string() });
+        self.query(query).await.is_some_and(|(answer, _)| answer.is_probe)
+    }
+
+    /// The supervisor's copies of the imports at an address; `None` if it cannot tell.
+    pub(crate) async fn imports_at(&self, address: IpAddr) -> Option<Vec<ProxyItem>> {
+        let query = |id| Kind::Imports(ImportQuery { id, address: field::address_bytes(address) });
+        let mut bytes = Vec::new();
+        // The file is in memory, so reading it does not block.
+        File::from(self.query(query).await?.1.pop()?).read_to_end(&mut bytes).ok()?;
+        let items = ImportItems::decode(&bytes[..]).ok()?.items;
+        items.iter().map(|item| ProxyItem::decode(&item[..]).ok()).collect()
     }
 }

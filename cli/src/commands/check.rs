@@ -30,6 +30,7 @@ Examples:
   sealane check --pre --kube-context east           before an installation: the cluster, and your rights there
   sealane check --pre --reach s1.example.org:7443   before an installation: this machine
   sealane check --mesh shop --kube-context east     what the label sealane.dev/mesh=sidecar on shop would change
+  sealane check --mesh shop --mesh-mode node        the same for node mode, and which pods it cannot serve
   sealane check -o json | jq '.groups[].checks[] | select(.result != \"passed\")'
 
 The exit code is 1 if a check fails. Warnings and notes do not change it.
@@ -53,10 +54,13 @@ pub struct CheckArgs {
     /// no federation.
     #[arg(long)]
     pub pre: bool,
-    /// Show what the label sealane.dev/mesh=sidecar would change for this namespace, in the Kubernetes cluster of
+    /// Show what the label sealane.dev/mesh would change for this namespace, in the Kubernetes cluster of
     /// --kube-context. This only reads the cluster.
     #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["service", "from", "to", "port", "http", "proxy", "pre", "listen", "reach"])]
     pub mesh: Option<Namespace>,
+    /// The label's value for --mesh [default: node if the namespace has that value, otherwise sidecar].
+    #[arg(long, value_enum, value_name = "MODE", requires = "mesh")]
+    pub mesh_mode: Option<mesh::CheckedMode>,
     /// The options of the preflight checks.
     #[command(flatten)]
     pub before: PreflightArgs,
@@ -113,9 +117,9 @@ fn target(text: &str) -> Result<EgressTarget, String> {
 /// Fails if there is no administrator's context, no proxy could make the test call, or `--mesh` cannot read the cluster.
 pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     let format = global.output;
-    let CheckArgs { service, from, call, pre, mesh, before } = args;
+    let CheckArgs { service, from, call, pre, mesh, mesh_mode, before } = args;
     if let Some(namespace) = mesh {
-        return CheckReport::new(mesh::groups(&before.access, namespace).await?).print(format);
+        return CheckReport::new(mesh::groups(&before.access, namespace, mesh_mode).await?).print(format);
     }
     ensure!(pre || !before.names_cluster(), "--kubeconfig and --kube-context require --pre or --mesh");
     if pre {

@@ -1,4 +1,4 @@
-//! `sealane proxies`: lists the sidecars and gateways of a Kubernetes cluster, and whether each runs the current proxy
+//! `sealane proxies`: lists the sidecars, workers and gateways of a Kubernetes cluster, and whether each runs the current proxy
 //! version (the one that new pods get). Also lists pods that should have a sidecar but have none.
 //!
 //! The data comes from `kubectl`, and evaluating it does no I/O.
@@ -10,6 +10,7 @@ use clap::Args;
 use sealane_client::exit::CommandFailure;
 use sealane_client::output::{self, OutputFormat, or_dash, quoted};
 use sealane_core::labels;
+use sealane_core::node_mode::{NODE_PROXY, WORKER_ANNOTATION, WORKER_CONDITION};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,15 +65,18 @@ struct ProxyImages {
     sidecar: Option<String>,
     /// The gateway image; absent if the cluster has no gateways.
     gateway: Option<String>,
+    /// The node proxy's image; omitted without the node proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    worker: Option<String>,
 }
 
-/// One sidecar or gateway.
+/// One sidecar, worker or gateway.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct ProxyEntry {
     role: ProxyKind,
     namespace: String,
     pod: String,
-    /// The proxy's image; absent if the pod should have a sidecar, but has none.
+    /// The proxy's image; absent if the pod should have a sidecar or a worker, but has none.
     image: Option<String>,
     /// Whether a new pod would get the same proxy version as this pod runs; absent if a new pod would get no proxy.
     current: Option<bool>,
@@ -84,7 +88,18 @@ struct ProxyEntry {
 #[serde(rename_all = "snake_case")]
 enum ProxyKind {
     Sidecar,
+    Worker,
     Gateway,
+}
+
+impl ProxyKind {
+    fn as_str(self) -> &'static str {
+        match self {
+            ProxyKind::Sidecar => "sidecar",
+            ProxyKind::Worker => "worker",
+            ProxyKind::Gateway => "gateway",
+        }
+    }
 }
 
 /// Shows the proxies of a cluster.
@@ -99,7 +114,7 @@ async fn once(args: &ProxiesArgs, format: OutputFormat) -> Result<()> {
     let cluster = KubectlCluster::new(&args.kube_context);
     let workloads =
         cluster.get(&["statefulsets,deployments", "--selector=app.kubernetes.io/name=sealane"]).await?;
-    let Some(new) = ProxyImages::of(&workloads) else {
+    let Some(mut new) = ProxyImages::of(&workloads) else {
         let context = &args.kube_context;
         let value = format!("the cluster of the context {context} has no agent in the namespace {NAMESPACE}");
         return Err(CommandFailure::NotFound(value).into());
@@ -109,6 +124,13 @@ async fn once(args: &ProxiesArgs, format: OutputFormat) -> Result<()> {
     let pods = cluster.kubectl(&["get", "pods", "--all-namespaces", running, "--output=json"], b"").await?;
     // Parse only the needed fields: a cluster may have very many pods.
     let pods: KubectlPodList = serde_json::from_str(&pods).context("kubectl did not print a list of pods")?;
+    // Only a cluster with the node proxy needs the right to read its DaemonSet.
+    if pods.items.iter().any(|pod| pod.metadata.namespace == NODE_PROXY) {
+        let image = "--output=jsonpath={.spec.template.spec.containers[0].image}";
+        let get = ["get", "daemonset", NODE_PROXY, "--namespace", NODE_PROXY, "--ignore-not-found", image];
+        new.worker =
+            Some(cluster.kubectl(&get, b"").await?.trim().to_owned()).filter(|image| !image.is_empty());
+    }
     let (mesh, inject) = (labels::MESH_LABEL, labels::INJECT_LABEL);
     let mut inject_namespaces = String::new();
     for selector in [format!("--selector={mesh}=sidecar"), format!("--selector=!{mesh},{inject}=enabled")] {
@@ -141,6 +163,7 @@ impl ProxyImages {
         Some(ProxyImages {
             sidecar: sidecar.map(str::to_owned),
             gateway: gateway.and_then(|container| container["image"].as_str()).map(str::to_owned),
+            worker: None,
         })
     }
 }
@@ -155,6 +178,30 @@ struct KubectlPodList {
 struct KubectlPod {
     metadata: KubectlPodMetadata,
     spec: KubectlPodSpec,
+    #[serde(default)]
+    status: KubectlPodStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct KubectlPodStatus {
+    conditions: Vec<KubectlCondition>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct KubectlCondition {
+    r#type: String,
+    status: String,
+    message: String,
+}
+
+impl KubectlPod {
+    /// Whether the pod's worker has been ready, and its supervisor reports no error.
+    fn has_worker(&self) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        conditions.any(|it| it.r#type == WORKER_CONDITION && it.status == "True" && it.message.is_empty())
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -187,6 +234,8 @@ struct KubectlPodSpec {
     containers: Vec<KubectlContainer>,
     #[serde(default)]
     init_containers: Vec<KubectlContainer>,
+    #[serde(default)]
+    node_name: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -200,17 +249,21 @@ impl ProxyInventory {
     /// Finds the proxies among a cluster's pods, given the namespaces that have injection enabled.
     fn of(new: ProxyImages, pods: &[KubectlPod], inject_namespaces: &BTreeSet<&str>, context: &str) -> Self {
         let staying = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-        let proxies =
-            staying.filter_map(|pod| ProxyEntry::of(&new, pod, inject_namespaces, context)).collect();
+        let supervisors: Vec<_> =
+            staying.clone().filter(|pod| pod.metadata.namespace == NODE_PROXY).collect();
+        let proxies = staying
+            .filter_map(|pod| ProxyEntry::of(&new, pod, &supervisors, inject_namespaces, context))
+            .collect();
         ProxyInventory { new, proxies }
     }
 }
 
 impl ProxyEntry {
-    /// Builds a pod's entry in the proxy list; `None` unless the pod has a sidecar or gateway, or should have a sidecar.
+    /// Builds a pod's entry in the proxy list; `None` unless the pod has a proxy, or should have one.
     fn of(
         new: &ProxyImages,
         pod: &KubectlPod,
+        supervisors: &[&KubectlPod],
         inject_namespaces: &BTreeSet<&str>,
         context: &str,
     ) -> Option<Self> {
@@ -226,6 +279,15 @@ impl ProxyEntry {
                 Some(pod.spec.containers.iter().find(|c| c.name == "gateway")?),
                 &new.gateway,
             ),
+            None if pod.metadata.annotations.contains_key(WORKER_ANNOTATION) => {
+                // During a rollout a node has two supervisors, and the old one still serves.
+                let on_node = supervisors
+                    .iter()
+                    .filter(|other| pod.has_worker() && other.spec.node_name == pod.spec.node_name);
+                let containers = on_node.filter_map(|supervisor| supervisor.spec.containers.first());
+                let is_new = |image: &str| new.worker.as_deref().map(version) == Some(version(image));
+                (ProxyKind::Worker, containers.min_by_key(|container| is_new(&container.image)), &new.worker)
+            }
             None if new.sidecar.is_some() && lacks_sidecar(&pod.metadata, inject_namespaces) => {
                 (ProxyKind::Sidecar, None, &new.sidecar)
             }
@@ -237,10 +299,12 @@ impl ProxyEntry {
         };
         let current = current_image.as_ref().map(is_current);
         let command = || {
+            let namespace = if role == ProxyKind::Worker { NODE_PROXY } else { namespace };
             let kubectl = format!("kubectl --context {} --namespace {namespace}", quoted(context));
-            // Kubernetes replaces outdated gateways by itself. `rollout status` shows what blocks the replacement.
+            // Kubernetes replaces outdated gateways and supervisors by itself. `rollout status` shows what blocks the replacement.
             let what = match role {
                 ProxyKind::Sidecar => format!("restart {}", workload(&pod.metadata)?),
+                ProxyKind::Worker => format!("status daemonset/{NODE_PROXY}"),
                 ProxyKind::Gateway => "status deployment/sealane-gateway".to_owned(),
             };
             Some(format!("{kubectl} rollout {what}"))
@@ -297,17 +361,20 @@ fn workload(pod: &KubectlPodMetadata) -> Option<String> {
 fn text(found: &ProxyInventory, outdated: bool) -> String {
     let ProxyInventory { new, proxies } = found;
     let value = |image: &Option<String>| image.clone().unwrap_or_else(|| "none".to_owned());
-    let mut text =
-        format!("new pods get\n  sidecar  {}\n  gateway  {}\n\n", value(&new.sidecar), value(&new.gateway));
+    let worker = new.worker.as_ref().map(|image| format!("  worker   {image}\n")).unwrap_or_default();
+    let mut text = format!(
+        "new pods get\n  sidecar  {}\n{worker}  gateway  {}\n\n",
+        value(&new.sidecar),
+        value(&new.gateway)
+    );
     if proxies.is_empty() {
         text.push_str(if outdated { "no proxy is outdated" } else { "no proxy runs in a pod" });
         return text;
     }
     let row = |proxy: &ProxyEntry| {
-        let role = if proxy.role == ProxyKind::Sidecar { "sidecar" } else { "gateway" };
         let current = proxy.current.map(|current| if current { "yes" } else { "no" });
         let image = proxy.image.clone().unwrap_or_else(|| "none".to_owned());
-        [role.to_owned(), proxy.namespace.clone(), proxy.pod.clone(), image, or_dash(current)]
+        [proxy.role.as_str().to_owned(), proxy.namespace.clone(), proxy.pod.clone(), image, or_dash(current)]
     };
     text.push_str(&output::table(["proxy", "namespace", "pod", "image", "current"], proxies.iter().map(row)));
     let old = || proxies.iter().filter(|proxy| proxy.current == Some(false));

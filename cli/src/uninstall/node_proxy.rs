@@ -17,17 +17,24 @@ use tokio::time::{Instant, sleep};
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Uninstaller {
-    /// The node proxy's DaemonSet. It is read only if it has pods, because the chart grants that right only with the node proxy.
+    /// The node proxy's DaemonSet. The chart grants the right to read it only with the node proxy.
     pub(super) async fn find_node_proxy(&self) -> Result<Option<ObjectMeta>> {
-        let pods = self.node_proxy_api(&POD);
-        let some = ListParams::default().labels("app.kubernetes.io/component=node-proxy").limit(1);
-        if api_call("list the node proxy's pods", pods.list(&some)).await?.items.is_empty() {
-            return Ok(None);
-        }
-        let found =
-            api_call("read the node proxy's DaemonSet", self.node_proxy_api(&DAEMON_SET).get_opt(NODE_PROXY))
-                .await?;
+        let daemon_sets = self.node_proxy_api(&DAEMON_SET);
+        let read = async {
+            match daemon_sets.get_opt(NODE_PROXY).await {
+                Err(kube::Error::Api(status)) if status.code == 403 && !self.has_supervisors().await? => {
+                    Ok(None)
+                }
+                other => other,
+            }
+        };
+        let found = api_call("read the node proxy's DaemonSet", read).await?;
         Ok(found.map(|daemon_set| daemon_set.metadata))
+    }
+
+    async fn has_supervisors(&self) -> kube::Result<bool> {
+        let some = ListParams::default().labels("app.kubernetes.io/component=node-proxy").limit(1);
+        Ok(!self.node_proxy_api(&POD).list(&some).await?.items.is_empty())
     }
 
     fn node_proxy_api(&self, kind: &UninstallKind) -> Api<LenientObject> {

@@ -24,7 +24,11 @@ pub(super) fn wait_patch(
     {
         return Err(reason.to_owned());
     }
-    ProxyOptions::parse(|name| inherited_annotation(pod, namespace, name))?;
+    // An invalid annotation counts as not set, unless the worker cannot start with it.
+    let annotation = |name: &str| inherited_annotation(pod, namespace, name);
+    if ProxyOptions::parse_valid(annotation).is_none() {
+        ProxyOptions::parse(annotation)?;
+    }
     let mut changes = Vec::new();
     for list in ["initContainers", "volumes"] {
         let at = pod["spec"][list]
@@ -101,9 +105,19 @@ mod tests {
             (json!({"spec": {"hostUsers": false}}), "user namespace"),
             (json!({"spec": {"containers": [{"ports": [{"containerPort": 15008}]}]}}), "worker's ports"),
             (json!({"spec": {"runtimeClassName": "kata-qemu"}}), "RuntimeClass"),
-            (json!({"metadata": {"annotations": {"sealane.dev/exclude-ports": "x"}}}), "is not a port"),
+            (
+                json!({"metadata": {"annotations": {"sealane.dev/identity-header-ports": "x"}}}),
+                "identity-header",
+            ),
+            (json!({"spec": {"initContainers": [{"ports": [{"containerPort": 15001}]}]}}), "worker's ports"),
         ] {
             assert!(admit(&pod).unwrap_err().contains(reason), "{pod}");
         }
+    }
+
+    #[test]
+    fn a_pod_with_an_invalid_annotation_still_waits() {
+        let pod = json!({"metadata": {"annotations": {"sealane.dev/exclude-ports": "x"}}, "spec": {}});
+        assert_eq!(admit(&pod).unwrap()["spec"]["initContainers"][0]["name"], WAIT_CONTAINER);
     }
 }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 /// The port on which meshed pods call each other.
 pub const INBOUND_PORT: u16 = SIDECAR_INBOUND_PORT;
 
-/// The sidecar of a meshed pod.
+/// The sidecar or worker of a meshed pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MeshSidecar {
+pub struct MeshProxy {
     /// Whether the pod's outbound connections are captured.
     pub captures: bool,
     /// The application ports that callers dial directly.
@@ -27,7 +27,7 @@ pub fn mesh_sidecar(
     pod: &Value,
     labels: &BTreeMap<String, String>,
     annotations: &BTreeMap<String, String>,
-) -> Result<MeshSidecar, String> {
+) -> Result<MeshProxy, String> {
     if !pod["metadata"]["annotations"][MIRROR_ANNOTATION].is_null() {
         return Err("the pod is a static pod".to_owned());
     }
@@ -39,7 +39,7 @@ pub fn mesh_sidecar(
     let options =
         InjectOptions::of(&pod, &namespace, &SidecarResources::default())?.filter(|options| options.meshed);
     let options = options.ok_or_else(|| opt_out_reason(&pod).to_owned())?;
-    Ok(MeshSidecar {
+    Ok(MeshProxy {
         captures: options.mode == SidecarCaptureMode::Redirect && !plan::is_fargate(&pod),
         excluded_inbound_ports: options.open_ports.iter().map(|port| port.get()).collect(),
     })
@@ -50,7 +50,6 @@ fn opt_out_reason(pod: &Value) -> &'static str {
         Ok(Some(MeshMode::ImportsOnly)) => {
             "the pod's label sealane.dev/inject requests a sidecar for imports only"
         }
-        Ok(Some(MeshMode::Node)) => "the pod's label sealane.dev/mesh requests the node proxy",
         _ => "the pod's label sealane.dev/mesh or sealane.dev/inject disables the sidecar",
     }
 }

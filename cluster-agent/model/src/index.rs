@@ -39,6 +39,7 @@ pub use injection::PodInjectionState;
 pub use ip_owners::{WorkloadIdentity, WorkloadsByAddress};
 pub use lenient::LenientDeserialize;
 pub use lookup_ranges::MAX_LOOKUP_RANGES;
+pub(crate) use lookup_ranges::covering_ranges;
 pub use membership::AnnouncedPods;
 pub use mesh_changes::MeshChanges;
 pub use namespace::{NamespacePart, NamespaceSelector};

@@ -9,6 +9,7 @@ mod config_inputs;
 pub mod desired;
 pub mod gateway_ports;
 pub mod gateway_state;
+pub mod import_index;
 pub mod index;
 pub mod ip_allocator;
 pub mod lanes;

@@ -68,6 +68,12 @@ impl RouteTables {
         Some(&self.parents.get(&import_target(import))?.gateway.as_ref()?.routing)
     }
 
+    /// The imports that have routes or a policy, and the names of all routes' backends.
+    pub(crate) fn routed_services(&self) -> impl Iterator<Item = &ServiceKey> {
+        let imports = self.parents.keys().filter(|parent| parent.kind == TargetKind::Import);
+        imports.map(|parent| &parent.service).chain(self.dependents.keys())
+    }
+
     /// The cluster's own objects that these tables were compiled from.
     #[must_use]
     pub fn objects(&self) -> &RoutingObjects {

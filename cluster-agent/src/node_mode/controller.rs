@@ -23,6 +23,8 @@ const INSTALLATION_POLL_INTERVAL: Duration = Duration::from_secs(3);
 const INSTALLATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time between two scans of the pods.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// The time between scans while the node proxy is not installed, and the last scan found nothing.
+const IDLE_RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// After a scan, the next one waits this many times as long as it took. So scans take at most 5 % of a core.
 const SCAN_PAUSE_FACTOR: u32 = 20;
 /// A pod is released after it has been leaving for one to two such intervals. Its supervisor stops refusing plaintext meanwhile.
@@ -132,6 +134,13 @@ impl NodeModeController {
                 watch_ext::send_if_changed(&self.assignments, Some(Arc::new(found)));
             }
             sleep(began.elapsed() * SCAN_PAUSE_FACTOR).await;
+            let is_empty = self.assignments.borrow().as_deref() == Some(&NodeAssignments::default());
+            while is_empty
+                && self.installation() == NodeProxyInstallation::Absent
+                && began.elapsed() < IDLE_RESYNC_INTERVAL
+            {
+                sleep(RESYNC_INTERVAL).await;
+            }
             tokio::select! {
                 () = sleep(RESYNC_INTERVAL) => {}
                 () = watch_ext::next_change(&mut pod_changes), if installation != NodeProxyInstallation::Absent => {}

@@ -49,16 +49,8 @@ pub(crate) fn faults(index: &ClusterIndex) -> Vec<SidecarFault> {
 }
 
 fn unserved_reason(pod: &PodInfo) -> Option<String> {
-    let state = &pod.mesh.node;
-    let reason = state.unsupported.or(state
-        .has_sidecar()
-        .then_some("the pod has a sidecar that does not serve calls inside the cluster: replace the pod"));
-    let reason = reason.or(pod
-        .account
-        .is_none()
-        .then_some("the name of the pod's ServiceAccount is too long for an identity"));
-    let reported = state.condition.as_ref().map(|condition| condition.message.as_str());
-    reason.or(reported.filter(|message| !message.is_empty())).map(str::to_owned)
+    let reported = pod.mesh.node.condition.as_ref().map(|condition| condition.message.as_str());
+    pod.no_worker_reason().or(reported.filter(|message| !message.is_empty())).map(str::to_owned)
 }
 
 /// Whether a pod's worker should be connected to the agent. A pod whose supervisor names a cause is reported with that instead.

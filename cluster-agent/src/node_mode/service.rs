@@ -1,4 +1,4 @@
-//! `Node.Watch`: one stream for each supervisor.
+//! The service `Node`: each supervisor has one stream of pods, and one of imports.
 //!
 //! Invariant: a supervisor gets the pods of its own node only, and its reports change only those pods. The replica that has the
 //! stream writes their conditions, because only it knows their workers.
@@ -7,16 +7,19 @@ use super::assignments::{Assignment, NodeAssignments};
 use super::controller::{NodeModeController, target};
 use sealane_agent_identity::ca::ClusterCa;
 use sealane_agent_identity::workload::{NodeSupervisor, PodAttestor, node_grant};
+use sealane_agent_model::import_index::node_imports;
 use sealane_agent_model::index::{NodeProxyInstallation, WorkerCondition};
+use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_core::node_mode::{REASON_CAPTURED, REASON_INBOUND_CAPTURED, REASON_WORKER_FAILED};
 use sealane_proto::agent::v1::node_request::Kind;
 use sealane_proto::agent::v1::node_server::Node;
-use sealane_proto::agent::v1::{EnrolledPod, NodePods, NodeRequest, WorkerReport};
+use sealane_proto::agent::v1::{EnrolledPod, NodeHello, NodeImports, NodePods, NodeRequest, WorkerReport};
 use sealane_proto::hello;
 use sealane_runtime::grpc::RemoteAddr;
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -29,6 +32,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a write of a condition may take to reach the index before it is repeated.
 const REWRITE_DELAY: Duration = Duration::from_secs(3);
+/// The minimum interval between changes of the imports. A supervisor's copy is used only while no agent is reachable.
+const IMPORTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The gRPC service for supervisors.
 #[derive(Clone)]
@@ -36,37 +41,65 @@ pub(crate) struct NodeService {
     pub(crate) controller: NodeModeController,
     pub(crate) pods: PodAttestor,
     pub(crate) ca: Arc<ClusterCa>,
+    /// `None` until the source and the view are loaded.
+    pub(crate) config: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
 }
 
 #[tonic::async_trait]
 impl Node for NodeService {
     type WatchStream = ReceiverStream<Result<NodePods, Status>>;
+    type WatchImportsStream = ReceiverStream<Result<NodeImports, Status>>;
 
     async fn watch(
         &self,
         request: Request<Streaming<NodeRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let Some(RemoteAddr(remote)) = request.extensions().get::<RemoteAddr>().copied() else {
-            return Err(Status::internal("the agent cannot determine the source address of this request"));
-        };
+        let source = source_address(&request)?;
         let mut requests = request.into_inner();
         let Ok(Ok(Some(NodeRequest { kind: Some(Kind::Hello(first)) }))) =
             timeout(HELLO_TIMEOUT, requests.message()).await
         else {
             return Err(Status::invalid_argument("the first message must be a hello, within 5 s"));
         };
-        hello::negotiate(&hello::hello(None), &first.hello.unwrap_or_default())
-            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        negotiate(&first)?;
         let (sender, lists) = mpsc::channel(1);
         if self.is_uninstalled() {
-            // An uninstall also deletes the ServiceAccount, so the supervisor cannot prove anything. The answer is no secret.
+            // During an uninstall the agent may no longer be able to verify the token. The answer is no secret.
             drop(sender.try_send(Ok(NodePods::default())));
         } else {
-            let supervisor = self.pods.attest_supervisor(&first.token, remote.ip().to_canonical()).await?;
+            let supervisor = self.pods.attest_supervisor(&first.token, source).await?;
             tokio::spawn(self.clone().run_stream(supervisor, requests, sender));
         }
         Ok(Response::new(ReceiverStream::new(lists)))
     }
+
+    async fn watch_imports(
+        &self,
+        request: Request<NodeHello>,
+    ) -> Result<Response<Self::WatchImportsStream>, Status> {
+        negotiate(request.get_ref())?;
+        let supervisor =
+            self.pods.attest_supervisor(&request.get_ref().token, source_address(&request)?).await?;
+        let ((sender, changes), service) = (mpsc::channel(1), self.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = service.controller.stop.cancelled() => {}
+                () = sender.closed() => {}
+                _ = service.send_imports(&supervisor, &sender) => {}
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(changes)))
+    }
+}
+
+fn source_address<T>(request: &Request<T>) -> Result<IpAddr, Status> {
+    let remote = request.extensions().get().map(|RemoteAddr(remote)| remote.ip().to_canonical());
+    remote.ok_or_else(|| Status::internal("the agent cannot determine the source address of this request"))
+}
+
+fn negotiate(first: &NodeHello) -> Result<(), Status> {
+    let negotiated = hello::negotiate(&hello::hello(None), &first.hello.clone().unwrap_or_default());
+    negotiated.map(drop).map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
 impl NodeService {
@@ -120,6 +153,25 @@ impl NodeService {
                 sent = Some((pods.to_vec(), Instant::now()));
             }
             drop(timeout(RESYNC_INTERVAL, watch_ext::next_change(&mut assignments)).await);
+        }
+    }
+
+    /// Sends all imports, and then their changes. Ends when the supervisor's pod is gone.
+    async fn send_imports(
+        &self,
+        supervisor: &NodeSupervisor,
+        sender: &mpsc::Sender<Result<NodeImports, Status>>,
+    ) -> Option<()> {
+        let (mut config, mut sent) = (self.config.clone(), None::<Arc<SharedProxyConfig>>);
+        loop {
+            let now = config.wait_for(Option::is_some).await.ok()?.clone()?;
+            let changes = node_imports(&sent.clone().unwrap_or_default(), &now);
+            if sent.replace(now).is_none() || changes != NodeImports::default() {
+                self.pods.has_supervisor(supervisor).then_some(())?;
+                sender.send(Ok(changes)).await.ok()?;
+                sleep(IMPORTS_INTERVAL).await;
+            }
+            config.changed().await.ok()?;
         }
     }
 

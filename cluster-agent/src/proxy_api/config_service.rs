@@ -271,10 +271,15 @@ impl ConfigService {
     /// The changes to imports, exports and peers that a proxy has not received yet.
     fn items_delta(
         &self,
+        proxy: &ConnectedProxy,
         sent: &mut SentRoutes,
         now: &Arc<SharedProxyConfig>,
     ) -> (Vec<wire::ProxyItem>, Vec<wire::ProxyItemKey>) {
-        sent.next_delta(&self.index.read().unwrap_or_else(PoisonError::into_inner), &self.own, now)
+        let looks_up_imports = hello::has_feature(&proxy.hello, hello::FEATURE_IMPORT_LOOKUPS);
+        let selected =
+            proxy.subscriber.as_ref().filter(|_| looks_up_imports).map(|it| it.select_imports(now));
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        sent.next_delta(&index, &self.own, selected.as_ref().unwrap_or(now))
     }
 
     /// The pod of a gateway, found by the pod UID in its certificate. Gateways do not report their pod.
@@ -397,7 +402,8 @@ impl ConfigService {
                 return Err(Refusal::aborted("the zone of the proxy's node changed: reconnect"));
             }
             self.report_unreachable(proxy, &mut unreached);
-            let (upserts, deletes) = self.items_delta(&mut last_sent, &now);
+            // Do not await before `local_calls_delta`: a subscription in between would be answered without its import.
+            let (upserts, deletes) = self.items_delta(proxy, &mut last_sent, &now);
             let callers = if proxy.supports_gateway_ports {
                 origins_sync.next_delta(&origins.borrow_and_update())
             } else {
@@ -564,6 +570,9 @@ impl ConfigService {
                 Some(Request::Subscriptions(change)) => {
                     if let Some(subscriber) = &proxy.subscriber {
                         subscriber.update(&change.add, &change.remove)?;
+                        if let Ok(service) = field::required(change.test_call_import, "test_call_import") {
+                            subscriber.add_test_call_import(service);
+                        }
                     }
                 }
                 Some(Request::UndeclaredHttp(report)) => {

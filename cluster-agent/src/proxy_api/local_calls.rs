@@ -1,13 +1,15 @@
 //! Connects index changes to the configuration streams of sidecars with the feature `local-calls`.
 //!
 //! A change wakes only the streams that subscribe to an affected address or serve an affected pod. Lock order: the index, the
-//! registry, one stream's state.
+//! registry or the import index, one stream's state.
 
 use sealane_agent_model::catalog::LocalCluster;
+use sealane_agent_model::import_index::ImportIndex;
 use sealane_agent_model::index::{ClusterIndex, MeshChanges};
 use sealane_agent_model::mesh::{LocalCallsDelta, LocalCallsState, MAX_SUBSCRIPTIONS};
+use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::RouteTables;
-use sealane_core::name::PodKey;
+use sealane_core::name::{PodKey, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
@@ -23,6 +25,8 @@ use tonic::Status;
 #[derive(Debug, Clone, Default)]
 pub struct SubscriptionRegistry {
     state: Arc<Mutex<RegistryState>>,
+    /// The streams of workers update it, so it stays empty without node mode.
+    imports: Arc<Mutex<ImportIndex>>,
     announcements: watch::Sender<()>,
     pod_changes: watch::Sender<()>,
 }
@@ -152,6 +156,18 @@ impl Subscriber {
             }
         });
         Ok(())
+    }
+
+    /// Requests the import of a test call.
+    pub(super) fn add_test_call_import(&self, service: ServiceKey) {
+        self.stream.update(|state| state.add_test_call_import(service));
+    }
+
+    /// The configuration with only the imports that the proxy has looked up.
+    pub(super) fn select_imports(&self, config: &Arc<SharedProxyConfig>) -> Arc<SharedProxyConfig> {
+        let mut imports = lock(&self.registry.imports);
+        imports.update(config);
+        Arc::new(lock(&self.stream.state).select_imports(&imports))
     }
 
     /// Whether a further delta is due.

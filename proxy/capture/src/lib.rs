@@ -21,6 +21,7 @@ use rustix::net::{
 };
 use sealane_core::net::cidr::Cidr;
 use std::num::NonZeroU16;
+use std::os::fd::OwnedFd;
 use std::{fs, io};
 
 /// The size of the buffer for the kernel's netlink replies. Each reply is a header, followed by the rejected message in case
@@ -116,11 +117,15 @@ fn has_ipv6(list: &str) -> bool {
     list.lines().any(|line| line.split_whitespace().next_back().is_some_and(|interface| interface != "lo"))
 }
 
-/// Sends the batch, and reads the kernel's acknowledgement of each message.
-fn apply_batch(batch: &nfnetlink::NftBatch) -> Result<()> {
+fn netfilter_socket() -> Result<OwnedFd> {
     let family = AddressFamily::NETLINK;
     let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::NETFILTER));
-    let socket = socket.map_err(io::Error::from).context("the kernel has no nftables")?;
+    socket.map_err(io::Error::from).context("the kernel has no nftables")
+}
+
+/// Sends the batch, and reads the kernel's acknowledgement of each message.
+fn apply_batch(batch: &nfnetlink::NftBatch) -> Result<()> {
+    let socket = netfilter_socket()?;
     // A netlink socket without an address sends to the kernel.
     let sent = send(&socket, &batch.bytes, SendFlags::empty()).map_err(io::Error::from);
     let sent = sent.context("the kernel does not accept the rules")?;

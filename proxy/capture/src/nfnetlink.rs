@@ -11,6 +11,7 @@ const NLMSG_ERROR: u16 = 0x2;
 const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;
 const NFNL_MSG_BATCH_END: u16 = 0x11;
 const NFNL_SUBSYS_NFTABLES: u8 = 10;
+const NFT_MSG_GETGEN: u8 = 16;
 const NLA_F_NESTED: u16 = 0x8000;
 /// The length of the netlink header, without the netfilter header.
 const NETLINK_HEADER_LEN: usize = 16;
@@ -91,6 +92,19 @@ pub(super) fn batch(messages: &[NftMessage]) -> NftBatch {
     }
     append_message(&mut batch.bytes, (NFNL_MSG_BATCH_END, NLM_F_REQUEST, batch.last + 1), (0, bounds), &[]);
     batch
+}
+
+/// Encodes a request for the generation of the ruleset.
+pub(super) fn generation_request() -> Vec<u8> {
+    let (mut bytes, kind) = (Vec::new(), u16::from_be_bytes([NFNL_SUBSYS_NFTABLES, NFT_MSG_GETGEN]));
+    append_message(&mut bytes, (kind, NLM_F_REQUEST, 0), (0, [0, 0]), &[]);
+    bytes
+}
+
+/// The generation in the reply to [`generation_request`], which is its first attribute.
+pub(super) fn parse_generation(reply: &[u8]) -> Option<u32> {
+    let value = reply.get(NETLINK_HEADER_LEN + 8..)?.first_chunk()?;
+    parse_acks(reply).is_empty().then(|| u32::from_be_bytes(*value))
 }
 
 fn append_message(

@@ -1,14 +1,16 @@
 //! The capture rules of a pod in node mode. The calling thread must be in the pod's network namespace.
 
 use crate::rules::{AllOutbound, CaptureRules, InboundRules, NODE_TABLE, NodeRules, delete_tables};
-use crate::{apply_batch, nfnetlink, pod_has_ipv6};
-use anyhow::Result;
+use crate::{apply_batch, netfilter_socket, nfnetlink, pod_has_ipv6};
+use anyhow::{Context, Result};
+use rustix::net::{RecvFlags, SendFlags, recv, send};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::net::ports::{
     CAPTURE_TEST_PORT, INBOUND_CAPTURE_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT,
 };
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
+use std::os::fd::OwnedFd;
 
 /// A loopback address that a rule redirects to the worker's admin port. Without the rules, it refuses connections.
 pub const CAPTURE_TEST_ADDRESS: SocketAddr =
@@ -72,4 +74,30 @@ impl WorkerRules {
 /// Fails if the kernel rejects the change.
 pub fn remove() -> Result<()> {
     apply_batch(&nfnetlink::batch(&delete_tables(NODE_TABLE, pod_has_ipv6())))
+}
+
+/// Reads the generation of the nftables ruleset in the network namespace in which it was opened. Any thread may use it.
+#[derive(Debug)]
+pub struct GenerationReader(OwnedFd);
+
+impl GenerationReader {
+    /// Opens a netlink socket.
+    ///
+    /// # Errors
+    /// Fails if the kernel has no nftables.
+    pub fn open() -> Result<Self> {
+        netfilter_socket().map(GenerationReader)
+    }
+
+    /// The ruleset's generation. Each transaction adds one.
+    ///
+    /// # Errors
+    /// Fails if the kernel refuses the request.
+    pub fn generation(&self) -> Result<u32> {
+        let mut reply = [0; 128];
+        send(&self.0, &nfnetlink::generation_request(), SendFlags::empty())?;
+        let (length, _) = recv(&self.0, &mut reply[..], RecvFlags::DONTWAIT)?;
+        nfnetlink::parse_generation(&reply[..length])
+            .context("the kernel does not tell the rules' generation")
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::args::SupervisorArgs;
 use crate::handover::Handover;
+use crate::imports::ImportStore;
 use crate::sandbox::SandboxFinder;
 use crate::sock_diag::NodeSockets;
 use sealane_proto::agent::v1::{WorkerReport, WorkerState};
@@ -14,6 +15,7 @@ pub(crate) struct NodeContext {
     pub(crate) sandboxes: SandboxFinder,
     pub(crate) node_sockets: NodeSockets,
     pub(crate) handover: Handover,
+    pub(crate) imports: ImportStore,
     /// The state of each pod, for the agent.
     pub(crate) report: watch::Sender<WorkerReport>,
     /// Whether another supervisor served a pod when this one took its listeners over.

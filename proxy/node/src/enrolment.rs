@@ -9,7 +9,7 @@ use crate::pod_dir::{PodDir, worker_uid};
 use crate::sandbox::Sandbox;
 use crate::worker::{Worker, WorkerPhase, WorkerSpec};
 use anyhow::{Context, Result, bail};
-use sealane_capture::node::WorkerRules;
+use sealane_capture::node::{GenerationReader, WorkerRules};
 use sealane_core::net::ports::WORKER_PORTS;
 use sealane_proto::agent::v1::{EnrolledPod, WorkerSettings, WorkerState};
 use sealane_proto::convert::field;
@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-/// How often a served pod's sandbox is checked.
+/// How often a served pod's sandbox and rules are checked.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval while a pod joins, leaves or is handed over.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,7 +35,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long a pod is served after the agent has dropped it. Its callers stop encrypting in this time.
 const LEAVE_DELAY: Duration = Duration::from_secs(5);
 /// How long the worker still accepts after the rules stop capturing, for connections that are in their handshake.
-const ACCEPT_LINGER: Duration = Duration::from_millis(1500);
+const ACCEPT_LINGER_PERIOD: Duration = Duration::from_millis(1500);
 /// A worker that is not ready after this time is reported, with its last log line.
 const WORKER_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most workers of one pod. Beyond them the oldest one's drain is cut short, so that no pod can fill the node's memory.
@@ -89,6 +89,9 @@ struct Enrolment {
     worker_changed: Arc<Notify>,
     /// The rules that this supervisor wrote last.
     rules: Option<WorkerRules>,
+    ruleset: GenerationReader,
+    /// The ruleset's generation after the write of `rules`; `None` if another supervisor has written since.
+    generation: Option<u32>,
     is_handed_over: bool,
     restart_backoff: Backoff,
     restart_at: Instant,
@@ -105,6 +108,8 @@ impl Enrolment {
         Ok(Some(Enrolment {
             node: Arc::clone(node),
             directory: PodDir::open(&node.args.dir, &pod.uid)?,
+            ruleset: sandbox.network.run(GenerationReader::open).await?,
+            generation: None,
             sandbox,
             listeners: None,
             workers: Vec::new(),
@@ -129,7 +134,8 @@ impl Enrolment {
             if is_terminating && !self.is_handed_over {
                 let peer = self.node.handover.ask_peers(self.sandbox.network.inode).await;
                 // A pod that was never captured loses nothing without this supervisor.
-                self.is_handed_over = self.rules.is_none() || peer.is_some_and(|peer| peer.is_serving);
+                self.is_handed_over =
+                    !self.directory.is_marked_captured() || peer.is_some_and(|peer| peer.is_serving);
             }
             let is_serving = !has_left && !self.is_handed_over;
             let result = if is_serving { self.serve(&pod).await } else { self.drain(has_left).await };
@@ -181,6 +187,7 @@ impl Enrolment {
     }
 
     async fn serve(&mut self, pod: &EnrolledPod) -> Result<()> {
+        self.repair_rules(pod).await?;
         let settings =
             pod.settings.as_ref().context("the annotation sealane.dev/identity-header-ports is invalid")?;
         let listeners = match self.listeners.clone() {
@@ -258,17 +265,47 @@ impl Enrolment {
 
     async fn write_rules(&mut self, rules: WorkerRules) -> Result<()> {
         if self.rules.as_ref() != Some(&rules) {
-            let written = self.sandbox.network.run(move || rules.write().map(|()| rules));
-            self.rules = Some(written.await.context("cannot write the capture rules")?);
+            self.force_rules(rules).await?;
         }
         Ok(())
+    }
+
+    async fn force_rules(&mut self, rules: WorkerRules) -> Result<()> {
+        self.directory.mark_captured()?;
+        let generation = self.ruleset.generation()?;
+        let written = self.sandbox.network.run(move || rules.write().map(|()| rules));
+        self.rules = Some(written.await.context("cannot write the capture rules")?);
+        self.generation = Some(generation.wrapping_add(1));
+        Ok(())
+    }
+
+    /// Writes the rules again if somebody else has changed the pod's ruleset.
+    async fn repair_rules(&mut self, pod: &EnrolledPod) -> Result<()> {
+        let generation = Some(self.ruleset.generation()?);
+        let Some(rules) = self.rules.as_ref().filter(|_| generation != self.generation).cloned() else {
+            return Ok(());
+        };
+        // Two supervisors must not undo each other's writes.
+        if self.node.handover.ask_peers(self.sandbox.network.inode).await.is_some_and(|peer| peer.is_serving)
+        {
+            self.generation = None;
+            return Ok(());
+        }
+        if self.generation.is_some() {
+            let pod = format!("{}/{}", pod.namespace, pod.name);
+            tracing::warn!(
+                pod,
+                "the pod changed its nftables rules, so it may have run uncaptured: restoring the capture rules"
+            );
+        }
+        self.force_rules(rules).await
     }
 
     /// Stops accepting connections. If the pod has left the mesh, new ones are no longer captured.
     async fn drain(&mut self, has_left: bool) -> Result<()> {
         if let Some(rules) = self.rules.clone().filter(|rules| has_left && !rules.is_bypassed) {
             self.write_rules(WorkerRules { is_bypassed: true, ..rules }).await?;
-            sleep(ACCEPT_LINGER).await;
+            sleep(ACCEPT_LINGER_PERIOD).await;
         }
         self.workers.iter_mut().for_each(Worker::retire);
         self.listeners = None;

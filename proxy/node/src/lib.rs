@@ -8,6 +8,7 @@ mod args;
 mod context;
 mod enrolment;
 mod handover;
+mod imports;
 mod netns;
 mod pod_dir;
 mod sandbox;

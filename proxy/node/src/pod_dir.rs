@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 const PODS_DIRECTORY: &str = "pods";
+const CAPTURED_MARKER: &str = "captured";
 /// The workers' UIDs are far above those of images, and of the kubelet's user namespaces.
 const WORKER_UID_BASE: u32 = 0x6000_0000;
 const WORKER_UID_COUNT: u32 = 0x1fff_ffff;
@@ -49,6 +50,15 @@ impl PodDir {
             grant.clone_into(&mut self.grant);
         }
         Ok(())
+    }
+
+    /// Records that the pod has capture rules, for the supervisor's next run.
+    pub(crate) fn mark_captured(&self) -> Result<()> {
+        std::fs::write(self.path.join(CAPTURED_MARKER), "").context("cannot write to the state directory")
+    }
+
+    pub(crate) fn is_marked_captured(&self) -> bool {
+        self.path.join(CAPTURED_MARKER).exists()
     }
 
     /// The state directory for a new worker. It is that of the latest worker, so that a restart needs no agent, unless that one

@@ -55,8 +55,7 @@ impl SandboxFinder {
     /// The pod's sandbox; `None` while no process of the pod has its addresses.
     pub(crate) async fn find(&self, uid: &str, addresses: &[IpAddr]) -> Result<Option<Sandbox>> {
         let processes = self.scan().await?;
-        let mut namespaces = self.namespaces(processes.get(uid).map_or(&[], Vec::as_slice));
-        let Some(sandbox) = namespaces.find(|sandbox| has_addresses(sandbox.pid, addresses)) else {
+        let Some(sandbox) = self.select(processes.get(uid).map_or(&[], Vec::as_slice), addresses) else {
             return Ok(None);
         };
         // The rules exempt the worker by its UID, which a pod's own user namespace does not map.
@@ -65,6 +64,10 @@ impl SandboxFinder {
             "the pod has its own user namespace: give it a sidecar instead"
         );
         Ok(sandbox.is_running().then_some(sandbox))
+    }
+
+    fn select(&self, pids: &[u32], addresses: &[IpAddr]) -> Option<Sandbox> {
+        self.namespaces(pids).find(|sandbox| has_addresses(sandbox.pid, addresses))
     }
 
     /// The network namespaces of all pods for which `is_excluded` is false.
@@ -169,6 +172,26 @@ mod tests {
             local_addresses(fib_trie, if_inet6),
             ["10.1.0.7", "fd00::7"].map(|text| text.parse::<IpAddr>().unwrap())
         );
+    }
+
+    #[test]
+    fn an_older_process_in_another_namespace_is_not_the_sandbox() {
+        use std::io::Read;
+        use std::process::{Command, Stdio};
+        // Each process prints a line once it is in its namespace, and ends with its standard input.
+        let start = |wrapper: &[&str]| {
+            let mut command = Command::new(wrapper[0]);
+            command.args(&wrapper[1..]).args(["sh", "-c", "echo; read line"]);
+            let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            child.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("unshare -rn is allowed");
+            child
+        };
+        let children = [start(&["unshare", "-rn"]), start(&["env"])];
+        let [visitor, sandbox] = children.each_ref().map(std::process::Child::id);
+        let finder = SandboxFinder { node_inode: 0, last_scan: Mutex::default() };
+        let select = |pids: &[u32]| finder.select(pids, &[[127, 0, 0, 1].into()]).map(|found| found.pid);
+        assert_eq!((select(&[visitor, sandbox]), select(&[visitor])), (Some(sandbox), None));
+        children.into_iter().for_each(|mut child| drop(child.wait()));
     }
 
     #[test]

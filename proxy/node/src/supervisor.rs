@@ -4,6 +4,7 @@ use crate::args::SupervisorArgs;
 use crate::context::NodeContext;
 use crate::enrolment::{PodAssignment, serve_pod};
 use crate::handover::Handover;
+use crate::imports::ImportStore;
 use crate::netns::{NetworkNamespace, namespace_inode};
 use crate::sandbox::SandboxFinder;
 use crate::sock_diag::NodeSockets;
@@ -50,8 +51,8 @@ pub(crate) async fn run(args: SupervisorArgs) -> Result<()> {
     let (sender, mut lists) = watch::channel(NodePods::default());
     tokio::spawn(agent_stream::run(Arc::clone(&node), sender));
     tokio::spawn(serve_readiness(Arc::clone(&node), lists.clone()));
-    let peers = Arc::clone(&node);
-    tokio::spawn(async move { peers.handover.serve().await });
+    let shared = Arc::clone(&node);
+    tokio::spawn(async move { tokio::join!(shared.handover.serve(), shared.imports.run_saver()) });
     let mut supervisor =
         Supervisor { node: Arc::clone(&node), assignments: BTreeMap::new(), reconcilers: JoinSet::new() };
     let pods_file = node.args.dir.join(PODS_FILE);
@@ -86,7 +87,7 @@ pub(crate) async fn run(args: SupervisorArgs) -> Result<()> {
 }
 
 async fn open(args: SupervisorArgs) -> Result<NodeContext> {
-    // The supervisor holds eight descriptors for each pod.
+    // The supervisor holds nine descriptors for each pod.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let network = NetworkNamespace::of_process(1)
@@ -99,6 +100,7 @@ async fn open(args: SupervisorArgs) -> Result<NodeContext> {
         sandboxes: SandboxFinder::new(&network),
         node_sockets: network.run(|| NodeSockets::open().context("the kernel has no sock_diag")).await?,
         handover: Handover::open(&args.handover_dir)?,
+        imports: ImportStore::open(&args.dir)?,
         report: watch::Sender::default(),
         has_predecessor: AtomicBool::new(false),
         is_terminating: watch::Sender::new(false),

@@ -8,12 +8,13 @@ use anyhow::{Context, Result};
 use prost::Message;
 use rustix::process::{Pid, Signal, kill_process};
 use sealane_core::net::ports::{INBOUND_CAPTURE_PORT, OUTBOUND_CAPTURE_PORT, SIDECAR_INBOUND_PORT};
+use sealane_core::node_mode::WORKER_HEARTBEAT_INTERVAL;
 use sealane_core::text::escape_control;
 use sealane_proto::agent::v1::worker_message::Kind;
-use sealane_proto::agent::v1::{EnrolledPod, ProbeAnswer, ProbeQuery, WorkerMessage};
+use sealane_proto::agent::v1::{EnrolledPod, ProbeQuery, SupervisorAnswer, WorkerMessage};
 use sealane_proto::convert::field;
 use sealane_runtime::descriptor_channel::DescriptorChannel;
-use std::io::Write;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The proxy-only program in the image, which needs less memory than this one.
 const PROXY_PROGRAM: &str = "/sealane-proxy";
@@ -32,6 +33,8 @@ const PROXY_PROGRAM: &str = "/sealane-proxy";
 const MAX_LOG_LINE_BYTES: u64 = 8 * 1024;
 /// A worker's channel closes if it drains or ends. After this time without an exit, it drains.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
+/// A ready worker that misses this many heartbeats in a row is killed. They are counted, so that a pause of the whole node kills none.
+const MAX_MISSED_HEARTBEATS: u32 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WorkerPhase {
@@ -171,15 +174,28 @@ async fn supervise(
     shared: Arc<WorkerShared>,
 ) {
     let (log, pid) = (child.stderr.take(), child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+    // The PID is still the worker's: the futures that signal it are dropped when it is reaped.
+    let signal = |signal| pid.map(|pid| kill_process(pid, signal));
     let answer = async {
-        while answer_message(&node, &pod, &channel, &shared).await.is_ok() {}
+        loop {
+            let Some(message) = receive(&channel, &shared.phase).await else {
+                tracing::warn!(
+                    pod = format!("{}/{}", pod.namespace, pod.name),
+                    "killing a worker that hangs"
+                );
+                signal(Signal::KILL);
+                break;
+            };
+            if answer_message(&node, &pod, &channel, &shared, message).await.is_err() {
+                break;
+            }
+        }
         sleep(EXIT_TIMEOUT).await;
         shared.set_phase(WorkerPhase::Draining);
     };
     let drain = async {
         shared.drain.notified().await;
-        // The PID is still the worker's: this future is dropped when the worker is reaped.
-        pid.map(|pid| kill_process(pid, Signal::TERM))
+        signal(Signal::TERM)
     };
     let wait = async {
         tokio::select! {
@@ -194,19 +210,41 @@ async fn supervise(
     ));
 }
 
+/// The worker's next message; `None` if a ready worker has missed too many heartbeats.
+async fn receive(
+    channel: &DescriptorChannel,
+    phase: &watch::Sender<WorkerPhase>,
+) -> Option<io::Result<Vec<u8>>> {
+    let mut missed = 0;
+    while missed < MAX_MISSED_HEARTBEATS {
+        match timeout(WORKER_HEARTBEAT_INTERVAL, channel.receive()).await {
+            Ok(received) => return Some(received.map(|(message, _)| message)),
+            Err(_) => missed += u32::from(*phase.borrow() == WorkerPhase::Ready),
+        }
+    }
+    None
+}
+
 async fn answer_message(
     node: &NodeContext,
     pod: &EnrolledPod,
     channel: &DescriptorChannel,
     shared: &WorkerShared,
+    message: io::Result<Vec<u8>>,
 ) -> Result<()> {
-    match WorkerMessage::decode(&channel.receive().await?.0[..])?.kind {
+    match WorkerMessage::decode(&message?[..])?.kind {
         Some(Kind::Ready(_)) => shared.set_phase(WorkerPhase::Ready),
         Some(Kind::Probe(query)) => {
             let found =
                 probe_connection(pod, &query).map(|(from, to)| node.node_sockets.has_connection(from, to));
-            let answer = ProbeAnswer { id: query.id, is_probe: matches!(found, Some(Ok(true))) };
+            let answer = SupervisorAnswer { id: query.id, is_probe: matches!(found, Some(Ok(true))) };
             channel.send(&answer.encode_to_vec(), &[]).await?;
+        }
+        Some(Kind::Imports(query)) => {
+            let (answer, items) =
+                (SupervisorAnswer { id: query.id, is_probe: false }, node.imports.items_at(&query.address));
+            let files: Vec<_> = items.iter().flatten().map(AsFd::as_fd).collect();
+            channel.send(&answer.encode_to_vec(), &files).await?;
         }
         None => {}
     }
@@ -230,7 +268,7 @@ async fn copy_log(log: Option<ChildStderr>, pod: &EnrolledPod, shared: &WorkerSh
     while let Ok(1..) = (&mut log).take(MAX_LOG_LINE_BYTES).read_until(b'\n', &mut bytes).await {
         let line = escape_control(String::from_utf8_lossy(&bytes).trim_end().to_owned());
         // A supervisor whose log is closed keeps running.
-        let _ = std::io::stderr().write_all(format!("[{}/{}] {line}\n", pod.namespace, pod.name).as_bytes());
+        let _ = io::stderr().write_all(format!("[{}/{}] {line}\n", pod.namespace, pod.name).as_bytes());
         shared.last_log_line.send_replace(line);
         bytes.clear();
     }

@@ -219,7 +219,7 @@ pub(crate) fn local_address(message: &wire::ProxyItem) -> Option<IpAddr> {
 }
 
 /// Extracts the key of an item that may be invalid, so that the item's previous version can be deleted.
-fn item_key(message: &wire::ProxyItem) -> Option<ConfigKey> {
+pub(crate) fn item_key(message: &wire::ProxyItem) -> Option<ConfigKey> {
     use wire::proxy_item::Kind;
     let service = |s: &Option<sealane_proto::types::v1::ServiceKey>| {
         field::required::<ServiceKey>(s.clone(), "service").ok()

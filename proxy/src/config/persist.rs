@@ -6,11 +6,9 @@
 //! A proxy that does not know methods and paths would load such a rule without them, and allow every request. So a file that
 //! enforces one has the checksum of its checksum, which those proxies take for damage.
 
-use super::items::ConfigKey;
 use prost::Message;
-use sealane_proto::agent::v1::{AccessMode, ProxyDelta, ProxyItem, ProxyWelcome, proxy_item};
+use sealane_proto::agent::v1::{AccessMode, ProxyDelta, ProxyWelcome, proxy_item};
 use sealane_runtime::file::{self, FileAccess};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const SAVED_CONFIG_FILE: &str = "config.bin";
@@ -46,22 +44,6 @@ impl ConfigStore {
         if let Err(error) = file::write(&self.0, &encode(welcome, delta), FileAccess::Private) {
             tracing::warn!(%error, "cannot save the configuration");
         }
-    }
-}
-
-/// Builds a full `ProxyDelta` that contains all items.
-pub(crate) fn full(
-    version: u64,
-    revision: sealane_core::time::Revision,
-    items: &BTreeMap<ConfigKey, ProxyItem>,
-) -> ProxyDelta {
-    use sealane_proto::convert::Wire;
-    ProxyDelta {
-        version,
-        revision: Some(revision.to_wire()),
-        full: true,
-        upserts: items.values().cloned().collect(),
-        ..ProxyDelta::default()
     }
 }
 
@@ -104,7 +86,7 @@ mod tests {
         let store = ConfigStore::new(directory.path());
         assert_eq!(store.load(), None);
         let welcome = ProxyWelcome { cluster: "west".into(), ..ProxyWelcome::default() };
-        let delta = full(7, sealane_core::time::Revision { generation: 1, index: 9 }, &BTreeMap::new());
+        let delta = ProxyDelta { version: 7, full: true, ..ProxyDelta::default() };
         store.save(&welcome, &delta);
         assert_eq!(store.load(), Some((welcome.clone(), delta.clone())));
         let mut bytes = encode(&welcome, &delta);

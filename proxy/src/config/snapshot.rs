@@ -403,6 +403,18 @@ impl ConfigSnapshot {
     pub(crate) fn import_at(&self, address: SocketAddr) -> Option<&Arc<OutboundConfig>> {
         self.outbound.get(self.by_socket.get(&address)?)
     }
+
+    /// The imports that have an address as their own or as an endpoint's, on any port.
+    pub(crate) fn imports_at(&self, address: IpAddr) -> impl Iterator<Item = &ServiceKey> {
+        let ports = SocketAddr::new(address, 0)..=SocketAddr::new(address, u16::MAX);
+        let own = self.by_socket.range(ports.clone()).map(|(_, service)| service);
+        own.chain(self.by_endpoint_address.range(ports).flat_map(|(_, services)| services))
+    }
+
+    /// Whether the proxy holds only the imports that it has looked up.
+    pub(crate) fn looks_up_imports(&self) -> bool {
+        self.mesh.as_ref().is_some_and(|mesh| mesh.import_ranges.is_some())
+    }
 }
 
 /// Converts a server name for rustls.

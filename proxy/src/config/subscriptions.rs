@@ -3,6 +3,7 @@
 //! An address is subscribed at its first call, and unsubscribed after an idle timeout or by LRU eviction. An address with an
 //! open connection stays subscribed.
 
+use sealane_proto::agent::v1::ProxyItem;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +21,7 @@ pub(crate) const SUBSCRIPTION_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) struct Subscriptions {
     state: Mutex<State>,
     changed: Notify,
+    has_fallback_imports: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -28,6 +30,8 @@ struct State {
     unsent: SubscriptionChanges,
     /// The addresses whose answers the delta that is being applied deletes.
     deleting: BTreeSet<IpAddr>,
+    /// The imports from a worker's supervisor that are not in the snapshot yet, by the subscribed address that needs them.
+    fallback_imports: BTreeMap<IpAddr, Vec<ProxyItem>>,
 }
 
 #[derive(Debug)]
@@ -36,6 +40,8 @@ struct Entry {
     users: usize,
     /// Whether the address is a Service or a meshed pod. Others are evicted first, so that a scan evicts only its own.
     is_positive: bool,
+    /// Whether the agent of the current stream has answered the subscription.
+    is_answered: bool,
     last_used: Instant,
 }
 
@@ -81,10 +87,13 @@ impl Subscriptions {
                 let (&evicted, _) = idle.min_by_key(|(_, entry)| (entry.is_positive, entry.last_used))?;
                 state.remove(evicted);
             }
-            state.entries.insert(address, Entry { users: 1, is_positive: false, last_used: Instant::now() });
-            if !state.unsent.remove.remove(&address) {
-                state.unsent.add.insert(address);
-            }
+            // If the agent never learned of the removal, its last answer still holds.
+            let is_answered = state.unsent.remove.remove(&address);
+            state.unsent.add.extend((!is_answered).then_some(address));
+            state.entries.insert(
+                address,
+                Entry { users: 1, is_positive: false, is_answered, last_used: Instant::now() },
+            );
             self.changed.notify_one();
         }
         Some(SubscriptionGuard { subscriptions: Arc::clone(self), address })
@@ -93,14 +102,15 @@ impl Subscriptions {
     /// Records whether the agent's answer for a subscribed address is positive.
     pub(crate) fn record_answer(&self, address: IpAddr, is_positive: bool) {
         if let Some(entry) = self.state().entries.get_mut(&address) {
-            entry.is_positive = is_positive;
+            (entry.is_positive, entry.is_answered) = (is_positive, true);
         }
     }
 
-    /// Marks an address's cached answer as about to be deleted. Returns `false`, and marks nothing, if it is subscribed.
+    /// Marks an address's cached answer as about to be deleted. Returns `false` if it is subscribed: a new answer then follows.
     pub(crate) fn begin_delete(&self, address: IpAddr) -> bool {
         let mut state = self.state();
-        if state.entries.contains_key(&address) {
+        if let Some(entry) = state.entries.get_mut(&address) {
+            entry.is_answered = false;
             return false;
         }
         state.deleting.insert(address);
@@ -138,7 +148,34 @@ impl Subscriptions {
     pub(crate) fn begin_stream(&self) -> Vec<IpAddr> {
         let mut state = self.state();
         state.unsent = SubscriptionChanges::default();
+        state.entries.values_mut().for_each(|entry| entry.is_answered = false);
         state.entries.keys().copied().collect()
+    }
+
+    /// The subscribed addresses that wait for the agent's answer.
+    pub(crate) fn unanswered(&self) -> BTreeSet<IpAddr> {
+        self.state()
+            .entries
+            .iter()
+            .filter(|(_, entry)| !entry.is_answered)
+            .map(|(address, _)| *address)
+            .collect()
+    }
+
+    /// Queues the supervisor's imports at a subscribed address.
+    pub(crate) fn push_fallback_imports(&self, address: IpAddr, imports: Vec<ProxyItem>) {
+        self.state().fallback_imports.insert(address, imports);
+        self.has_fallback_imports.notify_one();
+    }
+
+    /// Waits for the supervisor's imports, and takes those of one address. It is cancel-safe.
+    pub(crate) async fn next_fallback_imports(&self) -> Vec<ProxyItem> {
+        loop {
+            if let Some((_, imports)) = self.state().fallback_imports.pop_first() {
+                return imports;
+            }
+            self.has_fallback_imports.notified().await;
+        }
     }
 
     /// Waits for unsent changes, and takes them. It is cancel-safe.

@@ -5,9 +5,10 @@
 //! affects only the mapping of source addresses to workloads, and lookups of local addresses.
 
 use crate::config::builder::SnapshotBuilder;
-use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems};
+use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems, item_key};
 use crate::config::persist::ConfigStore;
 use crate::config::snapshot::SharedConfig;
+use crate::control::import_lookups::UnconfirmedImports;
 use crate::control::lane_probe::ProbeRound;
 use crate::control::queries::ProxyQueryHandler;
 use crate::control::subscriptions;
@@ -25,6 +26,7 @@ use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::{Wire, field};
 use sealane_proto::hello;
 use sealane_proto::hello::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
+use sealane_proto::summary::v1::ask::Kind as Asked;
 use sealane_runtime::backoff::{Backoff, Jitter};
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -100,6 +102,7 @@ pub(crate) struct DiscoveryClient {
     stats_reporter: Option<StatsReporter>,
     items: BTreeMap<ConfigKey, wire::ProxyItem>,
     rejected: RejectedItems,
+    unconfirmed_imports: UnconfirmedImports,
     /// The `MeshConfig` of the last delta, as it is saved.
     mesh: Option<wire::MeshConfig>,
     /// Why `mesh` is invalid; empty if it is valid.
@@ -138,6 +141,7 @@ impl DiscoveryClient {
             stats_reporter: None,
             items: BTreeMap::new(),
             rejected: RejectedItems::default(),
+            unconfirmed_imports: UnconfirmedImports::default(),
             mesh: None,
             mesh_error: String::new(),
             requires_mesh: false,
@@ -218,7 +222,41 @@ impl DiscoveryClient {
             let failures = backoff.failures();
             tracing::warn!(%error, failures, "no config stream from the agent; the last configuration stays in use");
             self.save().await;
-            tokio::time::sleep(backoff.next_delay()).await;
+            self.with_fallback(tokio::time::sleep(backoff.next_delay())).await;
+        }
+    }
+
+    /// Applies the imports from a worker's supervisor, until `end` is ready.
+    async fn with_fallback<T>(&mut self, end: impl Future<Output = T>) -> T {
+        let mut end = pin!(end);
+        loop {
+            tokio::select! {
+                output = &mut end => return output,
+                imports = self.current.subscriptions.next_fallback_imports() => self.apply_fallback(imports),
+            }
+        }
+    }
+
+    /// Adds the imports that the proxy lacks.
+    fn apply_fallback(&mut self, mut upserts: Vec<wire::ProxyItem>) {
+        upserts.retain(|item| item_key(item).is_some_and(|key| !self.items.contains_key(&key)));
+        if let Ok(change) = ConfigDelta::parse(wire::ProxyDelta { upserts, ..self.empty_delta() }) {
+            self.unconfirmed_imports.add_fallback(&change);
+            self.update_items(&change);
+            self.current.store(self.builder.apply(change));
+        }
+    }
+
+    /// A delta that changes nothing.
+    fn empty_delta(&self) -> wire::ProxyDelta {
+        let current = self.current.load();
+        wire::ProxyDelta {
+            version: self.applied.0,
+            revision: Some(self.applied.1.to_wire()),
+            mtls: current.mtls.wire_value(),
+            gateway_drain_s: current.gateway_drain,
+            mesh: self.mesh.clone(),
+            ..wire::ProxyDelta::default()
         }
     }
 
@@ -233,8 +271,8 @@ impl DiscoveryClient {
             Request::Hello(wire::ProxyHello { local_subscriptions, ..self.hello_with_mesh_features() });
         let outgoing = tokio_stream::once(wire::ProxyRequest { kind: Some(hello) }).chain(requests);
         let mut client = ConfigClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE);
-        let mut replies = client.watch(outgoing).await?.into_inner();
-        match replies.message().await?.and_then(|r| r.kind) {
+        let mut replies = self.with_fallback(client.watch(outgoing)).await?.into_inner();
+        match self.with_fallback(replies.message()).await?.and_then(|r| r.kind) {
             Some(Reply::Welcome(welcome)) => self.welcome(welcome)?,
             _ => return Err(ConfigStreamError::NoWelcome),
         }
@@ -324,6 +362,10 @@ impl DiscoveryClient {
                         has_delta = true;
                     }
                     Some(Reply::Ask(ask)) => {
+                        if let Some(Asked::Call(call)) = &ask.kind && self.current.load().looks_up_imports() {
+                            let request = wire::LocalSubscriptions { test_call_import: call.service.clone(), ..Default::default() };
+                            send(&requests, Request::Subscriptions(request))?;
+                        }
                         if let Some(answers) = &self.query_handler {
                             answers.handle(ask, outgoing_message.clone());
                         }
@@ -343,6 +385,7 @@ impl DiscoveryClient {
                 }
                 _ = stats_timer.tick(), if accepts_stats => self.send_stats(&requests)?,
                 () = &mut subscribing, if has_delta && answers_lookups => return Err(ConfigStreamError::Ended),
+                imports = subscribed.next_fallback_imports() => self.apply_fallback(imports),
                 Some(results) = probes.recv() => {
                     send(&requests, Request::Probes(wire::ProbeReport { results }))?;
                 }
@@ -371,10 +414,19 @@ impl DiscoveryClient {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
         self.update_mesh(mesh, &mut change);
+        subscriptions::record_answers(&self.current.subscriptions, &mut change);
         if change.full && change.mesh.is_some() && !change.keeps_last_mesh {
             subscriptions::keep_subscribed_answers(&self.current.subscriptions, &self.items, &mut change)?;
         }
-        subscriptions::record_answers(&self.current.subscriptions, &mut change);
+        if change.mesh.as_ref().is_some_and(|mesh| mesh.import_ranges.is_some()) {
+            let unanswered = self.current.subscriptions.unanswered();
+            self.unconfirmed_imports.reconcile(
+                &self.current.load(),
+                &self.items,
+                &unanswered,
+                &mut change,
+            )?;
+        }
         self.rejected.update(&change);
         if !change.rejected.is_empty() {
             let error = self.rejected.error();
@@ -472,12 +524,8 @@ impl DiscoveryClient {
 
     async fn save(&mut self) {
         let (Some(store), Some(_)) = (self.store.clone(), self.unsaved_since.take()) else { return };
-        let (mtls, gateway_drain_s) = {
-            let current = self.current.load();
-            (current.mtls.wire_value(), current.gateway_drain)
-        };
-        let full = crate::config::persist::full(self.applied.0, self.applied.1, &self.items);
-        let delta = wire::ProxyDelta { mtls, gateway_drain_s, mesh: self.mesh.clone(), ..full };
+        let upserts = self.items.values().cloned().collect();
+        let delta = wire::ProxyDelta { full: true, upserts, ..self.empty_delta() };
         let welcome = self.welcome.clone();
         let saved = tokio::task::spawn_blocking(move || store.save(&welcome, &delta)).await;
         // The task is cancelled if the runtime shuts down first.

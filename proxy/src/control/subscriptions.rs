@@ -31,8 +31,8 @@ pub(super) async fn send_changes(subscriptions: &Subscriptions, requests: mpsc::
         };
         // Send the removals first, so that the agent's limit is never exceeded.
         let messages = [
-            wire::LocalSubscriptions { add: Vec::new(), remove: encode(remove) },
-            wire::LocalSubscriptions { add: encode(add), remove: Vec::new() },
+            wire::LocalSubscriptions { remove: encode(remove), ..Default::default() },
+            wire::LocalSubscriptions { add: encode(add), ..Default::default() },
         ];
         for message in messages.into_iter().filter(|m| !m.add.is_empty() || !m.remove.is_empty()) {
             let kind = Some(wire::proxy_request::Kind::Subscriptions(message));
@@ -61,6 +61,14 @@ pub(super) fn keep_subscribed_answers(
             upserts.push(item.clone());
         }
     }
+    add_cached(change, upserts)
+}
+
+/// Adds items that the proxy already has to a delta.
+pub(super) fn add_cached(
+    change: &mut ConfigDelta,
+    upserts: Vec<wire::ProxyItem>,
+) -> Result<(), InvalidMessage> {
     let kept = wire::ProxyDelta { revision: Some(change.revision.to_wire()), upserts, ..Default::default() };
     change.upserts.extend(ConfigDelta::parse(kept)?.upserts);
     Ok(())

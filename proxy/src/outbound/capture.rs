@@ -5,15 +5,15 @@
 //! match the proxy's user (`meta skuid`), or the socket mark that the proxy sets if permitted (`meta mark 0x5ea1 return`). A
 //! connection made directly to the listener has no other destination and is refused.
 
-use crate::config::snapshot::ImportPort;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::local::LocalDestination;
+use crate::config::snapshot::{ConfigSnapshot, ImportPort};
 use crate::config::subscriptions::SubscriptionGuard;
 use crate::context::ProxyContext;
 use crate::listen::original_dst::{forward_plain, original_dst};
 use crate::listen::{accept, accept_if_local};
 use crate::outbound;
-use crate::outbound::lookup::{LookupError, look_up};
+use crate::outbound::lookup::{LookupError, look_up_with_imports};
 use crate::telemetry::metrics::TrafficDirection;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) async fn serve(context: Arc<ProxyContext>, listener: TcpListener) {
 #[derive(Debug, PartialEq, Eq)]
 enum CaptureTarget {
     Outbound(OutboundDestination),
-    /// An address that may be a Service or a pod of this cluster.
+    /// An address that may be a Service or a pod of this cluster, or an import that a worker has to look up.
     Lookup(SocketAddr),
     Passthrough(SocketAddr),
     /// The connection was made to one of the proxy's own listeners.
@@ -62,13 +62,17 @@ pub(crate) async fn handle_captured(
     from: SocketAddr,
     original: Option<SocketAddr>,
 ) {
-    let (target, _subscription) = match capture_target(&context, original) {
+    let (target, subscription) = match capture_target(&context, original) {
         // Box the future, so that an open connection does not keep the memory for its lookup.
         CaptureTarget::Lookup(to) => Box::pin(local_target(&context, to)).await,
         target => (target, None),
     };
     let reason = match target {
         CaptureTarget::Outbound(destination) => {
+            // A worker keeps an import only while it subscribes to its address. An older agent may be replaced at any time.
+            let by_worker = original.filter(|_| context.supervisor.is_some());
+            let _subscription =
+                subscription.or_else(|| context.current.subscriptions.acquire(by_worker?.ip()));
             return outbound::serve(context, stream, from, destination).await;
         }
         CaptureTarget::Passthrough(to) => return passthrough(context, stream, from, to).await,
@@ -82,9 +86,8 @@ pub(crate) async fn handle_captured(
 fn capture_target(context: &ProxyContext, original: Option<SocketAddr>) -> CaptureTarget {
     let Some(to) = original.filter(|to| !context.is_own(*to)) else { return CaptureTarget::OwnListener };
     let snapshot = context.current.load();
-    if let Some(import) = snapshot.import_at(to) {
-        let import = ImportPort { service: import.service.clone(), port: to.port() };
-        return CaptureTarget::Outbound(OutboundDestination::Import(import));
+    if let Some(import) = import_target(&snapshot, to) {
+        return import;
     }
     // A call to the pod's own address does not leave the pod.
     let Some(mesh) = snapshot.mesh.as_ref().filter(|mesh| !mesh.addresses.contains(&to.ip())) else {
@@ -95,30 +98,39 @@ fn capture_target(context: &ProxyContext, original: Option<SocketAddr>) -> Captu
         CaptureTarget::Lookup(to)
     } else if snapshot.by_endpoint_address.contains_key(&to) {
         CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to))
+    } else if mesh.needs_import_lookup(to.ip()) {
+        CaptureTarget::Lookup(to)
     } else {
         CaptureTarget::Passthrough(to)
     }
 }
 
-/// Looks up a local address. The guard keeps a Service or a meshed pod subscribed while the connection is open.
+fn import_target(snapshot: &ConfigSnapshot, to: SocketAddr) -> Option<CaptureTarget> {
+    let import = ImportPort { service: snapshot.import_at(to)?.service.clone(), port: to.port() };
+    Some(CaptureTarget::Outbound(OutboundDestination::Import(import)))
+}
+
+/// Looks up an address. The guard keeps a Service, a meshed pod or an import subscribed while the connection is open.
 async fn local_target(context: &ProxyContext, to: SocketAddr) -> (CaptureTarget, Option<SubscriptionGuard>) {
-    let answer = look_up(&context.current, to.ip()).await;
+    let answer = look_up_with_imports(&context.current, context.supervisor.as_deref(), to.ip()).await;
     let snapshot = context.current.load();
+    if let Some(import) = import_target(&snapshot, to) {
+        return (import, answer.ok());
+    }
     let destination = OutboundDestination::Local(to);
     let is_routed = match snapshot.local.get(&to.ip()).map(Arc::as_ref) {
         None | Some(LocalDestination::Unmeshed) if snapshot.by_endpoint_address.contains_key(&to) => {
-            return (CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to)), None);
+            return (CaptureTarget::Outbound(OutboundDestination::ImportEndpoint(to)), answer.ok());
         }
         // An invalid answer has no route, so the call is refused.
         Some(LocalDestination::Invalid) => true,
         Some(_) => snapshot.resolve(&destination).is_some(),
+        None if matches!(answer, Err(LookupError::OutsideCluster)) => false,
         None => {
-            let is_refused = snapshot.mesh.as_ref().is_some_and(|mesh| mesh.refuse_unknown);
-            context.metrics.unresolved_calls.record(
-                to,
-                answer.err().unwrap_or(LookupError::NoAgent),
-                is_refused,
-            );
+            let error = answer.err().unwrap_or(LookupError::NoAgent);
+            let is_refused = error == LookupError::NoFallback
+                || snapshot.mesh.as_ref().is_some_and(|mesh| mesh.refuse_unknown);
+            context.metrics.unresolved_calls.record(to, error, is_refused);
             return (
                 if is_refused { CaptureTarget::Unresolved } else { CaptureTarget::Passthrough(to) },
                 None,

@@ -1,13 +1,16 @@
-//! Looks up a local address at the agent, for the first call of a meshed pod to it.
+//! Looks up an address at the agent, for the first call of a meshed pod to it. Without an agent, a worker of the node proxy gets
+//! imports from its supervisor.
 
+use crate::config::items::{ConfigKey, item_key};
 use crate::config::snapshot::{ConfigSnapshot, SharedConfig};
 use crate::config::subscriptions::SubscriptionGuard;
+use crate::supervisor::SupervisorLink;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How long a call waits for the agent's answer.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a lookup has no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -18,6 +21,54 @@ pub(super) enum LookupError {
     /// The agent did not answer in time, or all subscriptions stayed in use.
     #[error("the lookup timed out")]
     Timeout,
+    /// The agent gave no answer, but the address is not in this cluster.
+    #[error("the address is outside the cluster")]
+    OutsideCluster,
+    /// The address may belong to an import, so the call must not leave unchanged.
+    #[error("neither the agent nor the node's supervisor answered")]
+    NoFallback,
+}
+
+/// Like [`look_up`]. If that fails, a worker first loads the imports at the address from its supervisor.
+pub(super) async fn look_up_with_imports(
+    config: &SharedConfig,
+    supervisor: Option<&SupervisorLink>,
+    address: IpAddr,
+) -> Result<SubscriptionGuard, LookupError> {
+    let snapshot = config.load();
+    let mesh = snapshot.mesh.as_ref().filter(|mesh| mesh.needs_import_lookup(address));
+    let (Some(supervisor), Some(mesh)) = (supervisor, mesh) else { return look_up(config, address).await };
+    let is_answer_due = snapshot.can_look_up || snapshot.local.contains_key(&address);
+    let answer = if is_answer_due { look_up(config, address).await } else { Err(LookupError::NoAgent) };
+    let Err(error) = answer else { return answer };
+    let is_import =
+        load_fallback_imports(config, supervisor, address).await.ok_or(LookupError::NoFallback)?;
+    if !mesh.needs_lookup(address) {
+        Err(LookupError::OutsideCluster)
+    } else if is_answer_due || is_import {
+        Err(error)
+    } else {
+        // The agent may be about to reconnect.
+        look_up(config, address).await
+    }
+}
+
+/// Waits until the snapshot has the supervisor's imports at an address. Returns whether there are any; `None` on failure.
+async fn load_fallback_imports(
+    config: &SharedConfig,
+    supervisor: &SupervisorLink,
+    address: IpAddr,
+) -> Option<bool> {
+    let imports = supervisor.imports_at(address).await?;
+    let keys: Vec<_> = imports.iter().filter_map(item_key).collect();
+    let is_held =
+        |key: &ConfigKey| matches!(key, ConfigKey::Outbound(it) if config.load().outbound.contains_key(it));
+    if !keys.iter().all(is_held) {
+        let (_subscription, mut changes) = (config.subscriptions.acquire(address)?, config.changes());
+        config.subscriptions.push_fallback_imports(address, imports);
+        timeout(LOOKUP_TIMEOUT, changes.wait_for(|_| keys.iter().all(is_held))).await.ok()?.ok()?;
+    }
+    Some(!keys.is_empty())
 }
 
 /// Waits until the snapshot has an answer for the address. The guard keeps the answer cached and up to date.
@@ -25,10 +76,7 @@ pub(super) enum LookupError {
 /// # Errors
 /// Fails at once if no answer is cached, the agent is unreachable and the reconnect grace period is over. Otherwise fails
 /// after [`LOOKUP_TIMEOUT`].
-pub(super) async fn look_up(
-    config: &SharedConfig,
-    address: IpAddr,
-) -> Result<SubscriptionGuard, LookupError> {
+async fn look_up(config: &SharedConfig, address: IpAddr) -> Result<SubscriptionGuard, LookupError> {
     let lookup = async {
         let (mut changes, mut guard) = (config.changes(), None);
         loop {

@@ -112,6 +112,12 @@ pub(crate) async fn call(
     target: &TestCallRequest,
     trace: &mut TestCallTrace,
 ) -> Result<(), TestCallFailed> {
+    if context.current.load().looks_up_imports() {
+        let mut changes = context.current.changes();
+        let arrived = changes.wait_for(|_| context.current.load().outbound.contains_key(&target.service));
+        // The agent sends nothing for a service that is not imported. The next step reports that.
+        drop(tokio::time::timeout(super::lookup::LOOKUP_TIMEOUT, arrived).await);
+    }
     let snapshot = context.current.load();
     let at = format!("revision {}", snapshot.revision);
     let (port, choices) = resolve_import(&snapshot, target, delegated_certs.is_some())

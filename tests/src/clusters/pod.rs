@@ -4,12 +4,18 @@
 use super::Environment;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use sealane_core::labels::MESH_LABEL;
+use sealane_core::node_mode::WAIT_CONTAINER;
+use sealane_demo::harness::wait::until_true;
 use serde_json::Value;
 use std::fs::File;
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
+
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running pod, with its processes on the host.
 #[derive(Debug, Clone)]
@@ -87,6 +93,21 @@ impl Environment {
             ["run", "trial", "--namespace", namespace, "--image=trial", label, "--dry-run=server", path];
         Ok(self.kubectl(cluster, &dry_run).await?.trim().to_owned())
     }
+
+    /// Waits until the webhook would mesh a new pod with this value of the mesh label: `sidecar` or `node`.
+    ///
+    /// # Errors
+    /// Fails on timeout.
+    pub async fn wait_for_webhook(&self, cluster: &str, namespace: &str, mode: &str) -> Result<()> {
+        let label = format!("--labels={MESH_LABEL}={mode}");
+        let trial =
+            ["run", "trial", "--namespace", namespace, "--image=trial", &label, "--dry-run=server", "-oyaml"];
+        let expected = if mode == "node" { WAIT_CONTAINER } else { "sealane.dev/injected-mesh: sidecar" };
+        let is_meshed = async || Ok(self.kubectl(cluster, &trial).await?.contains(expected));
+        until_true(&format!("a new pod of {cluster} would be meshed"), WEBHOOK_TIMEOUT, is_meshed)
+            .await
+            .map(drop)
+    }
 }
 
 impl Pod {
@@ -126,11 +147,15 @@ impl Pod {
         }
     }
 
+    /// The PIDs of all processes in the pod's cgroup.
+    pub fn processes(&self) -> impl Iterator<Item = u32> {
+        self.processes.iter().map(|process| process.pid)
+    }
+
     /// The PID of a process of the pod that still runs, and was started with this argument.
     #[must_use]
     pub fn process_with_argument(&self, argument: &str) -> Option<u32> {
-        let mut pids = self.processes.iter().map(|process| process.pid);
-        pids.find(|pid| super::faults::has_argument(pid.cast_signed(), argument))
+        self.processes().find(|pid| super::faults::has_argument(pid.cast_signed(), argument))
     }
 
     /// A shell command in a container's namespaces, which ends with the container. Unlike `kubectl exec`, it does not need

@@ -49,7 +49,7 @@ fn any_pod_calls_services_of_another_network() {
     in_clusters("any_pod_calls_services_of_another_network", async |env_dir| {
         let folder = tempfile::tempdir()?;
         let plans = plan(2, Topology::Networks, &[]).map_err(anyhow::Error::msg)?;
-        let product = product(folder.path()).await?;
+        let product = product(folder.path(), "sidecar").await?;
         let environment = &Environment::up_with(env_dir, &plans, &product).await?;
         let pods = deploy_workloads(environment).await?;
         let mut load = BackgroundTraffic::begin(environment).await?;
@@ -61,7 +61,7 @@ fn any_pod_calls_services_of_another_network() {
                 policies::a_policy_is_tried_and_then_holds(environment).await?;
                 maintenance::pods_start_without_a_sidecar_while_nobody_answers_the_webhook(environment).await
             },
-            mesh::local_calls_are_encrypted_and_authorized(environment, "west"),
+            mesh::local_calls_are_encrypted_and_authorized(environment, "west", "sidecar"),
             probes::probes_detect_a_dead_application(environment),
             maintenance::rotate_root(environment, "east"),
             maintenance::rotate_root(environment, "west"),
@@ -92,24 +92,35 @@ fn any_pod_calls_services_of_another_network() {
 #[test]
 #[ignore = "part of the test above; this runs it alone, in one cluster"]
 fn meshed_pods_call_each_other() {
-    in_clusters("meshed_pods_call_each_other", async |env_dir| {
+    call_in_one_cluster("meshed_pods_call_each_other", "sidecar");
+}
+
+#[test]
+fn pods_in_node_mode_call_each_other() {
+    call_in_one_cluster("pods_in_node_mode_call_each_other", "node");
+}
+
+fn call_in_one_cluster(test: &str, mode: &str) {
+    in_clusters(test, async |env_dir| {
         let folder = tempfile::tempdir()?;
         let plans = plan(1, Topology::Flat, &[]).map_err(anyhow::Error::msg)?;
-        let environment = &Environment::up_with(env_dir, &plans, &product(folder.path()).await?).await?;
+        let environment =
+            &Environment::up_with(env_dir, &plans, &product(folder.path(), mode).await?).await?;
         load_application_image(environment).await?;
-        mesh::local_calls_are_encrypted_and_authorized(environment, "east").await
+        mesh::local_calls_are_encrypted_and_authorized(environment, "east", mode).await
     });
 }
 
 /// The Sealane installation for this test: two agents per cluster, so that one stays up during a rollout, and sidecar
 /// injection on.
-async fn product(folder: &Path) -> Result<Product> {
+async fn product(folder: &Path, mode: &str) -> Result<Product> {
     let file = folder.join("cluster.json");
     // Keep the shutdown delay (`lingerSeconds`) short: the single node sees terminating pods at once.
     let values = json!({
         "agent": {"replicas": 2, "lingerSeconds": 5, "extraArgs": [SVID_TTL_FLAG]},
         "gateway": {"lingerSeconds": 5},
         "injection": {"enabled": true},
+        "nodeProxy": {"enabled": mode == "node"},
     });
     std::fs::write(&file, values.to_string())?;
     Ok(Product { values: vec![("sealane-cluster".to_owned(), file)], ..Product::of_this_build().await? })

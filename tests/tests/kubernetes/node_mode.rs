@@ -7,14 +7,18 @@ mod fixture;
 mod load;
 
 use crate::upgrade::load_application_image;
-use anyhow::{Result, ensure};
-use fixture::{CLUSTER, GREETING, SECOND_NODE, Shop, eventually};
+use anyhow::{Context, Result, ensure};
+use fixture::{CLUSTER, GREETING, SECOND_NODE, Shop, eventually, signal};
 use load::{SECRET_PATH, SteadyLoad};
+use rustix::process::Signal;
 use sealane_tests::charts;
 use sealane_tests::clusters::layout::{Topology, plan, with_workers};
 use sealane_tests::clusters::{Environment, Product, in_clusters};
 use sealane_tests::traffic::RequestCounts;
 use serde_json::json;
+
+/// Fewer descriptors than two for each connection that the loads have closed by the time of the check.
+const MAX_WORKER_DESCRIPTORS: usize = 100;
 
 #[test]
 fn pods_join_upgrade_and_leave_without_a_failed_call() {
@@ -52,6 +56,10 @@ async fn run_cases(environment: &mut Environment) -> Result<()> {
     join_upgrade_and_leave(&shop).await?;
     shop.label("node").await?;
     strict_mode_refuses_plaintext_but_not_probes(&shop).await?;
+    tokio::try_join!(
+        a_hung_worker_is_replaced(&shop),
+        lost_rules_and_a_new_sandbox_are_captured_again(&shop)
+    )?;
     crashes_need_no_agent(&shop).await?;
     a_reboot_starts_no_new_pod_uncaptured(environment).await?;
     uninstalling_leaves_no_rule(&Shop(environment)).await
@@ -73,6 +81,9 @@ async fn join_upgrade_and_leave(shop: &Shop<'_>) -> Result<()> {
         shop.call(from, to).await?;
     }
     shop.wait_for_status(&["starts-uncaptured", "client, server"]).await?;
+    captured.assert_no_failures("they were captured").await?;
+    let descriptors = std::fs::read_dir(format!("/proc/{}/fd", shop.worker("client").await?))?.count();
+    ensure!(descriptors < MAX_WORKER_DESCRIPTORS, "the worker has {descriptors} descriptors");
 
     let chart = charts::path("sealane-cluster").display().to_string();
     for round in ["a", "b"] {
@@ -123,7 +134,26 @@ async fn strict_mode_refuses_plaintext_but_not_probes(shop: &Shop<'_>) -> Result
     shop.assert_no_restarts().await
 }
 
+async fn a_hung_worker_is_replaced(shop: &Shop<'_>) -> Result<()> {
+    let hung = shop.worker("server").await?;
+    signal(hung, Signal::STOP)?;
+    eventually("the pod has another worker", async || Ok(shop.worker("server").await? != hung)).await
+}
+
+async fn lost_rules_and_a_new_sandbox_are_captured_again(shop: &Shop<'_>) -> Result<()> {
+    shop.nft("client", &["flush", "ruleset"]).await?;
+    eventually("the rules are written again", async || shop.has_rules("client").await).await?;
+    let address = shop.get("pod/client", "{.status.podIP}").await?;
+    signal(shop.pod("client").await?.process_with_argument("/pause").context("no sandbox")?, Signal::KILL)?;
+    eventually("the new sandbox is captured", async || {
+        Ok(shop.get("pod/client", "{.status.podIP}").await? != address && shop.has_rules("client").await?)
+    })
+    .await
+}
+
 async fn crashes_need_no_agent(shop: &Shop<'_>) -> Result<()> {
+    eventually("the pods call each other", async || shop.call("client", "server").await.map(|()| true))
+        .await?;
     let agents = async |replicas: &str| {
         let scale = ["--namespace=sealane-system", "scale", "statefulset/sealane-agent", replicas];
         shop.0.kubectl(CLUSTER, &scale).await

@@ -13,7 +13,7 @@ use sealane_tests::clusters::{Environment, EnvironmentDir, Product};
 use sealane_tests::tools;
 use serde_json::json;
 
-/// Names running clusters to use instead of new ones. They need `injection.enabled`.
+/// Names running clusters to use instead of new ones. They need `injection.enabled` and `nodeProxy.enabled`.
 const EXISTING_CLUSTERS_ENV_VAR: &str = "SEALANE_CONFORMANCE";
 
 /// The kubectl arguments that install Gateway API's CRDs, as a cluster's owner does.
@@ -22,7 +22,7 @@ fn install_crds_args() -> Result<Vec<String>> {
     Ok(["apply", "--server-side", "--validate=false"].map(str::to_owned).into_iter().chain(files).collect())
 }
 
-/// Starts clusters with sidecar injection. The last one then gets Gateway API's CRDs.
+/// Starts clusters with sidecar injection and the node proxy. The last one then gets Gateway API's CRDs.
 async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topology) -> Result<Environment> {
     let install_crds = install_crds_args()?;
     let plans = plan(count, topology, &[]).map_err(anyhow::Error::msg)?;
@@ -30,7 +30,7 @@ async fn start_clusters(env_dir: EnvironmentDir, count: usize, topology: Topolog
         Environment::running(EnvironmentDir::at(folder.as_ref())?)?
     } else {
         let values = tempfile::NamedTempFile::new()?;
-        std::fs::write(&values, json!({"injection": {"enabled": true}}).to_string())?;
+        std::fs::write(&values, json!({"agent": {"lingerSeconds": 0}, "injection": {"enabled": true}, "nodeProxy": {"enabled": true}}).to_string())?;
         let values = vec![("sealane-cluster".to_owned(), values.path().to_owned())];
         Environment::up_with(env_dir, &plans, &Product { values, ..Product::of_this_build().await? }).await?
     };

@@ -1,7 +1,8 @@
-//! `sealane check --mesh NAMESPACE`: what the label `sealane.dev/mesh=sidecar` would change. It only reads the cluster.
+//! `sealane check --mesh NAMESPACE`: what the label `sealane.dev/mesh` would change. It only reads the cluster.
 
 mod access;
 mod network_policy;
+mod node_proxy;
 mod read;
 mod snapshot;
 #[cfg(test)]
@@ -18,10 +19,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
+/// The value of the mesh label that is checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum CheckedMode {
+    /// Each pod gets a sidecar.
+    Sidecar,
+    /// The node proxy serves the pods.
+    Node,
+}
+
 /// Reads the cluster, and evaluates it.
-pub(super) async fn groups(access: &KubeconfigArgs, namespace: Namespace) -> Result<Vec<CheckGroup>> {
+pub(super) async fn groups(
+    access: &KubeconfigArgs,
+    namespace: Namespace,
+    mode: Option<CheckedMode>,
+) -> Result<Vec<CheckGroup>> {
     let client = access.client().await.context("--mesh needs a Kubernetes cluster")?;
-    evaluate(&read::snapshot(&client, namespace).await?)
+    evaluate(&read::snapshot(&client, namespace, mode).await?)
 }
 
 fn evaluate(cluster: &ClusterSnapshot) -> Result<Vec<CheckGroup>> {
@@ -32,8 +46,11 @@ fn evaluate(cluster: &ClusterSnapshot) -> Result<Vec<CheckGroup>> {
         CheckGroup { name, checks }
     };
     let no_conflict = format!("no NetworkPolicy blocks port {INBOUND_PORT}, and no port rule would lapse");
-    Ok(vec![
-        CheckGroup { name: "webhook", checks: vec![check_webhook(cluster.webhook)] },
+    let mut groups = vec![CheckGroup { name: "webhook", checks: vec![check_webhook(cluster.webhook)] }];
+    if cluster.mode == CheckedMode::Node {
+        groups.push(CheckGroup { name: "node proxy", checks: node_proxy::check(cluster) });
+    }
+    groups.extend([
         group("pods", check_pods(cluster), "the namespace has no pods"),
         group(
             "access policies",
@@ -46,7 +63,8 @@ fn evaluate(cluster: &ClusterSnapshot) -> Result<Vec<CheckGroup>> {
             check_services(cluster).into_iter().collect(),
             "no TCP port lacks a declared protocol",
         ),
-    ])
+    ]);
+    Ok(groups)
 }
 
 fn check_webhook(webhook: Webhook) -> CheckResult {
@@ -65,22 +83,27 @@ fn check_webhook(webhook: Webhook) -> CheckResult {
 
 fn check_pods(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
     let (mut meshed, mut pending, mut uncaptured) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut enrolling = BTreeSet::new();
     let mut skipped: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for workload in cluster.own_workloads() {
         let name = workload.name.as_str();
-        match &workload.sidecar {
+        match &workload.proxy {
             Err(reason) => skipped.entry(reason).or_default().insert(name),
-            Ok(sidecar) if !sidecar.captures => uncaptured.insert(name),
-            Ok(_) if workload.pod.mesh.injected => meshed.insert(name),
+            Ok(proxy) if !proxy.captures => uncaptured.insert(name),
+            Ok(_) if workload.has_worker && !workload.pod.mesh.node.is_announced() => enrolling.insert(name),
+            Ok(_) if workload.has_worker || workload.pod.mesh.injected => meshed.insert(name),
             Ok(_) => pending.insert(name),
         };
     }
     let mut checks = Vec::new();
-    if !meshed.is_empty() {
-        checks.push(CheckResult::passed(format!("meshed already: {}", join(&meshed))));
+    for (state, names) in
+        [("already", &meshed), ("without a restart", &enrolling), ("after a restart", &pending)]
+    {
+        checks.extend(
+            (!names.is_empty()).then(|| CheckResult::passed(format!("meshed {state}: {}", join(names)))),
+        );
     }
-    if !pending.is_empty() {
-        checks.push(CheckResult::passed(format!("meshed after a restart: {}", join(&pending))));
+    if !pending.is_empty() || !enrolling.is_empty() {
         checks.push(CheckResult::note(
             "applications no longer see the caller's address: calls from meshed pods come from the called pod's own address",
             "replace allowlists of pod addresses with an AccessPolicy",
@@ -100,10 +123,10 @@ fn check_pods(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
         CheckResult::warning(format!("not meshed, because {reason}: {}", join(names)), hint)
     }));
     let level = cluster.labels_of(&cluster.namespace).and_then(|labels| labels.get(POD_SECURITY_LABEL));
-    checks.extend(level.filter(|level| *level != "privileged").map(|level| {
+    checks.extend(level.filter(|level| *level != "privileged" && cluster.mode == CheckedMode::Sidecar).map(|level| {
         CheckResult::warning(
             format!("Pod Security level {level} forbids traffic capture, so calls to local Services would stay plaintext"),
-            format!("capture needs NET_ADMIN in an init container: set {POD_SECURITY_LABEL}=privileged on the namespace"),
+            format!("capture needs NET_ADMIN in an init container: set {POD_SECURITY_LABEL}=privileged on the namespace, or use node mode"),
         )
     }));
     checks

@@ -7,7 +7,7 @@ fn workload_of(kind: &str, name: &str, image: &str, args: &[&str]) -> Value {
 }
 
 fn images(sidecar: Option<&str>, gateway: Option<&str>) -> ProxyImages {
-    ProxyImages { sidecar: sidecar.map(str::to_owned), gateway: gateway.map(str::to_owned) }
+    ProxyImages { sidecar: sidecar.map(str::to_owned), gateway: gateway.map(str::to_owned), worker: None }
 }
 
 /// A pod in the namespace `shop` whose sidecar has this image.
@@ -81,6 +81,33 @@ fn each_proxy_is_compared_with_what_a_new_pod_gets() {
         proxy(ProxyKind::Sidecar, "shop", "web-new", "mirror.test/x/sealane:2", None),
     ];
     assert_eq!(found(new.clone(), &pods), ProxyInventory { new, proxies: expected });
+}
+
+#[test]
+fn a_worker_has_the_image_of_the_oldest_supervisor_on_its_node() {
+    let supervisor = |node: &str, image: &str| {
+        json!({"metadata": {"name": "s", "namespace": "sealane-node"},
+            "spec": {"nodeName": node, "containers": [{"name": "supervisor", "image": image}]}})
+    };
+    let enrolled = |node: &str| {
+        json!({"metadata": {"name": node, "namespace": "shop", "annotations": {WORKER_ANNOTATION: "required"}},
+            "spec": {"nodeName": node, "containers": []}, "status": {"conditions": [{"type": WORKER_CONDITION, "status": "True"}]}})
+    };
+    let mut pods =
+        vec![supervisor("a", "sealane:2"), supervisor("b", "sealane:2"), supervisor("b", "sealane:1")];
+    pods.extend(["a", "b", "a"].map(enrolled));
+    pods[5]["status"]["conditions"][0]["message"] = json!("the worker ended");
+    let new = ProxyImages { worker: Some("sealane:2".to_owned()), ..images(Some("sealane:2"), None) };
+    let proxies = found(new, &pods).proxies;
+    let rows: Vec<_> =
+        proxies.iter().map(|it| (it.role, it.image.as_deref(), it.command.as_deref())).collect();
+    let status =
+        Some("kubectl --context east --namespace sealane-node rollout status daemonset/sealane-node");
+    let worker = ProxyKind::Worker;
+    assert_eq!(
+        rows,
+        [(worker, Some("sealane:2"), None), (worker, Some("sealane:1"), status), (worker, None, status)]
+    );
 }
 
 #[test]

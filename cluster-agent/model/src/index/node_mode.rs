@@ -111,7 +111,9 @@ fn unsupported_reason(metadata: &ObjectMeta, spec: &PodSpec) -> Option<&'static 
         (spec.host_network == Some(true), "the pod uses the network of its node (hostNetwork)"),
         (is_mirror, "the pod is a static pod"),
         (
-            WORKER_PORTS.into_iter().any(|port| spec.containers.declares_port(port)),
+            WORKER_PORTS
+                .into_iter()
+                .any(|port| spec.containers.declares_port(port) || spec.init_containers.declares_port(port)),
             "a container has one of the worker's ports: 15001, 15006, 15008 or 15020",
         ),
         (spec.os["name"] == "windows", "the pod runs on Windows"),
@@ -123,6 +125,21 @@ fn unsupported_reason(metadata: &ObjectMeta, spec: &PodSpec) -> Option<&'static 
         ),
     ];
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+impl PodInfo {
+    /// Why the pod cannot get a worker, whatever its labels say.
+    #[must_use]
+    pub fn no_worker_reason(&self) -> Option<&'static str> {
+        let sidecar = "the pod has a sidecar that does not serve calls inside the cluster: replace the pod";
+        let account = "the name of the pod's ServiceAccount is too long for an identity";
+        let state = &self.mesh.node;
+        state
+            .has_sidecar()
+            .then_some(sidecar)
+            .or(state.unsupported)
+            .or(self.account.is_none().then_some(account))
+    }
 }
 
 impl ClusterIndex {
@@ -142,18 +159,22 @@ impl ClusterIndex {
         let is_kept = pod.mesh.node.is_announced() && self.mesh_mode(key, pod).is_err();
         self.node_proxy != NodeProxyInstallation::Absent
             && (self.requests_node_mode(key, pod) || is_kept)
-            && pod.mesh.node.unsupported.is_none()
-            && !pod.mesh.node.has_sidecar()
-            && pod.account.is_some()
+            && pod.no_worker_reason().is_none()
     }
 
     /// The application ports that callers dial directly. A sidecar's are fixed, and a worker's follow the annotations.
     #[must_use]
     pub fn excluded_inbound_ports(&self, key: &PodKey, pod: &PodInfo) -> Box<[u16]> {
         match pod.mesh.node.is_announced() {
-            true => excluded_ports(self.inherited_annotation(key, pod, OPEN_PORTS), &mut Vec::new()),
+            true => self.worker_excluded_ports(key, pod),
             false => pod.mesh.excluded_inbound_ports.clone(),
         }
+    }
+
+    /// The application ports that callers dial directly if the pod has a worker.
+    #[must_use]
+    pub fn worker_excluded_ports(&self, key: &PodKey, pod: &PodInfo) -> Box<[u16]> {
+        excluded_ports(self.inherited_annotation(key, pod, OPEN_PORTS), &mut Vec::new())
     }
 
     /// A pod's annotation `sealane.dev/…`, or else its namespace's; empty if neither has it.

@@ -44,6 +44,7 @@ pub(super) fn config_of(
         ports: ports.collect(),
         lookup_ranges: index.lookup_ranges().iter().map(ToString::to_string).collect(),
         refuse_unknown,
+        import_lookups: None,
     }
 }
 

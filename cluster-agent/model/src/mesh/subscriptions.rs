@@ -3,10 +3,12 @@
 use super::pod_config::{add_rate_limits, config_of};
 use super::{Caller, local_destination, mesh_config};
 use crate::catalog::LocalCluster;
+use crate::import_index::ImportIndex;
 use crate::index::ClusterIndex;
+use crate::proxy_config::SharedProxyConfig;
 use crate::routing::RouteTables;
 use prost::Message;
-use sealane_core::name::PodKey;
+use sealane_core::name::{PodKey, ServiceKey};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1::Hello;
@@ -16,7 +18,7 @@ use sealane_proto::hello::{
     FEATURE_ROUTES,
 };
 use sealane_route::object::{Target, TargetKind};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -24,6 +26,8 @@ use std::sync::Arc;
 pub const MAX_SUBSCRIPTIONS: usize = 4_096;
 /// A delta takes no more destinations after this many bytes. A proxy accepts messages up to 4 MiB.
 const MAX_DELTA_BYTES: usize = 1 << 20;
+/// A proxy makes at most this many test calls at a time.
+const MAX_TEST_CALL_IMPORTS: usize = 4;
 
 /// What one sidecar has subscribed to and received.
 #[derive(Debug)]
@@ -42,6 +46,10 @@ pub struct LocalCallsState {
     stale: BTreeSet<IpAddr>,
     /// The answered addresses that are no longer subscribed.
     removed: BTreeSet<IpAddr>,
+    /// Set if the proxy looks imports up.
+    import_lookups: Option<wire::ImportLookups>,
+    /// The imports of the latest test calls.
+    test_call_imports: VecDeque<ServiceKey>,
 }
 
 /// Whether the sidecar runs with `--mesh`. Such a sidecar never drops a mesh configuration or its cached destinations.
@@ -99,6 +107,8 @@ impl LocalCallsState {
             subscriptions: BTreeMap::new(),
             stale: BTreeSet::new(),
             removed: BTreeSet::new(),
+            import_lookups: None,
+            test_call_imports: VecDeque::new(),
         }
     }
 
@@ -132,6 +142,22 @@ impl LocalCallsState {
                 addresses.for_each(|address| self.invalidate(*address));
             }
         }
+    }
+
+    /// The configuration of a proxy that looks imports up. Call it before [`LocalCallsState::next_delta`], so that an import
+    /// arrives with the answer for its address.
+    pub fn select_imports(&mut self, imports: &ImportIndex) -> SharedProxyConfig {
+        if self.import_lookups.as_ref() != Some(imports.lookups()) {
+            self.import_lookups = Some(imports.lookups().clone());
+            self.is_config_stale = true;
+        }
+        imports.select(self.addresses(), self.test_call_imports.iter())
+    }
+
+    /// Adds an import that a test call needs to the selected ones.
+    pub fn add_test_call_import(&mut self, service: ServiceKey) {
+        self.test_call_imports.push_front(service);
+        self.test_call_imports.truncate(MAX_TEST_CALL_IMPORTS);
     }
 
     /// Subscribes to an address. The next delta answers it, also if it was subscribed already. Returns `false` at the limit.
@@ -232,14 +258,13 @@ impl LocalCallsState {
             let mut config = mesh_config(index, own, &self.pod, self.refuse_unknown);
             // The pod has left the mesh, but its sidecar keeps using cached destinations, so they must stay current. It accepts
             // no local calls. On Kubernetes, a running pod never leaves the mesh.
-            if config.is_none() && self.mesh_flag == MeshFlag::Configured && !own.on_kubernetes {
+            let has_left = self.mesh_flag == MeshFlag::Configured && !own.on_kubernetes;
+            if config.is_none() && (has_left || self.mesh_flag == MeshFlag::Worker) {
                 caller = Some(Caller::new(index, own, &self.pod, pod));
-                let meshed = config_of(index, &self.pod, pod, self.refuse_unknown);
-                config = Some(wire::MeshConfig { addresses: Vec::new(), ..meshed });
-            }
-            if config.is_none() && self.mesh_flag == MeshFlag::Worker {
-                caller = Some(Caller::new(index, own, &self.pod, pod));
-                config = Some(config_of(index, &self.pod, pod, self.refuse_unknown));
+                let meshed = config.insert(config_of(index, &self.pod, pod, self.refuse_unknown));
+                if has_left {
+                    meshed.addresses.clear();
+                }
             }
             if let Some(config) = config.as_mut().filter(|_| self.supports_rate_limits) {
                 add_rate_limits(config, index, &self.routes, &self.pod);
@@ -254,6 +279,8 @@ impl LocalCallsState {
             // policies are no longer known.
             self.config.clone().map(|config| wire::MeshConfig { addresses: Vec::new(), ..config })
         };
+        let config =
+            config.map(|config| wire::MeshConfig { import_lookups: self.import_lookups.clone(), ..config });
         if config.is_some() && self.mesh_flag == MeshFlag::Waiting {
             self.mesh_flag = MeshFlag::Configured;
         }

@@ -77,6 +77,7 @@ impl SnapshotBuilder {
             addresses: item.addresses.clone(),
             access: item.access.clone(),
             lookup_ranges: item.error.is_none().then(|| item.lookup_ranges.clone()),
+            import_ranges: item.import_ranges.clone(),
             refuse_unknown: item.refuse_unknown,
             ports,
             unlisted: inbound(None, BTreeMap::new()),

@@ -28,6 +28,8 @@ pub(crate) struct MeshItem {
     pub(crate) rate_limits: BTreeMap<u16, Arc<RateLimit>>,
     /// The ranges of the cluster's Service and pod addresses.
     pub(crate) lookup_ranges: Vec<Cidr>,
+    /// The ranges of the imports' addresses, if the proxy looks imports up.
+    pub(crate) import_ranges: Option<Vec<Cidr>>,
     /// Whether a call whose destination cannot be looked up is refused.
     pub(crate) refuse_unknown: bool,
     /// Why the agent's message is invalid. The proxy then refuses all inbound local calls, and looks up every address.
@@ -123,8 +125,9 @@ fn valid_mesh(message: wire::MeshConfig) -> Result<MeshItem, InvalidMessage> {
     let port = |port: wire::PodPort| {
         Ok((field::port(port.app_port, "ports.app_port")?, field::required(port.service, "ports.service")?))
     };
-    let range = |text: &String| {
-        text.parse().map_err(|_| InvalidMessage::new("lookup_ranges", "must contain only CIDRs"))
+    let ranges = |texts: &[String], name| {
+        let parsed: Result<Vec<Cidr>, _> = texts.iter().map(|text| text.parse()).collect();
+        parsed.map_err(|_| InvalidMessage::new(name, "must contain only CIDRs"))
     };
     let limit = |port: &wire::PodPort| {
         Some((port.app_port.try_into().ok()?, RateLimit::from_wire(port.rate_limit.clone())?))
@@ -134,7 +137,8 @@ fn valid_mesh(message: wire::MeshConfig) -> Result<MeshItem, InvalidMessage> {
         addresses: message.addresses.iter().map(|a| pod_address(a, "addresses")).collect::<Result<_, _>>()?,
         access: message.access.into_iter().map(policy).collect::<Result<_, _>>()?,
         ports: message.ports.into_iter().map(port).collect::<Result<_, InvalidMessage>>()?,
-        lookup_ranges: message.lookup_ranges.iter().map(range).collect::<Result<_, _>>()?,
+        lookup_ranges: ranges(&message.lookup_ranges, "lookup_ranges")?,
+        import_ranges: message.import_lookups.map(|it| ranges(&it.ranges, "import_lookups")).transpose()?,
         refuse_unknown: message.refuse_unknown,
         error: None,
     })

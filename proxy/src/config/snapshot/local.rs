@@ -29,6 +29,8 @@ pub(crate) struct MeshConfig {
     pub(crate) access: Vec<Arc<AccessPolicy>>,
     /// The ranges of the cluster's Service and pod addresses; `None` if every address needs a lookup.
     pub(crate) lookup_ranges: Option<Vec<Cidr>>,
+    /// The ranges of the imports' addresses, if the proxy looks imports up. Otherwise it holds all imports.
+    pub(crate) import_ranges: Option<Vec<Cidr>>,
     /// Whether a call whose destination cannot be looked up is refused.
     pub(crate) refuse_unknown: bool,
     /// The application ports that a Service leads to. Each has one backend for each of the pod's addresses.
@@ -41,6 +43,11 @@ impl MeshConfig {
     /// Whether an address may be a Service or a pod of this cluster.
     pub(crate) fn needs_lookup(&self, address: IpAddr) -> bool {
         self.lookup_ranges.as_ref().is_none_or(|ranges| ranges.iter().any(|range| range.contains(address)))
+    }
+
+    /// Whether an address may belong to an import that the proxy has to look up.
+    pub(crate) fn needs_import_lookup(&self, address: IpAddr) -> bool {
+        self.import_ranges.iter().flatten().any(|range| range.contains(address))
     }
 
     /// The backend for a local call to `port` that arrived at the address `local`; `None` if the pod has no address.

@@ -2,6 +2,7 @@
 
 mod agent;
 mod called;
+mod import_lookups;
 mod lookups;
 
 use super::*;

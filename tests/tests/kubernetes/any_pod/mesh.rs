@@ -26,9 +26,10 @@ struct MeshNamespace<'a> {
 pub(super) async fn local_calls_are_encrypted_and_authorized(
     environment: &Environment,
     cluster: &str,
+    mode: &str,
 ) -> Result<()> {
     let mesh = MeshNamespace { environment, cluster };
-    mesh.deploy().await?;
+    mesh.deploy(mode).await?;
     let db = mesh.get("pod/db-1", "{.status.podIP}").await?;
     let plain = mesh.get("pod/plain", "{.status.podIP}").await?;
     let cluster_ip = mesh.get("service/any-db", "{.spec.clusterIP}").await?;
@@ -59,18 +60,13 @@ pub(super) async fn local_calls_are_encrypted_and_authorized(
 
 impl MeshNamespace<'_> {
     /// Creates the policy and then the pods, because a pod's capture rules depend on the policy.
-    async fn deploy(&self) -> Result<()> {
+    async fn deploy(&self, mode: &str) -> Result<()> {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace",
-            "metadata": {"name": NAMESPACE, "labels": {MESH_LABEL: "sidecar"}}});
+            "metadata": {"name": NAMESPACE, "labels": {MESH_LABEL: mode}}});
         let account = |name| object("v1", "ServiceAccount", name);
         self.apply(&[namespace, account("db"), account("guest"), policy("*")]).await?;
         self.wait(&["--for=condition=Accepted", "accesspolicy/strict"]).await?;
-        let status = r"--output=jsonpath={.metadata.annotations.sealane\.dev/injected-mesh}";
-        until_true("a new pod would be meshed", POD_START_TIMEOUT, async || {
-            Ok(self.kubectl(&["run", "trial", "--image=trial", "--dry-run=server", status]).await?
-                == "sidecar")
-        })
-        .await?;
+        self.environment.wait_for_webhook(self.cluster, NAMESPACE, mode).await?;
         self.apply(&workloads()).await?;
         self.wait(&["--for=condition=Ready", "pod/db-0", "pod/db-1", "pod/db-2", "pod/guest", "pod/plain"])
             .await

@@ -26,6 +26,10 @@ pub(super) async fn eventually(what: &str, condition: impl AsyncFnMut() -> Resul
     Ok(())
 }
 
+pub(super) fn signal(process: u32, signal: Signal) -> Result<()> {
+    Ok(kill_process(Pid::from_raw(process.cast_signed()).context("no PID")?, signal)?)
+}
+
 pub(super) struct Shop<'a>(pub(super) &'a Environment);
 
 impl<'a> Shop<'a> {
@@ -91,7 +95,7 @@ impl<'a> Shop<'a> {
         self.kubectl(&["get", object, &format!("--output=jsonpath={path}")]).await
     }
 
-    async fn pod(&self, name: &str) -> Result<sealane_tests::clusters::Pod> {
+    pub(super) async fn pod(&self, name: &str) -> Result<sealane_tests::clusters::Pod> {
         let namespace = if name == "sided" { name } else { "shop" };
         let object =
             self.0.kubectl(CLUSTER, &["get", "--namespace", namespace, "pod", name, "--output=json"]).await?;
@@ -157,13 +161,25 @@ impl<'a> Shop<'a> {
             .within(|| Ok(TcpStream::connect((Ipv4Addr::LOCALHOST, SIDECAR_INBOUND_PORT)).is_ok()))
     }
 
+    /// The PID of a pod's worker.
+    pub(super) async fn worker(&self, pod: &str) -> Result<u32> {
+        let (supervisors, argument) = (self.supervisors().await?, format!("--pod=shop/{pod}"));
+        supervisors.iter().find_map(|it| it.process_with_argument(&argument)).context("the pod has no worker")
+    }
+
+    async fn supervisors(&self) -> Result<Vec<sealane_tests::clusters::Pod>> {
+        self.0.pods(CLUSTER, "sealane-node", "app.kubernetes.io/component=node-proxy").await
+    }
+
+    /// Runs nft in a pod's network, and returns its output.
+    pub(super) async fn nft(&self, pod: &str, args: &[&str]) -> Result<Vec<u8>> {
+        let ran = self.network(pod).await?.within(|| Ok(Command::new("nft").args(args).output()?))?;
+        ensure!(ran.status.success(), "nft failed");
+        Ok(ran.stdout)
+    }
+
     pub(super) async fn has_rules(&self, pod: &str) -> Result<bool> {
-        let listed = self
-            .network(pod)
-            .await?
-            .within(|| Ok(Command::new("nft").args(["list", "tables"]).output()?))?;
-        ensure!(listed.status.success(), "nft failed");
-        Ok(!listed.stdout.is_empty())
+        Ok(!self.nft(pod, &["list", "tables"]).await?.is_empty())
     }
 
     pub(super) async fn apply_policy(&self, identity: &str) -> Result<()> {
@@ -190,13 +206,15 @@ impl<'a> Shop<'a> {
 
     /// Kills the supervisor of a node. Its workers end with its container.
     pub(super) async fn kill_supervisor(&self, node: &str) -> Result<()> {
-        let pods = self.0.pods(CLUSTER, "sealane-node", "app.kubernetes.io/component=node-proxy").await?;
+        let pods = self.supervisors().await?;
         let pod = pods
             .iter()
             .find(|pod| pod.object()["spec"]["nodeName"] == node)
             .context("the node has no supervisor")?;
-        let pid = pod.process_with_argument("node-proxy").and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
-        kill_process(pid.context("the supervisor does not run")?, Signal::KILL)?;
+        signal(
+            pod.process_with_argument("node-proxy").context("the supervisor does not run")?,
+            Signal::KILL,
+        )?;
         eventually("its workers have ended", async || {
             Ok(pod.process_with_argument("--node-worker").is_none())
         })

@@ -1,5 +1,5 @@
 //! Follows the guides about routes on two clusters in separate networks. `west` exports `cart`, and `east` calls it. `east`
-//! does not have Gateway API's CRDs.
+//! does not have Gateway API's CRDs. Every check runs for callers in each role that it applies to.
 
 #[path = "guides/flagger.rs"]
 mod flagger;
@@ -7,12 +7,15 @@ mod flagger;
 mod load;
 #[path = "guides/page.rs"]
 mod page;
+#[path = "guides/roles.rs"]
+mod roles;
 #[path = "guides/workloads.rs"]
 mod workloads;
 
 use super::start_clusters;
 use crate::clusters::POD_START_TIMEOUT;
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use load::{HttpConnection, SteadyLoad};
 use page::GuidePage;
 use sealane_demo::harness::wait::{until, until_true};
@@ -21,6 +24,8 @@ use sealane_tests::clusters::{Environment, Pod, in_clusters};
 use sealane_tests::oci::product::default_name;
 use std::net::SocketAddr;
 
+/// The calling pods: with a sidecar, in node mode, and with neither, so that gateways carry its calls.
+const CALLERS: [&str; 3] = ["meshed", "enrolled", "plain"];
 const PRIMARY: &str = "west/cart-primary";
 const CANARY: &str = "west/cart-canary";
 const CANARY_HEADER: &str = "x-canary: yes-please\r\n";
@@ -38,7 +43,10 @@ fn canary_spill_over_and_ingress_work_across_networks() {
             ingress(environment).await.context("ingress.md")
         };
         let (routes, policy) = tokio::join!(routes, spill_over(environment));
-        routes.and(policy.context("spill-over.md"))
+        routes.and(policy.context("spill-over.md"))?;
+        roles::check_reaches_an_import_from_a_worker(environment).await?;
+        roles::access_rules_and_rate_limits_hold_between_all_roles(environment).await?;
+        roles::a_worker_calls_a_new_import_without_an_agent(environment).await
     });
 }
 
@@ -50,32 +58,51 @@ async fn pod(environment: &Environment, cluster: &str, app: &str) -> Result<Pod>
         .with_context(|| format!("no pod {app}"))
 }
 
+async fn import_address(environment: &Environment, import: &str) -> Result<SocketAddr> {
+    let get = ["get", "-nshop", "serviceimport", import, "-ojsonpath={.spec.ips[0]}"];
+    Ok(SocketAddr::new(environment.kubectl("east", &get).await?.parse()?, 80))
+}
+
 /// Connects a pod of `east` to an import, once that responds.
 async fn connect(environment: &Environment, caller: &str, import: &str) -> Result<HttpConnection> {
     let network = pod(environment, "east", caller).await?.network()?;
-    let get = ["get", "-nshop", "serviceimport", import, "-ojsonpath={.spec.ips[0]}"];
     let what = format!("{caller} reaches {import}");
     let connected = until(&what, POD_START_TIMEOUT, async || {
-        let address = SocketAddr::new(environment.kubectl("east", &get).await?.parse()?, 80);
-        let mut connection = HttpConnection::open(&network, address)?;
+        let mut connection = HttpConnection::open(&network, import_address(environment, import).await?)?;
         connection.get("").map(|_| Some(connection))
     });
     Ok(connected.await?.0)
+}
+
+/// Steady load on one connection from each caller.
+struct CallerLoads(Vec<(&'static str, SteadyLoad)>);
+
+impl CallerLoads {
+    async fn start(environment: &Environment, import: &str) -> Result<Self> {
+        let start = async |caller: &&'static str| {
+            anyhow::Ok((*caller, SteadyLoad::start(connect(environment, caller, import).await?)))
+        };
+        try_join_all(CALLERS.iter().map(start)).await.map(CallerLoads)
+    }
+
+    async fn expect_share(&self, name: &str, percent: u32) -> Result<()> {
+        let expect = async |(caller, load): &(&'static str, SteadyLoad)| {
+            load.expect_share(name, percent).await.context(*caller)
+        };
+        try_join_all(self.0.iter().map(expect)).await.map(drop)
+    }
 }
 
 /// Each caller keeps one connection through all steps. The shares are checked once, right after `sealane wait`.
 async fn canary(environment: &Environment) -> Result<()> {
     let mut page = GuidePage::open(environment, "canary.md")?;
     page.run_through(WAIT).await?;
-    let meshed = SteadyLoad::start(connect(environment, "meshed", "cart").await?);
-    let plain = SteadyLoad::start(connect(environment, "plain", "cart").await?);
+    let loads = CallerLoads::start(environment, "cart").await?;
     for percent in [0, 10, 50, 100] {
         if percent > 0 {
             page.run_through(WAIT).await?;
         }
-        let (meshed, plain) =
-            tokio::join!(meshed.expect_share(CANARY, percent), plain.expect_share(CANARY, percent));
-        meshed.context("with a sidecar").and(plain.context("without a sidecar"))?;
+        loads.expect_share(CANARY, percent).await?;
     }
     page.finish()
 }
@@ -83,12 +110,14 @@ async fn canary(environment: &Environment) -> Result<()> {
 /// Applies the routes as Flagger and Argo Rollouts write them. `flagger` runs the real Flagger.
 async fn rollout_controllers(environment: &Environment) -> Result<()> {
     let mut page = GuidePage::open(environment, "rollouts.md")?;
-    let load = SteadyLoad::start(connect(environment, "meshed", "cart").await?);
+    let load = CallerLoads::start(environment, "cart").await?;
     page.run_through(WAIT).await?;
     load.expect_share(CANARY, 5).await?;
     page.run_through(WAIT).await?;
     load.expect_share(CANARY, 0).await?;
-    ensure!(connect(environment, "meshed", "cart").await?.get(CANARY_HEADER)? == CANARY);
+    for caller in CALLERS {
+        ensure!(connect(environment, caller, "cart").await?.get(CANARY_HEADER)? == CANARY, "{caller}");
+    }
     page.finish()
 }
 
@@ -137,11 +166,14 @@ async fn spill_over(environment: &Environment) -> Result<()> {
             let wait = [&["wait", &ready, "--timeout=55s"], &set[2..6]].concat();
             environment.kubectl("east", &wait).await?;
         }
-        until_true("the local share is right", POD_START_TIMEOUT, async || {
-            let load = SteadyLoad::start(connect(environment, "meshed", "stock").await?);
-            load.expect_share("east/stock", local_percent).await.map(|()| true)
-        })
-        .await?;
+        // No proxy carries the calls of an unmeshed pod to endpoints in its own cluster.
+        for caller in &CALLERS[..2] {
+            until_true(&format!("the local share of {caller} is right"), POD_START_TIMEOUT, async || {
+                let load = SteadyLoad::start(connect(environment, caller, "stock").await?);
+                load.expect_share("east/stock", local_percent).await.map(|()| true)
+            })
+            .await?;
+        }
     }
     page.finish()
 }

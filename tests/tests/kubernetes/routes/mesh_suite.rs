@@ -1,9 +1,7 @@
 //! Runs the unmodified mesh tests of Gateway API's conformance suite.
 
 use super::start_clusters;
-use crate::clusters::POD_START_TIMEOUT;
 use anyhow::{Context, Result, ensure};
-use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::layout::Topology;
 use sealane_tests::clusters::{Environment, in_clusters};
 use sealane_tests::oci::OciImage;
@@ -35,22 +33,20 @@ static PROGRAMS: [&GoTool; 3] = [&GATEWAY_API_SUITE, &ECHO_SERVER, &ECHO_CLIENT]
 
 #[test]
 fn gateway_api_mesh_suite_passes() {
-    in_clusters("gateway_api_mesh_suite_passes", async |env_dir| {
+    run_suite("gateway_api_mesh_suite_passes", "sidecar");
+}
+
+#[test]
+fn gateway_api_mesh_suite_passes_in_node_mode() {
+    run_suite("gateway_api_mesh_suite_passes_in_node_mode", "node");
+}
+
+fn run_suite(test: &str, mode: &str) {
+    in_clusters(test, async |env_dir| {
         tools::ready(&PROGRAMS).await?;
         let environment = start_clusters(env_dir, 1, Topology::Flat).await?;
         load_echo_image(&environment).await?;
-        let trial = [
-            "run",
-            "trial",
-            "--image=trial",
-            "--labels=sealane.dev/mesh=sidecar",
-            "--dry-run=server",
-            "-oyaml",
-        ];
-        until_true("a new pod would be meshed", POD_START_TIMEOUT, async || {
-            Ok(environment.kubectl("east", &trial).await?.contains("sealane.dev/injected-mesh: sidecar"))
-        })
-        .await?;
+        environment.wait_for_webhook("east", "default", mode).await?;
 
         let file = tempfile::NamedTempFile::new()?;
         let mut suite =
@@ -58,7 +54,7 @@ fn gateway_api_mesh_suite_passes() {
         suite.args([
             "-test.v",
             "-conformance-profiles=MESH-HTTP,MESH-GRPC",
-            "-namespace-labels=sealane.dev/mesh=sidecar",
+            &format!("-namespace-labels=sealane.dev/mesh={mode}"),
         ]);
         suite.arg(format!("-supported-features={OTHER_FEATURES},{}", EXTENDED_FEATURES.join(",")));
         suite.args([

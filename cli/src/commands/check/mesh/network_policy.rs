@@ -84,7 +84,7 @@ pub(super) fn check(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
         }
     }
     for agent in cluster.workloads().filter(|workload| is_agent(cluster, workload)) {
-        for caller in cluster.own_workloads().filter(|caller| caller.sidecar.is_ok()) {
+        for caller in cluster.own_workloads().filter(|caller| caller.proxy.is_ok()) {
             for filter in filters(caller, agent).iter().filter(|filter| !filter.allows(agent, AGENT_PORT)) {
                 filter.record(Effect::BlocksAgent, caller, agent.name.clone(), &mut findings);
             }

@@ -1,5 +1,6 @@
 //! Reads the objects for `sealane check --mesh` from the API server.
 
+use super::CheckedMode;
 use super::snapshot::{ClusterSnapshot, Webhook};
 use crate::k8s::tools::NAMESPACE;
 use crate::k8s::with_api_timeout;
@@ -9,7 +10,9 @@ use kube::Client;
 use kube::api::ListParams;
 use sealane_agent::roots_config_map::{ROOTS_CONFIG_MAP, ROOTS_KEY};
 use sealane_agent_k8s::describe_api_error;
+use sealane_core::labels::MESH_LABEL;
 use sealane_core::name::{ClusterName, Namespace, TrustDomain};
+use sealane_core::node_mode::NODE_PROXY;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::pem;
 use serde_json::Value;
@@ -28,11 +31,16 @@ const COLLECTIONS: [(&str, AddObject); 5] = [
     ("/apis/networking.k8s.io/v1/networkpolicies", ClusterSnapshot::add_network_policy),
 ];
 
-pub(super) async fn snapshot(client: &Client, namespace: Namespace) -> Result<ClusterSnapshot> {
-    ensure!(
-        get(client, &format!("/api/v1/namespaces/{namespace}")).await?.is_some(),
-        "the cluster has no namespace {namespace}: check the name, and select the cluster with --kube-context"
-    );
+pub(super) async fn snapshot(
+    client: &Client,
+    namespace: Namespace,
+    mode: Option<CheckedMode>,
+) -> Result<ClusterSnapshot> {
+    let object = get(client, &format!("/api/v1/namespaces/{namespace}")).await?.with_context(|| {
+        format!("the cluster has no namespace {namespace}: check the name, and select the cluster with --kube-context")
+    })?;
+    let is_node = object["metadata"]["labels"][MESH_LABEL] == "node";
+    let mode = mode.unwrap_or(if is_node { CheckedMode::Node } else { CheckedMode::Sidecar });
     let configuration = get(client, WEBHOOK_PATH).await?.unwrap_or_default();
     let target = &configuration["webhooks"][0]["clientConfig"];
     let webhook = match (target.is_null(), target["caBundle"].is_null()) {
@@ -42,11 +50,11 @@ pub(super) async fn snapshot(client: &Client, namespace: Namespace) -> Result<Cl
     };
     let system = Namespace::parse(target["service"]["namespace"].as_str().unwrap_or(NAMESPACE))?;
     ensure!(
-        namespace != system && namespace.as_str() != "kube-system",
-        "the webhook never injects sidecars in {namespace}: name the namespace of an application"
+        namespace != system && !["kube-system", NODE_PROXY].contains(&namespace.as_str()),
+        "the pods of {namespace} are never meshed: name the namespace of an application"
     );
     let identity = identity(client, &system).await.map_err(|error| format!("{error:#}"));
-    let mut cluster = ClusterSnapshot::new(namespace, system, webhook);
+    let mut cluster = ClusterSnapshot::new(namespace, mode, system, webhook);
     cluster.identity = identity;
     for (path, add) in COLLECTIONS {
         list(client, path, |object| add(&mut cluster, object)).await?;

@@ -1,19 +1,23 @@
 //! The objects that `sealane check --mesh` evaluates, reduced with the agent's own parsers. Pure.
 
+use super::CheckedMode;
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use sealane_agent::injection_preview::{MeshSidecar, mesh_sidecar};
+use sealane_agent::injection_preview::{MeshProxy, mesh_sidecar};
 use sealane_agent_model::index::policy::{AccessPolicyObject, PodLabels, header_errors};
 use sealane_agent_model::index::{
-    ClusterIndex, FieldErrors, IndexedPolicy, PodInfo, PodInjectionState, PodObject, service,
+    ClusterIndex, FieldErrors, IndexedPolicy, NamespacePart, PodInfo, PodInjectionState, PodObject, service,
 };
-use sealane_core::labels::{CAPTURE_CONTAINER, MANAGED_BY, MANAGER_NAME, MESH_LABEL, PROXY_CONTAINER};
-use sealane_core::name::{ClusterName, Namespace, TrustDomain};
+use sealane_core::labels::{
+    CAPTURE_CONTAINER, MANAGED_BY, MANAGER_NAME, MESH_LABEL, MeshMode, PROXY_CONTAINER,
+};
+use sealane_core::name::{ClusterName, Namespace, PodKey, TrustDomain};
+use sealane_core::node_mode::NODE_PROXY;
 use serde::Deserialize;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 type Labels = BTreeMap<String, String>;
@@ -36,19 +40,21 @@ pub(super) struct Workload {
     pub(super) pod: PodInfo,
     /// The TCP ports that the containers declare or that a Service targets, with their names.
     pub(super) ports: BTreeMap<u16, Option<String>>,
-    /// The sidecar once the checked namespace is meshed, or why the pods are not meshed then.
-    pub(super) sidecar: Result<MeshSidecar, String>,
+    /// The sidecar or worker once the checked namespace is meshed, or why the pods are not meshed then.
+    pub(super) proxy: Result<MeshProxy, String>,
+    /// Whether `proxy` is a worker of the node proxy.
+    pub(super) has_worker: bool,
 }
 
 impl Workload {
     /// Whether its calls to meshed pods use mTLS.
     pub(super) fn calls_through_mesh(&self) -> bool {
-        self.sidecar.as_ref().is_ok_and(|sidecar| sidecar.captures)
+        self.proxy.as_ref().is_ok_and(|proxy| proxy.captures)
     }
 
     /// Whether meshed callers reach this port through the sidecar.
     pub(super) fn is_meshed_port(&self, port: u16) -> bool {
-        self.sidecar.as_ref().is_ok_and(|sidecar| !sidecar.excluded_inbound_ports.contains(&port))
+        self.proxy.as_ref().is_ok_and(|proxy| !proxy.excluded_inbound_ports.contains(&port))
     }
 }
 
@@ -56,31 +62,39 @@ impl Workload {
 #[derive(Debug)]
 pub(super) struct ClusterSnapshot {
     pub(super) namespace: Namespace,
+    pub(super) mode: CheckedMode,
     pub(super) webhook: Webhook,
+    /// The nodes with a ready supervisor.
+    pub(super) supervised_nodes: BTreeSet<String>,
+    /// The nodes on which pods of the checked namespace need a worker.
+    pub(super) worker_nodes: BTreeSet<String>,
+    /// The workloads of the checked namespace with a pod in node mode that has no init container.
+    pub(super) without_wait_container: BTreeSet<String>,
     /// The cluster's name and trust domain, or why they are unknown.
     pub(super) identity: Result<(ClusterName, TrustDomain), String>,
-    /// The Services and AccessPolicies.
+    /// The Namespaces, Services and AccessPolicies.
     pub(super) index: ClusterIndex,
     pub(super) network_policies: Vec<NetworkPolicy>,
     /// The labels of each namespace. The checked one has the mesh label.
     namespaces: BTreeMap<Namespace, PodLabels>,
-    /// The labels and annotations of the checked namespace.
-    own_metadata: (Labels, Labels),
     service_specs: BTreeMap<Namespace, Vec<core_v1::ServiceSpec>>,
     workloads: BTreeMap<(String, Labels), Workload>,
 }
 
 impl ClusterSnapshot {
     /// Creates an empty snapshot. Add namespaces and Services before pods.
-    pub(super) fn new(namespace: Namespace, system: Namespace, webhook: Webhook) -> Self {
+    pub(super) fn new(namespace: Namespace, mode: CheckedMode, system: Namespace, webhook: Webhook) -> Self {
         ClusterSnapshot {
             namespace,
+            mode,
             webhook,
+            supervised_nodes: BTreeSet::new(),
+            worker_nodes: BTreeSet::new(),
+            without_wait_container: BTreeSet::new(),
             identity: Err(String::new()),
             index: ClusterIndex::with_system_namespace(system),
             network_policies: Vec::new(),
             namespaces: BTreeMap::new(),
-            own_metadata: Default::default(),
             service_specs: BTreeMap::new(),
             workloads: BTreeMap::new(),
         }
@@ -89,12 +103,14 @@ impl ClusterSnapshot {
     pub(super) fn add_namespace(&mut self, object: &Value) -> Result<()> {
         let metadata = core_v1::Namespace::deserialize(object)?.metadata;
         let name = Namespace::parse(&metadata.name.unwrap_or_default())?;
-        let mut labels = metadata.labels.unwrap_or_default();
+        let (mut labels, annotations) =
+            (metadata.labels.unwrap_or_default(), metadata.annotations.unwrap_or_default());
         if name == self.namespace {
-            labels.insert(MESH_LABEL.to_owned(), "sidecar".to_owned());
-            self.own_metadata = (labels.clone(), metadata.annotations.unwrap_or_default());
+            let value = if self.mode == CheckedMode::Node { "node" } else { "sidecar" };
+            labels.insert(MESH_LABEL.to_owned(), value.to_owned());
         }
-        self.namespaces.insert(name, labels.into());
+        self.namespaces.insert(name.clone(), labels.clone().into());
+        self.index.namespaces.insert(name, NamespacePart { labels, annotations, terminating: false });
         Ok(())
     }
 
@@ -132,22 +148,62 @@ impl ClusterSnapshot {
         let reduced = PodInfo::reduce(parsed, &mut FieldErrors::new())?;
         let Some((key, pod)) = reduced.filter(|_| !is_terminating) else { return Ok(()) };
         let name = format!("{}/{}", key.namespace, controller(object).unwrap_or(&key.name));
-        let sidecar = if key.namespace == self.namespace {
-            mesh_sidecar(object, &self.own_metadata.0, &self.own_metadata.1)
-        } else if self.index.is_meshed(&key, &pod, true) {
-            let captures = pod.injection == PodInjectionState::Injected { bypass: None }
-                && containers(object).any(|container| container["name"] == CAPTURE_CONTAINER);
-            Ok(MeshSidecar { captures, excluded_inbound_ports: pod.mesh.excluded_inbound_ports.to_vec() })
-        } else {
-            Err("the pod is not meshed".to_owned())
-        };
+        let is_own = key.namespace == self.namespace;
+        let has_worker =
+            is_own && !pod.mesh.injected && self.index.mesh_mode(&key, &pod) == Ok(Some(MeshMode::Node));
+        let proxy = self.proxy_of(object, &key, &pod, has_worker);
+        if has_worker && proxy.is_ok() {
+            self.worker_nodes.extend(pod.node.clone());
+            self.without_wait_container.extend((!pod.mesh.node.has_wait_container).then(|| name.clone()));
+        }
+        self.supervised_nodes
+            .extend(pod.node.clone().filter(|_| key.namespace.as_str() == NODE_PROXY && pod.ready));
         let mut ports = container_ports(object);
         for port in self.target_ports(&key.namespace, &labels) {
             ports.entry(port).or_default();
         }
-        let workload = Workload { namespace: key.namespace, name: name.clone(), pod, ports, sidecar };
+        let workload =
+            Workload { namespace: key.namespace, name: name.clone(), pod, ports, proxy, has_worker };
         self.workloads.entry((name, labels)).or_insert(workload);
         Ok(())
+    }
+
+    /// A pod's proxy once the checked namespace is meshed.
+    fn proxy_of(
+        &self,
+        object: &Value,
+        key: &PodKey,
+        pod: &PodInfo,
+        has_worker: bool,
+    ) -> Result<MeshProxy, String> {
+        let (index, state) = (&self.index, &pod.mesh.node);
+        let worker = || MeshProxy {
+            captures: true,
+            excluded_inbound_ports: index.worker_excluded_ports(key, pod).to_vec(),
+        };
+        if has_worker {
+            let failure = state.condition.as_ref().map(|it| it.message.as_str()).filter(|it| !it.is_empty());
+            return pod
+                .no_worker_reason()
+                .or(failure)
+                .map_or_else(|| Ok(worker()), |reason| Err(reason.to_owned()));
+        }
+        // In node mode, a pod that has a sidecar keeps it.
+        let keeps_sidecar = index.mesh_mode(key, pod) == Ok(Some(MeshMode::Node));
+        if let Some(own) =
+            index.namespaces.get(&key.namespace).filter(|_| key.namespace == self.namespace && !keeps_sidecar)
+        {
+            return mesh_sidecar(object, &own.labels, &own.annotations);
+        }
+        if !index.is_meshed(key, pod, true) {
+            return Err("the pod is not meshed".to_owned());
+        }
+        if state.is_announced() {
+            return Ok(worker());
+        }
+        let captures = pod.injection == PodInjectionState::Injected { bypass: None }
+            && containers(object).any(|container| container["name"] == CAPTURE_CONTAINER);
+        Ok(MeshProxy { captures, excluded_inbound_ports: pod.mesh.excluded_inbound_ports.to_vec() })
     }
 
     /// The numeric TCP target ports of the Services that select a pod.
@@ -185,7 +241,7 @@ impl ClusterSnapshot {
     pub(super) fn meshed_calls(&self) -> impl Iterator<Item = (&Workload, Vec<&Workload>)> {
         let all: Vec<_> = self.workloads().filter(|caller| caller.calls_through_mesh()).collect();
         let own: Vec<_> = self.own_workloads().filter(|caller| caller.calls_through_mesh()).collect();
-        let meshed = self.workloads().filter(|called| called.sidecar.is_ok());
+        let meshed = self.workloads().filter(|called| called.proxy.is_ok());
         meshed.map(move |called| {
             (called, if called.namespace == self.namespace { all.clone() } else { own.clone() })
         })

@@ -25,8 +25,12 @@ fn meshed(mut pod: Value) -> Value {
 
 /// `shop` has `web`, and `cart` with the ports 8080 and 9090. `billing/report` is meshed, and `billing/cron` is not.
 fn shop() -> ClusterSnapshot {
+    shop_in(CheckedMode::Sidecar)
+}
+
+fn shop_in(mode: CheckedMode) -> ClusterSnapshot {
     let namespace = |name| Namespace::parse(name).unwrap();
-    let mut cluster = ClusterSnapshot::new(namespace("shop"), namespace("sealane-system"), Webhook::On);
+    let mut cluster = ClusterSnapshot::new(namespace("shop"), mode, namespace("sealane-system"), Webhook::On);
     cluster.identity = Ok(("east".parse().unwrap(), "east.test".parse().unwrap()));
     for name in ["shop", "billing", "sealane-system"] {
         cluster.add_namespace(&json!({"metadata": {"name": name, "labels": {"name": name}}})).unwrap();
@@ -80,6 +84,32 @@ fn pods_are_listed_by_what_the_webhook_would_do() {
         (Warning, "stay plaintext: shop/explicit"),
         (Warning, "(hostNetwork): shop/host"),
         (Warning, "disables the sidecar: shop/off"),
+    ];
+    assert_group(&cluster, "pods", &expected);
+}
+
+#[test]
+fn node_mode_names_the_pods_and_nodes_that_it_cannot_serve() {
+    let mut cluster = shop_in(CheckedMode::Node);
+    assert_group(&cluster, "node proxy", &[(Failed, "no node runs the node proxy")]);
+    let [mut kata, mut far] = ["kata", "far"].map(|name| pod("shop", name, json!([])));
+    let mut supervisor = pod("sealane-node", "supervisor", json!([]));
+    kata["spec"]["runtimeClassName"] = json!("kata");
+    (far["spec"]["nodeName"], supervisor["spec"]["nodeName"]) = (json!("b"), json!("a"));
+    supervisor["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+    for pod in [kata, far, supervisor, meshed(pod("shop", "db", json!([])))] {
+        cluster.add_pod(&pod).unwrap();
+    }
+    assert_group(
+        &cluster,
+        "node proxy",
+        &[(Failed, "start there: b"), (Note, "shop/cart, shop/far, shop/web")],
+    );
+    let expected = [
+        (Passed, "meshed already: shop/db"),
+        (Passed, "meshed without a restart: shop/cart, shop/far, shop/web"),
+        (Note, "no longer see the caller's address"),
+        (Warning, "a kernel of its own: shop/kata"),
     ];
     assert_group(&cluster, "pods", &expected);
 }
@@ -171,6 +201,8 @@ fn egress_must_allow_the_agent_and_the_sidecar() {
 async fn missing_kubeconfig_says_that_mesh_needs_kubernetes() {
     let directory = tempfile::tempdir().unwrap();
     let access = KubeconfigArgs { kubeconfig: Some(directory.path().join("missing")), kube_context: None };
-    let Err(error) = groups(&access, Namespace::parse("shop").unwrap()).await else { panic!("no error") };
+    let Err(error) = groups(&access, Namespace::parse("shop").unwrap(), None).await else {
+        panic!("no error")
+    };
     assert!(format!("{error:#}").starts_with("--mesh needs a Kubernetes cluster: "), "{error:#}");
 }

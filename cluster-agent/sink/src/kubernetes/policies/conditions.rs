@@ -180,21 +180,21 @@ fn bypasses(gaps: &EnforcementGaps) -> Vec<(&'static str, String)> {
     if !gaps.without_sidecar.is_empty() {
         let message = format!(
             "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies \
-             and gateways: {}. Add a sidecar, or block callers with a NetworkPolicy",
+             and gateways: {}. Mesh them, or block callers with a NetworkPolicy",
             gaps.without_sidecar
         );
         why.push(("PodsWithoutProxy", message));
     }
     if !gaps.not_strict.is_empty() {
         let message = format!(
-            "plaintext callers bypass the sidecars of these pods: {}. Set spec.mtls to Strict",
+            "plaintext callers bypass the proxies of these pods: {}. Set spec.mtls to Strict",
             gaps.not_strict
         );
         why.push(("Unencrypted", message));
     }
     if !gaps.uncaptured.is_empty() {
         let message = format!(
-            "plaintext callers still bypass the sidecars of these pods: {}. The pods' Events say why; \
+            "plaintext callers still bypass the proxies of these pods: {}. The pods' Events say why; \
              replace pods that started before the policy",
             gaps.uncaptured
         );
@@ -202,7 +202,7 @@ fn bypasses(gaps: &EnforcementGaps) -> Vec<(&'static str, String)> {
     }
     if !gaps.excluded.is_empty() {
         let message = format!(
-            "plaintext callers bypass the sidecars on some ports of these pods, because the annotation \
+            "plaintext callers bypass the proxies on some ports of these pods, because the annotation \
              {OPEN_PORTS} names them: {}",
             gaps.excluded
         );
@@ -262,7 +262,10 @@ pub(super) fn refused(callers: &DeniedCallers) -> ConditionDraft {
         parts.push("to let a SPIFFE ID call, name it in spec.rules".to_owned());
     }
     if !all().all(is_known) {
-        parts.push("an address means a plaintext caller: give its pod a sidecar with the label sealane.dev/mesh=sidecar".to_owned());
+        parts.push(
+            "an address means a plaintext caller: give its pod the label sealane.dev/mesh=sidecar or node"
+                .to_owned(),
+        );
     }
     ConditionDraft::new(CALLERS_REFUSED_CONDITION, "True", &reasons.join(","), shorten(parts.join("; ")))
 }

@@ -19,6 +19,8 @@ type Replies = mpsc::UnboundedSender<Result<wire::ProxyReply, Status>>;
 pub(super) struct AgentState {
     pub(super) mesh: wire::MeshConfig,
     pub(super) answers: BTreeMap<IpAddr, Kind>,
+    /// The imports that come with the answer for an address.
+    pub(super) imports: BTreeMap<IpAddr, wire::ProxyItem>,
     pub(super) subscribed: BTreeSet<IpAddr>,
     /// Whether lookups get no answer.
     pub(super) is_silent: bool,
@@ -28,18 +30,22 @@ pub(super) struct AgentState {
 }
 
 impl AgentState {
-    fn send(&self, full: bool, addresses: &[IpAddr], deletes: Vec<Vec<u8>>) {
+    pub(super) fn send(&self, full: bool, addresses: &[IpAddr], deletes: Vec<Vec<u8>>) {
         let answer = |address: &IpAddr| {
             let (kind, address) = (self.answers.get(address).cloned(), field::address_bytes(*address));
             wire::ProxyItem { kind: Some(proxy_item::Kind::Local(wire::LocalDestination { address, kind })) }
         };
         let key = |address| wire::ProxyItemKey { kind: Some(proxy_item_key::Kind::Local(address)) };
         let peers = self.peers.iter().filter(|_| full).cloned();
+        let imports = addresses.iter().filter_map(|address| self.imports.get(address)).cloned();
+        let is_import = |bytes: &Vec<u8>| self.imports.contains_key(&field::address(bytes, "").unwrap());
+        let import = wire::ProxyItemKey { kind: Some(proxy_item_key::Kind::Outbound(service().to_wire())) };
+        let deleted_import = deletes.iter().any(is_import).then_some(import);
         self.reply(proxy_reply::Kind::Delta(wire::ProxyDelta {
             revision: Some(Default::default()),
             full,
-            upserts: addresses.iter().map(answer).chain(peers).collect(),
-            deletes: deletes.into_iter().map(key).collect(),
+            upserts: addresses.iter().map(answer).chain(peers).chain(imports).collect(),
+            deletes: deletes.into_iter().map(key).chain(deleted_import).collect(),
             mesh: Some(self.mesh.clone()),
             ..Default::default()
         }));
@@ -67,7 +73,7 @@ impl AgentState {
                 self.send(true, &subscribed, Vec::new());
                 self.subscribed = subscribed.into_iter().collect();
             }
-            proxy_request::Kind::Subscriptions(wire::LocalSubscriptions { add, remove })
+            proxy_request::Kind::Subscriptions(wire::LocalSubscriptions { add, remove, .. })
                 if !self.is_silent =>
             {
                 self.subscribed.extend(parse(&add));
@@ -173,7 +179,14 @@ pub(super) struct Caller {
 impl Caller {
     /// Starts the sidecar, and waits for its configuration: from `directory`, or else from the agent.
     pub(super) async fn start(cluster: &TestCluster, agent: &MockAgent, directory: Option<&Path>) -> Self {
-        let context = TestProxy::new(cluster, WEB).context;
+        Self::with_context(TestProxy::new(cluster, WEB).context, agent, directory).await
+    }
+
+    pub(super) async fn with_context(
+        context: Arc<ProxyContext>,
+        agent: &MockAgent,
+        directory: Option<&Path>,
+    ) -> Self {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", agent.address)).unwrap();
         let mut discovery = DiscoveryClient::new(
             endpoint.connect_lazy(),

@@ -27,7 +27,16 @@ impl HttpConnection {
 
     /// Sends a request with extra header lines, and returns the name of the application that responds.
     pub(super) fn get(&mut self, headers: &str) -> Result<String> {
-        self.0.get_mut().write_all(format!("GET / HTTP/1.1\r\nhost: shop\r\n{headers}\r\n").as_bytes())?;
+        let (status, body) = self.request("/", headers)?;
+        ensure!(status == 200, "status {status}: {body}");
+        Ok(serde_json::from_str::<Greeting>(&body)?.name)
+    }
+
+    /// Sends a request, and returns the status and the body of the response.
+    pub(super) fn request(&mut self, path: &str, headers: &str) -> Result<(u16, String)> {
+        self.0
+            .get_mut()
+            .write_all(format!("GET {path} HTTP/1.1\r\nhost: shop\r\n{headers}\r\n").as_bytes())?;
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             ensure!(self.0.read_line(&mut head)? > 0, "the connection was closed");
@@ -36,8 +45,7 @@ impl HttpConnection {
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; length.with_context(|| head.clone())?.parse()?];
         self.0.read_exact(&mut body)?;
-        ensure!(head.starts_with("http/1.1 200"), "{head}{}", String::from_utf8_lossy(&body));
-        Ok(serde_json::from_slice::<Greeting>(&body)?.name)
+        Ok((head.split(' ').nth(1).context("no status")?.parse()?, String::from_utf8(body)?))
     }
 }
 

@@ -36,17 +36,19 @@ fn service(name: &str, app: &str) -> Value {
         "spec": {"selector": {"app": app}, "ports": [{"name": "http", "port": 80, "targetPort": 8080}]}})
 }
 
-/// `west` gets two meshed versions of `cart` under `mtls: Strict`, and one pod of `stock`. `east` gets four pods of `stock`,
-/// and a caller with and one without a sidecar.
+/// `west` gets two versions of `cart` under `mtls: Strict`, with a sidecar and in node mode, and one unmeshed pod for `stock`,
+/// `bare` and `late`. `east` gets four pods of `stock`, and a caller in each role.
 pub(super) async fn deploy(environment: &Environment) -> Result<()> {
+    let is_meshed = json!({"key": MESH_LABEL, "operator": "In", "values": ["sidecar", "node"]});
     let strict = json!({"apiVersion": "sealane.dev/v1alpha1", "kind": "AccessPolicy",
         "metadata": {"name": "strict", "namespace": "shop"},
-        "spec": {"mtls": "Strict", "podSelector": {"matchLabels": {MESH_LABEL: "sidecar"}}}});
+        "spec": {"mtls": "Strict", "podSelector": {"matchExpressions": [is_meshed]}}});
     let mut west = vec![service("cart", "cart-primary"), server("west", "stock", "stock", "disabled")];
-    for name in ["cart-primary", "cart-canary"] {
-        west.extend([service(name, name), server("west", name, name, "sidecar")]);
+    for (name, mode) in [("cart-primary", "sidecar"), ("cart-canary", "node")] {
+        west.extend([service(name, name), server("west", name, name, mode)]);
     }
-    let mut east = vec![caller("meshed", "sidecar"), caller("plain", "disabled")];
+    west.extend(["bare", "late"].into_iter().flat_map(|name| [service(name, "stock"), export(name)]));
+    let mut east = vec![caller("meshed", "sidecar"), caller("enrolled", "node"), caller("plain", "disabled")];
     east.extend((0..4).map(|at| server("east", "stock", &format!("stock-{at}"), "disabled")));
     tokio::try_join!(
         deploy_in(environment, "west", Some(strict), west),
@@ -78,8 +80,8 @@ async fn deploy_in(
     items: Vec<Value>,
 ) -> Result<()> {
     let list = |items: Vec<Value>| json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
-    let retry = async |what: &str, args: &[&str], expected: &str| {
-        let succeeds = async || Ok(environment.kubectl(cluster, args).await?.contains(expected));
+    let retry = async |what: &str, args: &[&str]| {
+        let succeeds = async || environment.kubectl(cluster, args).await.map(|_| true);
         until_true(&format!("{what} in {cluster}"), POD_START_TIMEOUT, succeeds).await.map(drop)
     };
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
@@ -90,15 +92,14 @@ async fn deploy_in(
         retry(
             "the policy is accepted",
             &["wait", "-nshop", "--for=condition=Accepted", "accesspolicy/strict"],
-            "",
         )
         .await?;
     }
-    let label = format!("--labels={MESH_LABEL}=sidecar");
-    let trial = ["run", "-nshop", "trial", "--image=trial", &label, "--dry-run=server", "-oyaml"];
-    retry("a new pod would be meshed", &trial, "sealane.dev/injected-mesh: sidecar").await?;
+    for mode in ["sidecar", "node"] {
+        environment.wait_for_webhook(cluster, "shop", mode).await?;
+    }
     environment.apply(cluster, &list(items)).await?;
-    retry("the pods are ready", &["wait", "-nshop", "--for=condition=Ready", "pods", "--all"], "").await
+    retry("the pods are ready", &["wait", "-nshop", "--for=condition=Ready", "pods", "--all"]).await
 }
 
 pub(super) async fn load_nginx_image(environment: &Environment) -> Result<()> {

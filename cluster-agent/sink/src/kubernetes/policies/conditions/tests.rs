@@ -86,8 +86,8 @@ fn policy_lists_some_pods_that_can_be_bypassed() {
             .pop_first()
             .unwrap();
     let message = "these pods have no sidecar, so any client that reaches their addresses bypasses all proxies and \
-         gateways: shop/bare-0, shop/bare-1, shop/bare-2, shop/bare-3, shop/bare-4 and 2 more. Add a \
-         sidecar, or block callers with a NetworkPolicy; plaintext callers bypass the sidecars of these \
+         gateways: shop/bare-0, shop/bare-1, shop/bare-2, shop/bare-3, shop/bare-4 and 2 more. Mesh \
+         them, or block callers with a NetworkPolicy; plaintext callers bypass the proxies of these \
          pods: shop/open. Set spec.mtls to Strict";
     let expected =
         ConditionDraft::new("Enforced", "False", "PodsWithoutProxy,Unencrypted", message.to_owned());
@@ -145,8 +145,8 @@ fn policy_lists_some_denied_callers_with_advice() {
     let named = (0..5).map(identity).collect::<Vec<_>>().join(", ");
     let message = format!(
         "refused: {named} and 2 more; allowed, because the policy is in audit mode: 10.0.0.9; to let a \
-         SPIFFE ID call, name it in spec.rules; an address means a plaintext caller: give its pod a \
-         sidecar with the label sealane.dev/mesh=sidecar"
+         SPIFFE ID call, name it in spec.rules; an address means a plaintext caller: give its pod the \
+         label sealane.dev/mesh=sidecar or node"
     );
     assert_eq!(draft, ConditionDraft::new(CALLERS_REFUSED_CONDITION, "True", "Refused,WouldRefuse", message));
 }
