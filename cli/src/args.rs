@@ -213,7 +213,7 @@ pub enum Command {
     /// Check routes, policies and exports in files, and name the line and field of each error. Works offline.
     #[command(after_help = validate::HELP, args = unused_globals::but_output())]
     Validate(ValidateArgs),
-    /// List the sidecars and gateways of a Kubernetes cluster with their versions, and show which are outdated.
+    /// List the sidecars, workers and gateways of a Kubernetes cluster with their versions, and show which are outdated.
     #[command(after_help = proxies::HELP, args = unused_globals::but_output())]
     Proxies(ProxiesArgs),
     /// Open the web UI: problems, clusters, services, certificates and changes.

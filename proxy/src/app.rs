@@ -30,7 +30,7 @@ use crate::telemetry::metrics::ProxyMetrics;
 use crate::telemetry::sinks::otlp;
 use anyhow::{Context as _, bail};
 use args::{Args, Role};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, setrlimit};
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_proto::agent::v1 as wire;
 use sealane_runtime::{acceptor, file};
@@ -76,7 +76,10 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 async fn run_until_signal(args: Args) -> anyhow::Result<()> {
     args.log.start();
     warn_forgeable_identity_header(&args);
-    raise_descriptor_limit();
+    // A connection needs two descriptors, one more for each side whose send buffer was ever full, and two for each splice pipe.
+    if let Err(error) = sealane_runtime::process::raise_descriptor_limit() {
+        tracing::warn!(%error, "cannot raise the open file limit");
+    }
     let mut signals = ShutdownSignals::new().context("cannot handle signals")?;
     let drain = Drain::default();
     let proxy = serve(args.clone(), drain.clone());
@@ -480,18 +483,6 @@ fn lock_state_dir(directory: &Path) -> anyhow::Result<File> {
         .create(directory)
         .with_context(|| format!("cannot create {}", directory.display()))?;
     file::lock(directory).context("--dir")
-}
-
-/// Raises the file descriptor limit to the hard limit. A connection needs two descriptors, one more for each side whose send
-/// buffer was ever full, and two for each splice pipe.
-fn raise_descriptor_limit() {
-    let mut limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
-        limit.current = limit.maximum;
-        if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            tracing::warn!(%error, "cannot raise the open file limit");
-        }
-    }
 }
 
 #[cfg(test)]

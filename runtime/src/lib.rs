@@ -19,6 +19,7 @@ pub mod https;
 pub mod key_file;
 pub mod monotonic_clock;
 pub mod native_roots;
+pub mod process;
 pub mod rate_limit;
 pub mod watch_ext;
 pub mod write_throttle;

@@ -31,6 +31,7 @@ const SIDECAR_IMAGE_FLAG: &str = "--sidecar-image=";
 /// The hint for outdated pods that `kubectl rollout restart` cannot replace, such as those of a Job.
 const NO_ROLLOUT_HINT: &str = "\n\nno command replaces some of these pods, such as those of a Job: they get the version of today \
      when they are recreated";
+const NO_WORKER_HINT: &str = "\n\n`sealane status` shows why a pod in node mode has no worker";
 /// The labels of all gateway pods.
 const GATEWAY_LABELS: [(&str, &str); 2] =
     [("app.kubernetes.io/name", "sealane"), ("app.kubernetes.io/component", "gateway")];
@@ -304,7 +305,7 @@ impl ProxyEntry {
             // Kubernetes replaces outdated gateways and supervisors by itself. `rollout status` shows what blocks the replacement.
             let what = match role {
                 ProxyKind::Sidecar => format!("restart {}", workload(&pod.metadata)?),
-                ProxyKind::Worker => format!("status daemonset/{NODE_PROXY}"),
+                ProxyKind::Worker => container.map(|_| format!("status daemonset/{NODE_PROXY}"))?,
                 ProxyKind::Gateway => "status deployment/sealane-gateway".to_owned(),
             };
             Some(format!("{kubectl} rollout {what}"))
@@ -383,8 +384,10 @@ fn text(found: &ProxyInventory, outdated: bool) -> String {
         text.push_str("\n\nto replace the pods that are not current");
     }
     commands.iter().for_each(|command| text.push_str(&format!("\n  {command}")));
-    if old().any(|proxy| proxy.command.is_none()) {
-        text.push_str(NO_ROLLOUT_HINT);
+    for (role, hint) in [(ProxyKind::Sidecar, NO_ROLLOUT_HINT), (ProxyKind::Worker, NO_WORKER_HINT)] {
+        if old().any(|proxy| proxy.role == role && proxy.command.is_none()) {
+            text.push_str(hint);
+        }
     }
     text
 }

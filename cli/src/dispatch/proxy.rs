@@ -2,13 +2,11 @@
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use sealane_runtime::process::PROXY_PROGRAM;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-
-/// The path of the proxy-only program in the image.
-const PROXY_PROGRAM: &str = "/sealane-proxy";
 
 /// Runs the proxy: by `exec` if the proxy-only program exists and accepts the command line, otherwise in this process.
 pub(super) fn run(args: sealane_proxy::Args) -> Result<()> {

@@ -19,7 +19,7 @@ pub(super) fn is_requested(pod: &Value, namespace: &NamespaceMetadata) -> bool {
 /// The message that denies a pod which asks for the header, but would get no sidecar for this reason.
 pub(super) fn denial(reason: &str) -> String {
     format!(
-        "the pod would get no sidecar: {reason}. Without one, any caller can forge the header {IDENTITY_HEADER}. Fix the \
+        "the pod would get no proxy: {reason}. Without a proxy, any caller can forge the header {IDENTITY_HEADER}. Fix the \
          cause. If the application does not use the header, set the pod's annotation {IDENTITY_HEADER_PORTS} to \"\""
     )
 }

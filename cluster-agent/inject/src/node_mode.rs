@@ -24,11 +24,7 @@ pub(super) fn wait_patch(
     {
         return Err(reason.to_owned());
     }
-    // An invalid annotation counts as not set, unless the worker cannot start with it.
-    let annotation = |name: &str| inherited_annotation(pod, namespace, name);
-    if ProxyOptions::parse_valid(annotation).is_none() {
-        ProxyOptions::parse(annotation)?;
-    }
+    ProxyOptions::parse_valid(|name| inherited_annotation(pod, namespace, name))?;
     let mut changes = Vec::new();
     for list in ["initContainers", "volumes"] {
         let at = pod["spec"][list]

@@ -160,14 +160,16 @@ impl ProxyOptions {
         })
     }
 
-    /// Like [`ProxyOptions::parse`], but ignores an invalid annotation. `None` if that of the identity header is invalid, because
-    /// callers could forge the header without it.
-    pub fn parse_valid<'a>(annotation: impl Fn(&str) -> &'a str) -> Option<Self> {
+    /// Like [`ProxyOptions::parse`], but ignores an invalid annotation.
+    ///
+    /// # Errors
+    /// Fails if the identity header's annotation is invalid, because callers could forge the header without it.
+    pub fn parse_valid<'a>(annotation: impl Fn(&str) -> &'a str) -> Result<Self, String> {
         let is_valid =
             |name: &str| Self::parse(|other| if other == name { annotation(name) } else { "" }).is_ok();
         let valid =
             |name: &str| if name == IDENTITY_HEADER_PORTS || is_valid(name) { annotation(name) } else { "" };
-        Self::parse(&annotation).or_else(|_| Self::parse(valid)).ok()
+        Self::parse(&annotation).or_else(|_| Self::parse(valid))
     }
 
     /// The proxy's flags for the identity header and the limits.

@@ -7,6 +7,8 @@ use sealane_core::labels::{MIRROR_ANNOTATION, MeshMode};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
+pub use super::options::ProxyOptions;
+
 /// The port on which meshed pods call each other.
 pub const INBOUND_PORT: u16 = SIDECAR_INBOUND_PORT;
 

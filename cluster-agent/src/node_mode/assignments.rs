@@ -73,7 +73,7 @@ impl NodeAssignments {
 }
 
 fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool) -> EnrolledPod {
-    let options = ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name));
+    let options = ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name)).ok();
     let needs_inbound =
         index.mtls_of(&key.namespace, pod).is_some_and(|(_, mode)| mode != PodMtlsMode::Permissive)
             || options.as_ref().is_some_and(|options| !options.identity_header_ports.is_empty());

@@ -11,7 +11,6 @@ use crate::sock_diag::NodeSockets;
 use crate::{agent_stream, pod_dir};
 use anyhow::{Context, Result, ensure};
 use prost::Message;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sealane_core::name::PodUid;
 use sealane_proto::agent::v1::{NodePods, WorkerReport, WorkerState};
 use sealane_runtime::file::{self, FileAccess};
@@ -88,8 +87,7 @@ pub(crate) async fn run(args: SupervisorArgs) -> Result<()> {
 
 async fn open(args: SupervisorArgs) -> Result<NodeContext> {
     // The supervisor holds nine descriptors for each pod.
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    sealane_runtime::process::raise_descriptor_limit()?;
     let network = NetworkNamespace::of_process(1)
         .context("cannot open the node's network namespace: SYS_PTRACE is needed")?;
     ensure!(

@@ -14,6 +14,7 @@ use sealane_proto::agent::v1::worker_message::Kind;
 use sealane_proto::agent::v1::{EnrolledPod, ProbeQuery, SupervisorAnswer, WorkerMessage};
 use sealane_proto::convert::field;
 use sealane_runtime::descriptor_channel::DescriptorChannel;
+use sealane_runtime::process::PROXY_PROGRAM;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
@@ -27,8 +28,6 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The proxy-only program in the image, which needs less memory than this one.
-const PROXY_PROGRAM: &str = "/sealane-proxy";
 /// A longer log line is split.
 const MAX_LOG_LINE_BYTES: u64 = 8 * 1024;
 /// A worker's channel closes if it drains or ends. After this time without an exit, it drains.

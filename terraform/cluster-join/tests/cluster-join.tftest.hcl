@@ -92,6 +92,16 @@ run "leaves_when_it_is_told_to" {
   }
 }
 
+run "the_node_proxy_turns_the_webhook_on" {
+  variables {
+    node_proxy = true
+  }
+  assert {
+    condition     = yamldecode(helm_release.cluster.values[0]).injection.enabled && yamldecode(helm_release.cluster.values[1]).nodeProxy.enabled
+    error_message = "The chart installs the node proxy, and the webhook that it needs."
+  }
+}
+
 run "coredns_forwards_to_the_agents" {
   variables {
     cloud = {

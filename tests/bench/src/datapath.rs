@@ -17,6 +17,7 @@ mod identities;
 pub(crate) mod link;
 mod load;
 mod namespace;
+pub(crate) mod node;
 mod peer;
 mod results;
 mod rules;
@@ -37,6 +38,7 @@ use load::{LoadResult, LoadTarget};
 use peer::PeerChain;
 use sealane::{ChainOptions, SealaneChain};
 use sealane_demo::harness::LocalLab;
+use sealane_runtime::process::raise_descriptor_limit;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -448,12 +450,4 @@ fn apply(load: LoadKind, args: &DatapathArgs, target: &LoadTarget) -> Result<Loa
         LoadKind::Grpc => grpc::unary_calls(target, args.clients, span),
         LoadKind::Services => bail!("the load `services` does not run on a chain"),
     })
-}
-
-/// Raises the file descriptor limit. Each connection needs two descriptors in this process.
-fn raise_descriptor_limit() -> Result<()> {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).context("can not raise the limit of open files")
 }

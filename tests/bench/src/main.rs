@@ -64,6 +64,9 @@ enum BenchCommand {
     /// Measure head-of-line blocking in a session between two proxies on a slow link, caused by a large transfer, a client
     /// that does not read, or packet loss.
     Link(datapath::link::LinkArgs),
+    /// Measure node mode on a Kubernetes node, compared with sidecars: requests, the start of a pod, and memory and CPU at rest.
+    /// This needs root.
+    Node(datapath::node::NodeArgs),
 }
 
 fn main() -> Result<()> {
@@ -71,9 +74,10 @@ fn main() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let report = runtime.block_on(async {
         match args.what {
-            // These two benchmarks need no Ctrl-C handling here: they clean up their clusters themselves, also when
+            // These benchmarks need no Ctrl-C handling here: they clean up their clusters themselves, also when
             // interrupted.
             BenchCommand::Withdrawal(args) => withdrawal::run(args).await,
+            BenchCommand::Node(args) => datapath::node::run(args).await,
             BenchCommand::Datapath(args) if args.needs_clusters() => datapath::run(args).await,
             // On Ctrl-C, drop the benchmark instead of exiting at once, so that third-party processes, which outlive their
             // parent, are stopped too.
@@ -98,6 +102,7 @@ async fn measure(what: BenchCommand) -> Result<report::BenchReport> {
         BenchCommand::Growth(args) => growth::run(args).await,
         BenchCommand::Pages(args) => pages::run(args).await,
         BenchCommand::Datapath(args) => datapath::run(args).await,
+        BenchCommand::Node(args) => datapath::node::run(args).await,
         BenchCommand::Link(args) => datapath::link::run(args).await,
     }
 }

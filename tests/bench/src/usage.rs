@@ -50,11 +50,22 @@ pub(crate) fn context_switches(process: u32) -> Result<[u64; 2]> {
 /// # Errors
 /// Fails if the process is gone.
 pub(crate) fn own_memory(process: u32) -> Result<u64> {
-    let path = format!("/proc/{process}/status");
-    let text = std::fs::read_to_string(&path).with_context(|| format!("{path}: the process is gone"))?;
-    let line = text.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    memory_field(&format!("/proc/{process}/status"), "RssAnon:")
+}
+
+/// The proportional set size (PSS) of a process, in bytes: a shared page counts in equal parts against its users.
+///
+/// # Errors
+/// Fails if the process is gone.
+pub(crate) fn proportional_memory(process: u32) -> Result<u64> {
+    memory_field(&format!("/proc/{process}/smaps_rollup"), "Pss:")
+}
+
+fn memory_field(path: &str, name: &str) -> Result<u64> {
+    let text = std::fs::read_to_string(path).with_context(|| format!("{path}: the process is gone"))?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
     let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
-    Ok(1024 * kibibytes.with_context(|| format!("{path} has no RssAnon"))?)
+    Ok(1024 * kibibytes.with_context(|| format!("{path} has no {name}"))?)
 }
 
 /// Parses the CPU ticks from fields 14 and 15 of a `stat` file. Counts from the end of the process name, which may contain

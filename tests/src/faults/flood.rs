@@ -1,7 +1,6 @@
 //! Misbehaving unauthenticated clients for tests: they send nothing, send garbage, or send far too slowly (slowloris).
 
 use anyhow::{Context, Result};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sealane_demo::harness::mtls_client::ALPN;
 use sealane_trust::rustls::{ClientConfig, ClientConnection, RootCertStore, version};
 use std::collections::BTreeMap;
@@ -13,17 +12,6 @@ use tokio::net::{TcpSocket, TcpStream};
 
 /// The connect timeout. It leaves time for two SYN retransmissions if the backlog was briefly full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Raises the open file limit to the machine's maximum, and returns the new limit.
-///
-/// # Errors
-/// Fails if the limit cannot be raised.
-pub fn raise_open_files() -> Result<u64> {
-    let limit = getrlimit(Resource::Nofile);
-    let new = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    setrlimit(Resource::Nofile, new).context("can not raise the number of open files")?;
-    Ok(limit.maximum.unwrap_or(u64::MAX))
-}
 
 /// Connects from a dedicated source address, so that per-source limits affect no other client.
 ///

@@ -106,7 +106,7 @@ fn a_worker_has_the_image_of_the_oldest_supervisor_on_its_node() {
     let worker = ProxyKind::Worker;
     assert_eq!(
         rows,
-        [(worker, Some("sealane:2"), None), (worker, Some("sealane:1"), status), (worker, None, status)]
+        [(worker, Some("sealane:2"), None), (worker, Some("sealane:1"), status), (worker, None, None)]
     );
 }
 

@@ -17,7 +17,7 @@ const IDLE_ADMIN_CONNECTIONS: usize = 2_000;
 
 #[test]
 fn every_port_survives_ten_thousand_half_open_connections() {
-    let files = flood::raise_open_files().unwrap();
+    let files = sealane_runtime::process::raise_descriptor_limit().unwrap();
     if files < HALF_OPEN as u64 + 2_000 {
         sealane_tests::skip("ten_thousand_half_open_connections", &format!("only {files} files may be open"));
         return;

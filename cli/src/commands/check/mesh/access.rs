@@ -7,6 +7,7 @@ use sealane_agent_model::index::policy::{AccessPolicyMode, PodMtlsMode};
 use sealane_agent_model::proxy_config::authz;
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::identity::SpiffeId;
+use sealane_core::node_mode::NODE_PROXY;
 use sealane_proxy::preview::PodPolicies;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +68,10 @@ fn refused_plaintext_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
         }
     }
     // The namespace's own workloads come first, because they are the likeliest callers.
-    let plaintext = cluster.workloads().filter(|caller| !caller.calls_through_mesh());
+    let is_sealane = |namespace: &str| namespace == NODE_PROXY || cluster.index.is_system(namespace);
+    let plaintext = cluster
+        .workloads()
+        .filter(|caller| !caller.calls_through_mesh() && !is_sealane(caller.namespace.as_str()));
     let plaintext: BTreeSet<_> =
         plaintext.map(|caller| (caller.namespace != cluster.namespace, &caller.name)).collect();
     let callers: TruncatedList = plaintext.into_iter().map(|(_, name)| name).collect();

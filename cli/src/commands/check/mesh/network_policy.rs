@@ -83,7 +83,7 @@ pub(super) fn check(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
             check_call(&filters(caller, called), caller, called, &mut findings);
         }
     }
-    for agent in cluster.workloads().filter(|workload| is_agent(cluster, workload)) {
+    for agent in cluster.workloads().filter(|workload| cluster.is_agent(workload)) {
         for caller in cluster.own_workloads().filter(|caller| caller.proxy.is_ok()) {
             for filter in filters(caller, agent).iter().filter(|filter| !filter.allows(agent, AGENT_PORT)) {
                 filter.record(Effect::BlocksAgent, caller, agent.name.clone(), &mut findings);
@@ -146,13 +146,6 @@ fn describe(effect: Effect, subject: &str, calls: &str) -> CheckResult {
             "restrict these ports with the ports of an AccessPolicy",
         ),
     }
-}
-
-fn is_agent(cluster: &ClusterSnapshot, workload: &Workload) -> bool {
-    let labels = &workload.pod.labels;
-    cluster.index.is_system(workload.namespace.as_str())
-        && labels.get("app.kubernetes.io/name") == Some("sealane")
-        && labels.get("app.kubernetes.io/component") == Some("agent")
 }
 
 impl<'a> Policy<'a> {

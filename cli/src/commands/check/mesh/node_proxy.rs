@@ -1,6 +1,6 @@
 //! Checks whether the node proxy runs on the nodes of a namespace's pods. Pure.
 
-use super::snapshot::ClusterSnapshot;
+use super::snapshot::{ClusterSnapshot, join};
 use crate::commands::check::report::CheckResult;
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::node_mode::{NODE_PROXY, WAIT_CONTAINER};
@@ -25,6 +25,15 @@ pub(super) fn check(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
             ),
         ),
     }];
+    checks.extend((!cluster.has_agent).then(|| {
+        CheckResult::failed("no agent is ready, so no pod joins or leaves", "`sealane status` shows why")
+    }));
+    checks.extend(cluster.invalid_annotations.iter().map(|(error, names)| {
+        CheckResult::warning(
+            format!("an invalid annotation counts as not set: {error}: {}", join(names)),
+            "correct or remove it",
+        )
+    }));
     let older: TruncatedList = cluster.without_wait_container.iter().collect();
     checks.extend((!older.is_empty()).then(|| {
         CheckResult::note(

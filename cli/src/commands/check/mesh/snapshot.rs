@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use sealane_agent::injection_preview::{MeshProxy, mesh_sidecar};
+use sealane_agent::injection_preview::{MeshProxy, ProxyOptions, mesh_sidecar};
 use sealane_agent_model::index::policy::{AccessPolicyObject, PodLabels, header_errors};
 use sealane_agent_model::index::{
     ClusterIndex, FieldErrors, IndexedPolicy, NamespacePart, PodInfo, PodInjectionState, PodObject, service,
@@ -70,6 +70,10 @@ pub(super) struct ClusterSnapshot {
     pub(super) worker_nodes: BTreeSet<String>,
     /// The workloads of the checked namespace with a pod in node mode that has no init container.
     pub(super) without_wait_container: BTreeSet<String>,
+    /// The workloads in node mode with an annotation that counts as not set, by its error.
+    pub(super) invalid_annotations: BTreeMap<String, BTreeSet<String>>,
+    /// Whether a pod of the agent is ready.
+    pub(super) has_agent: bool,
     /// The cluster's name and trust domain, or why they are unknown.
     pub(super) identity: Result<(ClusterName, TrustDomain), String>,
     /// The Namespaces, Services and AccessPolicies.
@@ -91,6 +95,8 @@ impl ClusterSnapshot {
             supervised_nodes: BTreeSet::new(),
             worker_nodes: BTreeSet::new(),
             without_wait_container: BTreeSet::new(),
+            invalid_annotations: BTreeMap::new(),
+            has_agent: false,
             identity: Err(String::new()),
             index: ClusterIndex::with_system_namespace(system),
             network_policies: Vec::new(),
@@ -153,6 +159,10 @@ impl ClusterSnapshot {
             is_own && !pod.mesh.injected && self.index.mesh_mode(&key, &pod) == Ok(Some(MeshMode::Node));
         let proxy = self.proxy_of(object, &key, &pod, has_worker);
         if has_worker && proxy.is_ok() {
+            let options = ProxyOptions::parse(|name| self.index.inherited_annotation(&key, &pod, name));
+            if let Err(error) = options {
+                self.invalid_annotations.entry(error).or_default().insert(name.clone());
+            }
             self.worker_nodes.extend(pod.node.clone());
             self.without_wait_container.extend((!pod.mesh.node.has_wait_container).then(|| name.clone()));
         }
@@ -164,6 +174,7 @@ impl ClusterSnapshot {
         }
         let workload =
             Workload { namespace: key.namespace, name: name.clone(), pod, ports, proxy, has_worker };
+        self.has_agent |= workload.pod.ready && self.is_agent(&workload);
         self.workloads.entry((name, labels)).or_insert(workload);
         Ok(())
     }
@@ -182,6 +193,7 @@ impl ClusterSnapshot {
             excluded_inbound_ports: index.worker_excluded_ports(key, pod).to_vec(),
         };
         if has_worker {
+            ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name))?;
             let failure = state.condition.as_ref().map(|it| it.message.as_str()).filter(|it| !it.is_empty());
             return pod
                 .no_worker_reason()
@@ -222,6 +234,13 @@ impl ClusterSnapshot {
             None => u16::try_from(port.port).ok(),
         };
         ports.filter_map(number).collect()
+    }
+
+    pub(super) fn is_agent(&self, workload: &Workload) -> bool {
+        let labels = &workload.pod.labels;
+        self.index.is_system(workload.namespace.as_str())
+            && labels.get("app.kubernetes.io/name") == Some("sealane")
+            && labels.get("app.kubernetes.io/component") == Some("agent")
     }
 
     pub(super) fn labels_of(&self, namespace: &Namespace) -> Option<&PodLabels> {

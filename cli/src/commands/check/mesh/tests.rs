@@ -93,22 +93,31 @@ fn node_mode_names_the_pods_and_nodes_that_it_cannot_serve() {
     let mut cluster = shop_in(CheckedMode::Node);
     assert_group(&cluster, "node proxy", &[(Failed, "no node runs the node proxy")]);
     let [mut kata, mut far] = ["kata", "far"].map(|name| pod("shop", name, json!([])));
+    far["metadata"]["annotations"] = json!({"sealane.dev/exclude-ports": "80,abc"});
+    let mut header = pod("shop", "header", json!([]));
+    header["metadata"]["annotations"] = json!({"sealane.dev/identity-header-ports": "abc"});
     let mut supervisor = pod("sealane-node", "supervisor", json!([]));
     kata["spec"]["runtimeClassName"] = json!("kata");
     (far["spec"]["nodeName"], supervisor["spec"]["nodeName"]) = (json!("b"), json!("a"));
     supervisor["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
-    for pod in [kata, far, supervisor, meshed(pod("shop", "db", json!([])))] {
+    for pod in [kata, far, header, supervisor, meshed(pod("shop", "db", json!([])))] {
         cluster.add_pod(&pod).unwrap();
     }
     assert_group(
         &cluster,
         "node proxy",
-        &[(Failed, "start there: b"), (Note, "shop/cart, shop/far, shop/web")],
+        &[
+            (Failed, "start there: b"),
+            (Failed, "no agent is ready"),
+            (Warning, "not set: sealane.dev/exclude-ports"),
+            (Note, "shop/cart, shop/far, shop/web"),
+        ],
     );
     let expected = [
         (Passed, "meshed already: shop/db"),
         (Passed, "meshed without a restart: shop/cart, shop/far, shop/web"),
         (Note, "no longer see the caller's address"),
+        (Warning, "because sealane.dev/identity-header-ports"),
         (Warning, "a kernel of its own: shop/kata"),
     ];
     assert_group(&cluster, "pods", &expected);
