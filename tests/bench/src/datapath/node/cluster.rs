@@ -18,8 +18,8 @@ pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 const CLUSTER: &str = "east";
 const NAMESPACE: &str = "shop";
 /// The objects of one `kubectl apply`, and how many of those run at a time. With 10,000 Services, the API server takes only
-/// about 20 more a second, and a command has one minute.
-const BATCH_SIZE: usize = 100;
+/// about 20 more a second, and a command has one minute. A batch that times out is applied again.
+const BATCH_SIZE: usize = 50;
 const BATCH_CONCURRENCY: usize = 4;
 
 pub(super) struct BenchNode(Environment);
@@ -48,9 +48,9 @@ impl BenchNode {
 
     async fn apply(&self, objects: &[Value]) -> Result<()> {
         let batches = stream::iter(objects.chunks(BATCH_SIZE)).map(async |items| {
-            self.0
-                .apply(CLUSTER, &json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
-                .await
+            let list = json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
+            let is_applied = async || self.0.apply(CLUSTER, &list).await.map(|()| true);
+            until_true("a batch is applied", WAIT_TIMEOUT, is_applied).await.map(drop)
         });
         batches.buffer_unordered(BATCH_CONCURRENCY).try_collect().await
     }
