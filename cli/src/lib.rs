@@ -3,6 +3,7 @@
 //! Invariant: the CLI shows what the servers respond, and makes changes only through their admin API. It decides nothing
 //! about the federation itself. Of the server, agent and proxy, it contains only the entry points.
 
+mod access_review;
 pub mod args;
 pub mod backup;
 pub mod commands;

@@ -3,7 +3,9 @@
 use super::kinds::{DAEMON_SET, POD, UninstallKind};
 use super::pagination::PagedList;
 use super::{POLL_INTERVAL, Uninstaller, api_call, delete};
+use crate::access_review;
 use anyhow::{Result, anyhow};
+use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use kube::Api;
 use kube::api::ListParams;
 use kube::core::ObjectMeta;
@@ -19,14 +21,19 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
 impl Uninstaller {
     /// The node proxy's DaemonSet. The chart grants the right to read it only with the node proxy.
     pub(super) async fn find_node_proxy(&self) -> Result<Option<ObjectMeta>> {
-        let daemon_sets = self.node_proxy_api(&DAEMON_SET);
+        let request = ResourceAttributes {
+            group: Some(DAEMON_SET.group.to_owned()),
+            resource: Some(DAEMON_SET.plural.to_owned()),
+            verb: Some("get".to_owned()),
+            namespace: Some(NODE_PROXY.to_owned()),
+            name: Some(NODE_PROXY.to_owned()),
+            ..ResourceAttributes::default()
+        };
         let read = async {
-            match daemon_sets.get_opt(NODE_PROXY).await {
-                Err(kube::Error::Api(status)) if status.code == 403 && !self.has_supervisors().await? => {
-                    Ok(None)
-                }
-                other => other,
+            if !access_review::is_allowed(&self.client, request).await? && !self.has_supervisors().await? {
+                return Ok(None);
             }
+            self.node_proxy_api(&DAEMON_SET).get_opt(NODE_PROXY).await
         };
         let found = api_call("read the node proxy's DaemonSet", read).await?;
         Ok(found.map(|daemon_set| daemon_set.metadata))

@@ -2,19 +2,17 @@
 //! permissions.
 
 use super::report::{CheckGroup, CheckOutcome, CheckResult};
+use crate::access_review;
 use crate::install::Platform;
 use crate::k8s::tools::NAMESPACE;
 use crate::k8s::{KubeconfigArgs, with_api_timeout};
 use anyhow::anyhow;
 use http::{HeaderMap, Request, header};
 use jiff::fmt::rfc2822::DateTimeParser;
-use k8s_openapi::api::authorization::v1::{
-    ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
-};
+use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use k8s_openapi::apimachinery::pkg::version::Info;
-use kube::api::PostParams;
+use kube::Client;
 use kube::client::Body;
-use kube::{Api, Client};
 use sealane_agent_k8s::describe_api_error;
 use sealane_core::time::Millis;
 use sealane_trust::clock;
@@ -165,13 +163,11 @@ async fn check_platform(client: &Client) -> Vec<CheckResult> {
 
 /// Checks that the user may create everything in the charts.
 async fn check_permissions(client: &Client) -> CheckResult {
-    let reviews: Api<SelfSubjectAccessReview> = Api::all(client.clone());
     let mut missing = Vec::new();
     for (group, resource, namespaced) in CREATED_RESOURCES {
-        let review = review(group, resource, namespaced);
-        match answer(reviews.create(&PostParams::default(), &review)).await {
-            Ok(answer) if answer.status.as_ref().is_some_and(|status| status.allowed) => {}
-            Ok(_) => missing.push(resource),
+        match answer(access_review::is_allowed(client, create_request(group, resource, namespaced))).await {
+            Ok(true) => {}
+            Ok(false) => missing.push(resource),
             Err(why) => {
                 return CheckResult::warning(
                     format!("the API server does not report your permissions: {why}"),
@@ -190,19 +186,14 @@ async fn check_permissions(client: &Client) -> CheckResult {
     )
 }
 
-fn review(group: &str, resource: &str, namespaced: bool) -> SelfSubjectAccessReview {
-    let attributes = ResourceAttributes {
+fn create_request(group: &str, resource: &str, namespaced: bool) -> ResourceAttributes {
+    ResourceAttributes {
         group: Some(group.to_owned()),
         resource: Some(resource.to_owned()),
         verb: Some("create".to_owned()),
         namespace: namespaced.then(|| NAMESPACE.to_owned()),
         ..ResourceAttributes::default()
-    };
-    let spec = SelfSubjectAccessReviewSpec {
-        resource_attributes: Some(attributes),
-        ..SelfSubjectAccessReviewSpec::default()
-    };
-    SelfSubjectAccessReview { spec, ..SelfSubjectAccessReview::default() }
+    }
 }
 
 #[cfg(test)]
