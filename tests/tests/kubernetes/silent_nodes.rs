@@ -36,7 +36,9 @@ pub(crate) async fn scenario(losing: &ClusterLossFixture) -> Result<()> {
     let slices = ["endpointslices", "--selector=kubernetes.io/service-name=echo"];
     wait_for_field(environment, &slices, ENDPOINT, "false").await?;
     losing.stays_unchanged().await?;
-    environment.signal_program("west", "kubelet", Signal::CONT)?;
+    // Restart the kubelet for the same reason: its watch of pods is in its backoff too.
+    environment.signal_program("west", "kubelet", Signal::KILL)?;
+    environment.restart("west", "kubelet").await?;
     wait_for_field(environment, &slices, ENDPOINT, "true").await?;
     losing.stays_unchanged().await?;
     let removals: Vec<WatchChange> =
