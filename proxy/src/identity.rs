@@ -27,6 +27,7 @@ use sealane_core::identity::SpiffeId;
 use sealane_core::name::TrustDomain;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::identity_client::IdentityClient;
+use sealane_runtime::aligned_timer;
 use sealane_runtime::backoff::{self, Jitter};
 use sealane_runtime::file::{self, FileAccess, FileError};
 use sealane_runtime::grpc::{ChannelError, DialOptions, channel};
@@ -610,6 +611,7 @@ async fn wait_until_due(svid: &Svid) {
         if left.is_zero() {
             return;
         }
-        tokio::time::sleep(left.min(RENEWAL_POLL_INTERVAL)).await;
+        let poll = aligned_timer::next_tick(RENEWAL_POLL_INTERVAL);
+        tokio::time::sleep_until(poll.min(tokio::time::Instant::now() + left)).await;
     }
 }

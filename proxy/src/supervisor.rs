@@ -9,6 +9,7 @@ use sealane_proto::agent::v1::{
     ImportItems, ImportQuery, ProbeQuery, ProxyItem, SupervisorAnswer, WorkerMessage, WorkerReady,
 };
 use sealane_proto::convert::field;
+use sealane_runtime::aligned_timer;
 use sealane_runtime::descriptor_channel::DescriptorChannel;
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,7 +18,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep_until, timeout};
 
 /// The shortest timeout of a kubelet's probe.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,7 +59,7 @@ impl SupervisorLink {
     pub(crate) async fn report_until(&self, draining: impl Future<Output = ()>) {
         let heartbeats = async {
             while self.send(Kind::Ready(WorkerReady {})).await.is_ok() {
-                sleep(WORKER_HEARTBEAT_INTERVAL).await;
+                sleep_until(aligned_timer::next_tick(WORKER_HEARTBEAT_INTERVAL)).await;
             }
         };
         tokio::select! {

@@ -4,6 +4,7 @@
 //! Invariant: everything that an unauthenticated peer can make a listener hold is bounded.
 
 pub mod acceptor;
+pub mod aligned_timer;
 pub mod backoff;
 pub mod descriptor_channel;
 pub mod egress;

@@ -13,6 +13,7 @@ use sealane_core::text::escape_control;
 use sealane_proto::agent::v1::worker_message::Kind;
 use sealane_proto::agent::v1::{EnrolledPod, ProbeQuery, SupervisorAnswer, WorkerMessage};
 use sealane_proto::convert::field;
+use sealane_runtime::aligned_timer;
 use sealane_runtime::descriptor_channel::DescriptorChannel;
 use sealane_runtime::process::PROXY_PROGRAM;
 use std::io::{self, Write};
@@ -26,13 +27,13 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// A longer log line is split.
 const MAX_LOG_LINE_BYTES: u64 = 8 * 1024;
 /// A worker's channel closes if it drains or ends. After this time without an exit, it drains.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A ready worker that misses this many heartbeats in a row is killed. They are counted, so that a pause of the whole node kills none.
+/// A ready worker that sends nothing during this many ticks of the heartbeat interval is killed. They are counted, so that a pause of the whole node kills none.
 const MAX_MISSED_HEARTBEATS: u32 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -216,7 +217,7 @@ async fn receive(
 ) -> Option<io::Result<Vec<u8>>> {
     let mut missed = 0;
     while missed < MAX_MISSED_HEARTBEATS {
-        match timeout(WORKER_HEARTBEAT_INTERVAL, channel.receive()).await {
+        match timeout_at(aligned_timer::next_tick(WORKER_HEARTBEAT_INTERVAL), channel.receive()).await {
             Ok(received) => return Some(received.map(|(message, _)| message)),
             Err(_) => missed += u32::from(*phase.borrow() == WorkerPhase::Ready),
         }

@@ -27,13 +27,14 @@ use sealane_proto::convert::{Wire, field};
 use sealane_proto::hello;
 use sealane_proto::hello::{FEATURE_HAS_MESH_CONFIG, FEATURE_REQUIRES_MESH};
 use sealane_proto::summary::v1::ask::Kind as Asked;
+use sealane_runtime::aligned_timer;
 use sealane_runtime::backoff::{Backoff, Jitter};
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
@@ -240,11 +241,13 @@ impl DiscoveryClient {
     /// Adds the imports that the proxy lacks.
     fn apply_fallback(&mut self, mut upserts: Vec<wire::ProxyItem>) {
         upserts.retain(|item| item_key(item).is_some_and(|key| !self.items.contains_key(&key)));
-        if let Ok(change) = ConfigDelta::parse(wire::ProxyDelta { upserts, ..self.empty_delta() }) {
-            self.unconfirmed_imports.add_fallback(&change);
-            self.update_items(&change);
-            self.current.store(self.builder.apply(change));
-        }
+        let change = match ConfigDelta::parse(wire::ProxyDelta { upserts, ..self.empty_delta() }) {
+            Ok(change) => change,
+            Err(error) => return tracing::warn!(%error, "ignoring invalid imports from the supervisor"),
+        };
+        self.unconfirmed_imports.add_fallback(&change);
+        self.update_items(&change);
+        self.current.store(self.builder.apply(change));
     }
 
     /// A delta that changes nothing.
@@ -348,8 +351,10 @@ impl DiscoveryClient {
         if let Some(stats_reporter) = &mut self.stats_reporter {
             stats_reporter.reset();
         }
-        let mut stats_timer = interval(STATS_REPORT_INTERVAL);
-        stats_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        if accepts_stats {
+            self.send_stats(&requests)?;
+        }
+        let mut stats_timer = aligned_timer::interval(STATS_REPORT_INTERVAL);
         loop {
             if let Some(applied) = report.due(Instant::now()) {
                 send(&requests, Request::Applied(applied))?;

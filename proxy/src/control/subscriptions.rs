@@ -6,11 +6,12 @@ use crate::config::subscriptions::{SubscriptionChanges, Subscriptions};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
 use sealane_proto::{InvalidMessage, Wire};
+use sealane_runtime::aligned_timer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 /// The interval between checks for idle subscriptions.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -18,8 +19,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Sends subscription changes and expires idle subscriptions, until the config stream closes. Changes are batched while the
 /// queue is full.
 pub(super) async fn send_changes(subscriptions: &Subscriptions, requests: mpsc::Sender<wire::ProxyRequest>) {
-    let mut expiry = interval(EXPIRY_INTERVAL);
-    expiry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut expiry = aligned_timer::interval(EXPIRY_INTERVAL);
     let encode = |addresses: BTreeSet<IpAddr>| addresses.into_iter().map(field::address_bytes).collect();
     loop {
         let SubscriptionChanges { add, remove } = tokio::select! {

@@ -21,12 +21,13 @@ use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ServiceKey;
+use sealane_runtime::aligned_timer;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Bounds of the interval between revocation checks. A revocation may be late by one interval.
@@ -38,8 +39,7 @@ const RATE_LIMIT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Forever terminates connections that have been unauthorized for `grace`, and those that access policies deny.
 pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) {
     let (mut revoked, mut unlimited) = (RevocationTimers::default(), RevocationTimers::default());
-    let mut ticks = interval((grace / 20).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = aligned_timer::interval((grace / 20).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
     let mut changes = context.current.changes();
     let mut last_checked = (OrdMap::new(), MtlsMode::default(), None);
     loop {

@@ -81,7 +81,11 @@ impl BufferAccount {
         // amortized cost of a check stays small.
         let burst = NEW_STREAM_BURST.max(streams.len() / 8);
         drop(streams);
-        if self.budget.new_streams.fetch_add(1, Ordering::Relaxed) + 1 >= burst {
+        let new_streams = self.budget.new_streams.fetch_add(1, Ordering::Relaxed) + 1;
+        if new_streams == 1 {
+            self.budget.first_new_stream.notify_one();
+        }
+        if new_streams >= burst {
             self.budget.burst.notify_one();
         }
         TrackedStreamGuard { budget: Arc::clone(&self.budget), number }
@@ -124,6 +128,8 @@ pub(crate) struct MemoryBudget {
     heavy: watch::Sender<HeavyPeers>,
     /// The number of streams opened since the last check.
     new_streams: AtomicUsize,
+    /// Notified on the first new stream since the last check.
+    first_new_stream: Notify,
     /// Notified on a burst of new streams.
     burst: Notify,
     /// The peers with inbound sessions.
@@ -247,8 +253,8 @@ impl MemoryBudget {
         self.under_outbound_pressure.store(true, Ordering::Relaxed);
     }
 
-    /// Checks all streams against the budget. Returns the delay until the next check.
-    fn check(&self, now: Instant) -> Duration {
+    /// Checks all streams against the budget. Returns the delay until the next check; `None` if there was no stream.
+    fn check(&self, now: Instant) -> Option<Duration> {
         let had_burst = self.new_streams.swap(0, Ordering::Relaxed) >= NEW_STREAM_BURST;
         let (mut streams, mut ours) = (Vec::new(), 0);
         let is_any_heavy = !self.heavy.borrow().is_empty();
@@ -280,19 +286,22 @@ impl MemoryBudget {
             *current = heavy;
             changed
         });
-        delay
+        (!streams.is_empty()).then_some(delay)
     }
 }
 
-/// Enforces the budget, forever.
+/// Enforces the budget, forever. Without a stream it does not wake up.
 pub(crate) async fn enforce_budget(budget: Arc<MemoryBudget>) {
-    let mut delay = CHECK_INTERVAL;
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(delay) => {}
-            () = budget.burst.notified() => {}
+        budget.first_new_stream.notified().await;
+        let mut next_check = Some(CHECK_INTERVAL);
+        while let Some(delay) = next_check {
+            tokio::select! {
+                () = tokio::time::sleep(delay) => {}
+                () = budget.burst.notified() => {}
+            }
+            next_check = budget.check(Instant::now());
         }
-        delay = budget.check(Instant::now());
     }
 }
 
