@@ -29,8 +29,8 @@ pub(crate) fn faults(index: &ClusterIndex) -> Vec<SidecarFault> {
         {
             faults.push(fault(key.to_string(), SidecarFaultKind::InvalidAnnotation, &error));
         }
-        match unserved_reason(pod).filter(|_| is_installed) {
-            Some(reason) => faults.push(fault(key.to_string(), SidecarFaultKind::WorkerMissing, &reason)),
+        match pod.worker_error().filter(|_| is_installed) {
+            Some(reason) => faults.push(fault(key.to_string(), SidecarFaultKind::WorkerMissing, reason)),
             None if is_installed && pod.mesh.node.has_wait_container => {}
             None => by_namespace.entry(&key.namespace).or_default().add(&key.name),
         }
@@ -48,15 +48,10 @@ pub(crate) fn faults(index: &ClusterIndex) -> Vec<SidecarFault> {
     faults
 }
 
-fn unserved_reason(pod: &PodInfo) -> Option<String> {
-    let reported = pod.mesh.node.condition.as_ref().map(|condition| condition.message.as_str());
-    pod.no_worker_reason().or(reported.filter(|message| !message.is_empty())).map(str::to_owned)
-}
-
 /// Whether a pod's worker should be connected to the agent. A pod whose supervisor names a cause is reported with that instead.
 pub(crate) fn should_have_worker(index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> bool {
     index.is_enrolled(key, pod)
         && !pod.ips.is_empty()
         && pod.injection != PodInjectionState::Exempt
-        && unserved_reason(pod).is_none()
+        && pod.worker_error().is_none()
 }

@@ -13,8 +13,8 @@ use sealane_capture::node::{GenerationReader, WorkerRules};
 use sealane_core::net::ports::WORKER_PORTS;
 use sealane_proto::agent::v1::{EnrolledPod, WorkerSettings, WorkerState};
 use sealane_proto::convert::field;
-use sealane_runtime::acceptor;
 use sealane_runtime::backoff::Backoff;
+use sealane_runtime::{acceptor, aligned_timer};
 use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU16;
 use std::os::fd::OwnedFd;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// How often a served pod's sandbox and rules are checked.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(3);
@@ -87,10 +87,10 @@ struct Enrolment {
     listeners: Option<PodListeners>,
     workers: Vec<Worker>,
     worker_changed: Arc<Notify>,
-    /// The rules that this supervisor wrote last.
+    /// The rules that this supervisor wrote last, or that its last run left.
     rules: Option<WorkerRules>,
     ruleset: GenerationReader,
-    /// The ruleset's generation after the write of `rules`; `None` if another supervisor has written since.
+    /// The ruleset's generation after the write of `rules`; `None` if it is unknown, or another supervisor has written since.
     generation: Option<u32>,
     is_handed_over: bool,
     restart_backoff: Backoff,
@@ -105,7 +105,7 @@ impl Enrolment {
             pod.addresses.iter().map(|bytes| field::address(bytes, "addresses")).collect();
         let Some(sandbox) = node.sandboxes.find(&pod.uid, &addresses?).await? else { return Ok(None) };
         sandbox.network.mark_in_use().context("cannot lock the pod's network namespace")?;
-        Ok(Some(Enrolment {
+        let mut enrolment = Enrolment {
             node: Arc::clone(node),
             directory: PodDir::open(&node.args.dir, &pod.uid)?,
             ruleset: sandbox.network.run(GenerationReader::open).await?,
@@ -119,7 +119,12 @@ impl Enrolment {
             restart_backoff: Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY),
             restart_at: Instant::now(),
             exit_reason: String::new(),
-        }))
+        };
+        // After a restart of the supervisor, the rules must be repaired and bypassed also before a worker is ready.
+        if let Some(settings) = pod.settings.as_ref().filter(|_| enrolment.directory.is_marked_captured()) {
+            enrolment.rules = Some(enrolment.wanted_rules(pod, settings)?);
+        }
+        Ok(Some(enrolment))
     }
 
     /// Reconciles until the sandbox is gone, or the last worker has drained.
@@ -153,9 +158,10 @@ impl Enrolment {
             let is_pending = is_serving && (is_terminating || unlisted_since.is_some() || !state.is_ready);
             let is_failing = !state.error.is_empty() && self.restart_at <= Instant::now();
             last_error = state.error;
+            let period = if is_pending && !is_failing { POLL_INTERVAL } else { RESYNC_INTERVAL };
             tokio::select! {
-                () = sleep(if is_pending && !is_failing { POLL_INTERVAL } else { RESYNC_INTERVAL }) => {}
-                () = tokio::time::sleep_until(self.restart_at), if self.restart_at > Instant::now() => {}
+                () = sleep_until(aligned_timer::next_tick(period)) => {}
+                () = sleep_until(self.restart_at), if self.restart_at > Instant::now() => {}
                 () = self.worker_changed.notified() => {}
                 Ok(()) = assignment.changed() => {}
                 Ok(()) = terminating.changed() => {}
@@ -187,7 +193,11 @@ impl Enrolment {
     }
 
     async fn serve(&mut self, pod: &EnrolledPod) -> Result<()> {
-        self.repair_rules(pod).await?;
+        let repaired = self.repair_rules(pod).await;
+        self.run_worker(pod).await.and(repaired)
+    }
+
+    async fn run_worker(&mut self, pod: &EnrolledPod) -> Result<()> {
         let settings =
             pod.settings.as_ref().context("the annotation sealane.dev/identity-header-ports is invalid")?;
         let listeners = match self.listeners.clone() {

@@ -88,17 +88,18 @@ impl ImportStore {
         Ok(Some(file))
     }
 
+    fn encode(&self) -> Vec<u8> {
+        self.imports.borrow().as_ref().map(|imports| imports.all.encode_to_vec()).unwrap_or_default()
+    }
+
     /// Saves each change, forever.
     pub(crate) async fn run_saver(&self) {
         let mut changes = self.imports.subscribe();
         loop {
             watch_ext::next_change(&mut changes).await;
-            let bytes =
-                changes.borrow_and_update().as_ref().map(|it| it.all.encode_to_vec()).unwrap_or_default();
-            if let Err(error) = file::write(&self.path, &bytes, FileAccess::Private) {
+            if let Err(error) = file::write(&self.path, &self.encode(), FileAccess::Private) {
                 tracing::warn!(%error, "cannot save the imports");
             }
-            drop(bytes);
             tokio::time::sleep(SAVE_INTERVAL).await;
         }
     }

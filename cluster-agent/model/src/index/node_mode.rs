@@ -140,6 +140,13 @@ impl PodInfo {
             .or(state.unsupported)
             .or(self.account.is_none().then_some(account))
     }
+
+    /// Why the pod cannot get a worker, or why its worker fails.
+    #[must_use]
+    pub fn worker_error(&self) -> Option<&str> {
+        let reported = self.mesh.node.condition.as_ref().map(|condition| condition.message.as_str());
+        self.no_worker_reason().or(reported.filter(|message| !message.is_empty()))
+    }
 }
 
 impl ClusterIndex {

@@ -194,11 +194,7 @@ impl ClusterSnapshot {
         };
         if has_worker {
             ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name))?;
-            let failure = state.condition.as_ref().map(|it| it.message.as_str()).filter(|it| !it.is_empty());
-            return pod
-                .no_worker_reason()
-                .or(failure)
-                .map_or_else(|| Ok(worker()), |reason| Err(reason.to_owned()));
+            return pod.worker_error().map_or_else(|| Ok(worker()), |reason| Err(reason.to_owned()));
         }
         // In node mode, a pod that has a sidecar keeps it.
         let keeps_sidecar = index.mesh_mode(key, pod) == Ok(Some(MeshMode::Node));
