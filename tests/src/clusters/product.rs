@@ -65,6 +65,12 @@ impl Product {
         self.packages.as_ref().map_or(env!("CARGO_PKG_VERSION"), ChartPackages::version)
     }
 
+    /// The name of the image, with its tag.
+    #[must_use]
+    pub fn image_name(&self) -> String {
+        image::name(self.version())
+    }
+
     /// The values of the chart `sealane-cluster` for a cluster.
     fn values_of(&self, plan: &Plan) -> Value {
         let has_gateways = plan.topology == Topology::Networks || self.gateways.contains(&plan.name.as_str());
@@ -82,7 +88,7 @@ impl Product {
     /// # Errors
     /// Fails if the binary cannot be packed.
     pub async fn image(&self) -> Result<NamedTempFile> {
-        let (binary, name) = (self.binary.clone(), image::name(self.version()));
+        let (binary, name) = (self.binary.clone(), self.image_name());
         let pack = move || -> Result<NamedTempFile> {
             let file = NamedTempFile::new().context("no temporary file")?;
             let folder = tempfile::tempdir().context("no temporary folder")?;

@@ -12,7 +12,7 @@ use crate::report::{BenchReport, ReportTable};
 use crate::store::directory;
 use crate::usage;
 use anyhow::{Context, Result, anyhow, ensure};
-use cluster::{APPLICATION_PORT, BenchNode, ENDPOINTS, WAIT_TIMEOUT};
+use cluster::{APPLICATION_PORT, BenchNode, ENDPOINTS, INIT_CONTAINER_MODE, WAIT_TIMEOUT};
 use sealane_core::labels::PROXY_CONTAINER;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::clusters::{EnvironmentDir, down};
@@ -69,7 +69,10 @@ async fn measure(env_dir: &EnvironmentDir, args: &NodeArgs) -> Result<BenchRepor
     let node = BenchNode::start(env_dir).await?;
     let mut report = BenchReport::new("Node mode");
     let [cpu, p50, p99] = requests(&node, args.repetitions).await?;
-    let start = pod_starts(&node, args.repetitions).await?;
+    let [plain, sidecar, worker, init_container] = pod_starts(&node, args.repetitions).await?;
+    let init_delay: Vec<f64> =
+        init_container.iter().zip(&plain).map(|(with, without)| with - without).collect();
+    let start = [plain, sidecar, worker];
     let mut table =
         ReportTable::new("Two pods on one node, HTTP/1.1", &["", "no proxy", "sidecars", "node mode"]);
     for (name, samples) in [
@@ -91,6 +94,7 @@ async fn measure(env_dir: &EnvironmentDir, args: &NodeArgs) -> Result<BenchRepor
         format!("CPU per request: x {} of sidecars", each(&cpu, added)),
         format!("Added latency, p50: x {} of sidecars", each(&p50, added)),
         format!("Added time to a pod's start: {} s", each(&start, |plain, _, node| node - plain)),
+        format!("Added by an init container that exits at once: {} s", median(&init_delay)),
     ];
     at_rest(&node, args, &mut report).await?;
     report.notes.push(format!(
@@ -106,9 +110,9 @@ fn median(each: &[f64]) -> String {
 }
 
 /// The modes of all repetitions, each with its index. Each repetition begins with another mode.
-fn turns(repetitions: u16) -> impl Iterator<Item = (usize, &'static str)> {
-    let indexes = (0..usize::from(repetitions)).flat_map(|first| first..first + MODES.len());
-    indexes.map(|at| (at % MODES.len(), MODES[at % MODES.len()]))
+fn turns(modes: &[&'static str], repetitions: u16) -> impl Iterator<Item = (usize, &'static str)> {
+    let indexes = (0..usize::from(repetitions)).flat_map(|first| first..first + modes.len());
+    indexes.map(|at| (at % modes.len(), modes[at % modes.len()]))
 }
 
 /// The CPU per request, and the p50 and p99 of the latency, in microseconds.
@@ -118,7 +122,7 @@ async fn requests(node: &BenchNode, repetitions: u16) -> Result<[ModeSamples; 3]
         targets.push(load_target(node, mode).await?);
     }
     let mut found = <[ModeSamples; 3]>::default();
-    for (at, mode) in turns(repetitions) {
+    for (at, mode) in turns(&MODES, repetitions) {
         eprintln!("requests, {mode}");
         let target = targets[at].clone();
         let loads = move || {
@@ -160,10 +164,10 @@ async fn load_target(node: &BenchNode, mode: &str) -> Result<LoadTarget> {
     Ok(target)
 }
 
-/// The seconds from creating a pod until it is ready.
-async fn pod_starts(node: &BenchNode, repetitions: u16) -> Result<ModeSamples> {
-    let mut found = ModeSamples::default();
-    for (number, (at, mode)) in turns(repetitions).enumerate() {
+/// The seconds from creating a pod until it is ready: in each of the [`MODES`], and then with only an init container.
+async fn pod_starts(node: &BenchNode, repetitions: u16) -> Result<[Vec<f64>; 4]> {
+    let (mut found, modes) = (<[Vec<f64>; 4]>::default(), [&MODES[..], &[INIT_CONTAINER_MODE]].concat());
+    for (number, (at, mode)) in turns(&modes, repetitions).enumerate() {
         eprintln!("pod start, {mode}");
         // The kubelet looks at its containers once a second. Start at every phase of that cycle.
         tokio::time::sleep(Duration::from_millis(number as u64 * 379 % 1000)).await;

@@ -22,7 +22,13 @@ const NAMESPACE: &str = "shop";
 const BATCH_SIZE: usize = 50;
 const BATCH_CONCURRENCY: usize = 4;
 
-pub(super) struct BenchNode(Environment);
+/// The mode of an unmeshed pod with an init container that exits at once.
+pub(super) const INIT_CONTAINER_MODE: &str = "init container";
+
+pub(super) struct BenchNode {
+    environment: Environment,
+    image: String,
+}
 
 impl BenchNode {
     pub(super) async fn start(env_dir: &EnvironmentDir) -> Result<Self> {
@@ -34,30 +40,31 @@ impl BenchNode {
         let values = vec![("sealane-cluster".to_owned(), file.path().to_owned())];
         let product = Product { values, ..Product::of_this_build().await? };
         let plans = plan(1, Topology::Flat, &[]).map_err(anyhow::Error::msg)?;
-        let node = BenchNode(Environment::up_with(env_dir.clone(), &plans, &product).await?);
+        let environment = Environment::up_with(env_dir.clone(), &plans, &product).await?;
+        let node = BenchNode { environment, image: product.image_name() };
         node.kubectl(&["create", "namespace", NAMESPACE]).await?;
         for mode in ["sidecar", "node"] {
-            node.0.wait_for_webhook(CLUSTER, NAMESPACE, mode).await?;
+            node.environment.wait_for_webhook(CLUSTER, NAMESPACE, mode).await?;
         }
         Ok(node)
     }
 
     async fn kubectl(&self, args: &[&str]) -> Result<String> {
-        self.0.kubectl(CLUSTER, &[&["--namespace", NAMESPACE], args].concat()).await
+        self.environment.kubectl(CLUSTER, &[&["--namespace", NAMESPACE], args].concat()).await
     }
 
     async fn apply(&self, objects: &[Value]) -> Result<()> {
         let batches = stream::iter(objects.chunks(BATCH_SIZE)).map(async |items| {
             let list = json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
-            let is_applied = async || self.0.apply(CLUSTER, &list).await.map(|()| true);
+            let is_applied = async || self.environment.apply(CLUSTER, &list).await.map(|()| true);
             until_true("a batch is applied", WAIT_TIMEOUT, is_applied).await.map(drop)
         });
         batches.buffer_unordered(BATCH_CONCURRENCY).try_collect().await
     }
 
-    /// Creates idle pods with this value of the mesh label, and waits until all pods are ready.
+    /// Creates idle pods with this value of the mesh label or [`INIT_CONTAINER_MODE`], and waits until all pods are ready.
     pub(super) async fn start_pods(&self, names: &[String], mode: &str) -> Result<()> {
-        self.apply(&names.iter().map(|name| pod(name, mode)).collect::<Vec<_>>()).await?;
+        self.apply(&names.iter().map(|name| pod(name, mode, &self.image)).collect::<Vec<_>>()).await?;
         let objects: Vec<String> = names.iter().map(|name| format!("pod/{name}")).collect();
         let mut wait = vec!["wait", "--for=condition=Ready", "--timeout=50s"];
         wait.extend(objects.iter().map(String::as_str));
@@ -71,12 +78,12 @@ impl BenchNode {
     }
 
     pub(super) async fn pod(&self, name: &str) -> Result<Pod> {
-        self.0.pods(CLUSTER, NAMESPACE, &format!("app={name}")).await?.pop().context("no pod")
+        self.environment.pods(CLUSTER, NAMESPACE, &format!("app={name}")).await?.pop().context("no pod")
     }
 
     /// The pod of the supervisor and all workers.
     pub(super) async fn node_proxy(&self) -> Result<Pod> {
-        self.0
+        self.environment
             .pods(CLUSTER, NODE_PROXY, "app.kubernetes.io/component=node-proxy")
             .await?
             .pop()
@@ -116,11 +123,16 @@ impl BenchNode {
     }
 }
 
-fn pod(name: &str, mode: &str) -> Value {
+fn pod(name: &str, mode: &str, sealane_image: &str) -> Value {
+    let init =
+        json!({"name": "exit", "image": sealane_image, "imagePullPolicy": "Never", "args": ["--version"]});
+    let (mode, init) =
+        if mode == INIT_CONTAINER_MODE { ("disabled", vec![init]) } else { (mode, Vec::new()) };
     let container = json!({"name": "idle", "image": PAUSE_IMAGE, "imagePullPolicy": "Never"});
     json!({"apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": name, "namespace": NAMESPACE, "labels": {"app": name, MESH_LABEL: mode}},
-        "spec": {"terminationGracePeriodSeconds": 1, "enableServiceLinks": false, "containers": [container]}})
+        "spec": {"terminationGracePeriodSeconds": 1, "enableServiceLinks": false, "initContainers": init,
+            "containers": [container]}})
 }
 
 fn service(name: &str) -> Value {
