@@ -132,6 +132,9 @@ pub struct Faults {
     pub delay: Option<DelayFault>,
     /// An error instead of the request.
     pub abort: Option<AbortFault>,
+    /// The names of the route rules whose requests get the faults. If it is empty, all requests do.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<String>,
 }
 
 /// An injected delay.
@@ -157,6 +160,13 @@ pub struct AbortFault {
 }
 
 impl TrafficPolicySpec {
+    /// The faults for a request that matched the rule with this name.
+    #[must_use]
+    pub fn faults_for(&self, rule: Option<&str>) -> Option<&Faults> {
+        let is_named = |faults: &Faults| faults.rules.iter().any(|name| Some(name.as_str()) == rule);
+        self.faults.as_ref().filter(|faults| faults.rules.is_empty() || is_named(faults))
+    }
+
     /// Whether some setting needs the requests of a port. The others hold for opaque TCP too.
     #[must_use]
     pub fn has_http_settings(&self) -> bool {
@@ -212,7 +222,7 @@ impl TrafficPolicySpec {
             positive(limit.requests_per_second, "spec.rateLimit.requestsPerSecond")?;
             positive(limit.per_caller, "spec.rateLimit.perCaller")?;
         }
-        let Some(Faults { delay, abort }) = &self.faults else { return Ok(()) };
+        let Some(Faults { delay, abort, .. }) = &self.faults else { return Ok(()) };
         delay.iter().try_for_each(|delay| percent(delay.percent, "spec.faults.delay.percent"))?;
         let Some(abort) = abort else { return Ok(()) };
         percent(abort.percent, "spec.faults.abort.percent")?;

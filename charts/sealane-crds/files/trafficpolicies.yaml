@@ -214,9 +214,14 @@ spec:
                   x-kubernetes-validations:
                     - rule: >-
                         size(dyn(self)) ==
-                        (has(self.delay) ? 1 : 0) + (has(self.abort) ? 1 : 0)
-                      message: "has an unknown field; its fields are delay, abort"
+                        (has(self.delay) ? 1 : 0) + (has(self.abort) ? 1 : 0) + (has(self.rules) ? 1 : 0)
+                      message: "has an unknown field; its fields are delay, abort, rules"
                   properties:
+                    rules:
+                      description: The names of the route rules whose requests get the faults. The default is all requests.
+                      type: array
+                      maxItems: 64
+                      items: {type: string, maxLength: 253}
                     delay:
                       description: A delay before the request is sent.
                       type: object

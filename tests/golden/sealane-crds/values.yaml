@@ -1608,12 +1608,20 @@ data:
                         - message: has an unknown field; its fields are percent, duration
                           rule: 'size(dyn(self)) == (has(self.percent) ? 1 : 0) + (has(self.duration)
                             ? 1 : 0)'
+                      rules:
+                        description: The names of the route rules whose requests get the
+                          faults. The default is all requests.
+                        items:
+                          maxLength: 253
+                          type: string
+                        maxItems: 64
+                        type: array
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     x-kubernetes-validations:
-                    - message: has an unknown field; its fields are delay, abort
+                    - message: has an unknown field; its fields are delay, abort, rules
                       rule: 'size(dyn(self)) == (has(self.delay) ? 1 : 0) + (has(self.abort)
-                        ? 1 : 0)'
+                        ? 1 : 0) + (has(self.rules) ? 1 : 0)'
                   rateLimit:
                     description: The limits of each called pod, in requests a second.
                     properties:
@@ -1884,7 +1892,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-0a5a969e13
+  name: sealane-crds-dd50be43d6
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane

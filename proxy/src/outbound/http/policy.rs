@@ -55,7 +55,7 @@ impl RequestPolicy {
             request_timeout: request_timeout.map(|timeout| (timeout, Instant::now() + timeout)),
             attempt_timeout,
             timer: None,
-            wait: first_wait(routing),
+            wait: first_wait(routing, rule.and_then(|rule| rule.name.as_deref())),
             permit: None,
         });
         if policy.retry.is_some() || policy.retry_policy().is_some() {
@@ -157,8 +157,8 @@ impl RequestPolicy {
 }
 
 /// The injected delay, and then the circuit breaker's queue.
-fn first_wait(routing: &Arc<PortRouting>) -> Option<Wait> {
-    let delay = routing.request_policy()?.spec.faults.as_ref().and_then(|faults| faults.delay.as_ref());
+fn first_wait(routing: &Arc<PortRouting>, rule: Option<&str>) -> Option<Wait> {
+    let delay = routing.request_policy()?.spec.faults_for(rule).and_then(|faults| faults.delay.as_ref());
     let delay = delay.filter(|delay| rand::random_range(0..100) < delay.percent);
     let delay = delay.and_then(|delay| delay.duration.non_zero());
     if delay.is_none() && routing.service.circuit_breaker.is_none() {

@@ -14,7 +14,7 @@ use sealane_route::filter::{Filters, HeaderModifier};
 use sealane_route::matcher::MatchedRule;
 use sealane_route::matches::RouteRequest;
 use sealane_route::policy::{Affinity, grpc_code};
-use sealane_route::table::{ActivePolicy, Backend};
+use sealane_route::table::{ActivePolicy, Backend, Rule};
 use std::sync::Arc;
 
 /// The gRPC status `UNAVAILABLE`.
@@ -72,8 +72,9 @@ pub(super) fn decide(
         decision.apply_rule(snapshot, routing, matched, request);
     }
     if !decision.is_answered() {
-        decision.policy = RequestPolicy::new(routing, matched.map(|matched| matched.rule));
-        routing.request_policy().into_iter().for_each(|policy| decision.inject_error(policy));
+        let rule = matched.map(|matched| matched.rule);
+        decision.policy = RequestPolicy::new(routing, rule);
+        routing.request_policy().into_iter().for_each(|policy| decision.inject_error(policy, rule));
     }
     if decision.is_answered() {
         decision.mirrors.clear();
@@ -181,8 +182,11 @@ impl RouteDecision {
         }
     }
 
-    fn inject_error(&mut self, policy: &ActivePolicy) {
-        let abort = policy.spec.faults.as_ref().and_then(|faults| faults.abort.as_ref());
+    fn inject_error(&mut self, policy: &ActivePolicy, rule: Option<&Rule<Backend>>) {
+        let abort = policy
+            .spec
+            .faults_for(rule.and_then(|rule| rule.name.as_deref()))
+            .and_then(|faults| faults.abort.as_ref());
         if let Some(abort) = abort.filter(|abort| rand::random_range(0..100) < abort.percent) {
             let status = StatusCode::from_u16(abort.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
             let grpc_status = abort.grpc_code.as_deref().and_then(grpc_code).unwrap_or(GRPC_UNAVAILABLE);

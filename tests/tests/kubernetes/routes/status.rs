@@ -137,7 +137,7 @@ async fn invalid_policy_is_rejected_or_gets_a_condition(plane: &ControlPlane) ->
         "retries": {"budgetPercent": 20, "minPerSecond": 1, "grpcCodes": ["UNAVAILABLE"], "grpcAttempts": 10},
         "circuitBreaker": {"maxRequests": 10, "maxPending": 1, "consecutiveErrors": 5},
         "rateLimit": {"requestsPerSecond": 500, "perCaller": 100},
-        "faults": {"delay": {"percent": 10, "duration": "2s"}, "abort": {"percent": 1, "status": 503, "grpcCode": "INTERNAL"}},
+        "faults": {"rules": ["test"], "delay": {"percent": 10, "duration": "2s"}, "abort": {"percent": 1, "status": 503, "grpcCode": "INTERNAL"}},
     });
     plane.apply(&policy(every_field)).await?;
     expect_conditions(plane, "TrafficPolicy", &ACCEPTED[..1]).await?;

@@ -52,6 +52,21 @@ async fn faults_delay_and_fail_requests() {
 }
 
 #[tokio::test]
+async fn faults_with_rules_spare_the_other_requests() {
+    let (mut mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
+    let route = http_route(
+        "{name: test, matches: [{method: DELETE}], timeouts: {request: 20ms}, backendRefs: [CART]}, {backendRefs: [CART]}",
+    );
+    for (fault, status) in
+        [("abort: {percent: 100, status: 418}", "418"), ("delay: {percent: 100, duration: 1h}", "504")]
+    {
+        mesh.set_routing(&[policy(&format!("faults: {{rules: [test], {fault}}}")), route.clone()], &[]);
+        assert_eq!(mesh.connect().await.call(&GET.replace("GET", "DELETE")).await, status);
+        app.exchange(&mut mesh.connect().await, GET, OK).await;
+    }
+}
+
+#[tokio::test]
 async fn affinity_keeps_a_key_at_one_pod() {
     let apps = [named_app("a").await, named_app("b").await, named_app("c").await];
     for topology in [Topology::Direct, Topology::Gateway] {
