@@ -17,6 +17,7 @@ mod mesh;
 mod policies;
 mod scan;
 mod split;
+pub mod untyped_objects;
 pub mod validate;
 mod watch;
 mod yaml;

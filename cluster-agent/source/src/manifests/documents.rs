@@ -284,7 +284,7 @@ fn refine_error_field<T: LenientDeserialize>(
 }
 
 /// The error for a template placeholder in the text, if there is one.
-fn template_error(text: &str) -> Option<FieldError> {
+pub(super) fn template_error(text: &str) -> Option<FieldError> {
     let line = text.lines().position(|line| line.contains("{{"))? + 1;
     let reason =
         format!("line {line} has a placeholder of a template: render it first, as `helm template` does");

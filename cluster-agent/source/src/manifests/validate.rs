@@ -1,11 +1,10 @@
 //! Checks a file's Sealane objects and routes with the agent's parsers, for `sealane validate`. It needs no cluster, so it
 //! does not check what a reference points to.
 
-use super::documents::{ParsedDocument, offset_line_number, parse_document};
-use super::locate::line_of;
-use super::split::{ObjectText, split_objects};
+use super::documents::{ParsedDocument, parse_document};
+use super::untyped_objects::ManifestText;
 use super::yaml::untyped;
-use super::{MAX_DOCUMENTS, MAX_FOLDERS, encoding, scan};
+use super::{MAX_FOLDERS, scan};
 use sealane_agent_model::index::policy::header_errors;
 use sealane_agent_model::index::{FieldError, FieldErrors, IndexedObject, describe_parse_error};
 use sealane_core::text::is_likely_typo;
@@ -51,13 +50,12 @@ pub fn manifest_files(folder: &Path) -> Result<Vec<PathBuf>, String> {
 /// Fails if the file has too many documents.
 pub fn validate(path: &Path, bytes: Vec<u8>, extra: ExtraCheck) -> Result<Vec<ValidatedObject>, String> {
     let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-    let text = encoding::decode(bytes);
-    let pieces = split_objects(&text, MAX_DOCUMENTS)
-        .ok_or_else(|| format!("holds more than {MAX_DOCUMENTS} documents"))?;
-    let validated = pieces.iter().map(|piece| {
-        let whole: Value = untyped(&piece.text).unwrap_or_default();
-        let errors = check(parse_document(&piece.text, is_json), &whole, extra);
-        let located = |errors: FieldErrors| errors.into_iter().map(|e| locate(&text, piece, e)).collect();
+    let text = ManifestText::decode(bytes);
+    let objects = text.objects()?;
+    let validated = objects.iter().map(|object| {
+        let whole: Value = untyped(object.text()).unwrap_or_default();
+        let errors = check(parse_document(object.text(), is_json), &whole, extra);
+        let located = |errors: FieldErrors| errors.into_iter().map(|e| object.locate(e)).collect();
         ValidatedObject { object: display_name(&whole), errors: errors.map(located) }
     });
     Ok(validated.collect())
@@ -181,35 +179,6 @@ fn route_errors(object: &RoutingObject) -> FieldErrors {
         errors.push(FieldError::new(format!("metadata.annotations[{SCOPE_ANNOTATION}]"), reason));
     }
     errors
-}
-
-/// Finds an error's line in the file, and makes its field and reason relative to the file.
-fn locate(
-    file: &str,
-    piece: &ObjectText<'_>,
-    FieldError { field, reason }: FieldError,
-) -> (usize, FieldError) {
-    // A List with anchors or in flow style is converted to JSON, so its items have no lines of their own.
-    let is_converted = !piece.list_path.is_empty() && !piece.text.trim().contains('\n');
-    let in_list = || {
-        let list: String = file.split_inclusive('\n').skip(piece.lines).collect();
-        line_of(&list, &format!("{}.{field}", piece.list_path))
-    };
-    let first_line = || {
-        let has_content = |line: &str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
-        piece.text.lines().position(has_content).unwrap_or(0) + 1
-    };
-    let line = if is_converted { in_list() } else { parser_line(&reason) };
-    let line = line.or_else(|| line_of(&piece.text, &field)).unwrap_or_else(first_line);
-    let reason =
-        if parser_line(&reason).is_some() { offset_line_number(&reason, piece.lines) } else { reason };
-    (piece.lines + line, FieldError { field, reason })
-}
-
-/// The line that a syntax or encoding error states.
-fn parser_line(reason: &str) -> Option<usize> {
-    let rest = reason.strip_prefix("line ").or_else(|| Some(reason.rsplit_once("(line ")?.1))?;
-    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
 #[cfg(test)]
