@@ -22,6 +22,7 @@ use crate::commands::watch::WatchArgs;
 use crate::commands::what_if::WhatIfArgs;
 use crate::completion::{self, Shell};
 use crate::controller::KubernetesCommand;
+use crate::convert::{self, ConvertArgs};
 use crate::dns::DnsCommand;
 use crate::install::cluster_add::AddArgs;
 use crate::install::{self, InstallArgs};
@@ -213,6 +214,9 @@ pub enum Command {
     /// Check routes, policies and exports in files, and name the line and field of each error. Works offline.
     #[command(after_help = validate::HELP, args = unused_globals::but_output())]
     Validate(ValidateArgs),
+    /// Convert the configuration of Istio, Linkerd, SMI or Consul to routes and policies, and name each difference. Works offline.
+    #[command(after_help = convert::HELP, args = unused_globals::but_output())]
+    Convert(ConvertArgs),
     /// List the sidecars, workers and gateways of a Kubernetes cluster with their versions, and show which are outdated.
     #[command(after_help = proxies::HELP, args = unused_globals::but_output())]
     Proxies(ProxiesArgs),
@@ -313,6 +317,7 @@ impl Command {
             | Command::Problem { .. }
             | Command::Proxies(_)
             | Command::Check(_)
+            | Command::Convert(_)
             | Command::Validate(_) => true,
             _ => false,
         }

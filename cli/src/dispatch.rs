@@ -9,7 +9,7 @@ use crate::commands::{clusters, explain, history, services, status, what_if};
 use crate::controller::{self, KubernetesCommand};
 use crate::k8s::hub::{HubCluster, ServerAccess};
 use crate::options::GlobalArgs;
-use crate::{backup, commands, completion, dns, install, uninstall, validate};
+use crate::{backup, commands, completion, convert, dns, install, uninstall, validate};
 use anyhow::{Context, Result, bail, ensure};
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::exit::CommandFailure;
@@ -78,6 +78,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Dns(command) => run_single_threaded(dns::run(command, global.output))?,
         Command::Proxies(args) => run_single_threaded(commands::proxies::run(&args, global.output))?,
         Command::Check(args) => return run_single_threaded(commands::check::run(global, *args)),
+        Command::Convert(args) => return convert::run(&args, global.output),
         Command::Validate(args) => return validate::run(&args, global.output),
         Command::Demo(args) => return run_multi_threaded_logged("warn", sealane_demo::run(args)),
         command => run_single_threaded(administer(global, command))?,

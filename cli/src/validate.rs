@@ -1,17 +1,16 @@
-//! `sealane validate`: checks files offline. This module reads the files and prints the result; the agent's parsers decide.
+//! `sealane validate`: checks files offline. This module prints the result; the agent's parsers decide.
 
 use crate::controller::admission_error;
-use anyhow::{Result, anyhow, ensure};
+use crate::manifest_input;
+use anyhow::{Result, ensure};
 use clap::Args;
-use sealane_agent::validate::{MAX_MANIFEST_BYTES, ValidatedObject, manifest_files, validate};
+use sealane_agent::validate::{ValidatedObject, validate};
 use sealane_agent_model::index::{FieldError, FieldErrors};
 use sealane_client::output::{self, OutputFormat};
 use sealane_core::text::one_line;
-use sealane_runtime::error_text::describe_io_error;
 use serde::Serialize;
 use serde_json::Value;
 use std::fmt;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -61,7 +60,7 @@ impl fmt::Display for ValidationError {
 
 impl ValidationReport {
     fn add(&mut self, path: &Path, result: Result<Vec<ValidatedObject>, String>) {
-        let file = if path == Path::new("-") { "<stdin>".to_owned() } else { path.display().to_string() };
+        let file = manifest_input::display_name(path);
         let objects = result.unwrap_or_else(|reason| {
             self.errors.push(ValidationError {
                 file: file.clone(),
@@ -102,30 +101,15 @@ impl ValidationReport {
 /// Fails if the input has no objects, which usually means that the program that wrote it failed.
 pub fn run(args: &ValidateArgs, format: OutputFormat) -> Result<ExitCode> {
     let mut report = ValidationReport::default();
-    for path in &args.file {
-        let is_folder = path != Path::new("-") && path.is_dir();
-        let files = if is_folder { manifest_files(path) } else { Ok(vec![path.clone()]) };
-        for file in files.map_err(|reason| anyhow!("{}: {reason}", path.display()))? {
-            report.add(&file, read(&file).and_then(|bytes| validate(&file, bytes, check_admission)));
-        }
+    for file in manifest_input::files(&args.file)? {
+        report.add(
+            &file,
+            manifest_input::read(&file).and_then(|bytes| validate(&file, bytes, check_admission)),
+        );
     }
     ensure!(report.checked + report.skipped + report.errors.len() > 0, "the input has no objects");
     output::print(format, &report, ValidationReport::text)?;
     Ok(if report.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Reads a file, a pipe or standard input.
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let unreadable = |error| format!("cannot be read: {}", describe_io_error(&error));
-    let input: Box<dyn Read> = match path == Path::new("-") {
-        true => Box::new(std::io::stdin()),
-        false => Box::new(std::fs::File::open(path).map_err(unreadable)?),
-    };
-    let mut bytes = Vec::new();
-    match input.take(MAX_MANIFEST_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64 {
-        size if size > MAX_MANIFEST_BYTES => Err(format!("is larger than {} MiB", MAX_MANIFEST_BYTES >> 20)),
-        _ => Ok(bytes),
-    }
 }
 
 fn check_admission(object: &Value) -> Option<FieldErrors> {

@@ -71,6 +71,18 @@ pub struct Pattern {
 }
 
 impl Pattern {
+    /// The expression as it was written.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// Whether the whole value matches.
+    #[must_use]
+    pub fn is_match(&self, value: &[u8]) -> bool {
+        self.regex.is_match(value)
+    }
+
     /// The expression with its anchors.
     pub(crate) fn anchored(&self) -> &str {
         self.regex.as_str()
@@ -127,7 +139,7 @@ impl ValueMatch {
     fn matches(&self, value: &[u8]) -> bool {
         match self {
             ValueMatch::Exact(text) => text.as_bytes() == value,
-            ValueMatch::Regex(pattern) => pattern.regex.is_match(value),
+            ValueMatch::Regex(pattern) => pattern.is_match(value),
         }
     }
 

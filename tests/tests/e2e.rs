@@ -15,6 +15,8 @@ mod capture;
 mod check;
 #[path = "e2e/completion.rs"]
 mod completion;
+#[path = "e2e/convert.rs"]
+mod convert;
 #[path = "e2e/demo.rs"]
 mod demo;
 #[path = "e2e/dns.rs"]

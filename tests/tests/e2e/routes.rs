@@ -138,6 +138,28 @@ fn a_policy_spills_to_the_next_cluster_and_returns() {
 /// The cluster IP of `shop/cart`. Nothing listens on it, so only the sidecar can take a connection.
 const CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 50);
 
+/// Gives `shop/cart` a cluster IP, and starts a meshed pod whose sidecar gets the connections to it.
+pub(crate) async fn start_capturing_caller(
+    lab: &LocalLab,
+    cluster: &mut LabCluster,
+    cluster_ip: Ipv4Addr,
+) -> Result<()> {
+    cluster
+        .apply("cart", &(manifests::service("shop", "cart", 80) + &format!("  clusterIP: {cluster_ip}\n")))?;
+    let mut caller = LocalPodSpec::client("caller", "caller", lab.address(8, 100), 15_008).meshed();
+    caller.options = vec!["--capture=127.0.0.1:15001".to_owned()];
+    cluster.start_pod(caller).await?;
+    namespace::apply_nft_rules(&format!(
+        "table ip capture {{
+           chain output {{
+             type nat hook output priority -100;
+             meta mark 0x5ea1 return
+             ip daddr {cluster_ip} meta l4proto tcp redirect to :15001
+           }}
+         }}"
+    ))
+}
+
 /// Runs `inside_the_namespace` in its own network namespace, where it can redirect the cluster IP to the sidecar.
 #[test]
 fn a_route_splits_the_calls_to_a_cluster_ip() {
@@ -167,18 +189,7 @@ fn inside_the_namespace() {
             let pod = LocalPodSpec::server(name, "cart", lab.address(8, host), 8080, 15_008);
             east.start_pod(pod.meshed().of(name)).await?;
         }
-        let mut caller = LocalPodSpec::client("caller", "caller", lab.address(8, 100), 15_008).meshed();
-        caller.options = vec!["--capture=127.0.0.1:15001".to_owned()];
-        east.start_pod(caller).await?;
-        namespace::apply_nft_rules(&format!(
-            "table ip capture {{
-               chain output {{
-                 type nat hook output priority -100;
-                 meta mark 0x5ea1 return
-                 ip daddr {CLUSTER_IP} meta l4proto tcp redirect to :15001
-               }}
-             }}"
-        ))?;
+        start_capturing_caller(lab, &mut east, CLUSTER_IP).await?;
         let mut meter = open_meter((CLUSTER_IP, 80).into()).await?;
         for percent in [50, 100] {
             east.apply("route", &canary::route("cart", VERSIONS, percent, false))?;

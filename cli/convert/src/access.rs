@@ -1,0 +1,283 @@
+//! Builds AccessPolicies.
+//!
+//! Invariant: they admit no caller that their sources refuse. A policy whose source has an error admits nobody. The rules of all
+//! policies add up, so a denial that cannot be converted empties every policy that may select the same pods.
+
+use crate::field::{Field, InputObject};
+use crate::inventory::{Inventory, Labels};
+use crate::matches::{RequestMatch, TextMatch};
+use crate::output::{Output, SEALANE_VERSION, manifest};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const MAX_RULES_PER_POLICY: usize = 64;
+/// The most rules of one source, which may multiply its callers by its operations.
+pub(crate) const MAX_RULES: usize = 1024;
+/// An empty list of rules is invalid, so a policy that admits nobody names this identity. No cluster can have its domain.
+const NOBODY: &str = "spiffe://nobody.invalid/nobody";
+
+/// The pods that a policy applies to.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PodScope {
+    /// `None` for all namespaces.
+    pub(crate) namespace: Option<String>,
+    pub(crate) labels: Labels,
+    pub(crate) expressions: Vec<Value>,
+}
+
+impl PodScope {
+    pub(crate) fn new(namespace: &str, labels: Labels) -> Self {
+        PodScope { namespace: Some(namespace.to_owned()), labels, expressions: Vec::new() }
+    }
+
+    pub(crate) fn may_overlap(&self, other: &PodScope) -> bool {
+        self.namespace.as_ref().zip(other.namespace.as_ref()).is_none_or(|(own, others)| own == others)
+            && self
+                .labels
+                .iter()
+                .all(|(name, value)| other.labels.get(name).is_none_or(|others| others == value))
+    }
+}
+
+/// The identity of a ServiceAccount in any cluster. Either part may have a wildcard.
+pub(crate) fn identity(namespace: &str, account: &str) -> String {
+    format!("*/ns/{namespace}/sa/{account}")
+}
+
+/// A rule that admits callers. An empty list matches everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct AccessRule {
+    pub(crate) identities: Vec<String>,
+    pub(crate) namespaces: Vec<String>,
+    pub(crate) ports: Vec<u16>,
+    pub(crate) methods: Vec<String>,
+    pub(crate) paths: Vec<String>,
+}
+
+impl AccessRule {
+    pub(crate) fn for_identities(identities: Vec<String>) -> Self {
+        AccessRule { identities, ..AccessRule::default() }
+    }
+
+    /// Limits the rule to the requests of one match. Reports a match that an AccessPolicy cannot express.
+    pub(crate) fn for_requests(&self, field: &Field<'_>, matched: &RequestMatch) -> Self {
+        if !matched.headers.is_empty() || !matched.query.is_empty() {
+            field.fail("an AccessPolicy cannot depend on headers or query parameters");
+        }
+        AccessRule {
+            methods: matched.method.iter().cloned().collect(),
+            paths: path_patterns(field, &matched.path),
+            ..self.clone()
+        }
+    }
+
+    fn is_http(&self) -> bool {
+        !self.methods.is_empty() || !self.paths.is_empty()
+    }
+
+    fn admits_plaintext(&self) -> bool {
+        self.identities.is_empty() && self.namespaces.is_empty()
+    }
+
+    fn to_json(&self) -> Value {
+        let identities = if self.admits_plaintext() { vec!["*".to_owned()] } else { self.identities.clone() };
+        let AccessRule { namespaces, ports, methods, paths, .. } = self;
+        let rule = json!({"identities": identities, "namespaces": namespaces, "ports": ports, "methods": methods, "paths": paths});
+        if self.is_http() { json!({"http": rule}) } else { rule }
+    }
+}
+
+/// The patterns for the paths that meet a condition, or for a part of them. No pattern means every path.
+pub(crate) fn path_patterns(field: &Field<'_>, path: &TextMatch) -> Vec<String> {
+    match path {
+        TextMatch::Exact(path) if !path.contains('*') => vec![path.clone()],
+        TextMatch::Prefix(prefix) | TextMatch::Segments(prefix) if prefix.is_empty() => Vec::new(),
+        TextMatch::Prefix(prefix) if prefix.ends_with('/') => vec![format!("{prefix}*")],
+        TextMatch::Prefix(prefix) | TextMatch::Segments(prefix) => {
+            if matches!(path, TextMatch::Prefix(_)) {
+                field.warn(format!("admits only {prefix} and the paths below {prefix}/"));
+            }
+            vec![prefix.clone(), format!("{prefix}/*")]
+        }
+        _ => {
+            field.fail("an AccessPolicy can name only a whole path or a prefix");
+            Vec::new()
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct AccessPolicy<'a> {
+    /// Where findings about the whole policy are reported. Its object gives the name.
+    pub(crate) field: Field<'a>,
+    /// The other objects that the rules come from.
+    pub(crate) references: Vec<&'a InputObject>,
+    pub(crate) scope: PodScope,
+    pub(crate) rules: Vec<AccessRule>,
+    pub(crate) is_audit: bool,
+}
+
+impl<'a> AccessPolicy<'a> {
+    pub(crate) fn new(field: &Field<'a>, scope: PodScope, rules: Vec<AccessRule>) -> Self {
+        AccessPolicy { field: field.clone(), references: Vec::new(), scope, rules, is_audit: false }
+    }
+
+    /// Whether the policy refuses any caller.
+    fn is_restrictive(&self) -> bool {
+        !self.is_audit && !self.rules.contains(&AccessRule::default())
+    }
+
+    /// Gives the HTTP rules without ports those of the pods' Services.
+    fn add_ports(&mut self, inventory: &Inventory<'_>) {
+        let lacks_ports = |rule: &AccessRule| rule.is_http() && rule.ports.is_empty();
+        if !self.rules.iter().any(lacks_ports) {
+            return;
+        }
+        let all = inventory.pod_ports(self.scope.namespace.as_deref(), &self.scope.labels);
+        let ports: Vec<u16> = all.iter().filter(|(_, is_http)| *is_http).map(|(port, _)| *port).collect();
+        if ports.is_empty() {
+            self.field.fail(
+                "a rule with methods or paths needs the pods' HTTP ports: add their Service to the input, and their Deployment \
+                 if the Service's targetPort is a name",
+            );
+        }
+        self.rules.iter_mut().filter(|rule| lacks_ports(rule)).for_each(|rule| rule.ports.clone_from(&ports));
+    }
+
+    fn manifests(&self, inventory: &Inventory<'_>) -> Vec<Value> {
+        let nobody = [AccessRule::for_identities(vec![NOBODY.to_owned()])];
+        let rules = if self.rules.is_empty() { &nobody[..] } else { &self.rules };
+        // Only Strict keeps plaintext callers from bypassing the rules.
+        let (mode, mtls) = (self.is_audit.then_some("Audit"), self.is_restrictive().then_some("Strict"));
+        let spec = |rules: &[AccessRule]| json!({"mode": mode, "mtls": mtls, "rules": rules.iter().map(AccessRule::to_json).collect::<Value>()});
+        rules
+            .chunks(MAX_RULES_PER_POLICY)
+            .map(|rules| policy_manifest(inventory, self.field.object, &self.scope, spec(rules)))
+            .collect()
+    }
+}
+
+fn policy_manifest(
+    inventory: &Inventory<'_>,
+    source: &InputObject,
+    scope: &PodScope,
+    mut spec: Value,
+) -> Value {
+    spec["podSelector"] = json!({"matchLabels": scope.labels, "matchExpressions": scope.expressions});
+    let namespace = scope.namespace.as_ref().unwrap_or(&inventory.options.agent_namespace);
+    manifest(SEALANE_VERSION, "AccessPolicy", (namespace, &source.name), spec)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct AccessPolicies<'a> {
+    policies: Vec<AccessPolicy<'a>>,
+    /// The pods that must admit nobody, each with the field that denies their callers.
+    closed: Vec<(Field<'a>, PodScope)>,
+    /// Whether pods reject plaintext callers.
+    mtls: Vec<(Field<'a>, PodScope, bool)>,
+}
+
+impl<'a> AccessPolicies<'a> {
+    pub(crate) fn add(&mut self, policy: AccessPolicy<'a>) {
+        self.policies.push(policy);
+    }
+
+    /// Makes the pods admit nobody, whatever other policies say.
+    pub(crate) fn close(&mut self, field: &Field<'a>, scope: PodScope) {
+        self.closed.push((field.clone(), scope.clone()));
+        self.add(AccessPolicy::new(field, scope, Vec::new()));
+    }
+
+    pub(crate) fn set_mtls(&mut self, field: &Field<'a>, scope: PodScope, is_strict: bool) {
+        self.mtls.push((field.clone(), scope, is_strict));
+    }
+
+    pub(crate) fn finish(mut self, inventory: &Inventory<'_>) -> Vec<Value> {
+        let is_movable = |field: &Field<'_>, scope: &PodScope| {
+            let is_reserved = scope.namespace.as_ref() == Some(&inventory.options.agent_namespace);
+            if is_reserved {
+                field.fail("is in the agent's namespace, where an AccessPolicy applies to all namespaces");
+            }
+            !is_reserved
+        };
+        self.policies.retain(|policy| is_movable(&policy.field, &policy.scope));
+        self.mtls.retain(|(field, scope, _)| is_movable(field, scope));
+        let mut objects = Vec::new();
+        for policy in &mut self.policies {
+            let mut denials = self
+                .closed
+                .iter()
+                .filter(|(_, scope)| !policy.rules.is_empty() && scope.may_overlap(&policy.scope));
+            if let Some((denial, _)) = denials.next() {
+                policy.field.fail(format!("its rules may admit callers that {} denies", denial.object));
+            }
+            if let Some(failed) = policy.references.iter().find(|object| object.has_errors()) {
+                policy.field.fail(format!("depends on {failed}, which has errors"));
+            }
+            objects.extend(finish_policy(policy, inventory));
+        }
+        let mut restricted = BTreeMap::<_, Vec<_>>::new();
+        for policy in self.policies.iter().filter(|policy| policy.is_restrictive()) {
+            restricted.entry(policy.scope.namespace.as_ref()).or_default().push(policy);
+        }
+        for policy in self.policies.iter().filter(|policy| policy.is_audit) {
+            if let Some(other) =
+                restricted.values().flatten().find(|other| other.scope.may_overlap(&policy.scope))
+            {
+                policy.field.warn(format!(
+                    "admits and reports nobody at the pods that {} selects too",
+                    other.field.object
+                ));
+            }
+        }
+        for (field, scope, is_strict) in &self.mtls {
+            let is_strict = *is_strict || field.object.has_errors();
+            // A policy of a namespace wins over one for all namespaces, so only the latter can be left as it is.
+            let mut nearby = [scope.namespace.as_ref(), None]
+                .into_iter()
+                .filter_map(|namespace| restricted.get(&namespace))
+                .flatten();
+            match nearby.find(|policy| !is_strict && policy.scope.may_overlap(scope)) {
+                Some(policy) => field.warn(format!(
+                    "is left out: plaintext callers would bypass the rules of {}",
+                    policy.field.object
+                )),
+                None => {
+                    let spec = json!({"mtls": if is_strict { "Strict" } else { "Permissive" }});
+                    objects.extend(
+                        Some(policy_manifest(inventory, field.object, scope, spec))
+                            .filter(|it| Output::check(field, it)),
+                    );
+                }
+            }
+        }
+        objects
+    }
+}
+
+fn finish_policy(policy: &mut AccessPolicy<'_>, inventory: &Inventory<'_>) -> Vec<Value> {
+    policy.rules.dedup();
+    policy.add_ports(inventory);
+    if policy.rules.len() > MAX_RULES {
+        policy.field.fail(format!("gives more than {MAX_RULES} rules"));
+    }
+    if !policy.field.object.has_errors() {
+        let manifests = policy.manifests(inventory);
+        if manifests.iter().all(|manifest| Output::check(&policy.field, manifest)) {
+            if policy.is_restrictive() && policy.rules.iter().any(AccessRule::admits_plaintext) {
+                policy.field.warn("gets mtls: Strict, so plaintext callers are refused");
+            }
+            return manifests;
+        }
+    }
+    policy.rules.clear();
+    let closed: Vec<Value> =
+        policy.manifests(inventory).into_iter().filter(|it| Output::check(&policy.field, it)).collect();
+    let outcome = if closed.is_empty() || policy.is_audit {
+        "no AccessPolicy protects its pods"
+    } else {
+        "its AccessPolicy admits nobody"
+    };
+    policy.field.object.root().fail(format!("is not converted: {outcome}"));
+    closed
+}

@@ -1,0 +1,178 @@
+//! Converts the configuration of Istio, Linkerd, SMI and Consul to Gateway API routes and Sealane's policies.
+//!
+//! Invariants: every field of a converted object is either read or reported. An AccessPolicy admits no caller that its source
+//! refuses. Every object of the result passes `sealane validate`. There is no I/O.
+
+mod access;
+mod consul;
+mod field;
+mod inventory;
+mod istio;
+mod linkerd;
+mod matches;
+mod output;
+mod routes;
+mod smi;
+
+#[cfg(test)]
+mod tests;
+
+use field::InputObject;
+use inventory::Inventory;
+use output::Output;
+use sealane_agent_source::manifests::untyped_objects::{ManifestText, UntypedObject};
+use serde::Serialize;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// The most bytes of all files together.
+pub const MAX_INPUT_BYTES: usize = 64 << 20;
+/// The most objects of all files together.
+pub const MAX_OBJECTS: usize = 20_000;
+/// The most findings that are listed for one object. Finding a line parses the object again.
+const MAX_FINDINGS_PER_OBJECT: usize = 50;
+/// The API groups of the other meshes end like this.
+const MESH_GROUPS: [&str; 4] = [".istio.io", "linkerd.io", ".smi-spec.io", "consul.hashicorp.com"];
+/// The groups whose objects all restrict access.
+const ACCESS_GROUPS: [&str; 3] = ["security.istio.io", "rbac.istio.io", "authentication.istio.io"];
+/// The kinds that are converted only where another object refers to them.
+const REFERENCED_KINDS: [&str; 4] =
+    ["MeshTLSAuthentication", "NetworkAuthentication", "HTTPRouteGroup", "TCPRoute"];
+
+/// What the input does not say about the cluster.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The namespace of objects that name none.
+    pub namespace: String,
+    /// The trust domain in the other mesh's identities.
+    pub trust_domain: String,
+    /// The namespace whose Istio policies apply to all namespaces.
+    pub istio_root_namespace: String,
+    /// The namespace whose AccessPolicies apply to all namespaces.
+    pub agent_namespace: String,
+}
+
+/// How a finding affects its object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The object is not converted.
+    Error,
+    /// The result behaves differently.
+    Warning,
+}
+
+/// A difference or an error, with its place in the input.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// Whether the object is converted.
+    pub severity: Severity,
+    /// The file's name.
+    pub file: String,
+    /// The line, from 1.
+    pub line: usize,
+    /// The object's kind, namespace and name.
+    pub object: String,
+    /// The field's path, unless the finding is about the whole object.
+    pub field: Option<String>,
+    /// What differs, or why the conversion failed.
+    pub reason: String,
+}
+
+/// The result for all files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Conversion {
+    /// The objects to apply, in this order.
+    pub objects: Vec<Value>,
+    /// The findings, in the order of the input.
+    pub findings: Vec<Finding>,
+}
+
+/// Converts the objects of these files, which are given with their names.
+///
+/// # Errors
+/// Fails if the input is empty, has a syntax error or exceeds a limit. An unreadable object may restrict access, so nothing is
+/// converted then.
+pub fn convert(files: Vec<(String, Vec<u8>)>, options: &Options) -> Result<Conversion, String> {
+    // Finding a line in a List of one line would parse the whole List each time.
+    let is_one_line = |bytes: &[u8]| !bytes.trim_ascii_end().iter().any(|byte| b"\r\n".contains(byte));
+    let one_line: BTreeSet<String> =
+        files.iter().filter(|(_, bytes)| is_one_line(bytes)).map(|(name, _)| name.clone()).collect();
+    let texts: Vec<_> = files.into_iter().map(|(name, bytes)| (name, ManifestText::decode(bytes))).collect();
+    let mut documents = Vec::new();
+    for (file, text) in &texts {
+        let objects = text.objects().map_err(|reason| format!("{file}: {reason}"))?;
+        documents.extend(objects.into_iter().map(|document| (file.as_str(), document)));
+        if documents.len() > MAX_OBJECTS {
+            return Err(format!(
+                "the input has more than {MAX_OBJECTS} objects: convert one namespace at a time"
+            ));
+        }
+    }
+    if documents.is_empty() {
+        return Err("the input has no objects".to_owned());
+    }
+    let parse = |(file, document): &(&str, UntypedObject<'_>)| match document.parse() {
+        Ok(value) => InputObject::new(value, &options.namespace)
+            .map_err(|reason| format!("{file}:{}: {reason}", document.line_of(""))),
+        Err(error) => {
+            let (line, error) = document.locate(error);
+            Err(format!("{file}:{line}: {}", error.reason))
+        }
+    };
+    let inputs = documents.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let objects = convert_objects(&inputs, options);
+    let findings = inputs.iter().zip(&documents).flat_map(|(input, (file, document))| {
+        findings(input, file, |field| if one_line.contains(*file) { 1 } else { document.line_of(field) })
+    });
+    Ok(Conversion { objects, findings: findings.collect() })
+}
+
+fn convert_objects(inputs: &[InputObject], options: &Options) -> Vec<Value> {
+    let inventory = Inventory::new(inputs, options);
+    let mut output = Output::new(&inventory);
+    istio::convert(&mut output);
+    linkerd::convert(&mut output);
+    smi::convert(&mut output);
+    consul::convert(&mut output);
+    for input in inventory.objects() {
+        if input.is_converted() {
+            input.report_unread();
+        } else if ACCESS_GROUPS.contains(&input.group.as_str()) {
+            input.root().fail("is not converted: this kind has no counterpart, and restricts access");
+        } else if MESH_GROUPS.iter().any(|group| input.group.ends_with(group)) {
+            let is_referenced = REFERENCED_KINDS.contains(&input.kind.as_str());
+            let cause = if is_referenced {
+                "no converted object refers to it"
+            } else {
+                "this kind has no counterpart"
+            };
+            input.root().warn(format!("is not converted: {cause}"));
+        }
+    }
+    output.finish()
+}
+
+fn findings(input: &InputObject, file: &str, line_of: impl Fn(&str) -> usize) -> Vec<Finding> {
+    let mut notes = input.notes();
+    if let Some(first_omitted) = notes.get(MAX_FINDINGS_PER_OBJECT) {
+        let rest = (
+            first_omitted.0,
+            String::new(),
+            format!("has {} more findings", notes.len() - MAX_FINDINGS_PER_OBJECT),
+        );
+        notes.truncate(MAX_FINDINGS_PER_OBJECT);
+        notes.push(rest);
+    }
+    let finding = |(severity, field, reason): (Severity, String, String)| Finding {
+        severity,
+        file: file.to_owned(),
+        line: line_of(&field),
+        object: input.to_string(),
+        field: Some(field).filter(|field| !field.is_empty()),
+        reason,
+    };
+    let mut findings: Vec<Finding> = notes.into_iter().map(finding).collect();
+    findings.sort_by_key(|finding| finding.line);
+    findings
+}

@@ -1,0 +1,271 @@
+//! Collects the converted objects. An object is printed only if none of its sources has an error.
+
+use crate::access::AccessPolicies;
+use crate::field::{Field, InputObject};
+use crate::inventory::{Inventory, Labels, Service, ServiceRef, list};
+use sealane_agent_source::manifests::validate::validate;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+pub(crate) const SEALANE_VERSION: &str = "sealane.dev/v1alpha1";
+const MAX_SERVICE_NAME_LENGTH: usize = 63;
+/// The order of the output: each object comes after those that it refers to.
+const KIND_ORDER: [&str; 7] =
+    ["Service", "ReferenceGrant", "HTTPRoute", "GRPCRoute", "TCPRoute", "TrafficPolicy", "AccessPolicy"];
+
+/// One field of a TrafficPolicy, such as `["retries", "budgetPercent"]`, with its source.
+type Setting<'a> = (Field<'a>, [&'static str; 2], Value);
+
+#[derive(Debug)]
+pub(crate) struct Output<'a> {
+    pub(crate) inventory: &'a Inventory<'a>,
+    pub(crate) access: AccessPolicies<'a>,
+    /// The object that steers a Service, by the Service and the route's namespace.
+    pub(crate) route_owners: BTreeMap<(ServiceRef, String), &'a InputObject>,
+    /// The Service from which each subset's Service is derived.
+    pub(crate) subset_parents: BTreeMap<ServiceRef, ServiceRef>,
+    /// The subsets' Services, by Service and subset, each with its source; `None` if one could not be derived.
+    subsets: BTreeMap<(ServiceRef, String), (&'a InputObject, Option<ServiceRef>)>,
+    grants: BTreeMap<(String, ServiceRef), Vec<&'a InputObject>>,
+    settings: BTreeMap<ServiceRef, Vec<Setting<'a>>>,
+    objects: Vec<(Vec<&'a InputObject>, Value)>,
+}
+
+impl<'a> Output<'a> {
+    pub(crate) fn new(inventory: &'a Inventory<'a>) -> Self {
+        Output {
+            inventory,
+            access: AccessPolicies::default(),
+            route_owners: BTreeMap::new(),
+            subset_parents: BTreeMap::new(),
+            subsets: BTreeMap::new(),
+            grants: BTreeMap::new(),
+            settings: BTreeMap::new(),
+            objects: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, sources: Vec<&'a InputObject>, object: Value) {
+        self.objects.push((sources, object));
+    }
+
+    /// Reports at `field` what `sealane validate` would say about an object. Returns whether it is valid.
+    pub(crate) fn check(field: &Field<'_>, object: &Value) -> bool {
+        let validated =
+            validate(Path::new("object.json"), object.to_string().into_bytes(), |_| None).unwrap_or_default();
+        let Some((_, error)) = validated.into_iter().find_map(|object| object.errors?.into_iter().next())
+        else {
+            return true;
+        };
+        // An earlier error is the cause.
+        if !field.object.has_errors() {
+            let (kind, name) = (
+                object["kind"].as_str().unwrap_or_default(),
+                error.field.rsplit('.').next().unwrap_or_default(),
+            );
+            field.fail(format!("gives an invalid {kind}: {name}: {}", error.reason));
+        }
+        false
+    }
+
+    /// Derives a Service for the pods of `service` that also have these labels.
+    pub(crate) fn add_subset(
+        &mut self,
+        field: &Field<'a>,
+        service: &ServiceRef,
+        subset: &str,
+        labels: Labels,
+    ) {
+        let key = (service.clone(), subset.to_owned());
+        if self.subsets.contains_key(&key) {
+            return field.warn(format!("is left out: {service} already has the subset {subset}"));
+        }
+        let derived = self.derive_service(field, service, subset, labels);
+        self.subset_parents.extend(derived.clone().map(|derived| (derived, service.clone())));
+        self.subsets.insert(key, (field.object, derived));
+    }
+
+    fn derive_service(
+        &mut self,
+        field: &Field<'a>,
+        service: &ServiceRef,
+        subset: &str,
+        labels: Labels,
+    ) -> Option<ServiceRef> {
+        let mut selector = self.inventory.selector(field, service)?;
+        if service.is_import
+            || labels.iter().any(|(name, value)| selector.get(name).is_some_and(|own| own != value))
+        {
+            field.fail(format!(
+                "needs a local Service whose selector agrees with these labels, and {service} is none"
+            ));
+            return None;
+        }
+        selector.extend(labels);
+        let spec = &self.inventory.service(service)?.object.value["spec"];
+        let is_free = |name: &ServiceRef| {
+            let is_same = |it: &Service<'_>| {
+                it.selector == selector && it.object.value["spec"]["ports"] == spec["ports"]
+            };
+            !self.subset_parents.contains_key(name) && self.inventory.service(name).is_none_or(is_same)
+        };
+        let names = ["", "-subset"]
+            .map(|suffix| ServiceRef::new(&service.namespace, &format!("{}-{subset}{suffix}", service.name)));
+        let is_valid = |name: &str| {
+            name.len() <= MAX_SERVICE_NAME_LENGTH
+                && !name.ends_with('-')
+                && name.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+        };
+        let Some(derived) = names.iter().find(|name| is_valid(&name.name) && is_free(name)) else {
+            field.fail(format!("cannot become {}: that name is invalid or taken", names[0]));
+            return None;
+        };
+        if self.inventory.service(derived).is_none() {
+            let port = |port: &Value| {
+                let fields = ["name", "protocol", "appProtocol", "port", "targetPort"];
+                fields.into_iter().map(|name| (name, port[name].clone())).collect::<Value>()
+            };
+            let spec =
+                json!({"selector": selector, "ports": list(&spec["ports"]).map(port).collect::<Value>()});
+            self.add(
+                vec![field.object],
+                manifest("v1", "Service", (&derived.namespace, &derived.name), spec),
+            );
+        }
+        Some(derived.clone())
+    }
+
+    /// The Service of the subset that `field` names, or else `service`. `definition` is the kind that defines subsets.
+    pub(crate) fn subset(&self, field: &Field<'_>, service: ServiceRef, definition: &str) -> ServiceRef {
+        let Some(subset) = field.text() else { return service };
+        match self.subsets.get(&(service.clone(), subset.to_owned())) {
+            Some((source, Some(derived))) if !source.has_errors() => return derived.clone(),
+            Some(_) => field.fail(format!("the subset {subset} of {service} is not converted")),
+            None => field.fail(format!(
+                "needs the {definition} with the subset {subset} of {service}: add it to the input"
+            )),
+        }
+        service
+    }
+
+    /// Lets the routes of `namespace` refer to a Service of another one.
+    pub(crate) fn grant(&mut self, source: &'a InputObject, namespace: &str, service: &ServiceRef) {
+        self.grants.entry((namespace.to_owned(), service.clone())).or_default().push(source);
+    }
+
+    /// Sets a field of a Service's TrafficPolicy. The first value holds. Returns whether it is this one.
+    pub(crate) fn set_policy(
+        &mut self,
+        field: &Field<'a>,
+        service: &ServiceRef,
+        path: [&'static str; 2],
+        value: Value,
+    ) -> bool {
+        let settings = self.settings.entry(service.clone()).or_default();
+        let is_taken = settings.iter().any(|(_, other, first)| *other == path && *first != value);
+        match is_taken {
+            true => field.warn(format!(
+                "is left out: the TrafficPolicy of {service} has another value for {}",
+                path.join(".")
+            )),
+            false => settings.push((field.clone(), path, value)),
+        }
+        !is_taken
+    }
+
+    pub(crate) fn retry_grpc(
+        &mut self,
+        field: &Field<'a>,
+        service: &ServiceRef,
+        codes: &[String],
+        attempts: Option<u32>,
+    ) {
+        self.set_policy(field, service, ["retries", "grpcCodes"], json!(codes));
+        self.set_policy(field, service, ["retries", "grpcAttempts"], json!(attempts.unwrap_or(1)));
+    }
+
+    pub(crate) fn finish(mut self) -> Vec<Value> {
+        for (service, mut settings) in std::mem::take(&mut self.settings) {
+            settings.retain(|(field, ..)| !field.object.has_errors());
+            let mut spec = json!({"targetRef": reference(&service, None, &service.namespace)});
+            settings.iter().for_each(|(_, [group, name], value)| spec[group][name] = value.clone());
+            let policy =
+                manifest(SEALANE_VERSION, "TrafficPolicy", (&service.namespace, &service.name), spec);
+            if settings.first().is_some_and(|(field, ..)| Output::check(field, &policy)) {
+                self.add(Vec::new(), policy);
+            }
+        }
+        for ((namespace, service), sources) in std::mem::take(&mut self.grants) {
+            let from = ["HTTPRoute", "TCPRoute"].map(
+                |kind| json!({"group": "gateway.networking.k8s.io", "kind": kind, "namespace": namespace}),
+            );
+            let spec = json!({"from": from, "to": [reference(&service, None, &service.namespace)]});
+            let name = format!("{}-from-{namespace}", service.name);
+            if sources.iter().any(|source| !source.has_errors()) {
+                self.add(
+                    Vec::new(),
+                    manifest(
+                        "gateway.networking.k8s.io/v1beta1",
+                        "ReferenceGrant",
+                        (&service.namespace, &name),
+                        spec,
+                    ),
+                );
+            }
+        }
+        let converted =
+            self.objects.into_iter().filter(|(sources, _)| !sources.iter().any(|it| it.has_errors()));
+        let mut objects: Vec<Value> =
+            converted.map(|(_, object)| object).chain(self.access.finish(self.inventory)).collect();
+        objects.sort_by_key(|object| KIND_ORDER.iter().position(|kind| object["kind"] == *kind));
+        make_names_unique(&mut objects, self.inventory);
+        objects
+    }
+}
+
+/// A route must not replace one of the input either, unless that one steers the Service of its own name.
+fn make_names_unique(objects: &mut [Value], inventory: &Inventory<'_>) {
+    let is_unrelated = |route: &&InputObject| {
+        let is_own = |parent: &Value| {
+            parent["kind"] == "Service" && (parent["name"] == route.name || route.is_converted())
+        };
+        route.group == "gateway.networking.k8s.io" && !list(&route.value["spec"]["parentRefs"]).any(is_own)
+    };
+    let key = |kind: &str, namespace: &str, name: &str| format!("{kind} {namespace}/{name}");
+    let mut taken: BTreeSet<_> =
+        inventory.objects().filter(is_unrelated).map(|it| key(&it.kind, &it.namespace, &it.name)).collect();
+    for object in objects {
+        let wanted = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        let mut names =
+            std::iter::once(wanted.clone()).chain((2..).map(|number| format!("{wanted}-{number}")));
+        let [kind, namespace] =
+            [&object["kind"], &object["metadata"]["namespace"]].map(|it| it.as_str().unwrap_or_default());
+        object["metadata"]["name"] = json!(names.find(|name| taken.insert(key(kind, namespace, name))));
+    }
+}
+
+/// An object without its empty fields.
+pub(crate) fn manifest(version: &str, kind: &str, (namespace, name): (&str, &str), mut spec: Value) -> Value {
+    prune(&mut spec);
+    json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": namespace}, "spec": spec})
+}
+
+fn prune(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(prune),
+        Value::Object(fields) => fields.retain(|_, value| {
+            prune(value);
+            !(value.is_null() || *value == json!([]) || *value == json!({}))
+        }),
+        _ => {}
+    }
+}
+
+/// A reference to a Service from an object in `namespace`.
+pub(crate) fn reference(service: &ServiceRef, port: Option<u16>, namespace: &str) -> Value {
+    let (group, kind) =
+        if service.is_import { ("multicluster.x-k8s.io", "ServiceImport") } else { ("", "Service") };
+    let namespace = Some(&service.namespace).filter(|own| *own != namespace);
+    json!({"group": group, "kind": kind, "namespace": namespace, "name": service.name, "port": port})
+}

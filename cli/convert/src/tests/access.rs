@@ -1,0 +1,219 @@
+//! AccessPolicies admit the same callers, or fewer.
+
+use super::*;
+
+const NOBODY: &str = "[{identities: ['spiffe://nobody.invalid/nobody']}]";
+const SERVER: &str = "linkerd:Server cart {podSelector: {matchLabels: {app: cart}}, port: 8080}";
+const ALLOW_WEB: &str = "AuthorizationPolicy all {rules: [{from: [{source: {namespaces: [web]}}]}]}";
+
+fn istio(fields: &str) -> String {
+    format!("AuthorizationPolicy cart {{selector: {{matchLabels: {{app: cart}}}}, {fields}}}")
+}
+
+fn linkerd_policy(name: &str, (kind, target): (&str, &str), authentication: &str) -> String {
+    format!(
+        "linkerd:AuthorizationPolicy {name} {{targetRef: {{kind: {kind}, name: {target}}}, requiredAuthenticationRefs: [{authentication}]}}"
+    )
+}
+
+fn linkerd_route(name: &str, matched: &str) -> String {
+    format!(
+        "linkerd:HTTPRoute {name} {{parentRefs: [{{kind: Server, name: cart}}], rules: [{{matches: [{matched}]}}]}}"
+    )
+}
+
+#[track_caller]
+fn assert_rules(objects: &[&str], rules: &str) {
+    let expected =
+        yaml(&format!("{{mtls: Strict, podSelector: {{matchLabels: {{app: cart}}}}, rules: {rules}}}"));
+    assert_eq!(*converted(objects).assert_findings(&[]).spec("AccessPolicy", "cart"), expected);
+}
+
+/// Asserts an error at this field, and that no policy admits anybody.
+#[track_caller]
+fn assert_fails_closed(objects: &[&str], field: &str) {
+    let conversion = converted(objects);
+    let is_reported = conversion
+        .findings
+        .iter()
+        .any(|it| it.severity == Severity::Error && it.field.as_deref() == Some(field));
+    assert!(is_reported && !conversion.objects.is_empty(), "{conversion:#?}");
+    for object in &conversion.objects {
+        assert_eq!(
+            (&object["spec"]["rules"], &object["spec"]["mtls"]),
+            (&yaml(NOBODY), &yaml("Strict")),
+            "{objects:?}"
+        );
+    }
+}
+
+#[test]
+fn istio_rules_keep_their_callers_and_operations() {
+    assert_rules(&[&istio("rules: []")], NOBODY);
+    assert_rules(&[&istio("action: DENY, rules: [{}]")], NOBODY);
+    let rules = "rules: [{from: [{source: {principals: [cluster.local/ns/shop/sa/web]}}, {source: {namespaces: ['prod-*']}}],
+        to: [{operation: {methods: [GET], paths: [/health, '/public/*']}}]}, {from: [{source: {namespaces: [bank]}}], to: [{operation: {ports: ['9090']}}]}]";
+    let http = "ports: [8080], methods: [GET], paths: [/health, '/public/*']";
+    let expected = format!(
+        "[{{http: {{identities: ['*/ns/shop/sa/web'], {http}}}}}, {{http: {{identities: ['*/ns/prod-*/sa/*'], {http}}}}}, {{namespaces: [bank], ports: [9090]}}]"
+    );
+    assert_rules(&[&istio(rules)], &expected);
+}
+
+#[test]
+fn an_istio_restriction_without_a_counterpart_admits_nobody() {
+    for (rule, field) in [
+        ("{when: [{key: source.ip, values: [10.0.0.1]}]}", "when"),
+        ("{form: [{source: {namespaces: [a]}}]}", "form"),
+        ("{from: {source: {namespaces: [a]}}}", "from"),
+        ("{from: [{source: {notNamespaces: [a]}}]}", "from[0].source.notNamespaces"),
+        ("{from: [{source: {principals: [other.example/ns/a/sa/b]}}]}", "from[0].source.principals[0]"),
+        ("{from: [{source: {principals: ['cluster.local/ns/*/sa/b']}}]}", "from[0].source.principals[0]"),
+        ("{to: [{operation: {paths: ['*/info']}}]}", "to[0].operation.paths[0]"),
+        ("{to: [{operation: {ports: [http]}}]}", "to[0].operation.ports[0]"),
+    ] {
+        assert_fails_closed(&[&istio(&format!("rules: [{rule}]"))], &format!("spec.rules[0].{field}"));
+    }
+    let without_service = "AuthorizationPolicy a {selector: {matchLabels: {app: till}}, rules: [{to: [{operation: {methods: [GET]}}]}]}";
+    assert_fails_closed(&[without_service], "spec");
+}
+
+#[test]
+fn a_denial_closes_every_policy_that_may_select_its_pods() {
+    let denial = istio("action: DENY, rules: [{to: [{operation: {methods: [DELETE]}}]}]");
+    assert_fails_closed(&[&denial, ALLOW_WEB], "spec.action");
+    let elsewhere = converted(&[&denial, &ALLOW_WEB.replace(" all ", " bank/all ")]);
+    assert_eq!(elsewhere.spec("AccessPolicy", "all")["rules"], yaml("[{namespaces: [web]}]"));
+}
+
+#[test]
+fn peer_authentication_opens_no_way_around_the_rules() {
+    let strict = converted(&["PeerAuthentication istio-system/default {mtls: {mode: STRICT}}"]);
+    assert_eq!(
+        strict.assert_findings(&[]).objects[0]["metadata"],
+        yaml("{name: default, namespace: sealane-system}")
+    );
+    assert_eq!(*strict.spec("AccessPolicy", "default"), yaml("mtls: Strict"));
+    let permissive =
+        "PeerAuthentication cart {selector: {matchLabels: {app: cart}}, mtls: {mode: PERMISSIVE}}";
+    assert_eq!(converted(&[permissive]).spec("AccessPolicy", "cart")["mtls"], "Permissive");
+    assert_eq!(converted(&[permissive, ALLOW_WEB]).assert_findings(&["spec"]).objects.len(), 1);
+    let one_port = converted(&[&permissive.replace("mtls:", "portLevelMtls: {8080: {mode: STRICT}}, mtls:")]);
+    assert_eq!(
+        one_port.assert_findings(&["!spec.portLevelMtls.8080"]).spec("AccessPolicy", "cart")["mtls"],
+        "Strict"
+    );
+}
+
+#[test]
+fn a_linkerd_server_gets_the_callers_of_its_authorizations() {
+    assert_rules(&[SERVER], NOBODY);
+    let identities = "linkerd:MeshTLSAuthentication web {identities: ['*.web.serviceaccount.identity.linkerd.cluster.local']}";
+    let older = "linkerd:ServerAuthorization b {server: {name: cart}, client: {meshTLS: {serviceAccounts: [{name: till}]}}}";
+    let policy = linkerd_policy("a", ("Server", "cart"), "{kind: MeshTLSAuthentication, name: web}");
+    let named_port = "Deployment cart {template: {metadata: {labels: {app: cart}}, spec: {containers: [{ports: [{name: api, containerPort: 8080}]}]}}}";
+    let rules = "[{identities: ['*/ns/web/sa/*'], ports: [8080]}, {identities: ['*/ns/shop/sa/till'], ports: [8080]}]";
+    assert_rules(&[&SERVER.replace("8080", "api"), named_port, identities, older, &policy], rules);
+    assert_fails_closed(&[SERVER, older, &policy], "spec.requiredAuthenticationRefs[0]");
+    let office = "linkerd:NetworkAuthentication office {networks: [{cidr: 10.1.0.0/16}]}";
+    assert_fails_closed(
+        &[
+            SERVER,
+            office,
+            &linkerd_policy("a", ("Server", "cart"), "{kind: NetworkAuthentication, name: office}"),
+        ],
+        "spec.networks",
+    );
+}
+
+#[test]
+fn a_linkerd_route_does_not_open_a_more_specific_one() {
+    let (read, policy) = (
+        linkerd_route("read", "{method: GET, path: {value: /items}}"),
+        linkerd_policy("a", ("HTTPRoute", "read"), "{kind: ServiceAccount, name: web}"),
+    );
+    let rules = "[{http: {identities: ['*/ns/shop/sa/web'], ports: [8080], methods: [GET], paths: [/items, '/items/*']}}]";
+    assert_rules(
+        &[SERVER, &read, &policy, &linkerd_route("write", "{method: PUT, path: {value: /items}}")],
+        rules,
+    );
+    assert_fails_closed(
+        &[SERVER, &read, &policy, &linkerd_route("secret", "{path: {value: /items/secret}}")],
+        "spec.rules[0].matches[0]",
+    );
+}
+
+#[test]
+fn a_traffic_target_selects_the_pods_of_its_service_account() {
+    let pods =
+        "Deployment a {selector: {matchLabels: {app: cart}}, template: {spec: {serviceAccountName: server}}}";
+    let target = "TrafficTarget cart {destination: {kind: ServiceAccount, name: server}, sources: [{kind: ServiceAccount, name: web}],
+        rules: [{kind: HTTPRouteGroup, name: api, matches: [read]}]}";
+    let group = "HTTPRouteGroup api {matches: [{name: read, pathRegex: '/items/.*', methods: [GET]}, {name: all, pathRegex: '.*'}]}";
+    let rules =
+        "[{http: {identities: ['*/ns/shop/sa/web'], ports: [8080], methods: [GET], paths: ['/items/*']}}]";
+    assert_rules(&[pods, target, group], rules);
+    let first_version =
+        "{apiVersion: specs.smi-spec.io/v1alpha1, kind: HTTPRouteGroup, metadata: {name: api},
+        matches: [{name: read, pathRegex: /items/, methods: [GET]}]}";
+    assert_rules(&[pods, target, first_version], rules);
+    assert_fails_closed(&[pods, target, &group.replace("/items/.*", "/items/[0-9]+")], "spec.rules[0]");
+}
+
+#[test]
+fn consul_intentions_have_no_exceptions() {
+    let intentions = |sources: &str| {
+        format!("consul:ServiceIntentions cart {{destination: {{name: cart}}, sources: [{sources}]}}")
+    };
+    let permissions = "{name: web, namespace: web, permissions: [{action: deny, http: {pathPrefix: /admin}}, {action: allow, http: {pathPrefix: /items/}}]}";
+    let rules = "[{http: {identities: ['*/ns/web/sa/web'], ports: [8080], paths: ['/items/*']}}]";
+    assert_rules(&[&intentions(&format!("{permissions}, {{name: '*', action: deny}}"))], rules);
+    assert_fails_closed(
+        &[&intentions(&permissions.replace("/items/", "/"))],
+        "spec.sources[0].permissions[1]",
+    );
+    assert_fails_closed(
+        &[&intentions("{name: web, action: deny}, {name: '*', action: allow}")],
+        "spec.sources[0]",
+    );
+    let everywhere =
+        "consul:ServiceIntentions all {destination: {name: '*'}, sources: [{name: web, action: allow}]}";
+    assert_fails_closed(&[&intentions("{name: web, action: deny}"), everywhere], "spec.sources[0]");
+}
+
+#[test]
+fn policies_that_restrict_each_other_do_not_add_up() {
+    let at_waypoint = "AuthorizationPolicy a {targetRefs: [{kind: Service, name: cart}], rules: [{to: [{operation: {methods: [GET]}}]}]}";
+    assert_fails_closed(&[at_waypoint, ALLOW_WEB], "spec");
+    let both = "linkerd:HTTPRoute a {parentRefs: [{kind: Server, name: cart}, {kind: Service, name: cart}],
+        rules: [{matches: [{headers: [{name: token, value: a}]}]}]}";
+    assert_fails_closed(
+        &[SERVER, both, &linkerd_policy("a", ("HTTPRoute", "a"), "{kind: ServiceAccount, name: web}")],
+        "spec",
+    );
+    let admin =
+        "Deployment admin {template: {metadata: {labels: {app: cart}}, spec: {serviceAccountName: admin}}}";
+    let target = "TrafficTarget a {destination: {name: cart}, sources: [{name: web}], rules: [{kind: TCPRoute, name: a}]}";
+    assert_fails_closed(&[admin, target, "TCPRoute a {}"], "spec.destination");
+}
+
+#[test]
+fn a_policy_keeps_to_its_own_pods_and_namespace() {
+    let unquoted = converted(&["AuthorizationPolicy a {selector: {matchLabels: {version: 1.0}}}"]);
+    assert_eq!(unquoted.spec("AccessPolicy", "a")["podSelector"]["matchLabels"]["version"], "1.0");
+    let wildcard = "consul:ServiceIntentions cart {destination: {name: cart, namespace: shop}, sources: [{name: '*', action: allow}]}";
+    assert_rules(&[wildcard], "[{identities: ['*/ns/shop/sa/*']}]");
+    let pod = "{apiVersion: v1, kind: Pod, metadata: {name: cart, labels: {app: cart},
+        annotations: {config.linkerd.io/default-inbound-policy: deny}}}";
+    assert_rules(&[pod], NOBODY);
+    for (object, finding) in [
+        (
+            "PeerAuthentication istio-system/a {selector: {matchLabels: {a: b}}, mtls: {mode: PERMISSIVE}}",
+            "spec",
+        ),
+        ("AuthorizationPolicy sealane-system/a {rules: [{}]}", "!spec"),
+        ("RequestAuthentication a {}", "!"),
+    ] {
+        assert!(converted(&[object]).assert_findings(&[finding]).objects.is_empty());
+    }
+}
