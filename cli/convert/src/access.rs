@@ -5,8 +5,8 @@
 
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, Labels};
+use crate::manifest::{SEALANE_VERSION, check_manifest, manifest};
 use crate::matches::{RequestMatch, TextMatch};
-use crate::output::{Output, SEALANE_VERSION, manifest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -246,7 +246,7 @@ impl<'a> AccessPolicies<'a> {
                     let spec = json!({"mtls": if is_strict { "Strict" } else { "Permissive" }});
                     objects.extend(
                         Some(policy_manifest(inventory, field.object, scope, spec))
-                            .filter(|it| Output::check(field, it)),
+                            .filter(|it| check_manifest(field, it)),
                     );
                 }
             }
@@ -263,7 +263,7 @@ fn finish_policy(policy: &mut AccessPolicy<'_>, inventory: &Inventory<'_>) -> Ve
     }
     if !policy.field.object.has_errors() {
         let manifests = policy.manifests(inventory);
-        if manifests.iter().all(|manifest| Output::check(&policy.field, manifest)) {
+        if manifests.iter().all(|manifest| check_manifest(&policy.field, manifest)) {
             if policy.is_restrictive() && policy.rules.iter().any(AccessRule::admits_plaintext) {
                 policy.field.warn("gets mtls: Strict, so plaintext callers are refused");
             }
@@ -272,7 +272,7 @@ fn finish_policy(policy: &mut AccessPolicy<'_>, inventory: &Inventory<'_>) -> Ve
     }
     policy.rules.clear();
     let closed: Vec<Value> =
-        policy.manifests(inventory).into_iter().filter(|it| Output::check(&policy.field, it)).collect();
+        policy.manifests(inventory).into_iter().filter(|it| check_manifest(&policy.field, it)).collect();
     let outcome = if closed.is_empty() || policy.is_audit {
         "no AccessPolicy protects its pods"
     } else {

@@ -9,6 +9,7 @@ mod field;
 mod inventory;
 mod istio;
 mod linkerd;
+mod manifest;
 mod matches;
 mod output;
 mod routes;

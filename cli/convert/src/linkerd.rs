@@ -5,12 +5,12 @@ mod authorization;
 mod service_profile;
 
 use crate::output::Output;
+use sealane_route::object::GATEWAY_GROUP;
 
 const POLICY: &str = "policy.linkerd.io";
-const GATEWAY_API: &str = "gateway.networking.k8s.io";
 /// The groups and kinds of the routes that Linkerd reads.
 const ROUTE_KINDS: [(&str, &str); 3] =
-    [(POLICY, "HTTPRoute"), (GATEWAY_API, "HTTPRoute"), (GATEWAY_API, "GRPCRoute")];
+    [(POLICY, "HTTPRoute"), (GATEWAY_GROUP, "HTTPRoute"), (GATEWAY_GROUP, "GRPCRoute")];
 
 pub(crate) fn convert(output: &mut Output<'_>) {
     // As in Linkerd, a ServiceProfile wins over routes and annotations.

@@ -3,13 +3,12 @@
 use crate::access::AccessPolicies;
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, Labels, Service, ServiceRef, list};
-use sealane_agent_source::manifests::validate::validate;
+use crate::manifest::{SEALANE_VERSION, check_manifest, manifest, reference};
+use sealane_core::name::ServiceName;
+use sealane_route::object::GATEWAY_GROUP;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
-pub(crate) const SEALANE_VERSION: &str = "sealane.dev/v1alpha1";
-const MAX_SERVICE_NAME_LENGTH: usize = 63;
 /// The order of the output: each object comes after those that it refers to.
 const KIND_ORDER: [&str; 7] =
     ["Service", "ReferenceGrant", "HTTPRoute", "GRPCRoute", "TCPRoute", "TrafficPolicy", "AccessPolicy"];
@@ -48,25 +47,6 @@ impl<'a> Output<'a> {
 
     pub(crate) fn add(&mut self, sources: Vec<&'a InputObject>, object: Value) {
         self.objects.push((sources, object));
-    }
-
-    /// Reports at `field` what `sealane validate` would say about an object. Returns whether it is valid.
-    pub(crate) fn check(field: &Field<'_>, object: &Value) -> bool {
-        let validated =
-            validate(Path::new("object.json"), object.to_string().into_bytes(), |_| None).unwrap_or_default();
-        let Some((_, error)) = validated.into_iter().find_map(|object| object.errors?.into_iter().next())
-        else {
-            return true;
-        };
-        // An earlier error is the cause.
-        if !field.object.has_errors() {
-            let (kind, name) = (
-                object["kind"].as_str().unwrap_or_default(),
-                error.field.rsplit('.').next().unwrap_or_default(),
-            );
-            field.fail(format!("gives an invalid {kind}: {name}: {}", error.reason));
-        }
-        false
     }
 
     /// Derives a Service for the pods of `service` that also have these labels.
@@ -112,12 +92,8 @@ impl<'a> Output<'a> {
         };
         let names = ["", "-subset"]
             .map(|suffix| ServiceRef::new(&service.namespace, &format!("{}-{subset}{suffix}", service.name)));
-        let is_valid = |name: &str| {
-            name.len() <= MAX_SERVICE_NAME_LENGTH
-                && !name.ends_with('-')
-                && name.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-        };
-        let Some(derived) = names.iter().find(|name| is_valid(&name.name) && is_free(name)) else {
+        let Some(derived) = names.iter().find(|name| ServiceName::parse(&name.name).is_ok() && is_free(name))
+        else {
             field.fail(format!("cannot become {}: that name is invalid or taken", names[0]));
             return None;
         };
@@ -192,14 +168,13 @@ impl<'a> Output<'a> {
             settings.iter().for_each(|(_, [group, name], value)| spec[group][name] = value.clone());
             let policy =
                 manifest(SEALANE_VERSION, "TrafficPolicy", (&service.namespace, &service.name), spec);
-            if settings.first().is_some_and(|(field, ..)| Output::check(field, &policy)) {
+            if settings.first().is_some_and(|(field, ..)| check_manifest(field, &policy)) {
                 self.add(Vec::new(), policy);
             }
         }
         for ((namespace, service), sources) in std::mem::take(&mut self.grants) {
-            let from = ["HTTPRoute", "TCPRoute"].map(
-                |kind| json!({"group": "gateway.networking.k8s.io", "kind": kind, "namespace": namespace}),
-            );
+            let from = ["HTTPRoute", "TCPRoute"]
+                .map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind, "namespace": namespace}));
             let spec = json!({"from": from, "to": [reference(&service, None, &service.namespace)]});
             let name = format!("{}-from-{namespace}", service.name);
             if sources.iter().any(|source| !source.has_errors()) {
@@ -230,7 +205,7 @@ fn make_names_unique(objects: &mut [Value], inventory: &Inventory<'_>) {
         let is_own = |parent: &Value| {
             parent["kind"] == "Service" && (parent["name"] == route.name || route.is_converted())
         };
-        route.group == "gateway.networking.k8s.io" && !list(&route.value["spec"]["parentRefs"]).any(is_own)
+        route.group == GATEWAY_GROUP && !list(&route.value["spec"]["parentRefs"]).any(is_own)
     };
     let key = |kind: &str, namespace: &str, name: &str| format!("{kind} {namespace}/{name}");
     let mut taken: BTreeSet<_> =
@@ -243,29 +218,4 @@ fn make_names_unique(objects: &mut [Value], inventory: &Inventory<'_>) {
             [&object["kind"], &object["metadata"]["namespace"]].map(|it| it.as_str().unwrap_or_default());
         object["metadata"]["name"] = json!(names.find(|name| taken.insert(key(kind, namespace, name))));
     }
-}
-
-/// An object without its empty fields.
-pub(crate) fn manifest(version: &str, kind: &str, (namespace, name): (&str, &str), mut spec: Value) -> Value {
-    prune(&mut spec);
-    json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": namespace}, "spec": spec})
-}
-
-fn prune(value: &mut Value) {
-    match value {
-        Value::Array(items) => items.iter_mut().for_each(prune),
-        Value::Object(fields) => fields.retain(|_, value| {
-            prune(value);
-            !(value.is_null() || *value == json!([]) || *value == json!({}))
-        }),
-        _ => {}
-    }
-}
-
-/// A reference to a Service from an object in `namespace`.
-pub(crate) fn reference(service: &ServiceRef, port: Option<u16>, namespace: &str) -> Value {
-    let (group, kind) =
-        if service.is_import { ("multicluster.x-k8s.io", "ServiceImport") } else { ("", "Service") };
-    let namespace = Some(&service.namespace).filter(|own| *own != namespace);
-    json!({"group": group, "kind": kind, "namespace": namespace, "name": service.name, "port": port})
 }

@@ -5,9 +5,11 @@
 
 use crate::field::Field;
 use crate::inventory::ServiceRef;
+use crate::manifest::{check_manifest, manifest, reference};
 use crate::matches::{Overlap, RequestMatch, TextMatch};
-use crate::output::{Output, manifest, reference};
+use crate::output::Output;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The limits of Gateway API's CRDs.
 const MAX_RULES_PER_ROUTE: usize = 16;
@@ -125,26 +127,24 @@ pub(crate) fn retryable_grpc_code(name: &str) -> Option<String> {
 pub(crate) fn retry_conditions<'t>(
     field: &Field<'_>,
     conditions: impl Iterator<Item = &'t str>,
-) -> (Vec<u16>, Vec<String>) {
-    let (mut codes, mut grpc_codes) = (Vec::new(), Vec::new());
+) -> (BTreeSet<u16>, Vec<String>) {
+    let (mut codes, mut grpc_codes) = (BTreeSet::new(), Vec::new());
     for condition in conditions.map(str::trim) {
-        match (condition, condition.parse(), retryable_grpc_code(condition)) {
+        match (condition, condition.parse::<u16>(), retryable_grpc_code(condition)) {
             ("5xx", ..) => codes.extend(SERVER_ERRORS),
             ("gateway-error", ..) => codes.extend(GATEWAY_ERRORS),
-            ("retriable-4xx", ..) => codes.push(409),
+            ("retriable-4xx", ..) => codes.extend([409]),
             // The proxy retries these by default.
             (
                 "connect-failure" | "refused-stream" | "reset-before-request" | "retriable-status-codes",
                 ..,
             ) => {}
             ("reset", ..) => field.warn("after a reset, only idempotent requests are retried"),
-            (_, Ok(code), _) => codes.push(code),
+            (_, Ok(code), _) => codes.extend([code]),
             (.., Some(code)) => grpc_codes.push(code),
             _ => field.warn(format!("the condition {condition:?} has no counterpart, and is left out")),
         }
     }
-    codes.sort_unstable();
-    codes.dedup();
     (codes, grpc_codes)
 }
 
@@ -165,6 +165,11 @@ pub(crate) fn set_weights(backends: Vec<(Value, f64)>) -> Vec<Value> {
         backend
     };
     backends.into_iter().map(with_weight).collect()
+}
+
+/// Like [`set_weights`], but the only backend gets everything, whatever its weight.
+pub(crate) fn set_weights_if_several(mut backends: Vec<(Value, f64)>) -> Vec<Value> {
+    if backends.len() == 1 { vec![backends.remove(0).0] } else { set_weights(backends) }
 }
 
 /// Removes the matches that an earlier one hides, and the rules that are left without any.
@@ -327,15 +332,19 @@ impl<'a> Output<'a> {
             if rule.matches.len() > MAX_MATCHES_PER_RULE {
                 rule.source.fail(format!("has more than {MAX_MATCHES_PER_RULE} matches"));
             }
-            Output::check(&rule.source, &parent.route("HTTPRoute", &parent.name, &[rule.to_json()]));
+            let converted = rule.to_json();
+            check_manifest(
+                &rule.source,
+                &parent.route("HTTPRoute", &parent.name, std::slice::from_ref(&converted)),
+            );
             match_count += rule.matches.len();
             match routes
                 .last_mut()
                 .filter(|last| last.len() < MAX_RULES_PER_ROUTE && match_count <= MAX_MATCHES_PER_ROUTE)
             {
-                Some(last) => last.push(rule.to_json()),
+                Some(last) => last.push(converted),
                 None => {
-                    routes.push(vec![rule.to_json()]);
+                    routes.push(vec![converted]);
                     match_count = rule.matches.len();
                 }
             }
@@ -353,7 +362,7 @@ impl<'a> Output<'a> {
 
     pub(crate) fn add_tcp_route(&mut self, field: &Field<'a>, parent: &RouteParent, backends: &[Value]) {
         let route = parent.route("TCPRoute", &parent.name, &[json!({"backendRefs": backends})]);
-        Output::check(field, &route);
+        check_manifest(field, &route);
         self.add(vec![field.object], route);
     }
 }

@@ -4,7 +4,9 @@ use super::{GROUP, http_matches, service_named};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Labels, ServiceRef, is_label_value, list};
 use crate::output::Output;
-use crate::routes::{RouteParent, Rule, header_filters, retry_attempts, retry_conditions, set_weights};
+use crate::routes::{
+    RouteParent, Rule, header_filters, retry_attempts, retry_conditions, set_weights_if_several,
+};
 use sealane_route::limits::MAX_BACKENDS;
 use serde_json::{Value, json};
 
@@ -24,7 +26,7 @@ pub(super) fn convert(output: &mut Output<'_>) {
             let mut rules: Vec<_> =
                 routes.items().iter().flat_map(|route| route_rules(output, route, &parent)).collect();
             let others = backends(output, &routes, &parent, service.clone(), 0);
-            rules.push(Rule::for_all_requests(&routes, finish(others)));
+            rules.push(Rule::for_all_requests(&routes, set_weights_if_several(others)));
             output.add_http_routes(&parent, rules);
         }
     }
@@ -55,14 +57,6 @@ fn convert_resolver<'a>(output: &mut Output<'a>, object: &'a InputObject) {
             }
             None => filter.fail("only terms of the form Service.Meta.KEY == VALUE can become a selector"),
         }
-    }
-}
-
-fn finish(backends: Vec<(Value, f64)>) -> Vec<Value> {
-    if backends.len() == 1 {
-        backends.into_iter().map(|(backend, _)| backend).collect()
-    } else {
-        set_weights(backends)
     }
 }
 
@@ -129,14 +123,13 @@ fn route_rules<'a>(output: &mut Output<'a>, route: &Field<'a>, parent: &RoutePar
         &destination,
         destination.get("service").text().unwrap_or(&route.object.name),
     );
-    let mut rule = Rule::new(route, matches, finish(backends(output, &destination, parent, service, 0)));
+    let mut rule =
+        Rule::new(route, matches, set_weights_if_several(backends(output, &destination, parent, service, 0)));
     rule.filters = header_filters(&destination.get("requestHeaders"), &destination.get("responseHeaders"));
     rule.fields["timeouts"] = json!({"request": destination.get("requestTimeout").duration()});
     let retry_on = destination.get("retryOn");
     let (mut codes, grpc_codes) = retry_conditions(&retry_on, retry_on.texts().into_iter());
     codes.extend(destination.get("retryOnStatusCodes").items().iter().filter_map(Field::integer::<u16>));
-    codes.sort_unstable();
-    codes.dedup();
     // The proxy retries failed connections by default.
     destination.get("retryOnConnectFailure").flag();
     let attempts = retry_attempts(&destination.get("numRetries")).filter(|attempts| *attempts > 0);

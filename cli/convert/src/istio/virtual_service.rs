@@ -3,7 +3,9 @@
 use crate::field::{Field, InputObject};
 use crate::matches::{RequestMatch, TextMatch};
 use crate::output::Output;
-use crate::routes::{RouteParent, Rule, header_filters, retry_attempts, retry_conditions, set_weights};
+use crate::routes::{
+    RouteParent, Rule, header_filters, retry_attempts, retry_conditions, set_weights_if_several,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -254,12 +256,7 @@ fn destinations<'a>(output: &mut Output<'a>, rule: &Field<'a>, parent: &RoutePar
             json!(header_filters(&item.get("headers").get("request"), &item.get("headers").get("response")));
         (backend, item.get("weight").number().unwrap_or(0.0))
     });
-    // The only destination gets everything, whatever its weight.
-    if items.len() == 1 {
-        backends.map(|(backend, _)| backend).collect()
-    } else {
-        set_weights(backends.collect())
-    }
+    set_weights_if_several(backends.collect())
 }
 
 fn destination<'a>(output: &mut Output<'a>, field: &Field<'a>, parent: &RouteParent) -> Value {

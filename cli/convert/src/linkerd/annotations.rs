@@ -3,7 +3,8 @@
 use super::{POLICY, ROUTE_KINDS};
 use crate::field::{Field, InputObject};
 use crate::inventory::{ServiceRef, list};
-use crate::output::{Output, manifest};
+use crate::manifest::{check_manifest, manifest};
+use crate::output::Output;
 use crate::routes::{GATEWAY_ERRORS, Rule, SERVER_ERRORS, retry_attempts, retryable_grpc_code};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -194,7 +195,7 @@ fn convert_route<'a>(output: &mut Output<'a>, route: &'a InputObject) -> Vec<Ser
         rename_core_group(&mut spec);
         let converted =
             manifest("gateway.networking.k8s.io/v1", &route.kind, (&route.namespace, &route.name), spec);
-        Output::check(&field, &converted);
+        check_manifest(&field, &converted);
         output.add(vec![route], converted);
     }
     services.into_iter().filter(|service| service.namespace == route.namespace).collect()
