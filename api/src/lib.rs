@@ -5,6 +5,7 @@
 pub mod agent_routes;
 pub mod ask;
 mod events;
+mod foreign;
 mod history;
 mod observations;
 mod problems;
@@ -15,6 +16,7 @@ mod trust;
 mod what_if;
 
 pub use events::{FoundProblems, NewRevision, NewTraffic};
+pub use foreign::ForeignObject;
 pub use history::{History, HistoryEntry, HistorySubject};
 pub use observations::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
 pub use problems::{Problem, ProblemSubject, Problems, Severity};
@@ -113,6 +115,9 @@ pub struct Status {
     /// The servers that did not report their problems in time. The list of problems may then be incomplete.
     #[serde(default)]
     pub unanswered: Vec<u64>,
+    /// The ForeignMeshes of all clusters.
+    #[serde(default)]
+    pub foreign_meshes: Vec<ForeignObject>,
 }
 
 /// A server's raft role.
@@ -217,6 +222,9 @@ pub struct OneCluster {
     pub freshness: Freshness,
     /// The requested cluster.
     pub cluster: Cluster,
+    /// The cluster's objects that concern foreign meshes.
+    #[serde(default)]
+    pub foreign: Vec<ForeignObject>,
 }
 
 /// A member cluster.
@@ -686,6 +694,9 @@ pub struct Explanation {
     /// Recent failed calls to this service, as reported by the importing cluster and by the called clusters.
     #[serde(default)]
     pub failures: Vec<SeenFailure>,
+    /// The calling cluster's ForeignService of this name with its ForeignMesh, and the exports that admit foreign callers.
+    #[serde(default)]
+    pub foreign: Vec<ForeignObject>,
 }
 
 impl Explanation {

@@ -25,6 +25,9 @@ pub struct Trust {
 pub struct Root {
     /// The certificate's SHA-256 hash, in hexadecimal.
     pub sha256: String,
+    /// The certificate in PEM. Empty from an older server.
+    #[serde(default)]
+    pub pem: String,
     /// When the certificate expires; `null` if it cannot be parsed.
     pub not_after: Option<String>,
     /// Whether the root certificate has expired or expires soon.

@@ -7,7 +7,7 @@ about:
   # -- Whether to install ClusterProperty (about.k8s.io): `auto`, `always` or `never`, as above
   install: auto
 sealane:
-  # -- Whether to install AccessPolicy, TrafficPolicy and Admission (sealane.dev): `auto`, `always` or `never`, as above
+  # -- Whether to install the kinds of sealane.dev: `auto`, `always` or `never`, as above
   install: auto
 
 job:

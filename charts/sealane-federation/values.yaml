@@ -119,6 +119,16 @@ monitoring:
     # -- The labels that Grafana's sidecar uses to select them
     labels: {grafana_dashboard: "1"}
 
+bundles:
+  # -- Whether to publish the clusters' roots to foreign meshes, at port 7447 of the Service `sealane-bundles`
+  enabled: false
+  # -- The Secret with a certificate for the profile https_web: the keys `tls.crt` and `tls.key`. Empty: https_spiffe
+  certificateSecret: ""
+  # -- The type of that Service. Nothing in front of it may terminate TLS for https_spiffe
+  serviceType: ClusterIP
+  # -- Annotations for that Service
+  annotations: {}
+
 web:
   # -- Whether to serve the read-only web UI at the Service `sealane-web`, for users who sign in at your identity provider
   enabled: false

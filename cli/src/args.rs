@@ -8,6 +8,7 @@ use crate::commands::check::{self, CheckArgs};
 use crate::commands::diagnose::{self, DiagnoseArgs};
 use crate::commands::explain::RequestArgs;
 use crate::commands::history::HistoryArgs;
+use crate::commands::mesh::MeshCommand;
 use crate::commands::problem;
 use crate::commands::proxies::{self, ProxiesArgs};
 use crate::commands::reader::ReaderCommand;
@@ -232,6 +233,9 @@ pub enum Command {
     /// Add and remove clusters.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Federate with SPIRE, Istio or another SPIFFE trust domain.
+    #[command(subcommand)]
+    Mesh(MeshCommand),
     /// Remove servers, and complete an upgrade.
     #[command(subcommand)]
     Server(ServerCommand),
@@ -314,6 +318,7 @@ impl Command {
         match self {
             Command::Federation(args) => matches!(args.command, FederationCommand::Install(_)),
             Command::Dns(_)
+            | Command::Mesh(MeshCommand::Add(_))
             | Command::Problem { .. }
             | Command::Proxies(_)
             | Command::Check(_)
@@ -346,6 +351,7 @@ impl Command {
                 | Command::Token(_)
                 | Command::Reader(_)
                 | Command::Cluster(_)
+                | Command::Mesh(MeshCommand::Show(_))
                 | Command::Server(_)
                 | Command::Backup(_)
                 | Command::Diagnose(_)

@@ -6,6 +6,7 @@ pub mod diagnose;
 pub mod expire_leases;
 pub mod explain;
 pub mod history;
+pub mod mesh;
 pub mod problem;
 pub mod proxies;
 pub mod raise_version;

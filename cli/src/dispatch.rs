@@ -4,6 +4,7 @@ mod proxy;
 mod remote;
 
 use crate::args::{self, Args, ClusterCommand, Command, FederationArgs, FederationCommand, ServerCommand};
+use crate::commands::mesh::{self, MeshCommand};
 use crate::commands::reader::ReaderCommand;
 use crate::commands::{clusters, explain, history, services, status, what_if};
 use crate::controller::{self, KubernetesCommand};
@@ -76,6 +77,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Restore(args) => run_multi_threaded_logged("info", backup::restore(*args))?,
         Command::Uninstall(args) => run_multi_threaded_logged("info", uninstall::uninstall(args))?,
         Command::Dns(command) => run_single_threaded(dns::run(command, global.output))?,
+        Command::Mesh(MeshCommand::Add(args)) => run_single_threaded(mesh::add::run(&args, global.output))?,
         Command::Proxies(args) => run_single_threaded(commands::proxies::run(&args, global.output))?,
         Command::Check(args) => return run_single_threaded(commands::check::run(global, *args)),
         Command::Convert(args) => return convert::run(&args, global.output),
@@ -223,6 +225,7 @@ async fn once(client: StatusClient, command: &Command, format: OutputFormat) -> 
             services::endpoints(&client, what_if_args, format).await
         }
         Command::Explain { asked, request, .. } => explain::run(&client, asked, request, format).await,
+        Command::Mesh(MeshCommand::Show(args)) => mesh::show::run(&client, args, format).await,
         Command::Stat(args) => commands::stat::run(&client, args, format).await,
         Command::Tap(args) => commands::tap::run(&client, args, format).await,
         Command::Wait(args) => commands::wait::run(&client, args, format).await,

@@ -4,6 +4,7 @@ mod announced_pods;
 mod bootstrap;
 mod channels;
 mod dns_server;
+mod foreign_meshes;
 mod import_addresses;
 mod injection;
 mod lease_holder;
@@ -55,6 +56,7 @@ use sealane_agent_model::ip_allocator::AddressAllocator;
 use sealane_agent_model::view::{self, CachedView};
 use sealane_agent_sink::files::OutputWriter;
 use sealane_agent_sink::kubernetes::ImportAddresses;
+use sealane_agent_sink::kubernetes::foreign_status::run_foreign_status_reconciler;
 use sealane_agent_source::EVENT_QUEUE_CAPACITY;
 use sealane_core::identity::InstanceId;
 use sealane_core::name::{ClusterUid, NetworkName};
@@ -294,7 +296,7 @@ impl Agent {
         let writers = TaskTracker::new();
         let lease = self.channels.lease.clone();
         let leadership = platform.leadership(&tasks, &writers, (&self.state, lease), &stop)?;
-        self.spawn_local(&tasks, &stop, addressing);
+        self.spawn_local(&tasks, &stop, addressing, &leadership);
         let watched = expiry_warning::ExpiryMonitor {
             store: self.store.clone(),
             serving: self.serving.clone(),
@@ -347,9 +349,16 @@ impl Agent {
         tasks.outcome()
     }
 
-    /// Spawns the loops that build the shared proxy configuration and the status of routes.
-    fn spawn_local(&self, tasks: &TaskSupervisor, stop: &CancellationToken, addressing: AddressSource) {
+    /// Spawns the loops that build the shared proxy configuration and the status of routes and foreign meshes.
+    fn spawn_local(
+        &self,
+        tasks: &TaskSupervisor,
+        stop: &CancellationToken,
+        addressing: AddressSource,
+        leadership: &Leadership,
+    ) {
         let c = &self.channels;
+        tasks.spawn(foreign_meshes::ForeignMeshController::new(self, leadership.clone()).run(stop.clone()));
         tasks.spawn(loops::run_shared_config_builder(
             loops::SharedConfigInputs {
                 own: self.own.clone(),
@@ -358,6 +367,7 @@ impl Agent {
                 cached_view: c.cached_view.subscribe(),
                 catalog: c.catalog.subscribe(),
                 verdicts: c.verdicts.subscribe(),
+                foreign: c.foreign.subscribe(),
                 gateway_ports: c.gateway_ports.subscribe(),
                 outcome: c.outcome.subscribe(),
             },
@@ -507,6 +517,10 @@ impl Agent {
                     stop.clone(),
                 );
                 tasks.spawn(writers.track_future(routes));
+                let (statuses, leadership) = (c.foreign_statuses.subscribe(), parts.leadership.clone());
+                let foreign =
+                    run_foreign_status_reconciler(client.clone(), statuses, leadership, stop.clone());
+                tasks.spawn(writers.track_future(foreign));
                 let membership = self.store.membership();
                 let inputs = sealane_agent_sink::kubernetes::KubernetesSinkInputs {
                     cluster: membership.cluster.clone(),

@@ -14,17 +14,14 @@ use sealane_agent_model::index::NamespaceSelector;
 use sealane_agent_model::ip_allocator::AddressRange;
 use sealane_agent_sink::kubernetes::objects::derived::ExtraServiceMetadata;
 use sealane_core::identity::FederationId;
-use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::endpoint::{GatewayAddress, Locality};
 use sealane_core::model::service::TrafficPolicy;
-use sealane_core::name::{
-    ClusterName, ClusterUid, DnsName, Namespace, NetworkName, ServiceAccount, TopologyName,
-};
+use sealane_core::name::{ClusterName, ClusterUid, Namespace, NetworkName, ServiceAccount, TopologyName};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::time::parse_duration;
 use sealane_log::LogArgs;
-use sealane_runtime::egress::without_brackets;
 use sealane_trust::bundle::RootHash;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -154,7 +151,7 @@ pub struct RunArgs {
     pub zone: Option<TopologyName>,
     /// The address (HOST:PORT) at which other clusters reach and probe this cluster's gateway. Repeat the option for
     /// several gateways. On Kubernetes, the agent takes it from the Service `sealane-gateway` if you do not give it.
-    #[arg(long = "gateway", value_parser = parse_gateway)]
+    #[arg(long = "gateway")]
     pub gateways: Vec<GatewayAddress>,
     /// An address range (CIDR) that this cluster's gateways may connect to although it holds no pods, such as that of
     /// databases outside the cluster. Repeat the option for several ranges. Loopback addresses are never allowed.
@@ -486,24 +483,6 @@ fn parse_allowed(text: &str) -> Result<Cidr, String> {
     Ok(range)
 }
 
-/// Parses a gateway address from `HOST:PORT`.
-pub(crate) fn parse_gateway(text: &str) -> Result<GatewayAddress, String> {
-    let refusal = || format!("{text:?} is not an address: write HOST:PORT");
-    let (host, port) = text.rsplit_once(':').ok_or_else(refusal)?;
-    let port: u16 = port.parse().ok().filter(|p| *p != 0).ok_or_else(refusal)?;
-    let bare = without_brackets(host);
-    let host = match bare.parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => {
-            return Err(format!(
-                "other clusters cannot connect to {text:?}: specify an address at which they can reach the gateway"
-            ));
-        }
-        Ok(ip) => GatewayHost::Ip(ip),
-        Err(_) => GatewayHost::Dns(DnsName::parse(bare).map_err(|e| e.to_string())?),
-    };
-    Ok(GatewayAddress { host, port })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -517,10 +496,10 @@ mod tests {
     #[test]
     fn gateway_address_must_be_dialable() {
         for good in ["10.0.0.9:15443", "[fd00::1]:15443", "gw.example.org:15443"] {
-            assert!(parse_gateway(good).is_ok(), "{good}");
+            assert!(good.parse::<GatewayAddress>().is_ok(), "{good}");
         }
         for bad in ["10.0.0.9", "10.0.0.9:0", "0.0.0.0:15443", "[::]:15443"] {
-            assert!(parse_gateway(bad).is_err(), "{bad}");
+            assert!(bad.parse::<GatewayAddress>().is_err(), "{bad}");
         }
     }
 
@@ -671,10 +650,10 @@ mod tests {
 
     #[test]
     fn a_gateway_is_an_address_or_a_name() {
-        assert_eq!(parse_gateway("[::1]:15443").unwrap().to_string(), "[::1]:15443");
-        assert_eq!(parse_gateway("gw.example:15443").unwrap().to_string(), "gw.example:15443");
+        assert_eq!("[::1]:15443".parse::<GatewayAddress>().unwrap().to_string(), "[::1]:15443");
+        assert_eq!("gw.example:15443".parse::<GatewayAddress>().unwrap().to_string(), "gw.example:15443");
         for bad in ["gw", "gw:", "gw:0", ":1", "GW:1"] {
-            assert!(parse_gateway(bad).is_err(), "{bad}");
+            assert!(bad.parse::<GatewayAddress>().is_err(), "{bad}");
         }
     }
 }

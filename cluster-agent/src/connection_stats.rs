@@ -19,6 +19,7 @@ use sealane_agent_model::index::ClusterIndex;
 use sealane_agent_model::proxy_config::ProxyStatus;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceSyncState;
+use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
     CallFailure, ClusterHealthSummary, ConnectionMetrics, ConnectionSide, ProxyStatsReport, SidecarFault,
@@ -58,6 +59,7 @@ pub struct ProxyStatsCollector {
     /// The result of the last sidecar audit.
     sidecar_faults: watch::Sender<Vec<SidecarFault>>,
     route_coverage: watch::Sender<Vec<RouteCoverage>>,
+    foreign_reports: watch::Sender<Vec<ForeignReport>>,
     undeclared_http: Arc<Mutex<UndeclaredHttpPorts>>,
 }
 
@@ -106,6 +108,13 @@ impl ProxyStatsCollector {
     /// Sets which callers the routes of other clusters miss. A change is reported soon.
     pub(crate) fn set_route_coverage(&self, coverage: Vec<RouteCoverage>) {
         if self.route_coverage.send_replace(coverage) != *self.route_coverage.borrow() {
+            self.urgent_changes.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Sets the reports on foreign meshes. A change is reported soon.
+    pub(crate) fn set_foreign_reports(&self, reports: Vec<ForeignReport>) {
+        if watch_ext::send_if_changed(&self.foreign_reports, reports) {
             self.urgent_changes.send_modify(|count| *count += 1);
         }
     }
@@ -227,6 +236,11 @@ impl SummarySources {
                 undeclared_http,
                 route_coverage: self.connection_stats.route_coverage.borrow().clone(),
                 routing_objects,
+                foreign: if is_leader {
+                    self.connection_stats.foreign_reports.borrow().clone()
+                } else {
+                    Vec::new()
+                },
                 agent_errors: session_error.filter(|_| is_leader).map(truncate_text).into_iter().collect(),
             },
             now,

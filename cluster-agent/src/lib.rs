@@ -9,6 +9,7 @@ mod app;
 pub mod args;
 pub mod connection_stats;
 pub mod dns;
+mod foreign_bundles;
 pub mod health;
 mod node_mode;
 pub mod proxy_api;

@@ -1,5 +1,6 @@
 //! Diagnostics: problems, change history, invariant checks, traffic summaries and what-if analysis. None of it affects a view.
 
+pub mod foreign;
 pub mod history;
 pub mod invariants;
 pub mod problem;

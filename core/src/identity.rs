@@ -114,6 +114,17 @@ impl SpiffeId {
         }
     }
 
+    /// The two parts of a peer's name in telemetry. A foreign path is only text, so it is shown after its trust domain.
+    #[must_use]
+    pub fn telemetry_name(&self, is_foreign: bool) -> Option<(&str, &str)> {
+        /// Keeps the name within the text limit of a summary. Paths are ASCII.
+        const MAX_PATH_BYTES: usize = 200;
+        match is_foreign {
+            true => Some((self.trust_domain.as_str(), &self.path[..self.path.len().min(MAX_PATH_BYTES)])),
+            false => self.workload_name(),
+        }
+    }
+
     /// Parses `spiffe://<trust domain>/<path>`.
     ///
     /// # Errors
@@ -148,6 +159,12 @@ impl SpiffeId {
     #[must_use]
     pub fn server(federation: &TrustDomain, id: ServerId) -> Self {
         Self::from_parts(federation, format!("server/{id}"))
+    }
+
+    /// The identity that all servers present at their bundle endpoint. It has no role in the federation.
+    #[must_use]
+    pub fn bundle_endpoint(federation: &TrustDomain) -> Self {
+        Self::from_parts(federation, "bundle-endpoint".to_owned())
     }
 
     /// The identity with which a cluster's agent authenticates to the federation servers.

@@ -41,6 +41,9 @@ pub const IDENTITY_HEADER_PORTS: &str = "sealane.dev/identity-header-ports";
 /// The request header in which the called sidecar passes the caller's SPIFFE ID to its application.
 pub const IDENTITY_HEADER: &str = "sealane-client-id";
 
+/// The pod annotation that names the volume in which the sidecar serves the SPIFFE Workload API.
+pub const WORKLOAD_API_VOLUME: &str = "sealane.dev/workload-api-volume";
+
 /// The size limit of an HTTP head. The minimum is what protocol detection may read.
 pub const HTTP_MAX_HEAD_BYTES: ProxyLimit =
     ProxyLimit { name: "http-max-head-bytes", range: 8192..=1_048_576 };

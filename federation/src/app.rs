@@ -47,7 +47,8 @@ async fn serve_until_signal(args: RunArgs) -> anyhow::Result<()> {
     let node = NodeConfig { snapshot_entries: args.snapshot_entries, tail_entries, ..defaults };
     let wal = WalConfig { segment_bytes: args.segment_bytes, ..WalConfig::default() };
     let (certificate_ttl, renew_admin, web) = (args.certificate_ttl, args.renew_admin, args.web.config()?);
-    let settings = ServerSettings { node, wal, certificate_ttl, renew_admin, web };
+    let settings =
+        ServerSettings { node, wal, certificate_ttl, renew_admin, web, bundles: args.bundles.config() };
     let mut running = start_with(directory, listeners, settings).await?;
     tracing::info!(
         address = %running.address,

@@ -1,5 +1,6 @@
 //! The command line. Defaults and the environment are read here and nowhere else.
 
+use crate::bundle_endpoint::BundleEndpointConfig;
 use crate::identity::pki::{MAX_PEM_FILE_BYTES, MEMBER_CERT_TTL};
 use crate::web;
 use anyhow::Context;
@@ -162,6 +163,36 @@ pub struct RunArgs {
     /// The web UI listener with sign-in.
     #[command(flatten)]
     pub web: WebArgs,
+    /// The SPIFFE bundle endpoint.
+    #[command(flatten)]
+    pub bundles: BundleArgs,
+}
+
+/// The SPIFFE bundle endpoint. It is off unless it has an address.
+#[derive(Debug, Clone, clap::Args)]
+#[command(next_help_heading = "SPIFFE bundle endpoint, for foreign meshes")]
+pub struct BundleArgs {
+    /// Serve each cluster's root certificates at https://ADDR/bundles/CLUSTER, to any client. The profile is https_spiffe,
+    /// with the ID spiffe://TRUST-DOMAIN/bundle-endpoint of the federation.
+    #[arg(long, value_name = "ADDR", value_parser = sealane_runtime::acceptor::parse_listen_address)]
+    pub bundle_listen: Option<SocketAddr>,
+    /// Use the profile https_web, with the certificate chain in this file (PEM). It is reloaded when it changes.
+    #[arg(long, value_name = "FILE", requires_all = ["bundle_listen", "bundle_key"])]
+    pub bundle_certificate: Option<PathBuf>,
+    /// The private key of --bundle-certificate (PEM).
+    #[arg(long, value_name = "FILE", requires = "bundle_certificate")]
+    pub bundle_key: Option<PathBuf>,
+}
+
+impl BundleArgs {
+    /// The endpoint's configuration. `None` if it is off.
+    #[must_use]
+    pub fn config(self) -> Option<BundleEndpointConfig> {
+        Some(BundleEndpointConfig {
+            listen: self.bundle_listen?,
+            web: self.bundle_certificate.zip(self.bundle_key),
+        })
+    }
 }
 
 /// The web UI listener with sign-in. It is off unless it has an address.

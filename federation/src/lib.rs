@@ -15,8 +15,10 @@
 pub mod app;
 pub mod args;
 pub mod backup;
+pub mod bundle_endpoint;
 pub mod context;
 pub mod history;
+mod https_listener;
 pub mod identity;
 pub mod lease;
 pub mod metrics;

@@ -13,6 +13,7 @@ mod etag;
 mod events;
 mod explain;
 mod explain_request;
+mod foreign;
 mod history;
 mod introspection;
 mod openapi;

@@ -39,6 +39,10 @@ generated!(
     /// Connection stats and diagnostic requests.
     summary, "sealane.summary.v1");
 
+generated!(
+    /// The SPIFFE Workload API.
+    workload, "_");
+
 pub mod answer_chunks;
 pub mod compat;
 pub mod convert;

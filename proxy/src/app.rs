@@ -28,6 +28,7 @@ use crate::telemetry::connection_stats::StatsReporter;
 use crate::telemetry::connections::ConnectionLog;
 use crate::telemetry::metrics::ProxyMetrics;
 use crate::telemetry::sinks::otlp;
+use crate::workload_api;
 use anyhow::{Context as _, bail};
 use args::{Args, Role};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -41,7 +42,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -194,6 +195,7 @@ struct TrafficListeners {
     outbound: Vec<(TcpListener, crate::config::snapshot::ImportPort)>,
     capture: Option<TcpListener>,
     capture_inbound: Option<TcpListener>,
+    workload_api: Option<UnixListener>,
 }
 
 impl ProxyListeners {
@@ -204,7 +206,8 @@ impl ProxyListeners {
         }
         let (supervisor, [inbound, capture, capture_inbound, admin]) = SupervisorLink::open().await?;
         let (capture, capture_inbound) = (Some(capture), Some(capture_inbound));
-        let traffic = TrafficListeners { inbound, outbound: Vec::new(), capture, capture_inbound };
+        let traffic =
+            TrafficListeners { inbound, outbound: Vec::new(), capture, capture_inbound, workload_api: None };
         Ok((ProxyListeners { admin, probes: None, traffic }, Some(Arc::new(supervisor))))
     }
 
@@ -221,12 +224,13 @@ impl ProxyListeners {
             outbound: outbound.collect::<anyhow::Result<_>>()?,
             capture: args.capture.map(|address| at("--capture", address)).transpose()?,
             capture_inbound: args.capture_inbound.map(|a| at("--capture-inbound", a)).transpose()?,
+            workload_api: args.workload_api.as_deref().map(workload_api::bind).transpose()?,
         };
         Ok(ProxyListeners { admin, probes, traffic })
     }
 
     fn own_addresses(&self, advertise: Option<SocketAddr>) -> std::io::Result<Vec<SocketAddr>> {
-        let TrafficListeners { inbound, outbound, capture, capture_inbound } = &self.traffic;
+        let TrafficListeners { inbound, outbound, capture, capture_inbound, .. } = &self.traffic;
         let probes = self.probes.as_ref();
         let listeners =
             [Some(&self.admin), probes, Some(inbound), capture.as_ref(), capture_inbound.as_ref()];
@@ -263,6 +267,9 @@ impl TrafficListeners {
                      are refused until it is");
             }
             background.spawn(listeners::serve(Arc::clone(context), listener, import));
+        }
+        if let Some(listener) = self.workload_api {
+            background.spawn(workload_api::serve(Arc::clone(context), listener));
         }
         if args.listen_imports {
             background.spawn(listeners::sync_listeners(Arc::clone(context)));

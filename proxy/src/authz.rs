@@ -12,6 +12,7 @@ pub(crate) mod request;
 use peer::PeerCluster;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{ClusterName, TrustDomain};
+use sealane_route::access::matches_foreign_identity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -25,6 +26,8 @@ pub(crate) enum CallerFilter {
     Importers(BTreeSet<ClusterName>),
     /// Accepts any identity from a known cluster. Used for health probes between clusters.
     AnyPeer,
+    /// Allows the identities of foreign meshes that match one of these patterns.
+    Foreign(Vec<String>),
 }
 
 /// Why a peer is denied.
@@ -39,6 +42,9 @@ pub(crate) enum AuthzError {
     /// The caller's cluster does not import the service.
     #[error("cluster {0} does not import this service")]
     NotAnImporter(ClusterName),
+    /// A member called like a foreign caller, or the reverse, or the export does not name the foreign caller.
+    #[error("{0} is not among the callers that the export names")]
+    NotNamed(SpiffeId),
 }
 
 /// Authorizes an identity, and returns its cluster.
@@ -52,7 +58,11 @@ pub(crate) fn authorize<'a>(
 ) -> Result<&'a Arc<PeerCluster>, AuthzError> {
     let domain = peer.trust_domain();
     let cluster = domains.get(domain).ok_or_else(|| AuthzError::UnknownDomain(domain.clone()))?;
+    let is_named = |pattern: &String| matches_foreign_identity(pattern, &peer.to_string());
     let admitted = match filter {
+        CallerFilter::Foreign(patterns) if cluster.is_foreign && patterns.iter().any(is_named) => true,
+        CallerFilter::Foreign(_) => return Err(AuthzError::NotNamed(peer.clone())),
+        _ if cluster.is_foreign => return Err(AuthzError::NotNamed(peer.clone())),
         CallerFilter::AnyPeer => true,
         CallerFilter::Importers(_) if peer.caller().is_none() => {
             return Err(AuthzError::NoCaller(peer.clone()));
@@ -82,10 +92,35 @@ mod tests {
             exports_to_us: false,
             imports_from_us,
             own,
+            is_foreign: name.starts_with("foreign"),
             probes: Vec::new(),
             removed: CancellationToken::new(),
         };
         (trust_domain, Arc::new(peer))
+    }
+
+    #[test]
+    fn foreign_callers_pass_only_a_filter_that_spells_out_their_domain() {
+        let domains = PeersByDomain::from([peer("foreign", false, true), peer("east", false, true)]);
+        let admits =
+            |filter: &CallerFilter, id: &str| authorize(&domains, filter, &id.parse().unwrap()).is_ok();
+        let named = |pattern: &str| CallerFilter::Foreign(vec![pattern.to_owned()]);
+        let web = "spiffe://foreign.test/ns/shop/sa/web";
+        assert!(admits(&named("spiffe://foreign.test/ns/shop/*"), web));
+        for pattern in
+            ["spiffe://foreign.test/ns/bank/*", "*", "spiffe://*/ns/shop/sa/web", "spiffe://foreign.test*"]
+        {
+            assert!(!admits(&named(pattern), web), "{pattern}");
+        }
+        assert!(!admits(&named("spiffe://east.test/*"), "spiffe://east.test/ns/shop/sa/web"), "a member");
+        let importers = CallerFilter::Importers(["foreign".parse().unwrap()].into());
+        for id in [
+            web,
+            "spiffe://foreign.test/sealane/gateway",
+            "spiffe://foreign.test/sealane/gateway/ns/shop/sa/web",
+        ] {
+            assert!(!admits(&importers, id) && !admits(&CallerFilter::AnyPeer, id), "{id}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 pub(crate) mod capture;
 pub(crate) mod connect_retry;
 pub(crate) mod handshake_authz;
+mod handshake_config;
 mod http;
 mod migration;
 mod observe;
@@ -38,6 +39,7 @@ use connect_retry::{
     more_from_caller,
 };
 use handshake_authz::HandshakeAuthorizer;
+use handshake_config::HandshakeConfig;
 use observe::ObservedStream;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::clock;
@@ -98,9 +100,14 @@ pub(crate) async fn accept_hello(
     let alert = match read {
         Ok(hello) if !hello.parsed.tls13 => TlsAlert::ProtocolVersion,
         // Accept any Sealane ALPN protocol, even an unknown one: the connection may only be forwarded. If TLS is terminated
-        // here, the handshake negotiates the protocol.
-        Ok(hello) if !hello.parsed.offers_sealane_protocol() => TlsAlert::NoApplicationProtocol,
-        Ok(hello) => return Some((permit, stream, hello)),
+        // here, the handshake negotiates the protocol. Other offers are for the exports that name foreign callers.
+        Ok(hello)
+            if hello.parsed.offers_sealane_protocol()
+                || context.current.load().accepts_foreign_callers(hello.parsed.server_name.as_deref()) =>
+        {
+            return Some((permit, stream, hello));
+        }
+        Ok(_) => TlsAlert::NoApplicationProtocol,
         Err(error) => {
             tracing::debug!(%from, %error, "a connection did not begin with a TLS ClientHello");
             if matches!(error, HelloReadError::Invalid(_)) {
@@ -171,13 +178,8 @@ pub(crate) async fn terminate(
             return Some(IncomingTls { stream, hello, from });
         }
     };
-    let authorizer = HandshakeAuthorizer::new(service, backends);
-    let config = match &authorizer {
-        Some(authorizer) => authorizer.config(&context.identity),
-        None => Arc::clone(&service.tls),
-    };
-    let config =
-        if context.memory_budget.under_pressure() { tls::server::without_sessions(&config) } else { config };
+    let HandshakeConfig { verifier, authorizer, tls: config } =
+        HandshakeConfig::select(context, service, backends, &hello.parsed);
     let handshake = tokio::select! {
         handshake = tls::server::finish(stream, hello.bytes, config) => handshake,
         error = evicted(context, permit) => Err(error),
@@ -193,7 +195,10 @@ pub(crate) async fn terminate(
     permit.end_handshake();
     // Use the peer cluster's configuration that verified the caller's certificate, not the current one: the cluster's root
     // may have been replaced during the handshake.
-    let verified = |_| service.verifier.cluster_of(&tls::server::peer(&stream)?).cloned();
+    let verified = |current: Arc<PeerCluster>| {
+        let peer = verifier.cluster_of(&tls::server::peer(&stream)?);
+        peer.filter(|peer| peer.is_foreign == current.is_foreign).cloned()
+    };
     let Some(peer) = identify(context, &stream, &connection).and_then(verified) else {
         let why = "the peer's cluster was removed during the handshake";
         let failure = ConnectFailure::new(CallFailureReason::NotAllowed, why);
@@ -424,12 +429,12 @@ pub(crate) fn identify(
     connection: &ConnectionGuard,
 ) -> Option<Arc<PeerCluster>> {
     let peer = tls::server::peer(stream)?;
-    let snapshot = context.current.load();
-    let cluster = snapshot.peers.values().find(|p| p.trust_domain == *peer.trust_domain()).cloned();
+    let cluster = context.current.load().peer_of(&peer).cloned();
     connection.update(|info| {
         info.local = Some(context.identity.current().spiffe_id);
         info.peer = Some(peer);
         info.cluster = cluster.as_ref().map(|c| c.name.clone());
+        info.is_foreign = cluster.as_ref().is_some_and(|c| c.is_foreign);
     });
     cluster
 }

@@ -23,6 +23,7 @@ mod supervisor;
 mod telemetry;
 mod timeouts;
 mod tls;
+mod workload_api;
 
 pub use app::args::Args;
 pub use app::run;

@@ -17,6 +17,8 @@ pub(crate) const ALPN: &[u8] = b"sealane-tcp/1";
 pub(crate) const ALPN_SESSION: &[u8] = b"sealane-h2/1";
 /// The protocol of the dedicated connection to which a session stream migrates.
 pub(crate) const ALPN_CONTINUE: &[u8] = b"sealane-continue/1";
+/// HTTP/2, which gRPC clients of foreign meshes require.
+pub(crate) const ALPN_H2: &[u8] = b"h2";
 /// The prefix of all our ALPN protocols, including future ones.
 pub(crate) const ALPN_PREFIX: &[u8] = b"sealane-";
 

@@ -163,5 +163,11 @@ pub fn matches_identity(pattern: &str, identity: &str) -> bool {
     text.ends_with(last)
 }
 
+/// Whether a pattern matches a foreign caller. It must spell out the trust domain, so `*` can stand only for a part of the path.
+#[must_use]
+pub fn matches_foreign_identity(pattern: &str, identity: &str) -> bool {
+    sealane_core::model::foreign::pattern_domain(pattern).is_some() && matches_identity(pattern, identity)
+}
+
 #[cfg(test)]
 mod tests;

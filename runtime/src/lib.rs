@@ -6,6 +6,7 @@
 pub mod acceptor;
 pub mod aligned_timer;
 pub mod backoff;
+pub mod bundle_endpoint;
 pub mod descriptor_channel;
 pub mod egress;
 pub mod env;

@@ -3,8 +3,8 @@
 //!
 //! Invariant: `tests/tools` pins what is built (go.mod, go.sum and our own Go files), the cache folder is named by their
 //! hash, and each tool is installed atomically. OpenTofu has its own module, `tests/tofu`, because it replaces a library.
-//! kind has `tests/kind`, the Gateway API suite `tests/gateway-api`, Flagger `tests/flagger`, and the OpenTelemetry
-//! Collector `tests/otelcol`.
+//! kind has `tests/kind`, the Gateway API suite `tests/gateway-api`, Flagger `tests/flagger`, the OpenTelemetry
+//! Collector `tests/otelcol`, the go-spiffe workload `tests/spiffe`, and SPIRE `tests/spire`.
 
 mod build;
 
@@ -41,6 +41,10 @@ enum GoModule {
     Flagger,
     /// The Go module in `tests/otelcol`.
     Collector,
+    /// The Go module in `tests/spiffe`.
+    Spiffe,
+    /// The Go module in `tests/spire`.
+    Spire,
 }
 
 impl GoModule {
@@ -175,6 +179,20 @@ pub static OTEL_COLLECTOR: GoTool =
 /// Flagger, the controller for canary releases.
 pub static FLAGGER: GoTool =
     GoTool { name: "flagger", package: "github.com/fluxcd/flagger/cmd/flagger", module: GoModule::Flagger };
+/// A workload of another mesh, built with go-spiffe.
+pub static SPIFFE_PEER: GoTool = GoTool { name: "spiffe-peer", package: "./peer", module: GoModule::Spiffe };
+/// The SPIRE server.
+pub static SPIRE_SERVER: GoTool = GoTool {
+    name: "spire-server",
+    package: "github.com/spiffe/spire/cmd/spire-server",
+    module: GoModule::Spire,
+};
+/// The SPIRE agent.
+pub static SPIRE_AGENT: GoTool = GoTool {
+    name: "spire-agent",
+    package: "github.com/spiffe/spire/cmd/spire-agent",
+    module: GoModule::Spire,
+};
 
 /// Every tool that clusters need.
 pub static ALL: [&GoTool; 10] =
@@ -192,6 +210,8 @@ pub fn make(tools: &[&GoTool]) -> Result<()> {
         GoModule::GatewayApi,
         GoModule::Flagger,
         GoModule::Collector,
+        GoModule::Spiffe,
+        GoModule::Spire,
     ] {
         let missing: Vec<&GoTool> =
             tools.iter().copied().filter(|tool| tool.module == module && !tool.exists()).collect();
@@ -226,6 +246,16 @@ pub fn gateway_api_crds() -> Result<Vec<PathBuf>> {
     let folder = build::download("sigs.k8s.io/gateway-api", &sources(module), module.toolchain())?;
     let file = |plural| folder.join(format!("config/crd/standard/gateway.networking.k8s.io_{plural}.yaml"));
     Ok(["httproutes", "grpcroutes", "tcproutes", "tlsroutes", "referencegrants"].map(file).into())
+}
+
+/// The file of Istio's CRDs. Downloads their Go module, and builds nothing.
+///
+/// # Errors
+/// Fails if Go is missing or the download fails.
+pub fn istio_crds() -> Result<PathBuf> {
+    let module = GoModule::GatewayApi;
+    let folder = build::download("istio.io/api", &sources(module), module.toolchain())?;
+    Ok(folder.join("kubernetes/customresourcedefinitions.gen.yaml"))
 }
 
 /// The file of Flagger's CRDs. Downloads its Go module, and builds nothing.
@@ -272,6 +302,8 @@ fn sources(module: GoModule) -> PathBuf {
         GoModule::GatewayApi => "gateway-api",
         GoModule::Flagger => "flagger",
         GoModule::Collector => "otelcol",
+        GoModule::Spiffe => "spiffe",
+        GoModule::Spire => "spire",
     };
     Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)
 }

@@ -29,6 +29,8 @@ mod explain;
 mod export_stream;
 #[path = "e2e/failures.rs"]
 mod failures;
+#[path = "e2e/foreign.rs"]
+mod foreign;
 #[path = "e2e/forward_proxy.rs"]
 mod forward_proxy;
 #[path = "e2e/gateway_ports.rs"]

@@ -29,6 +29,8 @@ mod enter;
 mod federated;
 #[path = "kubernetes/first_call.rs"]
 mod first_call;
+#[path = "kubernetes/foreign.rs"]
+mod foreign;
 #[path = "kubernetes/forward_proxy.rs"]
 mod forward_proxy;
 #[path = "kubernetes/history.rs"]

@@ -1,7 +1,8 @@
 //! Keys, certificates and SPIFFE verification, and the TLS configurations made of them. No I/O.
 //!
 //! Invariants: an identity is a SPIFFE ID in a certificate that chains to its own trust domain's roots, never a host
-//! name. Every key is P-256. Every channel is TLS 1.3 without resumption. Authorization is left to a
+//! name. Every key of the federation is P-256; a foreign trust domain may also use P-384 and RSA.
+//! Every channel is TLS 1.3 without resumption. Authorization is left to a
 //! [`tls::PeerPolicy`] or the caller.
 
 pub mod bundle;
@@ -12,9 +13,11 @@ pub mod fixture;
 pub mod issue;
 pub mod join_token;
 pub mod key;
+mod key_parameters;
 pub mod oidc;
 pub mod pem;
 pub mod signed_statement;
+pub mod spiffe_bundle;
 pub mod svid;
 pub mod tls;
 pub mod verify;

@@ -18,9 +18,9 @@ pub enum PemError {
     /// The PEM text is longer than [`MAX_PEM`].
     #[error("the PEM text is larger than 256 KiB")]
     TooLarge,
-    /// The PEM text has more than [`MAX_CERTIFICATES`] certificates.
-    #[error("the PEM text has more than 16 certificates")]
-    TooMany,
+    /// The PEM text has more certificates than this limit.
+    #[error("the PEM text has more than {0} certificates")]
+    TooMany(usize),
     /// The text has no section of the required type.
     #[error("the PEM text has no {0}")]
     Missing(&'static str),
@@ -62,14 +62,21 @@ pub fn decode(bytes: &[u8]) -> Zeroizing<Vec<u8>> {
 /// # Errors
 /// Fails if the text is malformed, too large, or has no certificate.
 pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    certificates_up_to(MAX_CERTIFICATES, text)
+}
+
+pub(crate) fn certificates_up_to(
+    limit: usize,
+    text: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, PemError> {
     if text.len() > MAX_PEM {
         return Err(PemError::TooLarge);
     }
     let mut out = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(&decode(text)) {
         out.push(certificate.map_err(|e| PemError::Damaged(e.to_string()))?);
-        if out.len() > MAX_CERTIFICATES {
-            return Err(PemError::TooMany);
+        if out.len() > limit {
+            return Err(PemError::TooMany(limit));
         }
     }
     if out.is_empty() { Err(PemError::Missing("certificate")) } else { Ok(out) }

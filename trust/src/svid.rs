@@ -12,6 +12,7 @@
 //! renewed only while that pod exists.
 
 use crate::key::PublicKey;
+use crate::key_parameters::KeyParameters;
 use rustls_pki_types::CertificateDer;
 use sealane_core::identity::{ClusterId, SpiffeId};
 use sealane_core::name::{PodUid, TrustDomain};
@@ -50,6 +51,9 @@ pub enum SvidError {
     /// The certificate's key is not on the curve P-256.
     #[error("its key is not on the curve P-256")]
     NotP256,
+    /// A foreign certificate's key is weak or of an unknown type.
+    #[error("its key is not P-256, P-384, or RSA with 2,048 to 8,192 bits")]
+    UnsupportedKey,
     /// The subject's `serialNumber` is not a cluster id, or its `generationQualifier` is not a number.
     #[error("its subject has an invalid cluster id or key generation")]
     BadClusterId,
@@ -116,27 +120,37 @@ impl Svid {
     /// Fails if the certificate is malformed, is a CA certificate, lacks a P-256 signature key, or does not have exactly one
     /// URI SAN with a SPIFFE ID.
     pub fn parse(certificate: &CertificateDer<'_>) -> Result<Self, SvidError> {
-        let certificate = x509(certificate)?;
-        if certificate.is_ca() {
-            return Err(SvidError::Signing);
-        }
-        let usage = certificate.key_usage().map_err(|_| SvidError::Malformed)?.map(|u| u.value);
-        if usage.is_some_and(|u| u.key_cert_sign() || u.crl_sign()) {
-            return Err(SvidError::Signing);
-        }
-        if !usage.is_some_and(|u| u.digital_signature()) {
-            return Err(SvidError::NoDigitalSignature);
-        }
-        let key = PublicKey::from_der(certificate.public_key().raw).ok_or(SvidError::NotP256)?;
+        let certificate = leaf(certificate)?;
+        PublicKey::from_der(certificate.public_key().raw).ok_or(SvidError::NotP256)?;
+        let plain = Svid::without_subject(&certificate)?;
         Ok(Svid {
-            spiffe_id: SpiffeId::parse(single_uri(&certificate)?).map_err(SvidError::NotSpiffe)?,
             cluster_id: subject_number(&certificate, &OID_X509_SERIALNUMBER)?.map(ClusterId),
             generation: generation(&certificate)?,
             pod: pod(&certificate)?,
+            ..plain
+        })
+    }
+
+    /// Parses a leaf certificate of a foreign trust domain. Its key may also be P-384 or RSA, and its subject is ignored.
+    ///
+    /// # Errors
+    /// Fails like [`Svid::parse`].
+    pub fn parse_foreign(certificate: &CertificateDer<'_>) -> Result<Self, SvidError> {
+        let certificate = leaf(certificate)?;
+        KeyParameters::of(&certificate).ok_or(SvidError::UnsupportedKey)?;
+        Svid::without_subject(&certificate)
+    }
+
+    fn without_subject(certificate: &X509Certificate<'_>) -> Result<Self, SvidError> {
+        Ok(Svid {
+            spiffe_id: SpiffeId::parse(single_uri(certificate)?).map_err(SvidError::NotSpiffe)?,
+            cluster_id: None,
+            generation: 0,
+            pod: None,
             not_before: millis(certificate.validity().not_before),
             not_after: millis(certificate.validity().not_after),
             serial: SerialNumber::of(certificate.raw_serial()),
-            leaf_spki_hash: key.hash(),
+            leaf_spki_hash: crate::sha256(certificate.public_key().raw),
         })
     }
 
@@ -151,6 +165,22 @@ impl Svid {
     pub fn is_expired(&self, now: Millis) -> bool {
         now > self.not_after
     }
+}
+
+/// Parses a certificate that may sign handshakes, and no certificates.
+fn leaf<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, SvidError> {
+    let certificate = x509(certificate)?;
+    if certificate.is_ca() {
+        return Err(SvidError::Signing);
+    }
+    let usage = certificate.key_usage().map_err(|_| SvidError::Malformed)?.map(|u| u.value);
+    if usage.is_some_and(|u| u.key_cert_sign() || u.crl_sign()) {
+        return Err(SvidError::Signing);
+    }
+    if !usage.is_some_and(|u| u.digital_signature()) {
+        return Err(SvidError::NoDigitalSignature);
+    }
+    Ok(certificate)
 }
 
 /// Parses one certificate and rejects trailing bytes.

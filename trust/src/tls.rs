@@ -1,4 +1,4 @@
-//! TLS 1.3 configurations for mTLS, with P-256 certificates. Session resumption and early data are off for clients and
+//! TLS 1.3 configurations for mTLS. Session resumption and early data are off for clients and
 //! servers, because a resumed session's certificate is not verified again.
 
 mod identity;
@@ -134,7 +134,7 @@ pub fn peer(connection: &CommonState) -> Option<VerifiedSvid> {
         return None;
     }
     let leaf = connection.peer_certificates()?.first()?;
-    Svid::parse(leaf).ok().map(VerifiedSvid::after_handshake)
+    Svid::parse(leaf).or_else(|_| Svid::parse_foreign(leaf)).ok().map(VerifiedSvid::after_handshake)
 }
 
 #[cfg(test)]

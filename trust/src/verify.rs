@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The maximum number of certificates in a presented chain.
 pub const MAX_CHAIN: usize = 6;
 
-/// The signature algorithms allowed in a chain: ECDSA only.
+/// The signature algorithms allowed in a chain of the federation: ECDSA only.
 const SIGNATURE_ALGORITHMS: [&dyn SignatureVerificationAlgorithm; 4] = [
     webpki::ring::ECDSA_P256_SHA256,
     webpki::ring::ECDSA_P256_SHA384,
@@ -163,7 +163,7 @@ pub fn verify_chain(
     if presented.len() > MAX_CHAIN || presented.iter().any(|c| c.len() > MAX_CERTIFICATE) {
         return Err(VerifyError::TooLarge);
     }
-    let svid = Svid::parse(leaf)?;
+    let svid = if bundle.is_foreign() { Svid::parse_foreign(leaf) } else { Svid::parse(leaf) }?;
     if svid.spiffe_id.trust_domain() != bundle.trust_domain() {
         return Err(VerifyError::WrongTrustDomain {
             expected: bundle.trust_domain().clone(),
@@ -194,9 +194,11 @@ fn build_path(
         CertificateUsage::Client => webpki::KeyUsage::client_auth(),
         CertificateUsage::Server => webpki::KeyUsage::server_auth(),
     };
+    let algorithms = if bundle.is_foreign() { webpki::ALL_VERIFICATION_ALGS } else { &SIGNATURE_ALGORITHMS };
+    let anchors = bundle.anchors_at(time);
     let time = UnixTime::since_unix_epoch(Duration::from_millis(time.0));
     let leaf = webpki::EndEntityCert::try_from(leaf)?;
-    leaf.verify_for_usage(&SIGNATURE_ALGORITHMS, bundle.anchors(), intermediates, time, usage, None, None)?;
+    leaf.verify_for_usage(algorithms, &anchors, intermediates, time, usage, None, None)?;
     Ok(())
 }
 

@@ -26,7 +26,7 @@ rules:
     verbs: [delete]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [sealane-agent-identity, sealane-agent-ca]
+    resourceNames: [sealane-agent-identity, sealane-agent-ca, sealane-agent-foreign-bundles]
     verbs: [delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -108,4 +108,8 @@ spec:
     - ports:
         - {port: 7446, protocol: TCP}
     {{- end }}
+    {{- if (.Values.bundles | default dict).enabled }}
+    - ports:
+        - {port: 7447, protocol: TCP}
+    {{- end }}
 {{- end }}

@@ -4,6 +4,8 @@
 {{- $backup := .Values.backup | default dict }}
 {{- $restore := .Values.restore | default dict }}
 {{- $web := .Values.web | default dict }}
+{{- $bundles := .Values.bundles | default dict }}
+{{- $bundleSecret := and $bundles.enabled $bundles.certificateSecret }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -94,6 +96,13 @@ spec:
             - {{ printf "--web-admin-group=%s" . | quote }}
             {{- end }}
             {{- end }}
+            {{- if $bundles.enabled }}
+            - --bundle-listen={{ $host }}:7447
+            {{- end }}
+            {{- if $bundleSecret }}
+            - --bundle-certificate=/run/sealane-bundles/tls.crt
+            - --bundle-key=/run/sealane-bundles/tls.key
+            {{- end }}
             {{- range .Values.servers.extraArgs }}
             - {{ . | quote }}
             {{- end }}
@@ -115,6 +124,9 @@ spec:
             {{- if $web.enabled }}
             - {name: web, containerPort: 7446, protocol: TCP}
             {{- end }}
+            {{- if $bundles.enabled }}
+            - {name: bundles, containerPort: 7447, protocol: TCP}
+            {{- end }}
           livenessProbe:
             httpGet: {path: /livez, port: status, scheme: HTTPS}
             initialDelaySeconds: 10
@@ -133,6 +145,9 @@ spec:
             - {name: tmp, mountPath: /tmp}
             {{- if $web.enabled }}
             - {name: web, mountPath: /run/sealane-web, readOnly: true}
+            {{- end }}
+            {{- if $bundleSecret }}
+            - {name: bundles, mountPath: /run/sealane-bundles, readOnly: true}
             {{- end }}
         # Active only while this server is the leader: reconciles Admissions, and renews the backup credentials.
         - name: attend
@@ -173,6 +188,10 @@ spec:
         {{- if $web.enabled }}
         - name: web
           secret: {secretName: {{ $web.certificateSecret }}, defaultMode: 0440, optional: true}
+        {{- end }}
+        {{- if $bundleSecret }}
+        - name: bundles
+          secret: {secretName: {{ $bundleSecret }}, defaultMode: 0440, optional: true}
         {{- end }}
         {{- if not .Values.servers.persistence.enabled }}
         - name: state
@@ -250,6 +269,25 @@ spec:
   selector: {{- include "sealane.selector" $server | nindent 4 }}
   ports:
     - {name: https, port: 443, targetPort: web, protocol: TCP}
+{{- end }}
+{{- if $bundles.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  # The SPIFFE bundle endpoint, for foreign meshes.
+  name: sealane-bundles
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "sealane.labels" $server | nindent 4 }}
+  {{- with $bundles.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $bundles.serviceType | default "ClusterIP" }}
+  {{- include "sealane.families" $.Values.servers.listenAddress | nindent 2 }}
+  selector: {{- include "sealane.selector" $server | nindent 4 }}
+  ports:
+    - {name: bundles, port: 7447, targetPort: bundles, protocol: TCP}
 {{- end }}
 {{- if .Values.external.enabled }}
 {{- range $index := until (int .Values.servers.replicas) }}

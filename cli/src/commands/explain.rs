@@ -29,7 +29,7 @@ pub async fn run(
     }
     let answer = client.explain(&query.service.to_string(), query.from.as_str()).await?;
     output::print(format, &answer, text)?;
-    if answer.exports.is_empty() {
+    if answer.exports.is_empty() && answer.foreign.is_empty() {
         return Err(CommandFailure::NotFound(format!("no cluster exports {}", query.service)).into());
     }
     Ok(())
@@ -58,6 +58,7 @@ fn text(e: &Explanation) -> String {
             text.push_str("headless: its DNS name resolves to all ready endpoints\n")
         }
         (None, None) => {}
+        _ if e.exports.is_empty() && !e.foreign.is_empty() => {}
         (traffic, _) => text.push_str(&traffic_policy_line(traffic.as_deref(), &e.from)),
     }
     if !e.exports.is_empty() {
@@ -93,6 +94,9 @@ fn text(e: &Explanation) -> String {
     }
     for entry in &e.access {
         text.push_str(&format!("  {}: {}\n", entry.cluster, one_line(entry.message.clone())));
+    }
+    if !e.foreign.is_empty() {
+        text.push_str(&format!("\nforeign meshes\n{}\n", super::mesh::table(&e.foreign)));
     }
     if !e.failures.is_empty() {
         text.push_str("\nrecent call failures reported by proxies\n");

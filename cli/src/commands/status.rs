@@ -231,6 +231,9 @@ fn text(StatusOverview { status, servers, found }: &StatusOverview) -> String {
         status.services,
         output::table(["server", "address", "role", "voter", "persisted index", "reachable"], rows)
     );
+    if !status.foreign_meshes.is_empty() {
+        text.push_str(&format!("\n\n{}", super::mesh::table(&status.foreign_meshes)));
+    }
     for warning in &status.warnings {
         text.push_str("\nwarning: ");
         text.push_str(&one_line(warning.clone()));

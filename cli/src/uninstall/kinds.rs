@@ -78,21 +78,24 @@ const fn route(kind: &'static str, plural: &'static str) -> UninstallKind {
 }
 
 /// The kinds of user-owned objects whose status the agents write by merge patch.
-pub(super) const WITH_ROUTE_STATUS: [UninstallKind; 5] = [
+pub(super) const WITH_ROUTE_STATUS: [UninstallKind; 7] = [
     route("HTTPRoute", "httproutes"),
     route("GRPCRoute", "grpcroutes"),
     route("TLSRoute", "tlsroutes"),
     route("TCPRoute", "tcproutes"),
     UninstallKind { kind: "TrafficPolicy", plural: "trafficpolicies", ..ACCESS_POLICY },
+    UninstallKind { kind: "ForeignMesh", plural: "foreignmeshes", ..ACCESS_POLICY },
+    UninstallKind { kind: "ForeignService", plural: "foreignservices", ..ACCESS_POLICY },
 ];
 
 /// The objects that `sealane uninstall` finds by name, each with the check that Sealane owns it.
-pub(super) const FIXED_NAME_OBJECTS: [(UninstallKind, &str, OwnershipCheck); 5] = [
+pub(super) const FIXED_NAME_OBJECTS: [(UninstallKind, &str, OwnershipCheck); 6] = [
     (CLUSTER_PROPERTY, "clusterset.k8s.io", OwnershipCheck::Written),
     (CLUSTER_PROPERTY, "cluster.clusterset.k8s.io", OwnershipCheck::Written),
     (LEASE, "sealane-agent", OwnershipCheck::Labelled),
     (SECRET, "sealane-agent-identity", OwnershipCheck::Labelled),
     (SECRET, "sealane-agent-ca", OwnershipCheck::Labelled),
+    (SECRET, "sealane-agent-foreign-bundles", OwnershipCheck::Labelled),
 ];
 
 impl UninstallKind {

@@ -1,4 +1,4 @@
-//! Removes the agents' entries from the status of routes and TrafficPolicies. Other controllers' entries stay.
+//! Removes the agents' entries from the status of routes, TrafficPolicies and foreign objects. Other controllers' entries stay.
 
 use super::kinds::WITH_ROUTE_STATUS;
 use super::pagination::PagedList;
@@ -16,7 +16,7 @@ const MAX_ATTEMPTS: usize = 5;
 
 /// The merge patch that removes the agents' part of a status; `None` if it has none.
 fn without_our_entries(status: &Value) -> Option<Value> {
-    // Only a TrafficPolicy has conditions of its own.
+    // Only Sealane's own kinds have conditions at the top of their status.
     if status.get("conditions").is_some() {
         return Some(json!({"conditions": null}));
     }

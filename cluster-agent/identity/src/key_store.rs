@@ -1,11 +1,11 @@
 //! The key store for secrets that must persist: the agent's federation key and certificate, and the cluster's root.
 //!
-//! The key store is the state directory, or on Kubernetes two Secrets in the agent's namespace. All replicas share the
+//! The key store is the state directory, or on Kubernetes Secrets in the agent's namespace. All replicas share the
 //! Secrets, and only the agent reads them. The first replica creates them, and every update is a read-modify-write.
 
 mod secrets;
 
-pub use secrets::{CA_SECRET, IDENTITY_SECRET, SecretError, SecretKeyStore};
+pub use secrets::{CA_SECRET, FOREIGN_BUNDLES_SECRET, IDENTITY_SECRET, SecretError, SecretKeyStore};
 
 use crate::ca::{CaError, CaRoots, ClusterCa, ExternalCaDir, RotationRequest};
 use crate::state_dir::{ClusterMembership, StateDir, StateError, read_json, write_json};
@@ -20,6 +20,9 @@ use zeroize::Zeroizing;
 /// The longest time that another replica may take to see a change in the Secrets. Replicas poll every few seconds, but the
 /// API server may be down for a while.
 const MAX_REPLICA_PROPAGATION_DELAY: Duration = Duration::from_secs(600);
+
+/// The size limit of the stored foreign bundles, above what the limits on meshes and roots allow.
+const MAX_FOREIGN_BUNDLES_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The credentials from joining or renewing.
 #[derive(Clone)]
@@ -224,6 +227,41 @@ impl AgentKeyStore {
         match self {
             AgentKeyStore::Directory(state) => Ok(write_json(&state.root_request_path(), request)?),
             AgentKeyStore::Secrets(secrets) => secrets.request_rotation(request).await,
+        }
+    }
+
+    /// The stored bundles of the foreign meshes, if there are any.
+    ///
+    /// # Errors
+    /// Fails if they cannot be read.
+    pub async fn foreign_bundles(&self) -> Result<Option<Vec<u8>>, AgentKeyStoreError> {
+        Ok(match self {
+            AgentKeyStore::Directory(state) => {
+                file::read_if_exists(&state.foreign_bundles(), MAX_FOREIGN_BUNDLES_BYTES)?
+            }
+            AgentKeyStore::Secrets(secrets) => secrets.foreign_bundles().await?,
+        })
+    }
+
+    /// Stores the bundles of the foreign meshes.
+    ///
+    /// # Errors
+    /// Fails if they cannot be written.
+    pub async fn save_foreign_bundles(&self, bytes: &[u8]) -> Result<(), AgentKeyStoreError> {
+        match self {
+            AgentKeyStore::Directory(state) => {
+                Ok(file::write(&state.foreign_bundles(), bytes, FileAccess::Private)?)
+            }
+            AgentKeyStore::Secrets(secrets) => Ok(secrets.save_foreign_bundles(bytes).await?),
+        }
+    }
+
+    /// Where the bundles of the foreign meshes are stored, for messages.
+    #[must_use]
+    pub fn foreign_bundles_location(&self) -> String {
+        match self {
+            AgentKeyStore::Directory(state) => state.foreign_bundles().display().to_string(),
+            AgentKeyStore::Secrets(_) => format!("the Secret {FOREIGN_BUNDLES_SECRET}"),
         }
     }
 

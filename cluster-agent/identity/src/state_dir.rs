@@ -320,6 +320,10 @@ impl StateDir {
         self.0.join("answered.json")
     }
 
+    pub(crate) fn foreign_bundles(&self) -> PathBuf {
+        self.0.join("foreign-bundles.json")
+    }
+
     fn membership_path(&self) -> PathBuf {
         self.0.join("member.json")
     }

@@ -1,8 +1,9 @@
 //! What a pod in node mode gets instead of a sidecar: an init container that waits until its connections are captured. Pure.
 
-use super::options::{NamespaceMetadata, ProxyOptions, inherited_annotation};
+use super::options::{NamespaceMetadata, ProxyOptions, inherited_annotation, workload_api_volume};
 use super::{SidecarSettings, patch};
 use sealane_agent_model::index::{PodNodeState, PodObject};
+use sealane_core::labels::WORKLOAD_API_VOLUME;
 use sealane_core::node_mode::{WAIT_CONTAINER, WORKER_ANNOTATION, WORKER_REQUIRED};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -23,6 +24,9 @@ pub(super) fn wait_patch(
         PodNodeState::of(&metadata, &spec.unwrap_or_default(), &Default::default()).unsupported
     {
         return Err(reason.to_owned());
+    }
+    if workload_api_volume(pod)?.is_some() {
+        return Err(format!("{WORKLOAD_API_VOLUME} needs a sidecar"));
     }
     ProxyOptions::parse_valid(|name| inherited_annotation(pod, namespace, name))?;
     let mut changes = Vec::new();

@@ -6,6 +6,7 @@ use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, ide
 use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS};
 use sealane_core::labels::{
     IDENTITY_HEADER_PORTS, MIRROR_ANNOTATION, MeshMode, PROXY_LIMITS, PROXY_UID, UnknownMeshMode,
+    WORKLOAD_API_VOLUME,
 };
 use sealane_core::name::{ServiceAccount, ServiceKey};
 use sealane_core::net::cidr::Cidr;
@@ -72,6 +73,8 @@ pub(super) struct InjectOptions {
     pub(super) proxy_limits: Vec<(&'static str, u32)>,
     pub(super) resources: SidecarResources,
     pub(super) uid: ProxyUid,
+    /// The volume in which the sidecar serves the SPIFFE Workload API.
+    pub(super) workload_api_volume: Option<String>,
 }
 
 impl InjectOptions {
@@ -121,7 +124,22 @@ impl InjectOptions {
             resources: defaults
                 .with_overrides(amounts(PROXY_REQUESTS_ANNOTATION)?, amounts(PROXY_LIMITS_ANNOTATION)?)?,
             uid: ProxyUid::choose(pod, namespace, annotation(PROXY_UID))?,
+            workload_api_volume: workload_api_volume(pod)?,
         }))
+    }
+}
+
+/// The volume that the pod's own annotation names. The socket hands out a private key, so only an `emptyDir` is allowed: other
+/// pods may share any other kind of volume.
+pub(super) fn workload_api_volume(pod: &Value) -> Result<Option<String>, String> {
+    let name = pod["metadata"]["annotations"][WORKLOAD_API_VOLUME].as_str().unwrap_or_default().trim();
+    let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    match name {
+        "" => Ok(None),
+        _ if volumes.any(|volume| volume["name"] == name && volume["emptyDir"].is_object()) => {
+            Ok(Some(name.to_owned()))
+        }
+        _ => Err(format!("{WORKLOAD_API_VOLUME}: the pod has no emptyDir volume named {name:?}")),
     }
 }
 

@@ -28,6 +28,9 @@ const STATE_MOUNT: &str = "/var/lib/sealane";
 /// configuration is written, the volume also holds the previous one.
 const STATE_VOLUME_SIZE_LIMIT: &str = "64Mi";
 
+/// Where the sidecar mounts the pod's volume for the Workload API.
+const WORKLOAD_API_MOUNT: &str = "/var/run/sealane-workload-api";
+
 /// The flag of a meshed pod's sidecar.
 pub(super) const MESH_FLAG: &str = "--mesh";
 /// The value of [`INJECTED_MESH`].
@@ -228,6 +231,14 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
     }
     args.extend(options.outbound.iter().map(|outbound| format!("--outbound={outbound}")));
     args.extend(proxy_flags(&options.identity_header_ports, &options.proxy_limits));
+    let mut mounts = vec![
+        json!({"name": IDENTITY_VOLUME, "mountPath": IDENTITY_MOUNT, "readOnly": true}),
+        json!({"name": STATE_VOLUME, "mountPath": STATE_MOUNT}),
+    ];
+    if let Some(volume) = &options.workload_api_volume {
+        args.push(format!("--workload-api={WORKLOAD_API_MOUNT}/socket"));
+        mounts.push(json!({"name": volume, "mountPath": WORKLOAD_API_MOUNT}));
+    }
     let mut container = container(PROXY_CONTAINER, &args, options, settings);
     let own =
         |name: &str, field: &str| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field}}});
@@ -249,10 +260,7 @@ fn proxy(options: &InjectOptions, capture: CapturePlan<'_>, settings: &SidecarSe
             "capabilities": {"drop": ["ALL"]},
             "seccompProfile": {"type": "RuntimeDefault"},
         },
-        "volumeMounts": [
-            {"name": IDENTITY_VOLUME, "mountPath": IDENTITY_MOUNT, "readOnly": true},
-            {"name": STATE_VOLUME, "mountPath": STATE_MOUNT},
-        ],
+        "volumeMounts": mounts,
     });
     if let (Some(container), Value::Object(more)) = (container.as_object_mut(), more) {
         container.extend(more);

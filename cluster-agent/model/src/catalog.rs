@@ -13,6 +13,7 @@ pub use labels::{annotation_error, label_error};
 
 use crate::gateway_state::{GatewayLiveness, GatewayState};
 use crate::index::RoutingObjects;
+use crate::index::foreign::ForeignObjects;
 use crate::index::{AffectedKeys, ClusterIndex, IndexedPolicy, NamespaceSelector, PolicyKey, ServiceExport};
 use crate::shared_map::{self, SharedMap};
 use labels::MetadataField;
@@ -113,6 +114,8 @@ pub struct ExportShard {
     /// Whether the service's owner disabled multiplexed proxy sessions for it. Only this cluster's proxies receive this
     /// flag.
     pub without_sessions: bool,
+    /// The patterns of the foreign SPIFFE IDs that may call the service. Only this cluster's proxies receive them.
+    pub foreign_callers: Vec<String>,
 }
 
 impl ExportShard {
@@ -155,6 +158,10 @@ pub struct LocalCatalog {
     pub policies: Arc<BTreeMap<PolicyKey, IndexedPolicy>>,
     /// The cluster's routes and TrafficPolicies.
     pub routing: RoutingObjects,
+    /// The cluster's ForeignMeshes and ForeignServices.
+    pub foreign: Arc<ForeignObjects>,
+    /// The ForeignServices whose name a Service of the cluster has.
+    pub taken_foreign_names: BTreeSet<ServiceKey>,
 }
 
 impl LocalCatalog {
@@ -197,6 +204,11 @@ impl LocalCatalog {
         }
         if self.routing != index.routing {
             self.routing = index.routing.clone();
+            changed = true;
+        }
+        let taken = index.foreign.services.keys().filter(|key| index.services.contains_key(key));
+        if self.foreign != index.foreign || !taken.clone().eq(&self.taken_foreign_names) {
+            (self.foreign, self.taken_foreign_names) = (index.foreign.clone(), taken.cloned().collect());
             changed = true;
         }
         changed
@@ -259,7 +271,8 @@ fn build_shard(
     let notes = [errors, notes].concat();
     let made = Export { spec, importers: export.importers.clone(), created: export.created };
     let ServiceExport { generation, without_sessions, .. } = *export;
-    (ExportShard { export: made, backends, notes, generation, without_sessions }, error_text)
+    let foreign_callers = export.foreign_callers.clone();
+    (ExportShard { export: made, backends, notes, generation, without_sessions, foreign_callers }, error_text)
 }
 
 /// Reports an error if an export has more ports or endpoints than the servers allow. They would reject the whole export.

@@ -1,6 +1,7 @@
 //! What the proxies' configuration and the route tables are computed from.
 
 use crate::catalog::{LocalCatalog, LocalCluster};
+use crate::foreign::ForeignConfig;
 use crate::lanes::LaneVerdicts;
 use crate::view::CachedView;
 use sealane_core::model::service::Tier;
@@ -20,6 +21,8 @@ pub struct ProxyConfigInputs<'a> {
     pub catalog: &'a Arc<LocalCatalog>,
     /// Whether each other cluster is reachable from this one, according to the probes.
     pub verdicts: &'a Arc<LaneVerdicts>,
+    /// The accepted ForeignMeshes and ForeignServices.
+    pub foreign: &'a Arc<ForeignConfig>,
 }
 
 /// Applies this cluster's probe results to an import: endpoints and gateways in an unreachable cluster become a last resort

@@ -59,11 +59,11 @@ impl ReconcileKey {
 
 impl DesiredInputs {
     /// The imported service, if its namespace exists in this cluster and is selected for imports. The agent never creates a
-    /// missing namespace.
+    /// missing namespace. A ForeignService counts in every namespace.
     #[must_use]
     pub fn import(&self, service: &ServiceKey) -> Option<&Arc<OutboundService>> {
         let here = self.common.catalog.interest.contains(&service.namespace);
-        self.common.outbound.get(service).filter(|_| here)
+        self.common.outbound.get(service).filter(|outbound| here || outbound.foreign.is_some())
     }
 
     /// Whether the export's status from the servers refers to the ServiceExport generation in `shard` (the local copy of the

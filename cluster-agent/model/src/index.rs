@@ -7,6 +7,7 @@ mod containers;
 mod endpoint_slice;
 mod endpoints;
 mod export;
+pub mod foreign;
 mod injection;
 mod ip_owners;
 pub mod last_applied;
@@ -59,6 +60,7 @@ pub use lenient::invalid_field_path;
 pub use parse_error::{describe_expected, describe_parse_error, type_mismatch};
 pub use routing_objects::RoutingObjects;
 
+use foreign::{ForeignMeshSpec, ForeignObjects, ForeignServiceSpec, IndexedForeign};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use node_outage::OutageSnapshot;
 use policy::SystemNamespace;
@@ -69,6 +71,7 @@ use sealane_route::object::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// An invalid field of an object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -135,6 +138,10 @@ pub enum IndexedObject {
     Route(IndexedRoute),
     /// An indexed ReferenceGrant with its key.
     Grant(GrantKey, ReferenceGrant),
+    /// An indexed ForeignMesh with its key.
+    ForeignMesh(ServiceKey, IndexedForeign<ForeignMeshSpec>),
+    /// An indexed ForeignService with its key.
+    ForeignService(ServiceKey, IndexedForeign<ForeignServiceSpec>),
 }
 
 /// The kind and key of an indexed object.
@@ -160,6 +167,10 @@ pub enum IndexedObjectKey {
     Route(ObjectKey),
     /// The key of a ReferenceGrant.
     Grant(GrantKey),
+    /// The key of a ForeignMesh.
+    ForeignMesh(ServiceKey),
+    /// The key of a ForeignService.
+    ForeignService(ServiceKey),
 }
 
 impl IndexedObjectKey {
@@ -176,6 +187,8 @@ impl IndexedObjectKey {
             | IndexedObjectKey::Node(_)
             | IndexedObjectKey::Route(_)
             | IndexedObjectKey::Grant(_)
+            | IndexedObjectKey::ForeignMesh(_)
+            | IndexedObjectKey::ForeignService(_)
             | IndexedObjectKey::Policy(_) => None,
         }
     }
@@ -194,6 +207,8 @@ impl fmt::Display for IndexedObjectKey {
             IndexedObjectKey::Policy(key) => write!(f, "AccessPolicy {key}"),
             IndexedObjectKey::Route(key) => key.fmt(f),
             IndexedObjectKey::Grant(key) => write!(f, "ReferenceGrant {}/{}", key.namespace, key.name),
+            IndexedObjectKey::ForeignMesh(key) => write!(f, "ForeignMesh {key}"),
+            IndexedObjectKey::ForeignService(key) => write!(f, "ForeignService {key}"),
         }
     }
 }
@@ -213,6 +228,8 @@ impl IndexedObject {
             IndexedObject::Policy(key, _) => IndexedObjectKey::Policy(key.clone()),
             IndexedObject::Route(route) => IndexedObjectKey::Route(route.object.meta.key.clone()),
             IndexedObject::Grant(key, _) => IndexedObjectKey::Grant(key.clone()),
+            IndexedObject::ForeignMesh(key, _) => IndexedObjectKey::ForeignMesh(key.clone()),
+            IndexedObject::ForeignService(key, _) => IndexedObjectKey::ForeignService(key.clone()),
         }
     }
 
@@ -284,6 +301,8 @@ pub struct ClusterIndex {
     pub policies: BTreeMap<PolicyKey, IndexedPolicy>,
     /// The cluster's routes, TrafficPolicies and ReferenceGrants.
     pub routing: RoutingObjects,
+    /// The cluster's ForeignMeshes and ForeignServices.
+    pub foreign: Arc<ForeignObjects>,
     /// Whether the node proxy is installed.
     pub node_proxy: NodeProxyInstallation,
     system: SystemNamespace,
@@ -307,7 +326,9 @@ impl ClusterIndex {
     /// Creates the index of an agent in `namespace`. Policies in that namespace apply to the whole cluster.
     #[must_use]
     pub fn with_system_namespace(namespace: Namespace) -> Self {
-        ClusterIndex { system: SystemNamespace(namespace), ..ClusterIndex::default() }
+        let system = SystemNamespace(namespace);
+        let foreign = Arc::new(ForeignObjects { system: system.clone(), ..ForeignObjects::default() });
+        ClusterIndex { system, foreign, ..ClusterIndex::default() }
     }
 
     /// Applies a change to the cluster index. Returns the services and object kinds that it may affect; empty for a no-op.
@@ -352,6 +373,10 @@ impl ClusterIndex {
                 self.routing.set_grant(&key, Some(grant));
                 AffectedKeys::default()
             }
+            IndexedObject::ForeignMesh(key, mesh) => self.change_foreign(|all| all.meshes.insert(key, mesh)),
+            IndexedObject::ForeignService(key, service) => {
+                self.change_foreign(|all| all.services.insert(key, service))
+            }
         }
     }
 
@@ -383,6 +408,8 @@ impl ClusterIndex {
                 self.routing.set_grant(key, None);
                 AffectedKeys::default()
             }
+            IndexedObjectKey::ForeignMesh(key) => self.change_foreign(|all| all.meshes.remove(key)),
+            IndexedObjectKey::ForeignService(key) => self.change_foreign(|all| all.services.remove(key)),
             IndexedObjectKey::Pod(key) => {
                 let mut touched = self.affected_by_pod(key);
                 touched.merge(self.forget_pod(key));
@@ -390,6 +417,12 @@ impl ClusterIndex {
                 touched
             }
         }
+    }
+
+    /// The catalog compares the foreign objects as a whole, so no key is affected.
+    fn change_foreign<T>(&mut self, change: impl FnOnce(&mut ForeignObjects) -> T) -> AffectedKeys {
+        change(Arc::make_mut(&mut self.foreign));
+        AffectedKeys::default()
     }
 
     fn put_service(&mut self, key: ServiceKey, service: ServiceInfo) -> AffectedKeys {

@@ -7,6 +7,7 @@ pub mod catalog;
 mod condition;
 mod config_inputs;
 pub mod desired;
+pub mod foreign;
 pub mod gateway_ports;
 pub mod gateway_state;
 pub mod import_index;

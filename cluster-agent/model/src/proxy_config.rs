@@ -18,6 +18,7 @@ pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::{OutdatedProxies, ProxyStatus};
 
 use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster, is_protocol};
+use crate::foreign::ForeignConfig;
 use crate::gateway_ports::GatewayPortMap;
 use crate::index::policy::PolicyRules;
 use crate::index::service::AFFINITY_TIMEOUT_RANGE_S;
@@ -27,6 +28,7 @@ use crate::shared_map::{self, SharedMap};
 use crate::view::CachedView;
 use imbl::OrdMap;
 use sealane_core::model::endpoint::GatewayAddress;
+use sealane_core::model::foreign::{ForeignRoots, ForeignUpstream};
 use sealane_core::model::service::{IpFamily, ServiceType, TrafficPolicy};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey, TrustDomain};
@@ -50,6 +52,8 @@ pub struct OutboundService {
     pub traffic: TrafficPolicy,
     /// The local addresses of a headless import's endpoints in other networks.
     pub instances: BTreeMap<EndpointId, IpAddr>,
+    /// Set if this is a ForeignService, which has an ordinary Service and no name in the ClusterSet.
+    pub foreign: Option<ForeignUpstream>,
 }
 
 /// The addresses of an import.
@@ -94,6 +98,7 @@ impl OutboundService {
             pending_families,
             traffic,
             instances: assigned.instances,
+            foreign: None,
         }
     }
 }
@@ -109,6 +114,8 @@ pub struct InboundService {
     pub importers: BTreeSet<ClusterName>,
     /// Whether the service's owner disabled proxy sessions.
     pub without_sessions: bool,
+    /// The patterns of the foreign SPIFFE IDs that may connect.
+    pub foreign_callers: Vec<String>,
 }
 
 /// One port of an inbound service.
@@ -120,6 +127,8 @@ pub struct InboundPort {
     pub name: PortName,
     /// The backends of the port.
     pub targets: Vec<InboundTarget>,
+    /// Whether the port declares HTTP/2.
+    pub is_http2: bool,
 }
 
 /// A backend of a port.
@@ -158,6 +167,8 @@ pub struct TrustedPeer {
     pub probes: Vec<GatewayAddress>,
     /// Whether the peer is this cluster itself.
     pub own: bool,
+    /// The roots, if the peer is a foreign mesh.
+    pub foreign: Option<ForeignRoots>,
 }
 
 /// The configuration shared by all proxies of the cluster. Cheap to clone.
@@ -181,6 +192,7 @@ pub struct SharedProxyConfig {
     pub routes: Arc<RouteTables>,
     items: OrdMap<ViewKey, ViewItem>,
     verdicts: Arc<LaneVerdicts>,
+    foreign: Arc<ForeignConfig>,
 }
 
 /// The imports, exports and peer clusters whose entries may differ in the next [`SharedProxyConfig`].
@@ -195,7 +207,7 @@ impl ProxyConfigChanges {
     /// Computes the imports, exports and peer clusters that may have changed since the configuration `before`.
     #[must_use]
     pub fn since(before: &SharedProxyConfig, inputs: &ProxyConfigInputs<'_>) -> ProxyConfigChanges {
-        let ProxyConfigInputs { own, cached_view, catalog, verdicts } = inputs;
+        let ProxyConfigInputs { own, cached_view, catalog, verdicts, foreign } = inputs;
         let inbound: BTreeSet<ServiceKey> =
             shared_map::changed(&before.catalog.shards, &catalog.shards).cloned().collect();
         let peers = BTreeSet::from([own.cluster.clone()]);
@@ -211,6 +223,12 @@ impl ProxyConfigChanges {
                 ViewKey::Peer(cluster) => drop(changed.peers.insert(cluster.clone())),
             }
         }
+        if before.foreign != **foreign {
+            for config in [&before.foreign, *foreign] {
+                changed.outbound.extend(config.services.keys().cloned());
+                changed.peers.extend(config.meshes.keys().cloned());
+            }
+        }
         if before.verdicts != **verdicts {
             // Rebuild all imports: any may have an endpoint in a cluster whose reachability changed, and such changes are
             // rare.
@@ -223,12 +241,13 @@ impl ProxyConfigChanges {
     /// headless.
     pub fn addressed<'a>(
         &'a self,
-        cached_view: &'a CachedView,
+        inputs: &'a ProxyConfigInputs<'_>,
     ) -> impl Iterator<Item = (&'a ServiceKey, bool)> {
-        let needs_address = |i: &Arc<Import>| i.service_type != ServiceType::Headless;
-        self.outbound
-            .iter()
-            .map(move |service| (service, cached_view.import(service).is_some_and(needs_address)))
+        let needs_address = move |service| {
+            inputs.foreign.services.contains_key(service)
+                || inputs.cached_view.import(service).is_some_and(|i| i.service_type != ServiceType::Headless)
+        };
+        self.outbound.iter().map(move |service| (service, needs_address(service)))
     }
 
     /// Marks imports whose addresses changed, so that their outbound configuration is rebuilt.
@@ -258,17 +277,25 @@ impl SharedProxyConfig {
         changed: &ProxyConfigChanges,
         assigned: impl Fn(&ServiceKey) -> AssignedAddresses,
     ) -> Option<SharedProxyConfig> {
-        let ProxyConfigInputs { own, cached_view, catalog, verdicts } = *inputs;
+        let ProxyConfigInputs { own, cached_view, catalog, verdicts, foreign } = *inputs;
         let mut next = SharedProxyConfig {
             revision: cached_view.revision,
             changed: cached_view.changed,
             catalog: catalog.clone(),
             items: cached_view.items.clone(),
             verdicts: verdicts.clone(),
+            foreign: foreign.clone(),
             ..self.clone()
         };
         let mut differs = self.revision != cached_view.revision || !Arc::ptr_eq(&self.catalog, catalog);
         for service in &changed.outbound {
+            // A ForeignService hides an import of the same name, so that no export can take over its calls.
+            if let Some((import, upstream)) = foreign.services.get(service) {
+                let made = OutboundService::of(import.clone(), assigned(service), TrafficPolicy::Spread);
+                let made = OutboundService { foreign: Some(upstream.clone()), ..made };
+                differs |= shared_map::set(&mut next.outbound, service, Some(made));
+                continue;
+            }
             let made = cached_view.import(service).map(|import| {
                 let strict = is_strict(&cached_view.items, service);
                 let import = with_local_endpoints(
@@ -293,7 +320,7 @@ impl SharedProxyConfig {
             let made = if *cluster == own.cluster {
                 Some(own_peer(own))
             } else {
-                cached_view.peer(cluster).map(peer)
+                cached_view.peer(cluster).map(peer).or_else(|| foreign_peer(foreign, cluster))
             };
             differs |= shared_map::set(&mut next.peers, cluster, made);
         }
@@ -373,7 +400,22 @@ fn peer(peer: &Arc<sealane_core::view::Peer>) -> TrustedPeer {
         imports_from_us: peer.imports_from_us,
         probes: peer.probes.to_vec(),
         own: false,
+        foreign: None,
     }
+}
+
+fn foreign_peer(foreign: &ForeignConfig, name: &ClusterName) -> Option<TrustedPeer> {
+    let (trust_domain, roots) = foreign.meshes.get(name)?.clone();
+    Some(TrustedPeer {
+        name: name.clone(),
+        trust_domain,
+        bundle: None,
+        exports_to_us: false,
+        imports_from_us: false,
+        probes: Vec::new(),
+        own: false,
+        foreign: Some(roots),
+    })
 }
 
 fn own_peer(own: &LocalCluster) -> TrustedPeer {
@@ -385,6 +427,7 @@ fn own_peer(own: &LocalCluster) -> TrustedPeer {
         imports_from_us: true,
         probes: own.gateways.clone(),
         own: true,
+        foreign: None,
     }
 }
 

@@ -25,12 +25,14 @@ use sealane_core::model::service::{IpFamily, ServiceType};
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
 use serde::Serialize;
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first line of every managed file. The agent does not touch files without it.
 pub const MANAGED_FILE_HEADER: &str = "# Written by sealane-agent. Changes are lost.\n";
 /// The output directory's subdirectories.
-pub const OUTPUT_FOLDERS: [&str; 4] = ["serviceimports", "endpointslices", "serviceexports", "routes"];
+pub const OUTPUT_FOLDERS: [&str; 5] =
+    ["serviceimports", "endpointslices", "serviceexports", "routes", "services"];
 /// The `apiVersion` of ServiceImports and ServiceExports.
 const MCS_API_VERSION: &str = "multicluster.x-k8s.io/v1beta1";
 
@@ -154,6 +156,10 @@ fn import(
 ) -> Result<OutputFiles, serde_saphyr::ser::Error> {
     let mut files = OutputFiles::new();
     let Some(outbound) = sources.import(service) else { return Ok(files) };
+    if outbound.foreign.is_some() {
+        let path = format!("services/{}.{}.yaml", service.namespace, service.name);
+        return Ok(OutputFiles::from([(path, render(&foreign_service(outbound))?)]));
+    }
     let path = format!("serviceimports/{}.{}.yaml", service.namespace, service.name);
     let text = render(&service_import(sources, outbound, &path, stamps))?;
     files.insert(path, text);
@@ -162,6 +168,17 @@ fn import(
         files.insert(format!("endpointslices/{}.{name}.yaml", service.namespace), render(&slice)?);
     }
     Ok(files)
+}
+
+/// The Service of a ForeignService, which tells its address.
+fn foreign_service(outbound: &OutboundService) -> serde_json::Value {
+    let import = &outbound.import;
+    let mut metadata = FileObjectMeta::of(&import.service);
+    metadata.labels.insert(MANAGED_BY.to_owned(), MANAGER_NAME.to_owned());
+    let ports: Vec<_> =
+        import.ports.iter().map(|port| json!({"name": port.name.as_str(), "port": port.port})).collect();
+    let spec = json!({"clusterIP": outbound.addresses.first(), "ports": ports});
+    json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
 }
 
 fn service_import(

@@ -11,6 +11,7 @@ pub mod cache;
 pub mod capture_events;
 pub mod effect;
 mod events;
+pub mod foreign_status;
 pub mod gateways;
 mod invalid_names;
 mod messages;

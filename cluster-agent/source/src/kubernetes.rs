@@ -6,6 +6,7 @@
 //! again; the initial sync is complete when every kind was listed once or is optional and absent.
 
 mod cache;
+mod foreign;
 mod kind;
 mod list_watch;
 mod partial_object;
@@ -68,5 +69,7 @@ fn streams(
         follow::<SlimRoute<3>>(client.clone(), restored.clone()).boxed(),
         follow::<SlimRoute<4>>(client.clone(), restored.clone()).boxed(),
         follow::<SlimReferenceGrant>(client.clone(), restored.clone()).boxed(),
+        follow::<foreign::SlimForeign<true>>(client.clone(), restored.clone()).boxed(),
+        follow::<foreign::SlimForeign<false>>(client.clone(), restored.clone()).boxed(),
     ]
 }

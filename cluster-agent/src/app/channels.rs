@@ -14,6 +14,7 @@ use sealane_agent_identity::removal::RemovalSignal;
 use sealane_agent_identity::root_rotation::reconciler::{PublishedRoots, RootReport};
 use sealane_agent_k8s::leader_election::LeaseStatus;
 use sealane_agent_model::catalog::LocalCatalog;
+use sealane_agent_model::foreign::ForeignConfig;
 use sealane_agent_model::gateway_ports::{GatewayPortMap, OpenGatewayPorts};
 use sealane_agent_model::gateway_state::GatewayLiveness;
 use sealane_agent_model::lanes::{LaneTracker, LaneVerdicts};
@@ -21,6 +22,7 @@ use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use sealane_agent_model::routing::RouteStatuses;
 use sealane_agent_model::view::CachedView;
 use sealane_agent_sink::SinkStatus;
+use sealane_agent_sink::kubernetes::foreign_status::ForeignStatuses;
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::diagnostics::route_coverage::ImporterCoverage;
 use sealane_core::model::trust_bundle::Bundle;
@@ -37,6 +39,9 @@ pub(super) struct AgentChannels {
     pub(super) lanes: watch::Sender<Arc<LaneTracker>>,
     pub(super) verdicts: watch::Sender<Arc<LaneVerdicts>>,
     pub(super) common: watch::Sender<Option<Arc<SharedProxyConfig>>>,
+    /// The accepted ForeignMeshes and ForeignServices; `None` until the catalog is known.
+    pub(super) foreign: watch::Sender<Option<Arc<ForeignConfig>>>,
+    pub(super) foreign_statuses: watch::Sender<ForeignStatuses>,
     /// The status of routes and TrafficPolicies; `None` until `common` is known.
     pub(super) route_statuses: watch::Sender<Option<RouteStatuses>>,
     /// Which callers of other clusters this cluster's routes miss.
@@ -95,6 +100,8 @@ impl AgentChannels {
             lanes: watch::Sender::default(),
             verdicts: watch::Sender::default(),
             common: watch::Sender::default(),
+            foreign: watch::Sender::default(),
+            foreign_statuses: watch::Sender::default(),
             route_statuses: watch::Sender::default(),
             importer_coverage: watch::Sender::default(),
             catalog_stream: CatalogStreamPublisher::default(),

@@ -1,9 +1,8 @@
 //! Assigns addresses to imports, from the agent's own range or through the API server.
 
 use sealane_agent_model::ip_allocator::AddressAllocator;
-use sealane_agent_model::proxy_config::{AssignedAddresses, ProxyConfigChanges};
+use sealane_agent_model::proxy_config::{AssignedAddresses, ProxyConfigChanges, ProxyConfigInputs};
 use sealane_agent_model::shared_map;
-use sealane_agent_model::view::CachedView;
 use sealane_agent_sink::kubernetes::ImportAddresses;
 use sealane_core::name::ServiceKey;
 use sealane_runtime::watch_ext;
@@ -30,11 +29,11 @@ impl AddressSource {
     pub(super) fn update(
         &mut self,
         changed: &ProxyConfigChanges,
-        cached_view: &CachedView,
+        inputs: &ProxyConfigInputs<'_>,
     ) -> Vec<ServiceKey> {
         match self {
             AddressSource::LocalRange(addresses, errors) => {
-                let assigned = addresses.update(changed.addressed(cached_view));
+                let assigned = addresses.update(changed.addressed(inputs));
                 watch_ext::send_if_changed(errors, Arc::new(addresses.errors()));
                 assigned
             }

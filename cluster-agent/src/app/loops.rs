@@ -10,6 +10,7 @@ use sealane_agent_identity::state_dir::StateDir;
 use sealane_agent_identity::workload::WorkloadTokenStore;
 use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
 use sealane_agent_model::desired::{AcknowledgedExports, ConfirmedExports, DesiredInputs};
+use sealane_agent_model::foreign::ForeignConfig;
 use sealane_agent_model::gateway_ports::GatewayPortMap;
 use sealane_agent_model::lanes::{LaneEvent, LaneTracker, LaneVerdicts, ProbeTime};
 use sealane_agent_model::proxy_config::{ProxyConfigChanges, ProxyConfigInputs, SharedProxyConfig};
@@ -54,6 +55,7 @@ pub(super) struct SharedConfigInputs {
     pub(super) cached_view: watch::Receiver<Arc<CachedView>>,
     pub(super) catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     pub(super) verdicts: watch::Receiver<Arc<LaneVerdicts>>,
+    pub(super) foreign: watch::Receiver<Option<Arc<ForeignConfig>>>,
     pub(super) gateway_ports: watch::Receiver<Arc<GatewayPortMap>>,
     /// The sink's status, which says whether import addresses and gateway ports are known.
     pub(super) outcome: watch::Receiver<SinkStatus>,
@@ -83,6 +85,7 @@ pub(super) async fn run_shared_config_builder(
             changed = inputs.cached_view.changed() => changed,
             changed = inputs.catalog.changed() => changed,
             changed = inputs.verdicts.changed() => changed,
+            changed = inputs.foreign.changed() => changed,
             changed = inputs.roots.changed() => changed,
             changed = inputs.gateway_ports.changed() => changed,
             changed = inputs.external_addresses.changed() => changed,
@@ -107,7 +110,8 @@ impl SharedConfigInputs {
         let catalog = self.catalog.borrow_and_update().clone();
         let verdicts = self.verdicts.borrow_and_update().clone();
         let gateway_ports = self.gateway_ports.borrow_and_update().clone();
-        let (catalog, outside) = (catalog?, outside?);
+        let foreign = self.foreign.borrow_and_update().clone();
+        let (catalog, outside, foreign) = (catalog?, outside?, foreign?);
         self.own = self.own.with_roots(&self.roots.borrow_and_update().bundle).with_gateways(&outside);
         if cached_view.origin == ViewOrigin::Nothing {
             return None;
@@ -117,9 +121,10 @@ impl SharedConfigInputs {
             cached_view: &cached_view,
             catalog: &catalog,
             verdicts: &verdicts,
+            foreign: &foreign,
         };
         let mut changed = ProxyConfigChanges::since(before, &inputs);
-        changed.mark_address_changed(addresses.update(&changed, &cached_view));
+        changed.mark_address_changed(addresses.update(&changed, &inputs));
         let next = before.next(&inputs, &changed, |service| addresses.addresses_of(service));
         let differs = next.is_some();
         let mut common = next.unwrap_or_else(|| before.clone());

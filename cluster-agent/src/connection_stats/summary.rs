@@ -2,6 +2,7 @@
 
 use super::StatsWindow;
 use prost::Message;
+use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::requests::{RequestSummary, RoutingObjectSummary};
 use sealane_core::diagnostics::route_coverage::RouteCoverage;
 use sealane_core::diagnostics::summary::{
@@ -23,6 +24,7 @@ const MAX_UNKNOWN_BYTES: usize = 4 * 1024;
 const MAX_SIDECAR_FAULTS_BYTES: usize = 5 * 1024;
 const MAX_UNDECLARED_HTTP_BYTES: usize = 3 * 1024;
 const MAX_ROUTE_COVERAGE_BYTES: usize = 16 * 1024;
+const MAX_FOREIGN_BYTES: usize = 16 * 1024;
 const MAX_DISCONNECTED_SIDECARS_BYTES: usize = 3 * 1024;
 /// Bytes of a health summary that its traffic stats must leave free for the list of healthy proxies.
 const HEALTHY_PROXIES_RESERVED_BYTES: usize = 6 * 1024;
@@ -54,6 +56,8 @@ pub struct SummaryExtras {
     pub routing_objects: Vec<RoutingObjectSummary>,
     /// The agent's own lasting errors; at most one.
     pub agent_errors: Vec<String>,
+    /// The reports on foreign meshes, the most important first.
+    pub foreign: Vec<ForeignReport>,
 }
 
 /// Summarizes a stats window in at most [`MAX_SUMMARY_BYTES`] bytes.
@@ -69,6 +73,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         route_coverage,
         routing_objects,
         agent_errors,
+        foreign,
     } = extras;
     pod_ranges.truncate(MAX_POD_RANGES);
     let is_unhealthy = |proxy: &ProxySummary| {
@@ -96,6 +101,8 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     let (mut sidecar_faults, _) = take_within_budget(&mut left, MAX_SIDECAR_FAULTS_BYTES, others);
     sidecar_faults.extend(take_within_budget(&mut left, MAX_DISCONNECTED_SIDECARS_BYTES, disconnected).0);
     let (undeclared_http, _) = take_within_budget(&mut left, MAX_UNDECLARED_HTTP_BYTES, undeclared_http);
+    let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES).min(MAX_FOREIGN_BYTES);
+    let (foreign, _) = take_within_budget(&mut left, budget, foreign);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES).min(MAX_ROUTE_COVERAGE_BYTES);
     let (route_coverage, _) = take_within_budget(&mut left, budget, route_coverage);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES);
@@ -118,6 +125,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         route_coverage: Some(route_coverage),
         requests: RequestSummary { routing_objects, ..window.requests.summary(now) },
         agent_errors,
+        foreign,
     }
 }
 

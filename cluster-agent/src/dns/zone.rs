@@ -87,5 +87,5 @@ impl DnsZone {
 fn entry(common: &SharedProxyConfig, service: &ServiceKey) -> Option<ZoneEntry> {
     // As with ServiceImports, a service whose namespace does not exist in this cluster has no DNS names.
     let here = common.catalog.interest.contains(&service.namespace);
-    ZoneEntry::of(common.outbound.get(service).filter(|_| here)?)
+    ZoneEntry::of(common.outbound.get(service).filter(|outbound| here && outbound.foreign.is_none())?)
 }

@@ -10,6 +10,7 @@ mod context;
 mod detect;
 mod error_rates;
 mod exports;
+mod foreign;
 mod formatting;
 mod gateways;
 mod imports;
@@ -247,6 +248,10 @@ codes! {
     CallsFail = "calls-fail",
     /// Meshed pods send HTTP to a port that declares no protocol.
     UndeclaredHttp = "undeclared-http",
+    /// A ForeignMesh is not accepted, or its bundle cannot be fetched or used.
+    ForeignMeshFailing = "foreign-mesh-failing",
+    /// A ForeignService is not accepted, or an export names foreign callers that no ForeignMesh has.
+    ForeignServiceFailing = "foreign-service-failing",
     /// A join token expired before it was used.
     JoinTokenExpired = "join-token-expired",
     /// A certificate of a server, an agent or the federation expires soon and is not renewed.

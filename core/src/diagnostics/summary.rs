@@ -7,6 +7,7 @@ mod metrics;
 pub use counters::{RecentFailures, TrafficTally};
 pub use metrics::ConnectionMetrics;
 
+use super::foreign::ForeignReport;
 use super::requests::RequestSummary;
 use super::route_coverage::RouteCoverage;
 use crate::name::{ClusterName, ServiceKey};
@@ -81,6 +82,8 @@ pub struct ClusterHealthSummary {
     pub requests: RequestSummary,
     /// The agent's own lasting errors.
     pub agent_errors: Vec<String>,
+    /// The objects that concern foreign meshes.
+    pub foreign: Vec<ForeignReport>,
 }
 
 /// A port of a Service or an import that declares no protocol, but receives HTTP.

@@ -1,10 +1,11 @@
 //! Endpoints, gateways and their localities.
 
 use crate::identity::SpiffeId;
-use crate::name::{DnsName, EndpointId, Hostname, NetworkName, PortName, TopologyName};
+use crate::name::{DnsName, EndpointId, Hostname, NameError, NetworkName, PortName, TopologyName};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
 
 /// A region and a zone, either of which may be unknown.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -62,6 +63,15 @@ pub enum GatewayHost {
     Dns(DnsName),
 }
 
+impl FromStr for GatewayHost {
+    type Err = NameError;
+    /// Parses a DNS name or an IP address. An IPv6 address may be in brackets.
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+        bare.parse().map(GatewayHost::Ip).or_else(|_| DnsName::parse(bare).map(GatewayHost::Dns))
+    }
+}
+
 impl fmt::Display for GatewayHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -86,6 +96,22 @@ impl GatewayAddress {
     #[must_use]
     pub fn is_host_local(&self) -> bool {
         matches!(self.host, GatewayHost::Ip(ip) if is_host_local(ip))
+    }
+}
+
+impl FromStr for GatewayAddress {
+    type Err = String;
+    /// Parses `HOST:PORT`.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let refusal = || format!("{text:?} is not an address: write HOST:PORT");
+        let (host, port) = text.rsplit_once(':').ok_or_else(refusal)?;
+        let port: u16 = port.parse().ok().filter(|p| *p != 0).ok_or_else(refusal)?;
+        match host.parse().map_err(|error: NameError| error.to_string())? {
+            GatewayHost::Ip(ip) if ip.is_unspecified() => Err(format!(
+                "other clusters cannot connect to {text:?}: specify an address at which they can reach the gateway"
+            )),
+            host => Ok(GatewayAddress { host, port }),
+        }
     }
 }
 

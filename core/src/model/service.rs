@@ -59,9 +59,19 @@ impl Port {
     #[must_use]
     pub fn is_http(&self) -> bool {
         const HTTP: [&str; 5] = ["http", "http2", "grpc", "kubernetes.io/h2c", "kubernetes.io/ws"];
+        self.declares(&HTTP)
+    }
+
+    /// Whether the port is declared as HTTP/2 or gRPC.
+    #[must_use]
+    pub fn is_http2(&self) -> bool {
+        self.declares(&["http2", "grpc", "kubernetes.io/h2c"])
+    }
+
+    fn declares(&self, protocols: &[&str]) -> bool {
         let prefix = || self.name.as_str().split('-').next().unwrap_or_default();
-        let protocol = self.app_protocol.as_deref().unwrap_or_else(prefix);
-        HTTP.iter().any(|http| http.eq_ignore_ascii_case(protocol))
+        let declared = self.app_protocol.as_deref().unwrap_or_else(prefix);
+        protocols.iter().any(|protocol| protocol.eq_ignore_ascii_case(declared))
     }
 
     /// Whether this is a TCP port that declares no application protocol.

@@ -2,8 +2,10 @@
 
 use super::data_dir::ServerDirectory;
 use super::{membership, metrics_listener};
+use crate::bundle_endpoint::{self, BundleEndpointConfig};
 use crate::context::{self, ServerContext};
 use crate::history::ChangeHistory;
+use crate::https_listener::HttpsListener;
 use crate::identity::jwks::JwksCache;
 use crate::identity::pki::{MEMBER_CERT_TTL, MIN_RENEWAL_INTERVAL, RENEWAL_POLL_INTERVAL, ServerPki};
 use crate::lease::{LeaseManager, LeaseManagerParts};
@@ -136,12 +138,21 @@ pub struct ServerSettings {
     pub renew_admin: Option<PathBuf>,
     /// The settings of the web UI listener with OIDC sign-in. `None` if it is off.
     pub web: Option<web::WebListenerConfig>,
+    /// The settings of the SPIFFE bundle endpoint. `None` if it is off.
+    pub bundles: Option<BundleEndpointConfig>,
 }
 
 impl Default for ServerSettings {
     fn default() -> Self {
         let (node, wal) = (NodeConfig::default(), WalConfig::default());
-        ServerSettings { node, wal, certificate_ttl: MEMBER_CERT_TTL, renew_admin: None, web: None }
+        ServerSettings {
+            node,
+            wal,
+            certificate_ttl: MEMBER_CERT_TTL,
+            renew_admin: None,
+            web: None,
+            bundles: None,
+        }
     }
 }
 
@@ -154,7 +165,7 @@ pub async fn start_with(
     listeners: ServerListeners,
     settings: ServerSettings,
 ) -> anyhow::Result<RunningServer> {
-    let (renew_admin, web) = (settings.renew_admin.clone(), settings.web.clone());
+    let ServerSettings { renew_admin, web, bundles, .. } = settings.clone();
     let serving = assemble(&directory, settings).await?;
     let (address, status_address) = (listeners.grpc.local_addr()?, listeners.status.local_addr()?);
     let metrics_address = listeners.metrics.local_addr()?;
@@ -163,7 +174,10 @@ pub async fn start_with(
         sealane_federation_ui::router(rest::ui_authenticator(serving.clone()), rest::router(serving.clone()));
     let web =
         web.map(|config| web::open(config, serving.issuers.clone(), router.clone(), &stop)).transpose()?;
-    let web_address = web.as_ref().and_then(web::WebListener::address);
+    let web_address = web.as_ref().and_then(HttpsListener::address);
+    if let Some(config) = bundles {
+        tasks.spawn(bundle_endpoint::open(config, &serving, &stop)?);
+    }
     tasks.spawn(serving.publisher.clone().follow(serving.replica.clone(), stop.clone()));
     tasks.spawn(serving.leasing.clone().run(stop.clone()));
     tasks.spawn(run_until_cancelled(stop.clone(), rest::problems::diagnosis_loop(serving.clone())));

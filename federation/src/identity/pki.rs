@@ -93,9 +93,10 @@ pub struct ServerPki {
     pub issuer: CertificateAuthority,
     /// The leaf that this server presents. Renewal replaces it in place.
     pub identity: TlsIdentity,
+    /// The leaf for the bundle endpoint. It is renewed with `identity`.
+    pub bundle_endpoint: TlsIdentity,
     /// The TTL of the certificates that this server issues to agents and itself.
     pub ttl: Duration,
-    id: ServerId,
 }
 
 impl ServerPki {
@@ -162,9 +163,13 @@ impl ServerPki {
         };
         let bundle = Bundle::new(issuer.trust_domain().clone(), roots)?;
         let ttl = MEMBER_CERT_TTL;
-        let (chain, key) = server_leaf(&issuer, id, ttl)?;
-        let identity = TlsIdentity::new(chain, &key)?;
-        Ok(ServerPki { dir, bundle, root, issuer, identity, ttl, id })
+        let issue = |spiffe_id| {
+            let (chain, key) = server_leaf(&issuer, spiffe_id, ttl)?;
+            Ok::<_, PkiError>(TlsIdentity::new(chain, &key)?)
+        };
+        let identity = issue(SpiffeId::server(issuer.trust_domain(), id))?;
+        let bundle_endpoint = issue(SpiffeId::bundle_endpoint(issuer.trust_domain()))?;
+        Ok(ServerPki { dir, bundle, root, issuer, identity, bundle_endpoint, ttl })
     }
 
     /// Sets the certificate TTL, and reissues this server's leaf with it.
@@ -173,9 +178,16 @@ impl ServerPki {
     /// Fails if the issuer has expired.
     pub fn with_certificate_ttl(mut self, ttl: Duration) -> Result<Self, PkiError> {
         self.ttl = ttl;
-        let (chain, key) = server_leaf(&self.issuer, self.id, ttl)?;
-        self.identity.replace(chain, &key)?;
+        self.reissue()?;
         Ok(self)
+    }
+
+    fn reissue(&self) -> Result<(), PkiError> {
+        for identity in [&self.bundle_endpoint, &self.identity] {
+            let (chain, key) = server_leaf(&self.issuer, identity.current().spiffe_id, self.ttl)?;
+            identity.replace(chain, &key)?;
+        }
+        Ok(())
     }
 
     /// The root hash that join tokens pin.
@@ -198,8 +210,7 @@ impl ServerPki {
         if now < self.identity.current().half_life() {
             return Ok(false);
         }
-        let (chain, key) = server_leaf(&self.issuer, self.id, self.ttl)?;
-        self.identity.replace(chain, &key)?;
+        self.reissue()?;
         Ok(true)
     }
 
@@ -332,11 +343,10 @@ fn issuer_name(id: ServerId) -> String {
 
 fn server_leaf(
     issuer: &CertificateAuthority,
-    id: ServerId,
+    spiffe_id: SpiffeId,
     ttl: Duration,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKey), PkiError> {
     let key = new_key(Path::new("server.key"))?;
-    let spiffe_id = SpiffeId::server(issuer.trust_domain(), id);
     let now = clock::now();
     // Backdate by a third of the lifetime: a server that starts with a fast clock must stay reachable, so that it can learn
     // of the clock skew.

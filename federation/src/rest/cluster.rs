@@ -102,10 +102,12 @@ pub(super) async fn cluster(
 ) -> Result<ApiJson<api::OneCluster>, ApiErrorResponse> {
     let cluster = find_cluster(&reading, &name)?;
     let collected = reading.serving.summaries.collect().await;
+    let own = super::foreign::reports(&reading, &collected).filter(|(name, _)| **name == cluster.name);
+    let foreign = own.map(super::foreign::to_api).collect();
     let one = reading
         .compute(move |reading| cluster_of(reading, &cluster, &ClusterListContext::of(reading, &collected)));
     let (cluster, freshness) = one.await?;
-    Ok(ApiJson(api::OneCluster { cluster, freshness }))
+    Ok(ApiJson(api::OneCluster { cluster, foreign, freshness }))
 }
 
 /// Looks up a cluster by a name from the request.

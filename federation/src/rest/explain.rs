@@ -2,6 +2,7 @@
 //! `/endpoints` uses the same decisions.
 
 mod causes;
+mod foreign;
 mod observations;
 
 use super::ApiJson;
@@ -74,7 +75,7 @@ pub(super) async fn explain(
         edges,
     };
     causes.extend(problems.iter().flat_map(|problem| evidence.causes(problem)));
-    Ok(ApiJson(api::Explanation {
+    let mut explanation = api::Explanation {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
         from: importer.name.to_string(),
@@ -95,8 +96,11 @@ pub(super) async fn explain(
         access: access_policy_messages(&reading, &key, importer.id),
         held: Some(held_view(&reading, &key, &importer, now)),
         failures,
-        freshness: reading.freshness,
-    }))
+        foreign: Vec::new(),
+        freshness: reading.freshness.clone(),
+    };
+    foreign::add(&mut explanation, (&key, &importer.name), super::foreign::reports(&reading, &collected));
+    Ok(ApiJson(explanation))
 }
 
 /// The view that the importing cluster's agent has actually applied, which may lag behind the view that the servers

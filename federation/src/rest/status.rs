@@ -2,13 +2,14 @@
 
 use super::cluster::standing;
 use super::problems::{CLOCK_SKEW_WINDOW_MS, clock_offset, problems_with_input, to_api_problem, unanswered};
-use super::{ApiCaller, ApiJson, ReadContext, count};
+use super::{ApiCaller, ApiJson, ReadContext, count, foreign};
 use crate::identity::expiry;
 use crate::summaries::CollectedObservations;
 use sealane_api as api;
 use sealane_api::ServerRole;
 use sealane_core::command::COMMAND_VERSION;
 use sealane_core::compute::liveness;
+use sealane_core::diagnostics::foreign::ForeignKind;
 use sealane_core::diagnostics::problem;
 use sealane_core::diagnostics::problem::is_unheard;
 use sealane_core::identity::ServerId;
@@ -54,6 +55,10 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
         services: count(reading.state.services().len()),
         warnings,
         problems: found.iter().map(to_api_problem).collect(),
+        foreign_meshes: foreign::reports(&reading, &collected)
+            .filter(|(_, report)| report.kind == ForeignKind::Mesh)
+            .map(foreign::to_api)
+            .collect(),
         unanswered: unanswered(&collected),
         freshness: reading.freshness,
     })

@@ -51,6 +51,7 @@ fn root(der: &CertificateDer<'_>, now: Millis) -> Root {
     let validity = Validity::of(der);
     Root {
         sha256: RootHash::of(der).to_string(),
+        pem: sealane_trust::pem::encode("CERTIFICATE", der),
         not_after: validity.map(|validity| rfc3339(validity.not_after)),
         ending: validity.is_none_or(|validity| validity.expires_soon(now)),
     }

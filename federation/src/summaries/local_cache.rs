@@ -192,6 +192,11 @@ fn estimate_bytes(summary: &ClusterHealthSummary) -> usize {
         .chain(summary.proxies.iter().flat_map(|p| &p.fault).map(|f| f.message.len() + f.address.len()));
     size_of::<ClusterHealthSummary>()
         + summary.agent_errors.iter().map(|error| size_of::<String>() + error.len()).sum::<usize>()
+        + summary
+            .foreign
+            .iter()
+            .map(|one| size_of_val(one) + NAME_OVERHEAD_BYTES + one.message.len())
+            .sum::<usize>()
         + summary.version.len()
         + proxies.chain(failures).chain(unread).chain(faults).sum::<usize>()
         + summary.traffic.len() * (size_of::<TrafficStats>() + NAME_OVERHEAD_BYTES)

@@ -4,6 +4,7 @@
 //! both summaries for a while, and the connected entry wins. If one replica's proxy list is truncated, sidecars that other
 //! replicas report as disconnected are omitted, because they may have moved to that replica.
 
+use sealane_core::diagnostics::foreign::ForeignReport;
 use sealane_core::diagnostics::requests::{RequestSummary, RequestTally};
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide, InvalidObjectReport, ProxyRole,
@@ -56,6 +57,7 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         route_coverage: supports_routes.then(|| coverage.into_iter().cloned().collect()),
         requests: requests(&pieces),
         agent_errors: pieces.iter().flat_map(|piece| piece.summary.agent_errors.clone()).collect(),
+        foreign: foreign(&pieces),
         now: newest.summary.now,
         version: newest.summary.version.clone(),
         sidecar_faults: sidecar_faults(&pieces),
@@ -63,6 +65,14 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         ..merged.into_summary()
     };
     Some(ReplicaSummary { summary: Arc::new(summary), ..newest })
+}
+
+/// Each replica fetches bundles by itself and serves its own proxies, so the worst report on an object counts.
+fn foreign(pieces: &[ReplicaSummary]) -> Vec<ForeignReport> {
+    let mut all: Vec<&ForeignReport> = pieces.iter().flat_map(|piece| &piece.summary.foreign).collect();
+    all.sort_by_key(|report| (report.kind, &report.object, &report.mesh, Reverse(report.health)));
+    all.dedup_by_key(|report| (report.kind, &report.object, &report.mesh));
+    all.into_iter().cloned().collect()
 }
 
 fn requests(pieces: &[ReplicaSummary]) -> RequestSummary {

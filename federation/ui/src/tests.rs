@@ -111,7 +111,10 @@ fn cluster_pages_escape_user_input() {
     let (problems, traffic) = (Ok(problems_of(&evil)), Ok(traffic_of(&evil)));
     assert_escaped(
         "cluster",
-        cluster::render(&cluster::ClusterPageData { cluster: one.cluster, problems, traffic }, NOW),
+        cluster::render(
+            &cluster::ClusterPageData { cluster: one.cluster, foreign: one.foreign, problems, traffic },
+            NOW,
+        ),
     );
 
     let root = json!({"sha256": evil, "not_after": evil, "ending": true});

@@ -70,6 +70,7 @@ impl Wire for ClusterHealthSummary {
             undeclared_http: to_list(&self.undeclared_http),
             requests: to_optional(&self.requests),
             agent_errors: self.agent_errors.clone(),
+            foreign: to_list(&self.foreign),
             route_coverage: self
                 .route_coverage
                 .as_ref()
@@ -84,6 +85,11 @@ impl Wire for ClusterHealthSummary {
         m.failures.retain(is_known);
         m.traffic.retain(|traffic| has_side(traffic.side));
         m.sidecar_faults.retain(|fault| wire::SidecarFaultKind::try_from(fault.kind).is_ok());
+        m.foreign.retain(|report| {
+            wire::ForeignKind::try_from(report.kind).is_ok()
+                && wire::ForeignHealth::try_from(report.health).is_ok()
+        });
+        check_max_len(&m.foreign, MAX_LIST_ENTRIES, "foreign")?;
         check_max_len(&m.proxies, MAX_LIST_ENTRIES, "proxies")?;
         check_max_len(&m.failures, MAX_LIST_ENTRIES, "failures")?;
         check_max_len(&m.traffic, MAX_LIST_ENTRIES, "traffic")?;
@@ -104,6 +110,7 @@ impl Wire for ClusterHealthSummary {
             pod_ranges: ranges(m.pod_ranges, "pod_ranges")?,
             sidecar_faults: list(m.sidecar_faults, "sidecar_faults")?,
             undeclared_http: list(m.undeclared_http, "undeclared_http")?,
+            foreign: list(m.foreign, "foreign")?,
             requests,
             agent_errors: m
                 .agent_errors

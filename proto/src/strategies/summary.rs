@@ -5,6 +5,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
+use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
 use sealane_core::diagnostics::requests::{PodRequests, RequestCounts, RequestEdge, RequestSummary};
 use sealane_core::diagnostics::route_coverage::{RouteCoverage, RouteGap};
 use sealane_core::diagnostics::summary::{
@@ -124,6 +125,19 @@ fn unknown() -> impl Strategy<Value = UnknownServiceLookup> {
     })
 }
 
+fn foreign_report() -> impl Strategy<Value = ForeignReport> {
+    use ForeignHealth::{Degraded, NotAccepted, Ready, Untrusted};
+    let kind = select(vec![ForeignKind::Mesh, ForeignKind::Service, ForeignKind::Export]);
+    (kind, service(), option::of(label()), select(vec![Ready, Degraded, Untrusted, NotAccepted]), text())
+        .prop_map(|(kind, object, mesh, health, message)| ForeignReport {
+            kind,
+            object,
+            mesh,
+            health,
+            message,
+        })
+}
+
 fn sidecar_fault() -> impl Strategy<Value = SidecarFault> {
     let kinds = vec![
         SidecarFaultKind::Missing,
@@ -191,7 +205,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
         vec(sidecar_fault(), 0..3),
         vec(undeclared_http(), 0..3),
         proptest::option::of(vec(route_coverage(), 0..3)),
-        (requests(), vec(text(), 0..2)),
+        (requests(), vec(text(), 0..2), vec(foreign_report(), 0..3)),
     )
         .prop_map(
             |(
@@ -203,10 +217,11 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 sidecar_faults,
                 undeclared_http,
                 route_coverage,
-                (requests, agent_errors),
+                (requests, agent_errors, foreign),
             )| ClusterHealthSummary {
                 requests,
                 agent_errors,
+                foreign,
                 now,
                 version,
                 proxies,

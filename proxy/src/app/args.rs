@@ -77,6 +77,10 @@ pub struct Args {
     /// The memory that the proxy may allocate. It ends if it needs more.
     #[arg(long, hide = true, value_name = "MIB")]
     pub(crate) max_memory_mib: Option<u32>,
+    /// Serve the SPIFFE Workload API (X.509) on a Unix socket at PATH. Every process that can reach the socket gets this
+    /// sidecar's certificate and private key.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) workload_api: Option<PathBuf>,
     /// Listen on the address and ports of every import.
     #[arg(long)]
     pub(crate) listen_imports: bool,
@@ -230,6 +234,7 @@ impl Args {
                 Role::Gateway,
                 NO_APPLICATION,
             ),
+            ("--workload-api", self.workload_api.is_some(), Role::Gateway, NO_APPLICATION),
             ("--pod", self.pod.is_some(), Role::Gateway, SIDECAR_ONLY),
             ("--mesh", self.mesh, Role::Gateway, SIDECAR_ONLY),
             ("--outbound", !self.outbound.is_empty(), Role::Gateway, SIDECAR_ONLY),

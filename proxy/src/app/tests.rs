@@ -319,6 +319,7 @@ fn peer_item(cluster: &TestCluster) -> wire::ProxyItem {
             imports_from_us: true,
             probes: Vec::new(),
             own: true,
+            foreign: None,
         })),
     }
 }

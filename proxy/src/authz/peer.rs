@@ -4,7 +4,7 @@ use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::{ClusterName, TrustDomain};
 use tokio_util::sync::CancellationToken;
 
-/// A cluster that this proxy calls, is called by, or probes.
+/// A cluster or a foreign mesh that this proxy calls, is called by, or probes.
 #[derive(Debug)]
 pub(crate) struct PeerCluster {
     /// The peer cluster's name.
@@ -21,6 +21,8 @@ pub(crate) struct PeerCluster {
     pub(crate) imports_from_us: bool,
     /// Whether the peer is this proxy's own cluster.
     pub(crate) own: bool,
+    /// Whether the peer is a foreign mesh. The paths of its identities have no meaning here.
+    pub(crate) is_foreign: bool,
     /// The addresses of the peer cluster's gateways, which this proxy probes.
     pub(crate) probes: Vec<GatewayAddress>,
     /// Cancelled when the cluster is removed, which terminates its connections.

@@ -2,11 +2,14 @@
 //!
 //! A pod without policies allows every importer. With enforced policies, at least one of them must match the caller. An
 //! audit policy denies no caller, and never allows one that the enforced policies deny.
+//!
+//! A caller from a foreign mesh matches only an entry of `identities` that spells out its trust domain.
 
+use super::peer::PeerCluster;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
 use sealane_proto::agent::v1 as wire;
-use sealane_route::access::{PathPattern, matches_identity};
+use sealane_route::access::{PathPattern, matches_foreign_identity, matches_identity};
 use std::sync::Arc;
 
 /// A policy's action for callers that it does not match.
@@ -64,7 +67,8 @@ pub(crate) struct AccessRule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CallerIdentity {
     identity: String,
-    cluster: String,
+    /// `None` for a caller from a foreign mesh.
+    cluster: Option<String>,
     namespace: Option<String>,
 }
 
@@ -105,9 +109,19 @@ impl CallerIdentity {
     pub(crate) fn new(id: &SpiffeId, cluster: &ClusterName) -> Self {
         CallerIdentity {
             identity: id.to_string(),
-            cluster: cluster.as_str().to_owned(),
+            cluster: Some(cluster.as_str().to_owned()),
             namespace: id.caller().map(|(namespace, _)| namespace.as_str().to_owned()),
         }
+    }
+
+    /// Creates a caller from a foreign mesh. It has no cluster and no namespace, whatever its path says.
+    pub(crate) fn foreign(id: &SpiffeId) -> Self {
+        CallerIdentity { identity: id.to_string(), cluster: None, namespace: None }
+    }
+
+    /// Creates a caller from a verified identity and the peer of its trust domain.
+    pub(crate) fn of_peer(id: &SpiffeId, peer: &PeerCluster) -> Self {
+        if peer.is_foreign { Self::foreign(id) } else { Self::new(id, &peer.name) }
     }
 
     /// The caller's SPIFFE ID.
@@ -124,8 +138,12 @@ impl AccessPolicy {
 
 impl AccessRule {
     pub(super) fn allows(&self, caller: &CallerIdentity, port: u16) -> bool {
-        matches_any(&self.identities, |pattern| matches_identity(pattern, &caller.identity))
-            && matches_any(&self.clusters, |cluster| *cluster == caller.cluster)
+        let is_named = match caller.cluster {
+            Some(_) => matches_any(&self.identities, |pattern| matches_identity(pattern, &caller.identity)),
+            None => self.identities.iter().any(|pattern| matches_foreign_identity(pattern, &caller.identity)),
+        };
+        is_named
+            && matches_any(&self.clusters, |cluster| caller.cluster.as_ref() == Some(cluster))
             && matches_any(&self.namespaces, |namespace| caller.namespace.as_ref() == Some(namespace))
             && self.has_port(port)
     }

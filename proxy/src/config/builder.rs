@@ -14,8 +14,8 @@ use crate::authz::{CallerFilter, PeersByDomain};
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::snapshot::local::{LocalDestination, MeshConfig};
 use crate::config::snapshot::{
-    Backend, ConfigSnapshot, DialConfig, InboundConfig, MtlsDial, OutboundConfig, UndialableReason,
-    UpstreamRoute, gateway_identity, tls_name,
+    Backend, ConfigSnapshot, DialConfig, ForeignInbound, InboundConfig, MtlsDial, OutboundConfig,
+    UndialableReason, UpstreamRoute, gateway_identity, tls_name,
 };
 use crate::session::pool::SessionPool;
 use crate::tls;
@@ -26,7 +26,8 @@ use imbl::OrdMap;
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, Locality};
-use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::model::foreign::ForeignRoots;
+use sealane_core::name::{ClusterName, ServiceKey, TrustDomain};
 use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
 use sealane_trust::bundle::Bundle;
@@ -46,7 +47,7 @@ const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 type HealthKey = (String, ClusterName, ServiceKey, u16);
 type ClientTlsKey = (ClusterName, BTreeSet<SpiffeId>, TlsTerminator);
-type PoolCacheKey = (GatewayAddress, ServerName, BTreeSet<SpiffeId>, TlsTerminator);
+type PoolCacheKey = (GatewayAddress, String, BTreeSet<SpiffeId>, TlsTerminator);
 
 /// Holds the config items, and builds snapshots from them.
 #[derive(Debug)]
@@ -255,12 +256,18 @@ impl SnapshotBuilder {
     }
 
     fn upsert_peer(&mut self, item: PeerItem, dirty: &mut DirtySet) {
-        let previous = self.peers.get(&item.name).filter(|p| p.trust_domain == item.trust_domain);
-        if let Some(replaced) = self.peers.get(&item.name).filter(|p| p.trust_domain != item.trust_domain) {
-            // A new cluster has taken the name of a removed one, so terminate the removed cluster's connections.
+        let bundle = match &item.foreign {
+            Some(foreign) => foreign_bundle(&item.trust_domain, foreign),
+            None => item.bundle.as_ref().and_then(bundle),
+        };
+        let is_foreign = item.foreign.is_some();
+        let known = self.peers.get(&item.name);
+        let previous = known.filter(|p| (&p.trust_domain, p.is_foreign) == (&item.trust_domain, is_foreign));
+        let previous = previous.filter(|_| !is_foreign || bundle.is_some());
+        if let Some(replaced) = known.filter(|_| previous.is_none()) {
+            // A new peer has taken the name, or a foreign mesh has no roots left. Terminate the former connections.
             replaced.removed.cancel();
         }
-        let bundle = item.bundle.as_ref().and_then(bundle);
         let same_bundle = previous.is_some_and(|f| f.bundle == bundle);
         let removed = previous.map_or_else(CancellationToken::new, |f| f.removed.clone());
         if !same_bundle {
@@ -274,6 +281,7 @@ impl SnapshotBuilder {
             exports_to_us: item.exports_to_us,
             imports_from_us: item.imports_from_us,
             own: item.own,
+            is_foreign,
             probes: item.probes,
             removed,
         };
@@ -283,7 +291,10 @@ impl SnapshotBuilder {
 
     fn rebuild(&mut self, dirty: &DirtySet) {
         if dirty.peers {
-            let by_domain = self.peers.values().map(|p| (p.trust_domain.clone(), Arc::clone(p)));
+            // Members come last, so that they win a trust domain that a foreign mesh claims too.
+            let (foreign, members): (Vec<_>, Vec<_>) = self.peers.values().partition(|peer| peer.is_foreign);
+            let by_domain =
+                foreign.into_iter().chain(members).map(|p| (p.trust_domain.clone(), Arc::clone(p)));
             self.domains = Arc::new(by_domain.collect());
         }
         let outbound: Vec<OutboundItem> =
@@ -402,7 +413,15 @@ impl SnapshotBuilder {
         }
         let admits = CallerFilter::Importers(item.importers.clone());
         let verifier = CallerVerifier::new(Arc::clone(&self.domains), admits);
+        let foreign = (!item.foreign_callers.is_empty()).then(|| ForeignInbound {
+            verifier: CallerVerifier::new(
+                Arc::clone(&self.domains),
+                CallerFilter::Foreign(item.foreign_callers.clone()),
+            ),
+            http2_ports: item.http2_ports.clone(),
+        });
         InboundConfig {
+            foreign,
             service: Some(item.service.clone()),
             is_local: false,
             importers: item.importers.clone(),
@@ -457,13 +476,20 @@ impl SnapshotBuilder {
         via: &UpstreamRoute,
     ) -> Result<DialConfig, UndialableReason> {
         let peer = self.peers.get(cluster).ok_or(UndialableReason::UnknownCluster)?;
-        let bundle = peer.bundle.clone().ok_or(UndialableReason::NoBundle)?;
+        let bundle = peer.bundle.clone().ok_or(match peer.is_foreign {
+            true => UndialableReason::NoForeignRoots,
+            false => UndialableReason::NoBundle,
+        })?;
         let ours = |id: &SpiffeId| id.trust_domain() == &peer.trust_domain;
         let accepted: BTreeSet<SpiffeId> = identities.into_iter().filter(ours).collect();
         if accepted.is_empty() {
             return Err(UndialableReason::NoIdentity);
         }
-        let server_name = tls_name(&target).ok_or(UndialableReason::NameTooLong)?;
+        let server_name = match via {
+            UpstreamRoute::Foreign(name, _) => name.to_string().try_into().ok(),
+            _ => tls_name(&target),
+        };
+        let server_name = server_name.ok_or(UndialableReason::NameTooLong)?;
         let cluster_removed = peer.removed.clone();
         let terminator = match via {
             UpstreamRoute::Gateway | UpstreamRoute::GatewayTo(_)
@@ -472,6 +498,7 @@ impl SnapshotBuilder {
                 TlsTerminator::Proxy
             }
             UpstreamRoute::GatewayItself => TlsTerminator::Gateway,
+            UpstreamRoute::Foreign(_, protocols) => TlsTerminator::Foreign(protocols),
             UpstreamRoute::Gateway
             | UpstreamRoute::GatewayTo(_)
             | UpstreamRoute::GatewayFor(_)
@@ -485,7 +512,8 @@ impl SnapshotBuilder {
         let existing = self.client_tls.get(&key).and_then(Weak::upgrade);
         let tls = existing.unwrap_or_else(|| made(accepted.clone()));
         self.client_tls.insert(key, Arc::downgrade(&tls));
-        let pool = self.pool((address.clone(), target.clone(), accepted.clone(), terminator), &tls);
+        let pool = self
+            .pool((address.clone(), server_name.to_str().into_owned(), accepted.clone(), terminator), &tls);
         let mtls = Some(MtlsDial { target, server_name, accepted, tls });
         Ok(DialConfig { address, mtls, cluster_removed, pool })
     }
@@ -531,6 +559,14 @@ fn bundle(published: &sealane_core::model::trust_bundle::Bundle) -> Option<Bundl
         .inspect_err(|error| tracing::warn!(trust_domain = %published.trust_domain, %error, "cannot use the root \
                                                                                              certificates of a cluster"))
         .ok()
+}
+
+/// Converts the roots of a foreign mesh; `None` if there are none, or they are invalid.
+fn foreign_bundle(trust_domain: &TrustDomain, foreign: &ForeignRoots) -> Option<Bundle> {
+    Bundle::foreign(trust_domain.clone(), &foreign.roots, foreign.trusted_until)
+        .inspect_err(|error| tracing::warn!(%trust_domain, %error, "cannot use the root certificates of a foreign mesh"))
+        .ok()
+        .filter(|bundle| !bundle.roots().is_empty())
 }
 
 #[cfg(test)]

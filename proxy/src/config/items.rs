@@ -9,6 +9,7 @@ use crate::config::workload_index::{OriginsUpdate, SourceWorkload};
 use crate::tls::server::MultiplexMode;
 use local::{LocalItem, MeshItem};
 use sealane_core::model::endpoint::GatewayAddress;
+use sealane_core::model::foreign::{ForeignRoots, ForeignUpstream};
 use sealane_core::model::service::TrafficPolicy;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey, TrustDomain};
@@ -63,6 +64,8 @@ pub(crate) struct OutboundItem {
     pub(crate) by_request: bool,
     /// The routes and the TrafficPolicy.
     pub(crate) routing: Option<Arc<local::RoutingItem>>,
+    /// Set for a ForeignService.
+    pub(crate) foreign: Option<ForeignUpstream>,
 }
 
 /// The configuration of a service that this proxy serves.
@@ -76,6 +79,10 @@ pub(crate) struct InboundItem {
     pub(crate) importers: BTreeSet<ClusterName>,
     /// Whether callers may multiplex their connections over HTTP/2 sessions.
     pub(crate) multiplex_mode: MultiplexMode,
+    /// The patterns of the foreign identities that may call the service.
+    pub(crate) foreign_callers: Vec<String>,
+    /// The ports that declare HTTP/2.
+    pub(crate) http2_ports: BTreeSet<u16>,
 }
 
 /// An endpoint that serves a port.
@@ -114,6 +121,8 @@ pub(crate) struct PeerItem {
     pub(crate) probes: Vec<GatewayAddress>,
     /// Whether this peer is the proxy's own cluster.
     pub(crate) own: bool,
+    /// The roots, if the peer is a foreign mesh.
+    pub(crate) foreign: Option<ForeignRoots>,
 }
 
 /// A parsed delta, including the items that were rejected.
@@ -267,7 +276,9 @@ fn outbound(message: wire::Outbound) -> Result<(ConfigKey, ConfigItem), InvalidM
     let targets = gateway_ports(&import.service, message.gateway_ports)?;
     let key = ConfigKey::Outbound(import.service.clone());
     let (by_request, routing) = (message.by_request, message.routing.map(local::routing).transpose()?);
-    let item = OutboundItem { import, addresses, traffic, gateway_ports: targets, by_request, routing };
+    let foreign = field::optional(message.foreign, "foreign")?;
+    let item =
+        OutboundItem { import, addresses, traffic, gateway_ports: targets, by_request, routing, foreign };
     Ok((key, ConfigItem::Outbound(item)))
 }
 
@@ -323,9 +334,10 @@ fn workload(message: wire::Workload) -> Result<SourceWorkload, InvalidMessage> {
 fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMessage> {
     let service: ServiceKey = field::required(message.service, "service")?;
     let access = message.access.into_iter().map(policy).collect::<Result<Vec<_>, _>>()?;
-    let mut ports = BTreeMap::new();
+    let (mut ports, mut http2_ports) = (BTreeMap::new(), BTreeSet::new());
     for port in message.ports {
         let number = field::port(port.port, "ports.port")?;
+        http2_ports.extend(port.http2.then_some(number));
         let limit = RateLimit::from_wire(port.rate_limit);
         let targets = port
             .targets
@@ -339,7 +351,15 @@ fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMes
     let importers = field::names(&message.importers, "importers")?;
     let multiplex_mode =
         if message.without_sessions { MultiplexMode::Dedicated } else { MultiplexMode::Sessions };
-    let item = InboundItem { service: service.clone(), ports, importers, multiplex_mode };
+    let foreign_callers = message.foreign_callers;
+    let item = InboundItem {
+        service: service.clone(),
+        ports,
+        importers,
+        multiplex_mode,
+        foreign_callers,
+        http2_ports,
+    };
     Ok((ConfigKey::Inbound(service), ConfigItem::Inbound(item)))
 }
 
@@ -396,6 +416,7 @@ fn peer(message: wire::TrustedPeer) -> Result<(ConfigKey, ConfigItem), InvalidMe
         imports_from_us: message.imports_from_us,
         probes: field::list(message.probes, "probes")?,
         own: message.own,
+        foreign: field::optional(message.foreign, "foreign")?,
     };
     if peer.bundle.as_ref().is_some_and(|b| b.trust_domain != peer.trust_domain) {
         return Err(InvalidMessage::new("bundle.trust_domain", "is not the peer's own trust domain"));
@@ -425,6 +446,7 @@ mod tests {
                 name: "http".to_owned(),
                 targets: vec![target],
                 rate_limit: None,
+                http2: false,
             }],
             access: vec![policy],
             ..Default::default()

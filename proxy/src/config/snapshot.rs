@@ -209,6 +209,8 @@ pub(crate) enum UpstreamRoute {
     Plaintext(SocketAddr),
     /// The cluster IP of a local Service, without TLS. It is the last resort while the agent is unreachable.
     ClusterIp(SocketAddr),
+    /// A gateway or a server of a foreign mesh, with the TLS server name and the ALPN protocols that it expects.
+    Foreign(Arc<str>, &'static [&'static [u8]]),
 }
 
 /// The settings for dialling an upstream.
@@ -247,6 +249,9 @@ pub(crate) enum UndialableReason {
     /// The cluster has published no roots.
     #[error("its cluster has not published its root certificates yet")]
     NoBundle,
+    /// The foreign mesh has no trusted root.
+    #[error("no root certificate of its ForeignMesh is trusted")]
+    NoForeignRoots,
     /// The endpoint has published no identity to verify.
     #[error("the endpoint has no published identity")]
     NoIdentity,
@@ -275,6 +280,17 @@ pub(crate) struct InboundConfig {
     pub(crate) tls: Arc<rustls::ServerConfig>,
     /// Whether callers may multiplex their connections over HTTP/2 sessions.
     pub(crate) multiplex_mode: MultiplexMode,
+    /// Set if the export names foreign callers.
+    pub(crate) foreign: Option<ForeignInbound>,
+}
+
+/// How an exported service accepts callers from foreign meshes.
+#[derive(Debug)]
+pub(crate) struct ForeignInbound {
+    /// The certificate verifier, which accepts only the foreign callers that the export names.
+    pub(crate) verifier: Arc<CallerVerifier>,
+    /// The Service ports that declare HTTP/2.
+    pub(crate) http2_ports: BTreeSet<u16>,
 }
 
 /// An endpoint of our own cluster that serves an inbound service.
@@ -352,6 +368,7 @@ impl UpstreamRoute {
             UpstreamRoute::Pod(_) => "pod",
             UpstreamRoute::Plaintext(_) => "plaintext",
             UpstreamRoute::ClusterIp(_) => "cluster-ip",
+            UpstreamRoute::Foreign(..) => "foreign",
         }
     }
 
@@ -365,7 +382,8 @@ impl UpstreamRoute {
             | UpstreamRoute::GatewayItself
             | UpstreamRoute::Pod(_)
             | UpstreamRoute::Plaintext(_)
-            | UpstreamRoute::ClusterIp(_) => None,
+            | UpstreamRoute::ClusterIp(_)
+            | UpstreamRoute::Foreign(..) => None,
         }
     }
 }
@@ -381,6 +399,7 @@ impl fmt::Display for UpstreamRoute {
             UpstreamRoute::Pod(address) => write!(f, "pod {address}"),
             UpstreamRoute::Plaintext(address) => write!(f, "plaintext {address}"),
             UpstreamRoute::ClusterIp(address) => write!(f, "cluster IP {address}"),
+            UpstreamRoute::Foreign(server_name, _) => write!(f, "foreign {server_name}"),
         }
     }
 }
@@ -397,6 +416,18 @@ impl ConfigSnapshot {
     /// Whether a configuration has been received.
     pub(crate) fn configured(&self) -> bool {
         self.cluster.is_some()
+    }
+
+    /// The peer of an identity's trust domain. A member wins over a foreign mesh.
+    pub(crate) fn peer_of(&self, id: &SpiffeId) -> Option<&Arc<PeerCluster>> {
+        let of_domain = self.peers.values().filter(|peer| peer.trust_domain == *id.trust_domain());
+        of_domain.min_by_key(|peer| peer.is_foreign)
+    }
+
+    /// Whether a server name asks for an export that names foreign callers.
+    pub(crate) fn accepts_foreign_callers(&self, server_name: Option<&str>) -> bool {
+        let Some(Ok(ServerName::Service(target))) = server_name.map(ServerName::parse) else { return false };
+        self.inbound.get(&target.service).is_some_and(|inbound| inbound.foreign.is_some())
     }
 
     /// The import that an address and port belong to.

@@ -4,12 +4,12 @@
 //! Only connections to backends with policies need an authorizer. All others share their service's TLS configuration.
 
 use crate::authz::policy::{AccessDecision, CallerIdentity, evaluate};
-use crate::config::snapshot::{Backend, InboundConfig};
-use crate::tls::server::{CallerVerifier, MultiplexMode, config_with_policy};
+use crate::config::snapshot::Backend;
+use crate::tls::server::CallerVerifier;
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
-use sealane_trust::tls::{PeerPolicy, TlsIdentity};
+use sealane_trust::tls::PeerPolicy;
 use sealane_trust::verify::{CertificateUsage, VerifiedSvid, VerifyError};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -43,35 +43,24 @@ impl BackendDecisions {
 #[derive(Debug)]
 pub(crate) struct HandshakeAuthorizer {
     verifier: Arc<CallerVerifier>,
-    multiplex_mode: MultiplexMode,
     backends: Vec<Arc<Backend>>,
     decisions: OnceLock<BackendDecisions>,
 }
 
 impl HandshakeAuthorizer {
     /// Creates an authorizer for these backends; `None` if none of them has a policy.
-    pub(crate) fn new(service: &InboundConfig, backends: &[Arc<Backend>]) -> Option<Arc<Self>> {
+    pub(crate) fn new(verifier: &Arc<CallerVerifier>, backends: &[Arc<Backend>]) -> Option<Arc<Self>> {
         let is_guarded = backends.iter().any(|backend| !backend.access.is_empty());
         is_guarded.then(|| {
-            let (verifier, multiplex_mode) = (Arc::clone(&service.verifier), service.multiplex_mode);
-            Arc::new(HandshakeAuthorizer {
-                verifier,
-                multiplex_mode,
-                backends: backends.to_vec(),
-                decisions: OnceLock::new(),
-            })
+            let (verifier, backends) = (Arc::clone(verifier), backends.to_vec());
+            Arc::new(HandshakeAuthorizer { verifier, backends, decisions: OnceLock::new() })
         })
-    }
-
-    /// The TLS configuration for this connection alone.
-    pub(crate) fn config(self: &Arc<Self>, identity: &TlsIdentity) -> Arc<rustls::ServerConfig> {
-        config_with_policy(identity, Arc::clone(self) as Arc<dyn PeerPolicy>, self.multiplex_mode)
     }
 
     /// Whether at least one backend allows this verified identity.
     pub(crate) fn allows(&self, id: &SpiffeId) -> bool {
         let Some(cluster) = self.verifier.cluster_of(id) else { return false };
-        let caller = CallerIdentity::new(id, &cluster.name);
+        let caller = CallerIdentity::of_peer(id, cluster);
         self.decisions
             .get_or_init(|| BackendDecisions::of(&self.backends, &caller))
             .denying_policies()
@@ -115,5 +104,9 @@ impl PeerPolicy for HandshakeAuthorizer {
             false => Err(VerifyError::WrongIdentity(verified.spiffe_id.clone())),
             true => Ok(verified),
         }
+    }
+
+    fn accepts_foreign_keys(&self) -> bool {
+        self.verifier.accepts_foreign_keys()
     }
 }

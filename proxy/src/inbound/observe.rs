@@ -27,6 +27,7 @@ struct InboundRecorder {
     position: Option<EdgePosition>,
     /// The caller's cluster and identity; `None` for a plaintext caller.
     caller: Option<(ClusterName, SpiffeId)>,
+    is_foreign: bool,
     application: SocketAddr,
     /// The end that closed the connection first.
     closed_by: Option<ConnectionSide>,
@@ -44,7 +45,7 @@ impl RequestRecorder for InboundRecorder {
             (RequestStatus { http: response.status, grpc: response.grpc_status }, began.elapsed());
         let labels = || EdgeRef {
             peer_cluster: self.caller.as_ref().map(|(cluster, _)| cluster),
-            peer_workload: self.caller.as_ref().and_then(|(_, id)| id.workload_name()),
+            peer_workload: self.caller.as_ref().and_then(|(_, id)| id.telemetry_name(self.is_foreign)),
             is_encrypted: self.caller.is_some(),
             ..EdgeRef::default()
         };
@@ -87,6 +88,7 @@ impl<'a, S> ObservedStream<'a, S> {
                     requests,
                     position: None,
                     caller,
+                    is_foreign: info.is_foreign,
                     application,
                     closed_by: None,
                 };

@@ -10,7 +10,6 @@ mod opaque;
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::imports;
-use crate::authz::peer::PeerCluster;
 use crate::authz::policy::{AccessDecision, AccessPolicy, CallerIdentity, MtlsMode, evaluate};
 use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
@@ -145,15 +144,11 @@ fn denying_policies(
     let (application, id) = (connection.application?, connection.peer.as_ref()?);
     let policies =
         if connection.is_local { pod_policies(snapshot) } else { &guarded.get(&application)?.access };
-    let caller = CallerIdentity::new(id, &cluster_of(snapshot, id)?.name);
+    let caller = CallerIdentity::of_peer(id, snapshot.peer_of(id)?);
     match evaluate(policies, &caller, application.port()) {
         AccessDecision::Denied(policies) => Some(policies),
         AccessDecision::Allowed | AccessDecision::Audited(_) => None,
     }
-}
-
-fn cluster_of<'a>(snapshot: &'a ConfigSnapshot, id: &SpiffeId) -> Option<&'a Arc<PeerCluster>> {
-    snapshot.peers.values().find(|peer| peer.trust_domain == *id.trust_domain())
 }
 
 /// Whether the service and the caller's cluster would still authorize this connection.
@@ -173,7 +168,8 @@ fn is_authorized(snapshot: &ConfigSnapshot, connection: &OpenConnection) -> bool
         TrafficDirection::Gateway => inbound.is_some(),
         TrafficDirection::Inbound => inbound.is_some_and(|inbound| {
             let calls = |id: &SpiffeId| {
-                cluster_of(snapshot, id).is_some_and(|cluster| imports(cluster, &inbound.importers))
+                snapshot.peer_of(id).is_some_and(|cluster| imports(cluster, &inbound.importers))
+                    || inbound.foreign.as_ref().is_some_and(|foreign| foreign.verifier.admits(id))
             };
             connection.peer.as_ref().is_none_or(calls)
         }),

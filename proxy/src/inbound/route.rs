@@ -194,6 +194,7 @@ mod tests {
             verifier,
             tls,
             multiplex_mode,
+            foreign: None,
         };
         ConfigSnapshot {
             cluster: Some(ClusterName::parse("us").unwrap()),

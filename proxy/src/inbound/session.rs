@@ -324,7 +324,7 @@ impl InboundSession {
                 "{caller} is no longer authorized to call {target}"
             )));
         }
-        let dialled = match HandshakeAuthorizer::new(service, backends) {
+        let dialled = match HandshakeAuthorizer::new(&service.verifier, backends) {
             None => dial(context, backends, connection, BackendFallback::CallerRetry, None).await,
             Some(authorizer) if authorizer.allows(caller) => {
                 dial_allowed_backend(

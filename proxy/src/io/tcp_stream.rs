@@ -4,6 +4,7 @@
 //! its bytes are consumed. The stream also replays bytes that were read before TLS began (a ClientHello).
 
 use crate::io::linger::reset_on_drop;
+use crate::tls::ALPN_PREFIX;
 use socket2::{SockRef, TcpKeepalive};
 use std::cell::RefCell;
 use std::io;
@@ -228,7 +229,9 @@ impl PeerStream for ServerStream {
 
 impl PeerStream for ClientStream {
     fn ping(&mut self) -> bool {
-        self.get_mut().1.refresh_traffic_keys().is_ok()
+        // Other TLS stacks close a connection after a few key updates without data.
+        let is_sealane = self.get_ref().1.alpn_protocol().is_some_and(|name| name.starts_with(ALPN_PREFIX));
+        is_sealane && self.get_mut().1.refresh_traffic_keys().is_ok()
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

@@ -304,6 +304,7 @@ impl<'a> ConnectAttempts<'a> {
         let hint = match choice.via {
             _ if !error.is_unrecognized() => "",
             UpstreamRoute::Pod(_) => " (the sidecar accepts no local calls to this port)",
+            UpstreamRoute::Foreign(..) => " (check the ForeignService's host and the ForeignMesh's dialect)",
             _ => " (the service is not, or no longer, exported there)",
         };
         let why = format!("{error}{hint}");
@@ -461,7 +462,8 @@ fn record_upstream(
             UpstreamRoute::Gateway
             | UpstreamRoute::GatewayItself
             | UpstreamRoute::GatewayFor(_)
-            | UpstreamRoute::GatewayTo(_) => ConnectionPath::Gateway,
+            | UpstreamRoute::GatewayTo(_)
+            | UpstreamRoute::Foreign(..) => ConnectionPath::Gateway,
         });
     });
 }

@@ -321,7 +321,7 @@ fn record_failed_step(trace: &mut TestCallTrace, first: &FailedAttempt<'_>, reas
             match alert_of(source) {
                 // The remote proxy was reached, and its TLS alert says why it cannot forward the call to the application.
                 Some(AlertDescription::InternalError | AlertDescription::UnrecognisedName) => {
-                    let target = dial.mtls.as_ref().map(|mtls| mtls.target.to_string()).unwrap_or_default();
+                    let target = dial.mtls.as_ref().map(|mtls| mtls.server_name.to_str()).unwrap_or_default();
                     ("application", format!("{target} in {}", choice.cluster))
                 }
                 _ => ("encryption", address.to_string()),

@@ -108,7 +108,7 @@ enum SessionSharing {
 
 impl SessionSharing {
     fn of(choice: &UpstreamChoice, dial: &DialConfig, all: &[Arc<UpstreamChoice>]) -> Self {
-        if dial.mtls.is_none() {
+        if dial.mtls.is_none() || matches!(choice.via, UpstreamRoute::Foreign(..)) {
             return SessionSharing::Never;
         }
         if choice.via != UpstreamRoute::Gateway {
@@ -344,7 +344,7 @@ async fn dial_with_slot(
     }
     let dialled = dialer.dial(&dial.address, &dial.pool.addresses, deadline).await;
     let (stream, address, connected) = dialled?;
-    let (name, peer) = (mtls.target.to_string(), client::peer(&stream));
+    let (name, peer) = (mtls.server_name.to_str().into_owned(), client::peer(&stream));
     Ok((stream, RemotePeer { address, name, slot: None, peer }, connected))
 }
 

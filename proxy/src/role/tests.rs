@@ -121,6 +121,7 @@ impl TestCluster {
     pub(crate) fn peer(&self, own: bool) -> PeerItem {
         let bundle = self.ca.bundle();
         PeerItem {
+            foreign: None,
             name: name(self.name),
             trust_domain: bundle.trust_domain().clone(),
             bundle: Some(Bundle {
@@ -279,6 +280,8 @@ pub(crate) fn inbound(targets: Vec<TargetItem>, importers: &[&str]) -> ConfigIte
         service: service(),
         ports,
         importers: names(importers),
+        foreign_callers: Vec::new(),
+        http2_ports: Default::default(),
         multiplex_mode,
     })
 }
@@ -367,6 +370,7 @@ pub(crate) fn outbound(candidates: Vec<Candidate>) -> ConfigItem {
         gateway_ports,
         by_request: false,
         routing: None,
+        foreign: None,
     })
 }
 

@@ -104,6 +104,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) peer: Option<SpiffeId>,
     /// The peer's cluster.
     pub(crate) cluster: Option<ClusterName>,
+    /// Whether an inbound caller is of a foreign mesh, whose name is then in `cluster`.
+    pub(crate) is_foreign: bool,
     /// The kind of path that the connection takes.
     pub(crate) route: Option<ConnectionPath>,
     /// The upstream address.
@@ -449,7 +451,7 @@ impl ConnectionGuard {
             let edge = || -> RequestEdge {
                 let (peer_cluster, peer_workload) = (
                     info.cluster.as_ref(),
-                    info.peer.as_ref().and_then(sealane_core::identity::SpiffeId::workload_name),
+                    info.peer.as_ref().and_then(|id| id.telemetry_name(info.is_foreign)),
                 );
                 let labels =
                     EdgeRef { peer_cluster, peer_workload, is_encrypted: true, ..EdgeRef::default() };

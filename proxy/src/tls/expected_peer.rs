@@ -21,6 +21,8 @@ pub(crate) enum TlsTerminator {
     Proxy,
     /// The gateway terminates TLS, as long as there is an endpoint without a proxy.
     Gateway,
+    /// A workload of a foreign mesh, which is offered these ALPN protocols.
+    Foreign(&'static [&'static [u8]]),
 }
 
 impl TlsTerminator {
@@ -30,6 +32,7 @@ impl TlsTerminator {
             TlsTerminator::Any => &[ALPN_SESSION, ALPN],
             TlsTerminator::Proxy => &[ALPN_SESSION, ALPN, ALPN_BY_PROXY],
             TlsTerminator::Gateway => &[ALPN_SESSION, ALPN, ALPN_BY_GATEWAY],
+            TlsTerminator::Foreign(protocols) => protocols,
         }
     }
 

@@ -7,7 +7,7 @@ use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::tcp_stream::{BufferedTcpStream, FilledBuffer, ServerStream};
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls::read_hello::close_after_refusal;
-use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_SESSION};
+use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_H2, ALPN_SESSION};
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
@@ -50,11 +50,17 @@ impl PeerPolicy for CallerVerifier {
         now: Millis,
         usage: CertificateUsage,
     ) -> Result<VerifiedSvid, VerifyError> {
-        let claimed = Svid::parse(chain.first().ok_or(VerifyError::Empty)?)?;
+        let leaf = chain.first().ok_or(VerifyError::Empty)?;
+        let claimed =
+            if self.accepts_foreign_keys() { Svid::parse_foreign(leaf) } else { Svid::parse(leaf) }?;
         let refused = |_| VerifyError::WrongIdentity(claimed.spiffe_id.clone());
         let peer = authorize(&self.domains, &self.admits, &claimed.spiffe_id).map_err(refused)?;
         let bundle = peer.bundle.as_ref().ok_or(VerifyError::UnknownIssuer)?;
         verify_chain(bundle, chain, now, usage, ExpiryPolicy::Strict)
+    }
+
+    fn accepts_foreign_keys(&self) -> bool {
+        matches!(self.admits, CallerFilter::Foreign(_))
     }
 }
 
@@ -93,6 +99,16 @@ pub(crate) fn config_with_policy(
     multiplex_mode: MultiplexMode,
 ) -> Arc<rustls::ServerConfig> {
     sealane_trust::tls::server_config(identity, ClientAuth::Required(policy), multiplex_mode.protocols())
+}
+
+/// A server configuration for a caller from a foreign mesh. It selects `h2` or no protocol, and ignores all other offers.
+pub(crate) fn for_foreign_caller(
+    identity: &TlsIdentity,
+    policy: Arc<dyn PeerPolicy>,
+    selects_h2: bool,
+) -> Arc<rustls::ServerConfig> {
+    let protocols: &[&[u8]] = if selects_h2 { &[ALPN_H2] } else { &[] };
+    sealane_trust::tls::server_config(identity, ClientAuth::Required(policy), protocols)
 }
 
 /// Copies a server configuration without the session protocol in ALPN, so that it negotiates a dedicated connection.

@@ -252,7 +252,7 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
         baseline: baseline.transpose()?,
         sealane,
         proxy: std::path::absolute(proxy)?,
-        envoy: envoy::binary::fetch().await?,
+        envoy: sealane_tests::third_party::envoy::fetch().await?,
         haproxy: HaproxyProduct::fetch()?,
     };
     let outside = if namespace::inside() {

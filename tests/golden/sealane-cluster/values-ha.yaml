@@ -187,14 +187,14 @@ rules:
     resources: [referencegrants]
     verbs: [list, watch]
   - apiGroups: [sealane.dev]
-    resources: [trafficpolicies]
+    resources: [trafficpolicies, foreignmeshes, foreignservices]
     verbs: [get, list, watch]
-  # Sink: the conditions of routes and traffic policies.
+  # Sink: the conditions of routes, traffic policies and foreign objects.
   - apiGroups: [gateway.networking.k8s.io]
     resources: [httproutes/status, grpcroutes/status, tcproutes/status, tlsroutes/status]
     verbs: [patch]
   - apiGroups: [sealane.dev]
-    resources: [trafficpolicies/status]
+    resources: [trafficpolicies/status, foreignmeshes/status, foreignservices/status]
     verbs: [patch]
   # Sink: the cluster's name and federation; a different value is never overwritten. The pre-delete Job deletes them.
   # resourceNames cannot restrict create.
@@ -237,7 +237,7 @@ rules:
     resources: [serviceexports, serviceimports]
     verbs: [get, list, watch]
   - apiGroups: [sealane.dev]
-    resources: [accesspolicies, trafficpolicies]
+    resources: [accesspolicies, trafficpolicies, foreignservices]
     verbs: [get, list, watch]
 
 ---
@@ -288,7 +288,7 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [sealane-agent-identity, sealane-agent-ca]
+    resourceNames: [sealane-agent-identity, sealane-agent-ca, sealane-agent-foreign-bundles]
     verbs: [get, update]
   # Roots: for the gateways in the agent's namespace. Server-side apply names the object that it creates.
   - apiGroups: [""]

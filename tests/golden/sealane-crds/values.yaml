@@ -775,6 +775,335 @@ data:
         storage: false
         subresources:
           status: {}
+  foreignmeshes.yaml: |-
+    apiVersion: apiextensions.k8s.io/v1
+    kind: CustomResourceDefinition
+    metadata:
+      annotations:
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        helm.sh/resource-policy: keep
+        kustomize.toolkit.fluxcd.io/prune: disabled
+      labels:
+        app.kubernetes.io/instance: sealane
+        app.kubernetes.io/managed-by: Helm
+        app.kubernetes.io/name: sealane-crds
+        app.kubernetes.io/part-of: sealane
+        app.kubernetes.io/version: 0.1.0
+        helm.sh/chart: sealane-crds-0.1.0
+      name: foreignmeshes.sealane.dev
+    spec:
+      group: sealane.dev
+      names:
+        kind: ForeignMesh
+        listKind: ForeignMeshList
+        plural: foreignmeshes
+        singular: foreignmesh
+      scope: Namespaced
+      versions:
+      - additionalPrinterColumns:
+        - description: The mesh's trust domain.
+          jsonPath: .spec.trustDomain
+          name: Domain
+          type: string
+        - description: Ready, Degraded, Untrusted or NotAccepted.
+          jsonPath: .status.conditions[?(@.type=="Ready")].reason
+          name: State
+          type: string
+        - description: What the object does, or why it does not.
+          jsonPath: .status.conditions[?(@.type=="Ready")].message
+          name: Message
+          priority: 1
+          type: string
+        - jsonPath: .metadata.creationTimestamp
+          name: Age
+          type: date
+        name: v1alpha1
+        schema:
+          openAPIV3Schema:
+            description: Trusts the roots of a SPIFFE trust domain outside the federation.
+              It counts only in the agent's namespace, and admits nobody by itself.
+            properties:
+              apiVersion:
+                type: string
+              kind:
+                type: string
+              metadata:
+                properties:
+                  name:
+                    maxLength: 63
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                type: object
+              spec:
+                description: The mesh.
+                properties:
+                  bundle:
+                    description: Where the roots come from.
+                    properties:
+                      endpointID:
+                        description: The SPIFFE ID of the endpoint (https_spiffe). Without
+                          it, the profile is https_web.
+                        maxLength: 2048
+                        type: string
+                      maxAge:
+                        description: How long the roots are trusted while no fetch succeeds,
+                          from 10m to 365d. The default is 7d.
+                        maxLength: 32
+                        type: string
+                      roots:
+                        description: 'The first bundle, as PEM or as a SPIFFE bundle.
+                          If endpointID is of another trust domain: the roots of that
+                          domain.'
+                        maxLength: 262144
+                        type: string
+                      url:
+                        description: The https URL of the SPIFFE bundle endpoint. Without
+                          it, the roots never change.
+                        maxLength: 2048
+                        pattern: ^https://
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  dialect:
+                    description: The server name and ALPN that the mesh expects. The default
+                      is SPIFFE.
+                    enum:
+                    - SPIFFE
+                    - Istio
+                    type: string
+                  gateways:
+                    description: The HOST:PORT addresses through which the mesh's services
+                      are called. Without any, proxies dial each service's host.
+                    items:
+                      maxLength: 260
+                      type: string
+                    maxItems: 64
+                    type: array
+                  trustDomain:
+                    description: The trust domain, without spiffe://.
+                    maxLength: 255
+                    type: string
+                required:
+                - trustDomain
+                - bundle
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              status:
+                description: The object's status. The agent writes it.
+                properties:
+                  conditions:
+                    description: The current conditions, one per type.
+                    items:
+                      properties:
+                        lastTransitionTime:
+                          description: When the status last changed.
+                          format: date-time
+                          type: string
+                        message:
+                          description: A human-readable message.
+                          maxLength: 32768
+                          type: string
+                        observedGeneration:
+                          description: The object's generation that the condition refers
+                            to.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        reason:
+                          description: A machine-readable reason, or several separated
+                            by commas.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        status:
+                          description: The condition's status.
+                          enum:
+                          - "True"
+                          - "False"
+                          - Unknown
+                          type: string
+                        type:
+                          description: The condition type, such as Accepted.
+                          maxLength: 316
+                          type: string
+                      required:
+                      - lastTransitionTime
+                      - message
+                      - reason
+                      - status
+                      - type
+                      type: object
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - type
+                    x-kubernetes-list-type: map
+                type: object
+            required:
+            - spec
+            type: object
+        served: true
+        storage: true
+        subresources:
+          status: {}
+  foreignservices.yaml: |-
+    apiVersion: apiextensions.k8s.io/v1
+    kind: CustomResourceDefinition
+    metadata:
+      annotations:
+        argocd.argoproj.io/sync-options: Prune=false,Delete=false
+        helm.sh/resource-policy: keep
+        kustomize.toolkit.fluxcd.io/prune: disabled
+      labels:
+        app.kubernetes.io/instance: sealane
+        app.kubernetes.io/managed-by: Helm
+        app.kubernetes.io/name: sealane-crds
+        app.kubernetes.io/part-of: sealane
+        app.kubernetes.io/version: 0.1.0
+        helm.sh/chart: sealane-crds-0.1.0
+      name: foreignservices.sealane.dev
+    spec:
+      group: sealane.dev
+      names:
+        kind: ForeignService
+        listKind: ForeignServiceList
+        plural: foreignservices
+        singular: foreignservice
+      scope: Namespaced
+      versions:
+      - additionalPrinterColumns:
+        - description: The name of the ForeignMesh.
+          jsonPath: .spec.mesh
+          name: Mesh
+          type: string
+        - description: The service's name in that mesh.
+          jsonPath: .spec.host
+          name: Host
+          type: string
+        - description: Ready, Degraded, Untrusted or NotAccepted.
+          jsonPath: .status.conditions[?(@.type=="Ready")].reason
+          name: State
+          type: string
+        - description: What the object does, or why it does not.
+          jsonPath: .status.conditions[?(@.type=="Ready")].message
+          name: Message
+          priority: 1
+          type: string
+        - jsonPath: .metadata.creationTimestamp
+          name: Age
+          type: date
+        name: v1alpha1
+        schema:
+          openAPIV3Schema:
+            description: Makes a Service of the same name, whose calls go to a service
+              of a foreign mesh with mTLS.
+            properties:
+              apiVersion:
+                type: string
+              kind:
+                type: string
+              metadata:
+                properties:
+                  name:
+                    maxLength: 63
+                    pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
+                    type: string
+                type: object
+              spec:
+                description: The service.
+                properties:
+                  appProtocol:
+                    description: The protocol of all ports, such as http or grpc.
+                    maxLength: 316
+                    type: string
+                  host:
+                    description: The service's DNS name or IP address in that mesh.
+                    maxLength: 253
+                    type: string
+                  identities:
+                    description: The SPIFFE IDs that the service's servers may present.
+                    items:
+                      maxLength: 2048
+                      type: string
+                    maxItems: 64
+                    minItems: 1
+                    type: array
+                  mesh:
+                    description: The name of the ForeignMesh.
+                    maxLength: 63
+                    type: string
+                  ports:
+                    description: The service's TCP ports.
+                    items:
+                      maximum: 65535
+                      minimum: 1
+                      type: integer
+                    maxItems: 64
+                    minItems: 1
+                    type: array
+                required:
+                - mesh
+                - host
+                - ports
+                - identities
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              status:
+                description: The object's status. The agent writes it.
+                properties:
+                  conditions:
+                    description: The current conditions, one per type.
+                    items:
+                      properties:
+                        lastTransitionTime:
+                          description: When the status last changed.
+                          format: date-time
+                          type: string
+                        message:
+                          description: A human-readable message.
+                          maxLength: 32768
+                          type: string
+                        observedGeneration:
+                          description: The object's generation that the condition refers
+                            to.
+                          format: int64
+                          minimum: 0
+                          type: integer
+                        reason:
+                          description: A machine-readable reason, or several separated
+                            by commas.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                        status:
+                          description: The condition's status.
+                          enum:
+                          - "True"
+                          - "False"
+                          - Unknown
+                          type: string
+                        type:
+                          description: The condition type, such as Accepted.
+                          maxLength: 316
+                          type: string
+                      required:
+                      - lastTransitionTime
+                      - message
+                      - reason
+                      - status
+                      - type
+                      type: object
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - type
+                    x-kubernetes-list-type: map
+                type: object
+            required:
+            - spec
+            type: object
+        served: true
+        storage: true
+        subresources:
+          status: {}
   serviceexports.yaml: |-
     apiVersion: apiextensions.k8s.io/v1
     kind: CustomResourceDefinition
@@ -1860,6 +2189,8 @@ rules:
       - accesspolicies.sealane.dev
       - admissions.sealane.dev
       - clusterproperties.about.k8s.io
+      - foreignmeshes.sealane.dev
+      - foreignservices.sealane.dev
       - serviceexports.multicluster.x-k8s.io
       - serviceimports.multicluster.x-k8s.io
       - trafficpolicies.sealane.dev
@@ -1892,7 +2223,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-dd50be43d6
+  name: sealane-crds-0cb60a3817
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane
@@ -1940,6 +2271,8 @@ spec:
             - --auto=/etc/sealane/crds/accesspolicies.yaml
             - --auto=/etc/sealane/crds/admissions.yaml
             - --auto=/etc/sealane/crds/clusterproperties.yaml
+            - --auto=/etc/sealane/crds/foreignmeshes.yaml
+            - --auto=/etc/sealane/crds/foreignservices.yaml
             - --auto=/etc/sealane/crds/serviceexports.yaml
             - --auto=/etc/sealane/crds/serviceimports.yaml
             - --auto=/etc/sealane/crds/trafficpolicies.yaml

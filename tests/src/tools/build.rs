@@ -109,7 +109,8 @@ fn go(tools: &[&GoTool], sources: &Path, folder: &Path, log: &Path) -> Result<Ch
     command
         .current_dir(sources)
         .env("GOTOOLCHAIN", tools.first().map_or("local", |tool| tool.module.toolchain()))
-        .env("CGO_ENABLED", "0")
+        // The SPIRE server needs cgo for SQLite.
+        .env("CGO_ENABLED", if tools.iter().any(|tool| tool.module == GoModule::Spire) { "1" } else { "0" })
         .env("GOFLAGS", "")
         .env("GOWORK", "off")
         // `./test` may set GOMAXPROCS for the programs under test. Remove it, or the Go compiler would not run in parallel.

@@ -136,6 +136,7 @@ fn peer(site: &LabCluster, own: bool) -> Result<wire::ProxyItem> {
         imports_from_us: true,
         probes: Vec::new(),
         own,
+        foreign: None,
     };
     Ok(wire::ProxyItem { kind: Some(Kind::Peer(peer)) })
 }

@@ -4,6 +4,8 @@
 //! Clusters take a minute to start, so all cases share one pair. Non-disruptive cases run concurrently under steady
 //! background traffic. Disruptive ones follow, one at a time.
 
+#[path = "any_pod/foreign.rs"]
+mod foreign;
 #[path = "any_pod/load.rs"]
 mod load;
 #[path = "any_pod/maintenance.rs"]
@@ -63,6 +65,7 @@ fn any_pod_calls_services_of_another_network() {
             },
             mesh::local_calls_are_encrypted_and_authorized(environment, "west", "sidecar"),
             probes::probes_detect_a_dead_application(environment),
+            foreign::pods_call_a_foreign_service(environment, &product),
             maintenance::rotate_root(environment, "east"),
             maintenance::rotate_root(environment, "west"),
         )?;
@@ -123,7 +126,10 @@ async fn product(folder: &Path, mode: &str) -> Result<Product> {
         "nodeProxy": {"enabled": mode == "node"},
     });
     std::fs::write(&file, values.to_string())?;
-    Ok(Product { values: vec![("sealane-cluster".to_owned(), file)], ..Product::of_this_build().await? })
+    let servers = folder.join("servers.json");
+    std::fs::write(&servers, json!({"bundles": {"enabled": true}}).to_string())?;
+    let values = vec![("sealane-cluster".to_owned(), file), ("sealane-federation".to_owned(), servers)];
+    Ok(Product { values, ..Product::of_this_build().await? })
 }
 
 /// Deploys the workloads. `west` gets two pods without a proxy, which respond with their names, and one pod with a sidecar.

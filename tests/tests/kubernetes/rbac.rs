@@ -181,6 +181,8 @@ fn every_rbac_permission_is_used_and_none_is_missing() {
             // `routes::status` uses these.
             right.resource.ends_with(".gateway.networking.k8s.io")
                 || right.resource.starts_with("trafficpolicies")
+                // `foreign` uses these.
+                || right.resource.starts_with("foreign")
                 || UNEXERCISED_PERMISSIONS.iter().any(|(r, v, _)| right.resource == *r && right.verb == *v)
         };
         let mut unused: Vec<RbacPermission> = granted_permissions()?.into_iter().collect();

@@ -36,6 +36,7 @@ pub struct TlsIdentity(Arc<ArcSwap<CurrentCertificate>>);
 struct CurrentCertificate {
     certified: Arc<CertifiedKey>,
     svid: Svid,
+    key: PrivateKey,
 }
 
 impl CurrentCertificate {
@@ -46,7 +47,11 @@ impl CurrentCertificate {
         }
         let signer = rustls::crypto::ring::sign::any_ecdsa_type(&key.to_rustls())
             .map_err(|e| IdentityError::Key(e.to_string()))?;
-        Ok(CurrentCertificate { certified: Arc::new(CertifiedKey::new(chain, signer)), svid })
+        Ok(CurrentCertificate {
+            certified: Arc::new(CertifiedKey::new(chain, signer)),
+            svid,
+            key: key.clone(),
+        })
     }
 }
 
@@ -82,6 +87,13 @@ impl TlsIdentity {
     #[must_use]
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         self.0.load().certified.cert.clone()
+    }
+
+    /// The current chain with its private key, for the Workload API.
+    #[must_use]
+    pub fn export(&self) -> (Vec<CertificateDer<'static>>, PrivateKey) {
+        let current = self.0.load();
+        (current.certified.cert.clone(), current.key.clone())
     }
 
     /// The current chain and key, for a custom certificate resolver.

@@ -22,6 +22,11 @@ pub trait PeerPolicy: Send + Sync + fmt::Debug {
         now: Millis,
         usage: CertificateUsage,
     ) -> Result<VerifiedSvid, VerifyError>;
+
+    /// Whether the peer may be of a foreign trust domain, and so may sign with other keys than P-256.
+    fn accepts_foreign_keys(&self) -> bool {
+        false
+    }
 }
 
 type SvidPredicate = Box<dyn Fn(&Svid) -> bool + Send + Sync>;
@@ -108,6 +113,10 @@ impl PeerPolicy for TrustDomainPolicy {
         } else {
             Err(VerifyError::WrongIdentity(verified.spiffe_id.clone()))
         }
+    }
+
+    fn accepts_foreign_keys(&self) -> bool {
+        self.bundle.load().is_foreign()
     }
 }
 

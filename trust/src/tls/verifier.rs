@@ -49,12 +49,20 @@ fn to_rustls(refusal: VerifyError) -> Error {
     })
 }
 
+fn signature_schemes(policy: &dyn PeerPolicy) -> Vec<SignatureScheme> {
+    match policy.accepts_foreign_keys() {
+        true => super::provider().signature_verification_algorithms.supported_schemes(),
+        false => vec![SignatureScheme::ECDSA_NISTP256_SHA256],
+    }
+}
+
 fn verify_signature(
+    policy: &dyn PeerPolicy,
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    if signature.scheme != SignatureScheme::ECDSA_NISTP256_SHA256 {
+    if signature.scheme != SignatureScheme::ECDSA_NISTP256_SHA256 && !policy.accepts_foreign_keys() {
         return Err(PeerIncompatible::NoSignatureSchemesInCommon.into());
     }
     let algorithms = super::provider().signature_verification_algorithms;
@@ -99,11 +107,11 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_signature(message, certificate, signature)
+        verify_signature(&*self.0, message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ECDSA_NISTP256_SHA256]
+        signature_schemes(&*self.0)
     }
 }
 
@@ -154,10 +162,10 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_signature(message, certificate, signature)
+        verify_signature(&*self.policy, message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ECDSA_NISTP256_SHA256]
+        signature_schemes(&*self.policy)
     }
 }

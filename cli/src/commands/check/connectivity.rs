@@ -5,9 +5,10 @@ use super::report::CheckOutcome;
 use crate::commands::explain;
 use anyhow::{Result, bail};
 use sealane_api::ask::{AnswerPart, Hop, Question, TestCall};
-use sealane_api::{AgentMessage, Cause};
+use sealane_api::{AgentMessage, Cause, ForeignObject};
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
+use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind};
 use sealane_core::diagnostics::problem::Code;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::one_line;
@@ -63,6 +64,8 @@ pub(super) async fn run(
     let Some(called) = called else { bail!("{from} did not make the call, and gave no reason: try again") };
     // Show the test call's steps even if the servers' `explain` query fails.
     let explained = client.explain(&service.to_string(), from.as_str()).await;
+    let foreign =
+        explained.as_ref().ok().and_then(|explained| foreign_advice(&called.hops, &explained.foreign));
     let (mut causes, no_route_reasons, access) = match explained {
         Ok(it) => (
             it.causes,
@@ -86,7 +89,9 @@ pub(super) async fn run(
         ok: ok && !causes.iter().any(stands),
         service: service.to_string(),
         from: from.to_string(),
-        hint: denial(&called.hops, &access).or_else(|| advice(&called.hops, &causes, &no_route_reasons)),
+        hint: foreign
+            .or_else(|| denial(&called.hops, &access))
+            .or_else(|| advice(&called.hops, &causes, &no_route_reasons)),
         proxy: called.proxy,
         hops: called.hops,
         causes,
@@ -141,6 +146,24 @@ fn went_to(hops: &[Hop], cluster: &str) -> bool {
 
 fn is_denied(hop: &Hop) -> bool {
     hop.failed.as_ref().is_some_and(|why| why.contains("the peer does not accept its identity"))
+}
+
+/// The advice for a failed call to a ForeignService.
+fn foreign_advice(hops: &[Hop], foreign: &[ForeignObject]) -> Option<String> {
+    let failed = hops.iter().find(|hop| hop.failed.is_some())?;
+    foreign.iter().find(|object| object.kind == ForeignKind::Service.as_str())?;
+    let mut unusable = foreign.iter().filter(|object| {
+        [ForeignHealth::Untrusted, ForeignHealth::NotAccepted]
+            .iter()
+            .any(|health| object.state == health.as_str())
+    });
+    Some(match unusable.next_back() {
+        Some(ForeignObject { kind, name, message, .. }) => format!("{kind} {name}: {message}"),
+        None if failed.name == "connection" => "check the ForeignMesh's gateways, or without any the ForeignService's host".to_owned(),
+        None => "check the ForeignService's host and identities, the ForeignMesh's dialect, and that the other mesh trusts this \
+                 cluster (`sealane mesh show`) and admits this caller"
+            .to_owned(),
+    })
 }
 
 /// For a call that was denied, what the called cluster reports about its AccessPolicies.

@@ -6,7 +6,9 @@ use futures::future::join_all;
 use sealane_api::{Cluster, Problem, Severity, Standing, Status};
 use sealane_client::problems::ProblemReport;
 use sealane_client::rest::{NO_RESPONSE_HINT, StatusClient};
+use sealane_core::diagnostics::foreign::ForeignHealth;
 use sealane_core::diagnostics::problem::Code;
+use sealane_core::text::one_line;
 use sealane_core::time::Millis;
 use sealane_runtime::grpc::fetch_server_time;
 use sealane_trust::clock;
@@ -105,6 +107,7 @@ fn evaluate(observed: &FederationObservations, own_expiry_warning: Option<String
         return groups;
     }
     let mut clusters = clusters(observed);
+    clusters.extend(foreign_meshes(observed));
     clusters.extend(found("clusters"));
     let has_failed = clusters.iter().any(|check| check.result == CheckOutcome::Failed);
     groups.push(CheckGroup { name: "clusters", checks: clusters });
@@ -244,6 +247,18 @@ fn clusters(observed: &FederationObservations) -> Vec<CheckResult> {
         }
     }));
     checks
+}
+
+/// The ForeignMeshes that work. The others are among the problems.
+fn foreign_meshes(observed: &FederationObservations) -> impl Iterator<Item = CheckResult> {
+    let status = observed.servers.iter().find_map(|(_, answer)| answer.as_ref().ok());
+    let meshes = status.into_iter().flat_map(|status| &status.foreign_meshes);
+    meshes.filter(|mesh| mesh.state == ForeignHealth::Ready.as_str()).map(|mesh| {
+        CheckResult::passed(one_line(format!(
+            "the ForeignMesh {} of {} {}",
+            mesh.name, mesh.cluster, mesh.message
+        )))
+    })
 }
 
 /// Checks the agents' certificates.

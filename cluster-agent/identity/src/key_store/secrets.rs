@@ -1,4 +1,4 @@
-//! The key store in two Kubernetes Secrets.
+//! The key store in Kubernetes Secrets.
 
 mod grants;
 
@@ -23,6 +23,9 @@ use zeroize::Zeroizing;
 pub const IDENTITY_SECRET: &str = "sealane-agent-identity";
 /// The name of the Secret that holds the cluster's root CA.
 pub const CA_SECRET: &str = "sealane-agent-ca";
+/// The Secret with the last bundle of each ForeignMesh. Its content is public, but whoever writes it decides what is trusted.
+pub const FOREIGN_BUNDLES_SECRET: &str = "sealane-agent-foreign-bundles";
+const FOREIGN_BUNDLES_KEY: &str = "bundles.json";
 
 const JOINING_KEY_ENTRY: &str = "joining.key";
 const AGENT_PEM_ENTRY: &str = "agent.pem";
@@ -220,6 +223,19 @@ impl SecretKeyStore {
         })
         .await?;
         Ok(())
+    }
+
+    pub(super) async fn foreign_bundles(&self) -> Result<Option<Vec<u8>>, SecretError> {
+        let mut contents = self.get(FOREIGN_BUNDLES_SECRET).await?.map(data_of).unwrap_or_default();
+        Ok(contents.remove(FOREIGN_BUNDLES_KEY).map(|bytes| bytes.0))
+    }
+
+    pub(super) async fn save_foreign_bundles(&self, bytes: &[u8]) -> Result<(), SecretError> {
+        let replace = |contents: &mut KeyStoreSecretData| {
+            let before = contents.insert(FOREIGN_BUNDLES_KEY.to_owned(), ByteString(bytes.to_vec()));
+            Ok(before.is_none_or(|before| before.0 != bytes))
+        };
+        self.update(FOREIGN_BUNDLES_SECRET, "Opaque", replace).await.map(drop)
     }
 
     /// Updates or creates a Secret by read-modify-write, and retries on conflict. Skips the write if `change` returns false.

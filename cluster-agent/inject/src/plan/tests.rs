@@ -259,3 +259,22 @@ fn pod_that_asks_for_the_identity_header_is_denied_without_a_sidecar() {
     assert_eq!(denial(json!({capture: "yes"}), &plain, &requested), None);
     assert_eq!(denial(json!({capture: "yes", IDENTITY_HEADER_PORTS: ""}), &asking, &requested), None);
 }
+
+#[test]
+fn workload_api_is_served_only_in_an_empty_dir() {
+    let admitted = |volume: Value| {
+        let mut pod = app(json!({"name": "app"}));
+        pod["metadata"]["annotations"]["sealane.dev/workload-api-volume"] = json!("spiffe");
+        pod["spec"]["volumes"] = json!([volume]);
+        admitted_with_label(pod, "sidecar").0
+    };
+    let pod = admitted(json!({"name": "spiffe", "emptyDir": {}}));
+    assert!(has_proxy_arg(&pod, "--workload-api=/var/run/sealane-workload-api/socket"), "{pod}");
+    let mounts = &patch::init_container(&pod, PROXY_CONTAINER).unwrap()["volumeMounts"];
+    assert_eq!(mounts[2], json!({"name": "spiffe", "mountPath": "/var/run/sealane-workload-api"}));
+    let pod = admitted(json!({"name": "spiffe", "hostPath": {"path": "/run"}}));
+    assert!(
+        pod["metadata"]["annotations"][STATUS_ANNOTATION].to_string().contains("no emptyDir volume"),
+        "{pod}"
+    );
+}

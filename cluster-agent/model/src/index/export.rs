@@ -1,7 +1,10 @@
 //! ServiceExports of `multicluster.x-k8s.io`, v1beta1 and v1alpha1 (their schemas are the same).
 
+use super::foreign::MAX_LIST_ENTRIES;
 use super::{FieldError, millis, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_core::identity::SpiffeId;
+use sealane_core::model::foreign::pattern_domain;
 use sealane_core::model::service::{TRAFFIC_POLICY_ANNOTATION, TrafficPolicy};
 use sealane_core::name::{ClusterName, ServiceKey, ServiceName};
 use sealane_core::time::Millis;
@@ -13,6 +16,9 @@ pub const IMPORTERS_ANNOTATION: &str = "sealane.dev/importers";
 
 /// The annotation that disables proxy sessions for a service, so that each connection has its own TLS connection.
 const SESSIONS_ANNOTATION: &str = "sealane.dev/sessions";
+
+/// The annotation that names the callers from foreign meshes: patterns of SPIFFE IDs, separated by commas or white space.
+const FOREIGN_CALLERS_ANNOTATION: &str = "sealane.dev/foreign-callers";
 
 /// The prefix of Sealane's annotations.
 const ANNOTATION_PREFIX: &str = "sealane.dev/";
@@ -59,6 +65,8 @@ pub struct ServiceExport {
     pub traffic: Option<TrafficPolicy>,
     /// Whether multiplexed proxy sessions are disabled for the service.
     pub without_sessions: bool,
+    /// The patterns of the foreign SPIFFE IDs that may call the service.
+    pub foreign_callers: Vec<String>,
     /// Messages for the author about invalid annotations.
     pub notes: Vec<String>,
     /// The ServiceExport's creation time; 0 if it has none.
@@ -83,7 +91,14 @@ impl ServiceExport {
         let traffic = annotations.get(TRAFFIC_POLICY_ANNOTATION).and_then(|text| traffic(text, &mut notes));
         let without_sessions =
             annotations.get(SESSIONS_ANNOTATION).is_some_and(|text| is_off(text, &mut notes));
-        let supported = [IMPORTERS_ANNOTATION, TRAFFIC_POLICY_ANNOTATION, SESSIONS_ANNOTATION];
+        let foreign_callers =
+            annotations.get(FOREIGN_CALLERS_ANNOTATION).map(|text| foreign_callers(text, &mut notes));
+        let supported = [
+            IMPORTERS_ANNOTATION,
+            TRAFFIC_POLICY_ANNOTATION,
+            SESSIONS_ANNOTATION,
+            FOREIGN_CALLERS_ANNOTATION,
+        ];
         for name in annotations
             .keys()
             .filter(|name| name.starts_with(ANNOTATION_PREFIX) && !supported.contains(&name.as_str()))
@@ -101,6 +116,7 @@ impl ServiceExport {
             importers,
             traffic,
             without_sessions,
+            foreign_callers: foreign_callers.unwrap_or_default(),
             notes,
             created: millis(meta.creation_timestamp),
             generation: meta.generation,
@@ -133,6 +149,26 @@ fn is_off(text: &str, notes: &mut Vec<String>) -> bool {
         ));
     }
     text == "off"
+}
+
+/// Parses the foreign callers annotation. An invalid entry admits nobody and adds a note.
+fn foreign_callers(text: &str, notes: &mut Vec<String>) -> Vec<String> {
+    let entries = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|entry| !entry.is_empty());
+    let is_valid =
+        |entry: &&str| pattern_domain(entry).is_some() && SpiffeId::parse(&entry.replace('*', "x")).is_ok();
+    let (mut valid, invalid): (Vec<&str>, Vec<&str>) = entries.partition(is_valid);
+    let field = format!("metadata.annotations[{FOREIGN_CALLERS_ANNOTATION}]");
+    if let Some(entry) = invalid.first() {
+        let entry: String = entry.chars().take(80).collect();
+        notes.push(format!(
+            "{field}: {entry:?} admits nobody: write spiffe://DOMAIN/PATH, with * only in the path"
+        ));
+    }
+    if valid.len() > MAX_LIST_ENTRIES {
+        notes.push(format!("{field}: only the first {MAX_LIST_ENTRIES} entries count"));
+        valid.truncate(MAX_LIST_ENTRIES);
+    }
+    valid.into_iter().map(str::to_owned).collect()
 }
 
 /// Parses the importers annotation. It fails closed: an invalid cluster name admits no cluster and adds a note.

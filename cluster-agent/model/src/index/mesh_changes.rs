@@ -73,7 +73,11 @@ impl ClusterIndex {
                 self.nodes.get(name).and_then(|old| old.zone.as_ref()) != node.zone.as_ref()
             }
             IndexedObject::Endpoints(..) => true,
-            IndexedObject::Export(..) | IndexedObject::Route(_) | IndexedObject::Grant(..) => false,
+            IndexedObject::Export(..)
+            | IndexedObject::Route(_)
+            | IndexedObject::Grant(..)
+            | IndexedObject::ForeignMesh(..)
+            | IndexedObject::ForeignService(..) => false,
         }
     }
 
@@ -109,7 +113,11 @@ impl ClusterIndex {
             IndexedObjectKey::Policy(key) => {
                 changes.pods.extend(self.pods_in(&key.namespace).map(|(key, _)| key.clone()));
             }
-            IndexedObjectKey::Export(_) | IndexedObjectKey::Route(_) | IndexedObjectKey::Grant(_) => {}
+            IndexedObjectKey::Export(_)
+            | IndexedObjectKey::Route(_)
+            | IndexedObjectKey::Grant(_)
+            | IndexedObjectKey::ForeignMesh(_)
+            | IndexedObjectKey::ForeignService(_) => {}
         }
     }
 

@@ -19,8 +19,8 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The agent's namespace, whose policies apply to the whole cluster.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct SystemNamespace(pub(super) Namespace);
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SystemNamespace(pub(crate) Namespace);
 
 /// The default system namespace, for an agent outside Kubernetes.
 impl Default for SystemNamespace {

@@ -178,9 +178,15 @@ mod tests {
             access: access.to_vec(),
         };
         let targets = access.iter().map(target).collect();
-        let ports = vec![InboundPort { port: 80, name: name("http"), targets }];
+        let ports = vec![InboundPort { port: 80, name: name("http"), targets, is_http2: false }];
         let importers = [name("east")].into();
-        InboundService { service: name("shop/cart"), ports, importers, without_sessions: false }
+        InboundService {
+            service: name("shop/cart"),
+            ports,
+            importers,
+            without_sessions: false,
+            foreign_callers: Vec::new(),
+        }
     }
 
     #[test]

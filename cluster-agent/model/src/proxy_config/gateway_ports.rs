@@ -6,6 +6,7 @@
 use super::OutboundService;
 use crate::gateway_ports::{GatewayPortKey, GatewayPortMap};
 use crate::shared_map::{self, SharedMap};
+use sealane_core::model::foreign::ForeignUpstream;
 use sealane_core::model::service::TrafficPolicy;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::view::{Candidate, CandidateRoute, Import};
@@ -21,6 +22,8 @@ pub struct GatewayImport {
     pub traffic: TrafficPolicy,
     /// The import's gateway ports, each with its listen port.
     pub gateway_ports: Vec<(GatewayPortKey, u16)>,
+    /// Set for a ForeignService.
+    pub foreign: Option<ForeignUpstream>,
 }
 
 /// All imports that have gateway ports. Cheap to clone.
@@ -58,7 +61,7 @@ impl GatewayImport {
             let candidates = import.candidates.iter().filter(|c| via_remote_gateway(c)).cloned().collect();
             Arc::new(Import { candidates, ..Import::clone(import) })
         };
-        GatewayImport { import, traffic: outbound.traffic, gateway_ports }
+        GatewayImport { import, traffic: outbound.traffic, gateway_ports, foreign: outbound.foreign.clone() }
     }
 }
 

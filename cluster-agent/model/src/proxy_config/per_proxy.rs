@@ -244,10 +244,16 @@ pub(super) fn inbound(
             Some(target)
         };
         let targets = served().filter_map(target).collect();
-        InboundPort { port: port.port, name: port.name.clone(), targets }
+        InboundPort { port: port.port, name: port.name.clone(), targets, is_http2: port.is_http2() }
     });
     // Disable multiplexed sessions while no backend is ready: a terminating pod is used only until another is ready, so
     // callers must pick a backend for each connection.
     let without_sessions = shard.without_sessions || !served().any(|backend| backend.endpoint.ready);
-    Some(InboundService { service: service.clone(), ports: ports.collect(), importers, without_sessions })
+    Some(InboundService {
+        service: service.clone(),
+        ports: ports.collect(),
+        importers,
+        without_sessions,
+        foreign_callers: shard.foreign_callers.clone(),
+    })
 }

@@ -131,6 +131,7 @@ pub fn shard(pods: &[&str]) -> ExportShard {
         notes: vec![],
         generation: Some(3),
         without_sessions: false,
+        foreign_callers: Vec::new(),
     }
 }
 
@@ -206,9 +207,15 @@ impl ConfigTestState {
         let own = own();
         let ConfigTestState { held: cached_view, catalog, verdicts, addresses, .. } = self;
         let verdicts = Arc::new(verdicts.clone());
-        let inputs = ProxyConfigInputs { own: &own, cached_view, catalog, verdicts: &verdicts };
+        let inputs = ProxyConfigInputs {
+            own: &own,
+            cached_view,
+            catalog,
+            verdicts: &verdicts,
+            foreign: &Arc::default(),
+        };
         let mut changed = ProxyConfigChanges::since(before, &inputs);
-        changed.mark_address_changed(addresses.update(changed.addressed(cached_view)));
+        changed.mark_address_changed(addresses.update(changed.addressed(&inputs)));
         let of = |service: &ServiceKey| {
             AssignedAddresses::provisional(addresses.address_of(service).into_iter().collect())
         };

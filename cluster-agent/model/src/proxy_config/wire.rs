@@ -38,6 +38,7 @@ fn outbound(value: &OutboundService) -> wire::Outbound {
         import: Some(value.import.to_wire()),
         addresses: value.addresses.iter().map(|a| field::address_bytes(*a)).collect(),
         traffic: value.traffic.to_number(),
+        foreign: value.foreign.as_ref().map(Wire::to_wire),
         ..Default::default()
     }
 }
@@ -56,6 +57,7 @@ fn gateway_import(value: &GatewayImport) -> wire::Outbound {
         gateway_ports: value.gateway_ports.iter().map(port).collect(),
         by_request: false,
         routing: None,
+        foreign: value.foreign.as_ref().map(Wire::to_wire),
     }
 }
 
@@ -66,6 +68,7 @@ fn inbound(value: &InboundService) -> wire::Inbound {
         name: port.name.to_string(),
         targets: port.targets.iter().map(|value| target(value, &policies)).collect(),
         rate_limit: None,
+        http2: port.is_http2,
     });
     wire::Inbound {
         service: Some(value.service.to_wire()),
@@ -73,6 +76,7 @@ fn inbound(value: &InboundService) -> wire::Inbound {
         importers: value.importers.iter().map(ToString::to_string).collect(),
         access: policies.to_wire(),
         without_sessions: value.without_sessions,
+        foreign_callers: value.foreign_callers.clone(),
     }
 }
 
@@ -97,5 +101,6 @@ fn peer(value: &TrustedPeer) -> wire::TrustedPeer {
         imports_from_us: value.imports_from_us,
         probes: field::to_list(&value.probes),
         own: value.own,
+        foreign: value.foreign.as_ref().map(Wire::to_wire),
     }
 }

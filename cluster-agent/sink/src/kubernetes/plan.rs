@@ -5,6 +5,7 @@
 //! objects written at a higher revision, are never touched.
 
 mod feedback;
+mod foreign_service;
 mod headless;
 mod readiness;
 
@@ -120,6 +121,10 @@ pub fn plan(
         listening,
     };
     let import_error = match sources.import(service) {
+        Some(outbound) if outbound.foreign.is_some() => {
+            planner.plan_foreign_service(outbound);
+            None
+        }
         Some(outbound) => planner.plan_import(outbound),
         None => None,
     };

@@ -7,7 +7,7 @@ pub(crate) mod work_queue;
 
 use super::ImportAddresses;
 use super::cache::by_service::ObservedObjects;
-use super::cache::object::{ObjectKey, ObservedObject, SinkKind};
+use super::cache::object::{ObjectKey, ObjectOwnership, ObservedObject, SinkKind};
 use super::cache::reflector::{ObservedEntry, SinkWatchEvent};
 use super::events::{EventRateLimiter, SharedEventRateLimiter};
 use super::invalid_names::MisnamedExports;
@@ -236,7 +236,9 @@ impl SinkReconciler {
     fn refresh_addresses<'a>(&mut self, services: impl Iterator<Item = &'a ServiceKey>) {
         for service in services {
             let instances = || self.observed.instances(service);
-            let assigned = self.observed.import(service);
+            let foreign_service = || self.observed.get(&ObjectKey::of_service(SinkKind::Service, service));
+            let is_own = |seen: &&ObservedObject| !matches!(seen.owner, ObjectOwnership::Foreign(_));
+            let assigned = foreign_service().filter(is_own).or_else(|| self.observed.import(service));
             let assigned = assigned
                 .map(|import| AssignedAddresses { instances: instances(), ..assigned_addresses(import) });
             shared_map::set(&mut self.assigned, service, assigned);
@@ -245,9 +247,12 @@ impl SinkReconciler {
         }
     }
 
-    /// The addresses assigned to imports; `None` until the initial list of ServiceImports is complete.
+    /// The addresses assigned to imports; `None` until the initial lists of ServiceImports and Services are complete.
     pub(super) fn assigned(&self) -> Option<&ImportAddresses> {
-        self.listed.contains(&SinkKind::Import).then_some(&self.assigned)
+        [SinkKind::Import, SinkKind::Service]
+            .iter()
+            .all(|kind| self.listed.contains(kind))
+            .then_some(&self.assigned)
     }
 
     /// The gateway port assignments that the EndpointSlices record; `None` until the initial list of slices is complete.

@@ -21,10 +21,12 @@ pub(super) enum WatchedKind {
     Policy,
     Route(ObjectKind),
     Grant,
+    ForeignMesh,
+    ForeignService,
 }
 
 impl WatchedKind {
-    pub(super) const ALL: [WatchedKind; 13] = [
+    pub(super) const ALL: [WatchedKind; 15] = [
         WatchedKind::Namespace,
         WatchedKind::Node,
         WatchedKind::Export,
@@ -38,6 +40,8 @@ impl WatchedKind {
         WatchedKind::Route(ObjectKind::TcpRoute),
         WatchedKind::Route(ObjectKind::TrafficPolicy),
         WatchedKind::Grant,
+        WatchedKind::ForeignMesh,
+        WatchedKind::ForeignService,
     ];
 
     /// The resource name, as used in RBAC and messages.
@@ -56,6 +60,8 @@ impl WatchedKind {
             WatchedKind::Route(ObjectKind::TcpRoute) => "tcproutes.gateway.networking.k8s.io",
             WatchedKind::Route(ObjectKind::TrafficPolicy) => "trafficpolicies.sealane.dev",
             WatchedKind::Grant => "referencegrants.gateway.networking.k8s.io",
+            WatchedKind::ForeignMesh => "foreignmeshes.sealane.dev",
+            WatchedKind::ForeignService => "foreignservices.sealane.dev",
         }
     }
 
@@ -65,9 +71,15 @@ impl WatchedKind {
         (self == WatchedKind::Policy).then_some("sealane.dev/v1alpha1")
     }
 
-    /// Whether the kind concerns routing. The agent runs without such a kind also if it may not read it.
-    pub(super) fn is_routing(self) -> bool {
-        matches!(self, WatchedKind::Route(_) | WatchedKind::Grant)
+    /// Whether the kind only adds features. The agent runs without such a kind also if it may not read it.
+    pub(super) fn is_extension(self) -> bool {
+        matches!(
+            self,
+            WatchedKind::Route(_)
+                | WatchedKind::Grant
+                | WatchedKind::ForeignMesh
+                | WatchedKind::ForeignService
+        )
     }
 
     /// The kind's collection paths, in order of preference.
@@ -99,6 +111,8 @@ impl WatchedKind {
                 "/apis/gateway.networking.k8s.io/v1beta1/referencegrants",
             ],
             WatchedKind::Route(ObjectKind::TrafficPolicy) => &["/apis/sealane.dev/v1alpha1/trafficpolicies"],
+            WatchedKind::ForeignMesh => &["/apis/sealane.dev/v1alpha1/foreignmeshes"],
+            WatchedKind::ForeignService => &["/apis/sealane.dev/v1alpha1/foreignservices"],
         }
     }
 
@@ -123,6 +137,8 @@ impl WatchedKind {
             WatchedKind::Node => IndexedObjectKey::Node(own()),
             WatchedKind::Export => IndexedObjectKey::Export(service()?),
             WatchedKind::Service => IndexedObjectKey::Service(service()?),
+            WatchedKind::ForeignMesh => IndexedObjectKey::ForeignMesh(service()?),
+            WatchedKind::ForeignService => IndexedObjectKey::ForeignService(service()?),
             WatchedKind::Slice => IndexedObjectKey::Slice(SliceKey { namespace: namespace()?, name: own() }),
             WatchedKind::Pod => IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name: own() }),
             WatchedKind::Route(kind) => {

@@ -29,11 +29,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The maximum backoff while the API server is unreachable. It is short, because such retries put no load on the server and
 /// changes are waiting.
 const MAX_UNREACHABLE_BACKOFF: Duration = Duration::from_secs(1);
-/// The range of the interval at which the agent looks for a routing kind that it cannot read.
+/// The range of the interval at which the agent looks for an extension kind that it cannot read.
 const INITIAL_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(15);
-/// After this many error responses, the initial sync no longer waits for a routing kind.
-const MAX_ROUTING_LIST_ERRORS: u32 = 8;
+/// After this many error responses, the initial sync no longer waits for an extension kind.
+const MAX_EXTENSION_LIST_ERRORS: u32 = 8;
 const LIST_PAGE_SIZE: u32 = 500;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A watch that ends sooner than this is restarted with backoff.
@@ -234,9 +234,9 @@ struct ListWatcher<T> {
     pause: Duration,
     /// Whether a list of the kind has ever completed.
     was_listed: bool,
-    /// Whether the agent has logged that it may not list a routing kind.
+    /// Whether the agent has logged that it may not list an extension kind.
     was_forbidden: bool,
-    /// The error responses so far, for a routing kind.
+    /// The error responses so far, for an extension kind.
     error_responses: u32,
     backoffs: ListWatchBackoffs,
 }
@@ -303,9 +303,9 @@ impl<T: SlimObject> ListWatcher<T> {
                 tokio::time::sleep(std::mem::take(&mut self.pause)).await;
             }
             let state = std::mem::replace(&mut self.state, ListWatchState::Begin);
-            if T::KIND.is_routing()
+            if T::KIND.is_extension()
                 && matches!(state, ListWatchState::Begin)
-                && !self.find_routing_kind().await
+                && !self.find_extension_kind().await
             {
                 return ListWatchEvent::NotServed;
             }
@@ -318,9 +318,9 @@ impl<T: SlimObject> ListWatcher<T> {
         }
     }
 
-    /// Selects the API version of a routing kind. Returns `false` if the agent must run without the kind for now.
-    async fn find_routing_kind(&mut self) -> bool {
-        if self.error_responses >= MAX_ROUTING_LIST_ERRORS && !self.was_listed {
+    /// Selects the API version of an extension kind. Returns `false` if the agent must run without the kind for now.
+    async fn find_extension_kind(&mut self) -> bool {
+        if self.error_responses >= MAX_EXTENSION_LIST_ERRORS && !self.was_listed {
             // A broken CRD must not keep the agent from starting. The next failure is reported again.
             self.was_listed = true;
             return false;
@@ -501,7 +501,7 @@ impl<T: SlimObject> ListWatcher<T> {
         self.pause = self.backoffs.after(&trouble);
         // Report the kind as missing only after the API paths of all its versions failed.
         let paths = T::KIND.paths().len();
-        let suppressed = next_path && (T::KIND.is_routing() || !self.path.is_multiple_of(paths));
+        let suppressed = next_path && (T::KIND.is_extension() || !self.path.is_multiple_of(paths));
         self.error_responses =
             self.error_responses.saturating_add(matches!(trouble, ListWatchError::Other(_)).into());
         let report = (report && !suppressed).then(|| ListWatchEvent::Failed(trouble.message(T::KIND, at)));

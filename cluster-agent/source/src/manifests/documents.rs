@@ -7,6 +7,7 @@ use super::split::{ObjectText, entries, json_comment_line, scalar, split_objects
 use super::yaml::{untyped, yaml};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_agent_model::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
 use sealane_agent_model::index::policy::{AccessPolicyObject, header_errors};
 use sealane_agent_model::index::{
     EndpointsPart, FieldError, FieldErrors, GrantKey, IndexedObject, IndexedObjectKey, IndexedPolicy,
@@ -392,7 +393,23 @@ fn parse_object(
             let (key, grant) = ReferenceGrant::reduce(&metadata, &spec, field_errors)?;
             Some(IndexedObject::Grant(key, grant))
         }
+        ManifestKind::ForeignMesh => {
+            let (key, mesh) = reduce_foreign(text, ForeignMeshSpec::parse)?;
+            Some(IndexedObject::ForeignMesh(key, mesh))
+        }
+        ManifestKind::ForeignService => {
+            let (key, service) = reduce_foreign(text, ForeignServiceSpec::parse)?;
+            Some(IndexedObject::ForeignService(key, service))
+        }
     })
+}
+
+fn reduce_foreign<T>(
+    text: &str,
+    parse: fn(&serde_json::Value) -> Result<T, FieldError>,
+) -> Result<(ServiceKey, IndexedForeign<T>), FieldError> {
+    let (metadata, spec) = metadata_and_spec(text)?;
+    IndexedForeign::reduce(metadata, parse(&spec), &serde_json::Value::Null)
 }
 
 /// Parses the metadata of an object, and its `spec` without a type.
@@ -422,6 +439,8 @@ enum ManifestKind {
     Policy,
     Route(ObjectKind),
     Grant,
+    ForeignMesh,
+    ForeignService,
 }
 
 /// The core kinds that the agent ignores. Any other unknown core kind is treated as a typo.
@@ -460,16 +479,18 @@ impl DocumentHeader {
                 ManifestKind::Export
             }
             ("sealane.dev/v1alpha1", "AccessPolicy") => ManifestKind::Policy,
+            ("sealane.dev/v1alpha1", "ForeignMesh") => ManifestKind::ForeignMesh,
+            ("sealane.dev/v1alpha1", "ForeignService") => ManifestKind::ForeignService,
             (_, "AccessPolicy") => {
                 return Err(FieldError::new(
                     "apiVersion",
                     "must be sealane.dev/v1alpha1 for an AccessPolicy",
                 ));
             }
-            (_, "TrafficPolicy") if self.is_sealane_group() => {
+            (_, kind @ ("TrafficPolicy" | "ForeignMesh" | "ForeignService")) if self.is_sealane_group() => {
                 return Err(FieldError::new(
                     "apiVersion",
-                    "must be sealane.dev/v1alpha1 for a TrafficPolicy",
+                    format!("must be sealane.dev/v1alpha1 for a {kind}"),
                 ));
             }
             (version, kind) if version.starts_with(GATEWAY_GROUP) && self.resembles_route() => {
@@ -537,11 +558,11 @@ impl DocumentHeader {
         self.api_version.to_lowercase().starts_with("sealane.")
     }
 
-    /// Whether the document is an AccessPolicy, perhaps misspelled. The other kinds in Sealane's API group are Admission and
-    /// TrafficPolicy.
+    /// Whether the document is an AccessPolicy, perhaps misspelled. Any unknown kind in Sealane's API group counts as one.
     fn resembles_policy(&self) -> bool {
         (self.is_sealane_group()
-            && !["Admission", "AdmissionList", "TrafficPolicy"].contains(&self.kind.as_str()))
+            && !["Admission", "AdmissionList", "TrafficPolicy", "ForeignMesh", "ForeignService"]
+                .contains(&self.kind.as_str()))
             || ["accesspolicy", "accesspolicies"]
                 .iter()
                 .any(|kind| is_likely_typo(&self.kind.to_lowercase(), kind))
@@ -598,6 +619,8 @@ impl DocumentHeader {
             }
             "ReferenceGrant" => Some(IndexedObjectKey::Grant(GrantKey { namespace: namespace()?, name })),
             "Service" => service().map(IndexedObjectKey::Service),
+            "ForeignMesh" => service().map(IndexedObjectKey::ForeignMesh),
+            "ForeignService" => service().map(IndexedObjectKey::ForeignService),
             "ServiceExport" => service().map(IndexedObjectKey::Export),
             "Endpoints" => service().map(IndexedObjectKey::Endpoints),
             "EndpointSlice" => Some(IndexedObjectKey::Slice(SliceKey { namespace: namespace()?, name })),

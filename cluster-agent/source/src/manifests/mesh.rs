@@ -2,14 +2,17 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_agent_model::index::{FieldError, FieldErrors, INBOUND_PORT, IndexedObject, IndexedObjectKey};
-use sealane_core::labels::{IDENTITY_HEADER_PORTS, MESH_LABEL, MeshMode, PROXY_LIMITS};
+use sealane_core::labels::{IDENTITY_HEADER_PORTS, MESH_LABEL, MeshMode, PROXY_LIMITS, WORKLOAD_API_VOLUME};
 use std::collections::BTreeMap;
 
 /// Reports the annotations that only the injection webhook reads.
 pub(super) fn report_injection_annotations(metadata: &ObjectMeta, field_errors: &mut FieldErrors) {
     for name in metadata.annotations.iter().flat_map(BTreeMap::keys) {
         let Some(flag) = name.strip_prefix("sealane.dev/") else { continue };
-        if name == IDENTITY_HEADER_PORTS || PROXY_LIMITS.iter().any(|limit| limit.name == flag) {
+        let flag = if name == WORKLOAD_API_VOLUME { "workload-api" } else { flag };
+        if [IDENTITY_HEADER_PORTS, WORKLOAD_API_VOLUME].contains(&name.as_str())
+            || PROXY_LIMITS.iter().any(|limit| limit.name == flag)
+        {
             let reason =
                 format!("has no effect without injection: remove it, and start the sidecar with --{flag}");
             field_errors.push(FieldError::new(format!("metadata.annotations[{name}]"), reason));

@@ -85,6 +85,12 @@ fn check(parsed: ParsedDocument, whole: &Value, extra: ExtraCheck) -> Option<Fie
             });
             Some(errors.into_iter().chain(notes).chain(unknown_export_fields(whole)).collect())
         }
+        ParsedDocument::Valid(IndexedObject::ForeignMesh(_, mesh), _) => {
+            Some(Vec::from_iter(mesh.spec.err()))
+        }
+        ParsedDocument::Valid(IndexedObject::ForeignService(_, service), _) => {
+            Some(Vec::from_iter(service.spec.err()))
+        }
         ParsedDocument::Valid(_, errors) => Some(errors),
         ParsedDocument::Ignored { .. }
             if version.starts_with(GATEWAY_GROUP) && ObjectKind::parse(kind).is_some() =>

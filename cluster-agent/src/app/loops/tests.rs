@@ -36,6 +36,7 @@ struct TestConfigSenders {
     roots: watch::Sender<PublishedRoots>,
     catalog: watch::Sender<Option<Arc<LocalCatalog>>>,
     verdicts: watch::Sender<Arc<LaneVerdicts>>,
+    foreign: watch::Sender<Option<Arc<ForeignConfig>>>,
     gateway_ports: watch::Sender<Arc<GatewayPortMap>>,
     outside: watch::Sender<ExternalGatewayAddresses>,
     outcome: watch::Sender<SinkStatus>,
@@ -47,6 +48,7 @@ impl TestConfigSenders {
             roots: watch::Sender::new(PublishedRoots { bundle: own().bundle, track_holders: false }),
             catalog: watch::Sender::new(Some(catalog(&[]))),
             verdicts: watch::Sender::default(),
+            foreign: watch::Sender::new(Some(Arc::default())),
             gateway_ports: watch::Sender::default(),
             outside: watch::Sender::new(Some(vec![])),
             outcome: watch::Sender::default(),
@@ -61,6 +63,7 @@ impl TestConfigSenders {
             cached_view: view.subscribe(),
             catalog: self.catalog.subscribe(),
             verdicts: self.verdicts.subscribe(),
+            foreign: self.foreign.subscribe(),
             gateway_ports: self.gateway_ports.subscribe(),
             outcome: self.outcome.subscribe(),
         }

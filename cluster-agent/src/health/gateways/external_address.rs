@@ -2,7 +2,6 @@
 //!
 //! [`addresses`] takes them from the Service's annotation, else from its load balancer, else from the gateways' nodes.
 
-use crate::args::parse_gateway;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use kube::runtime::watcher;
@@ -150,7 +149,7 @@ fn addresses(
 /// Parses `HOST:PORT`, or `HOST` with `port` as the default.
 fn parse_address(text: &str, port: i32) -> Result<GatewayAddress, String> {
     let is_host = !text.contains(':') || without_brackets(text).parse::<IpAddr>().is_ok();
-    if is_host { parse_gateway(&format!("{text}:{port}")) } else { parse_gateway(text) }
+    if is_host { format!("{text}:{port}").parse() } else { text.parse() }
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@ use super::context::DiagnosisContext;
 use super::exports::ExportSurvey;
 use super::{AffectedObject, Code, DiagnosisInput, Problem};
 use super::{
-    applications, certificates, clusters, error_rates, exports, gateways, imports, manifests, networks,
-    root_causes, servers, sidecars, undeclared_http, unexplained_calls,
+    applications, certificates, clusters, error_rates, exports, foreign, gateways, imports, manifests,
+    networks, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
 };
 use crate::time::Millis;
 use std::cmp::Reverse;
@@ -36,6 +36,7 @@ pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     problems.extend(unexplained_calls::find(&context, &calls));
     root_causes::absorb(&context, causes, &mut problems);
     problems.extend(error_rates::find(&context, &calls, &problems));
+    problems.extend(foreign::find(&context));
     problems.extend(undeclared_http::find(&context));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
     problems.sort_by(|one, other| rank(one, &calls).cmp(&rank(other, &calls)));

@@ -9,7 +9,9 @@ use crate::components::{
 use crate::layout::{HtmlPage, NavSection};
 use axum::extract::Path;
 use maud::{Markup, html};
-use sealane_api::{Cluster, LaneVerdict, LeaseState, OneCluster, Problems, Traffic, WitnessSays};
+use sealane_api::{
+    Cluster, ForeignObject, LaneVerdict, LeaseState, OneCluster, Problems, Traffic, WitnessSays,
+};
 use sealane_core::time::Millis;
 use sealane_trust::clock;
 use std::cmp::Reverse;
@@ -17,6 +19,7 @@ use std::cmp::Reverse;
 /// The API responses that the cluster page is rendered from.
 pub(crate) struct ClusterPageData {
     pub(crate) cluster: Cluster,
+    pub(crate) foreign: Vec<ForeignObject>,
     pub(crate) problems: Result<Problems, PageError>,
     pub(crate) traffic: Result<Traffic, PageError>,
 }
@@ -32,8 +35,8 @@ pub(crate) async fn page(client: PageApiClient, Path(name): Path<String>) -> Res
         client.fetch::<Problems>("problems"),
         client.fetch::<Traffic>(&traffic)
     );
-    let OneCluster { freshness, cluster } = found?;
-    let content = render(&ClusterPageData { cluster, problems, traffic }, clock::now());
+    let OneCluster { freshness, cluster, foreign } = found?;
+    let content = render(&ClusterPageData { cluster, foreign, problems, traffic }, clock::now());
     Ok(HtmlPage {
         title: format!("Cluster {name}"),
         section: NavSection::Map,
@@ -59,6 +62,7 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
         }
         (agent(it, now))
         (connectivity(it, now))
+        @if !answers.foreign.is_empty() { (foreign_meshes(&answers.foreign)) }
         @match &answers.traffic {
             Ok(found) if found.pairs.is_empty() => { p { "No calls to or from other clusters in the last minute." } }
             Ok(found) => {
@@ -74,6 +78,25 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
                 a href={ "/ui/what-if" (query([("cluster_down", Some(name))])) } { "What if this cluster were down?" }
                 " · "
                 a href={ "/ui/history" (query([("cluster", Some(name))])) } { "History" }
+            }
+        }
+    }
+}
+
+fn foreign_meshes(objects: &[ForeignObject]) -> Markup {
+    let level = |object: &ForeignObject| match object.state.as_str() {
+        "Ready" => HealthLevel::Good,
+        "Degraded" => HealthLevel::Warning,
+        _ => HealthLevel::Bad,
+    };
+    html! {
+        section aria-labelledby="foreign" {
+            h2 #foreign { "Foreign meshes" }
+            dl {
+                @for object in objects {
+                    dt { (object.kind) " " (object.name) }
+                    dd { (status_badge(level(object), &object.state)) " " (object.message) }
+                }
             }
         }
     }

@@ -146,3 +146,24 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn foreign_caller_matches_only_an_identity_with_its_domain() {
+    let caller = CallerIdentity::foreign(&"spiffe://legacy.example/ns/shop/sa/web".parse().unwrap());
+    let list = |entry: &str| vec![entry.to_owned()];
+    let identities = |pattern: &str| AccessRule { identities: list(pattern), ..AccessRule::default() };
+    assert!(identities("spiffe://legacy.example/ns/shop/*").allows(&caller, 80));
+    for rule in [
+        AccessRule::default(),
+        AccessRule { ports: vec![80], ..AccessRule::default() },
+        AccessRule { namespaces: list("shop"), ..AccessRule::default() },
+        AccessRule { clusters: list("legacy"), ..AccessRule::default() },
+        AccessRule { namespaces: list("shop"), ..identities("spiffe://legacy.example/*") },
+        identities("*"),
+        identities("*/ns/shop/sa/web"),
+        identities("spiffe://*.example/ns/shop/sa/web"),
+        identities("spiffe://legacy.*"),
+    ] {
+        assert!(!rule.allows(&caller, 80), "{rule:?}");
+    }
+}

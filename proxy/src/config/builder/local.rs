@@ -52,6 +52,7 @@ impl SnapshotBuilder {
                 verifier,
                 tls,
                 multiplex_mode,
+                foreign: None,
             })
         };
         let mut ports = BTreeMap::new();

@@ -14,6 +14,7 @@ use sealane_core::apply::MAX_PROBES;
 use sealane_core::compute::reachability::{self, EndpointIngress};
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
+use sealane_core::model::foreign::ForeignUpstream;
 use sealane_core::model::service::{
     FailoverPriority, Port, Protocol, ServiceType, SessionAffinity, TrafficPolicy,
 };
@@ -39,6 +40,10 @@ impl SnapshotBuilder {
         for port in item.import.ports.iter().filter(|p| p.protocol == Protocol::Tcp) {
             let mut choices = Vec::new();
             for candidate in &item.import.candidates {
+                if let Some(foreign) = &item.foreign {
+                    choices.extend(self.foreign_choice(item, port, candidate, foreign));
+                    continue;
+                }
                 let by_endpoint = self.affinity_choices(item, port, candidate);
                 // Also add the gateway as a last resort with no endpoint named in the SNI, so that the gateway picks the
                 // endpoint. It may know pods that started while no federation server was reachable.
@@ -145,6 +150,27 @@ impl SnapshotBuilder {
             via: UpstreamRoute::GatewayTo(endpoint.clone()),
             share: ENDPOINT_SHARE,
             address: Ok(address.clone()),
+            identities: identities.clone(),
+        };
+        let priority = self.priority(candidate, item.traffic);
+        Some(Arc::new(self.choice(&item.import.service, port.port, (candidate, priority), spec)))
+    }
+
+    /// Builds the upstream choice for a gateway of a foreign mesh, or for the ForeignService's own host.
+    fn foreign_choice(
+        &mut self,
+        item: &OutboundItem,
+        port: &Port,
+        candidate: &Candidate,
+        foreign: &ForeignUpstream,
+    ) -> Option<Arc<UpstreamChoice>> {
+        let CandidateRoute::Gateway { address, identities, .. } = &candidate.path else { return None };
+        let server_name = foreign.dialect.server_name(&foreign.host, port.port);
+        let dialled_port = if foreign.is_direct { port.port } else { address.port };
+        let spec = ChoiceSpec {
+            via: UpstreamRoute::Foreign(server_name.into(), foreign.dialect.alpn(port.is_http2())),
+            share: ENDPOINT_SHARE,
+            address: Ok(GatewayAddress { host: address.host.clone(), port: dialled_port }),
             identities: identities.clone(),
         };
         let priority = self.priority(candidate, item.traffic);

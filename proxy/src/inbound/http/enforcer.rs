@@ -72,8 +72,10 @@ impl PolicyEnforcer {
         (from, application): (IpAddr, SocketAddr),
         policy: PortPolicy<'_>,
     ) -> Self {
-        let caller =
-            info.peer.as_ref().zip(info.cluster.as_ref()).map(|(id, of)| CallerIdentity::new(id, of));
+        let caller = info.peer.as_ref().zip(info.cluster.as_ref()).map(|(id, of)| match info.is_foreign {
+            true => CallerIdentity::foreign(id),
+            false => CallerIdentity::new(id, of),
+        });
         let enforcer = PolicyEnforcer {
             context: Arc::clone(context),
             scope: PolicyScope::of(info.is_local, info.service.as_ref()),

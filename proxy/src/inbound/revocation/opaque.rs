@@ -1,7 +1,6 @@
 //! Finds the opaque connections whose port has since got an access rule with methods or paths, or a rate limit. The proxy
 //! cannot begin to parse in the middle of a stream, so their callers must reconnect.
 
-use super::cluster_of;
 use crate::authz::policy::{CallerIdentity, PolicyMode};
 use crate::authz::request::RequestRules;
 use crate::config::snapshot::{Backend, ConfigSnapshot};
@@ -34,10 +33,8 @@ pub(super) fn retire(context: &ProxyContext, snapshot: &ConfigSnapshot) -> Vec<O
         let policy = PortPolicy::find(snapshot, &scope, application);
         let Some(policy) = policy.filter(|policy| policy.needs_http(port)) else { continue };
         connection.session_goaway.iter().for_each(CancellationToken::cancel);
-        let caller = connection
-            .peer
-            .as_ref()
-            .and_then(|id| Some(CallerIdentity::new(id, &cluster_of(snapshot, id)?.name)));
+        let caller =
+            connection.peer.as_ref().and_then(|id| Some(CallerIdentity::of_peer(id, snapshot.peer_of(id)?)));
         let rules = RequestRules::of(policy.access, caller.as_ref(), port);
         if rules.is_some_and(|rules| rules.mode == PolicyMode::Enforce && !rules.allows_all()) {
             connection.revoked.revoke(OPAQUE_REVOKED);

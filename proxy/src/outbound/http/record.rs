@@ -2,6 +2,7 @@
 
 use super::HttpClient;
 use crate::config::snapshot::UpstreamChoice;
+use crate::config::snapshot::UpstreamRoute;
 use crate::telemetry::connection_stats::StatsKey;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::{EdgeRef, RequestStatus};
@@ -93,12 +94,13 @@ impl RequestRecord {
         let mtls = dial.and_then(|dial| dial.mtls.as_ref());
         // Behind a gateway, any of the service's identities may answer.
         let peer = mtls.filter(|mtls| mtls.accepted.len() == 1).and_then(|mtls| mtls.accepted.first());
+        let is_foreign = choice.is_some_and(|choice| matches!(choice.via, UpstreamRoute::Foreign(..)));
         let workload = client.delegated.as_ref().map(|delegated| &delegated.workload);
         let labels = EdgeRef {
             backend,
             route: self.rule.as_ref().map_or("", |(matcher, at)| &matcher.routes().rules[*at].route),
             peer_cluster: choice.map(|choice| &choice.cluster),
-            peer_workload: peer.and_then(sealane_core::identity::SpiffeId::workload_name),
+            peer_workload: peer.and_then(|id| id.telemetry_name(is_foreign)),
             workload: workload.map(|own| (own.namespace.as_str(), own.account.as_str())),
             // A request that tried no endpoint was not sent in plaintext.
             is_encrypted: dial.is_none() || mtls.is_some(),

@@ -10,7 +10,7 @@ mod migrations;
 mod objects;
 
 use super::hop::{BenchRoute, HOPS};
-use super::{DatapathArgs, envoy, results};
+use super::{DatapathArgs, results};
 use crate::report::BenchReport;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use congestion::CONGESTION_CONTROL;
@@ -18,6 +18,7 @@ use deploy::{BenchClusters, BenchDeployment};
 use migrations::MigrationCounts;
 use sealane_tests::clusters::layout::{Plan, Topology};
 use sealane_tests::clusters::{Environment, EnvironmentDir};
+use sealane_tests::third_party::envoy;
 use std::path::Path;
 
 /// The measured routes from client pod to server pod, in the same order as `BenchDeployment::routes`.
@@ -55,7 +56,7 @@ pub(super) async fn run(args: DatapathArgs, folder: &Path) -> Result<BenchReport
 }
 
 async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchReport> {
-    let envoy = envoy::binary::fetch().await?;
+    let envoy = envoy::fetch().await?;
     let stage = sides.deploy(&super::binary()?, &envoy).await?;
     let mut found = [Vec::new(), Vec::new()];
     let mut migration_counts = vec![MigrationCounts::read(&stage.called_gateways)?];
@@ -84,7 +85,7 @@ fn notes(args: &DatapathArgs, stage: &BenchDeployment) -> Vec<String> {
             "Sealane as the clusters have it, with {calling} gateways in the calling cluster and {called} in the called one. \
              {} in as many pods, with {} worker threads each, which is the default of Sealane's proxies here. Both: TLS 1.3, \
              P-256 certificates, AES-128-GCM, no resumption.",
-            envoy::binary::name(),
+            envoy::name(),
             stage.workers
         ),
         format!("Congestion control of every socket in the pods: {CONGESTION_CONTROL}."),

@@ -1,6 +1,5 @@
 //! Envoy as a [`PeerProduct`] to compare with.
 
-pub(crate) mod binary;
 pub(crate) mod config;
 
 use super::identities::SERVER_NAME;

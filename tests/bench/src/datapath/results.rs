@@ -5,11 +5,12 @@ use super::figure::RepeatedMeasurement;
 use super::hop::{BenchRoute, HOPS, KernelUsage};
 use super::load::LoadResult;
 use super::{
-    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, envoy, namespace, rules, services,
-    slow_pod, telemetry,
+    Contender, DatapathArgs, HopMemory, LoadKind, PEERS, Repetition, namespace, rules, services, slow_pod,
+    telemetry,
 };
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
+use sealane_tests::third_party::envoy;
 
 const CONTENDERS: [Contender; 8] = [
     Contender::Direct,
@@ -88,7 +89,7 @@ fn notes(args: &DatapathArgs, haproxy: &str, outside: Option<anyhow::Error>) -> 
             "{} with tcp_proxy or http_connection_manager in its sidecars, and {haproxy} with mode http and http-reuse \
              always. Worker threads: {} in Sealane's proxies, 1 in the others. No gateway decrypts. All: TLS 1.3, P-256 \
              certificates, AES-128-GCM, no resumption.",
-            envoy::binary::name(),
+            envoy::name(),
             args.workers
         ),
         format!(

@@ -52,6 +52,11 @@ sections:
         objects: Namespace, Pod
         values: list of ports, such as `8080`
         description: Requests to these ports get the caller's SPIFFE ID in the [header `sealane-client-id`](../concepts/http.md#the-callers-identity). The ports then accept only HTTP.
+      - name: workload-api-volume
+        kind: annotation
+        objects: Pod
+        values: the name of an `emptyDir` volume of the pod
+        description: The sidecar serves the [SPIFFE Workload API](../guides/other-meshes.md#give-a-program-its-identity) at the file `socket` in this volume. Every container that mounts the volume can get the pod's private key.
       - name: http-max-head-bytes
         kind: annotation
         objects: Namespace, Pod
@@ -102,6 +107,11 @@ sections:
         objects: ServiceExport
         values: "`local`, `spread`, `zone`"
         description: The endpoints that callers prefer. `local` prefers their own cluster, `zone` their own zone, and `spread` uses all clusters. The oldest export decides. The default is the calling cluster's chart value `cluster.traffic`.
+      - name: foreign-callers
+        kind: annotation
+        objects: ServiceExport
+        values: list of SPIFFE IDs, such as `spiffe://legacy.example/billing/*`
+        description: The [foreign workloads that may call](../guides/other-meshes.md#let-them-call-a-service) the service. `*` may stand only in the path.
       - name: sessions
         kind: annotation
         objects: ServiceExport

@@ -36,8 +36,13 @@ fn imports(east: &LabCluster) -> Result<Vec<wire::ProxyItem>> {
         bundle: Wire::from_wire(own_peer.bundle.context("no bundle")?)?,
     };
     let (catalog, verdicts, empty) = (Arc::default(), Arc::default(), SharedProxyConfig::default());
-    let inputs =
-        ProxyConfigInputs { own: &own, cached_view: &cached_view, catalog: &catalog, verdicts: &verdicts };
+    let inputs = ProxyConfigInputs {
+        own: &own,
+        cached_view: &cached_view,
+        catalog: &catalog,
+        verdicts: &verdicts,
+        foreign: &Arc::default(),
+    };
     let config = empty.next(&inputs, &ProxyConfigChanges::since(&empty, &inputs), |_| Default::default());
     let mut config = config.context("the view is empty")?;
     let key = GatewayPortKey { service: "shop/cart".parse()?, endpoint: None, port: 80 };

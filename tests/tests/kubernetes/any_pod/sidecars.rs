@@ -17,7 +17,7 @@ pub(super) const GUARDED: &str = "guarded.shop.svc.clusterset.local.";
 /// The SPIFFE ID of the pod `guest`, which has a sidecar.
 pub(super) const GUEST: &str = "spiffe://east.sealane.local/ns/shop/sa/guest";
 /// The SPIFFE ID of the pod `client`, which has no sidecar. Its cluster's gateway attests the identity.
-const CLIENT: &str = "spiffe://east.sealane.local/sealane/gateway/ns/shop/sa/default";
+pub(super) const CLIENT: &str = "spiffe://east.sealane.local/sealane/gateway/ns/shop/sa/default";
 /// The admin ports of sidecars and gateways, which list recent callers.
 const ADMIN: [u16; 2] = [15_020, 15_100];
 

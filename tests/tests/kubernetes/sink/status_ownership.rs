@@ -11,6 +11,7 @@ fn exported(fixture: &mut SinkFixture, reason: InvalidExportReason) {
     fixture.set_imports(&[import("cart", &["10.2.0.3"])]);
     let export = Export { spec: Err(reason), importers: None, created: Millis(1) };
     let shard = ExportShard {
+        foreign_callers: Vec::new(),
         without_sessions: false,
         export,
         backends: BTreeMap::new(),

@@ -23,7 +23,8 @@ pub(crate) fn service_error(
         let why = match observed.import(service) {
             Some(seen) => import(service, seen, feedback),
             // No ServiceImport exists whose status could give the reason, so use the write results.
-            None => feedback.and_then(|feedback| feedback.import_refusal(service)),
+            None => feedback
+                .and_then(|feedback| feedback.import_refusal(service).or_else(|| feedback.blocking_error())),
         };
         why.map(|why| format!("{IMPORT_NOT_READY_PREFIX}{why}"))
     };

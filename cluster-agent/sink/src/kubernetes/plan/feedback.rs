@@ -44,7 +44,7 @@ impl WriteFeedback {
     }
 
     /// The message of a rejected write, or of a severe change to a managed object, that affects the import's clients.
-    pub(super) fn blocking_error(&self) -> Option<String> {
+    pub(crate) fn blocking_error(&self) -> Option<String> {
         let found = self.refused_writes.iter().find(|(target, _)| affects_clients(target));
         let mut altered =
             self.altered.iter().filter(|(target, altered)| affects_clients(target) && altered.severe);

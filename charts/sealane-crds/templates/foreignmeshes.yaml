@@ -1,0 +1,1 @@
+{{- include "sealane-crds.crd" (dict "root" . "file" "foreignmeshes" "install" (include "sealane-crds.own" .)) }}

@@ -1,0 +1,1 @@
+{{- include "sealane-crds.crd" (dict "root" . "file" "foreignservices" "install" (include "sealane-crds.own" .)) }}

@@ -1,0 +1,222 @@
+//! Decides which ForeignMeshes and ForeignServices take effect, and what proxies get of them. Pure.
+//!
+//! Invariant: a foreign mesh never has a trust domain, a name or a root key of the federation.
+
+mod services;
+pub mod trust;
+
+use crate::catalog::{LocalCatalog, LocalCluster};
+use crate::index::foreign::{ForeignMeshSpec, IndexedForeign};
+use crate::view::CachedView;
+use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
+use sealane_core::diagnostics::summary::truncate_text;
+use sealane_core::model::endpoint::GatewayHost;
+use sealane_core::model::endpoint::is_host_local;
+use sealane_core::model::foreign::{ForeignRoots, ForeignUpstream, pattern_domain};
+use sealane_core::name::{ClusterName, Namespace, ServiceKey, TrustDomain};
+use sealane_core::view::Import;
+use sealane_trust::bundle::{Bundle, key_hash};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use trust::MeshTrust;
+
+/// The limit on a cluster's ForeignMeshes. Every proxy holds the roots of each.
+pub const MAX_FOREIGN_MESHES: usize = 64;
+
+/// What proxies get of the foreign meshes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ForeignConfig {
+    /// The accepted meshes, with their trusted roots.
+    pub meshes: BTreeMap<ClusterName, (TrustDomain, ForeignRoots)>,
+    /// The accepted ForeignServices, each in the form of an import from its mesh.
+    pub services: BTreeMap<ServiceKey, (Arc<Import>, ForeignUpstream)>,
+}
+
+/// The cluster and its federation, against which foreign objects are checked.
+#[derive(Debug, Clone, Copy)]
+pub struct ForeignInputs<'a> {
+    /// The local cluster, with its current roots.
+    pub own: &'a LocalCluster,
+    /// The federation's trust domain and roots.
+    pub federation: &'a Bundle,
+    /// The view, which has the known members.
+    pub cached_view: &'a CachedView,
+    /// The catalog, which has the objects.
+    pub catalog: &'a LocalCatalog,
+}
+
+/// The result of checking the ForeignMeshes.
+#[derive(Debug, Default)]
+pub struct MeshAcceptance<'a> {
+    /// The accepted meshes.
+    pub accepted: BTreeMap<ClusterName, &'a ForeignMeshSpec>,
+    refused: Vec<ForeignReport>,
+}
+
+impl<'a> ForeignInputs<'a> {
+    fn system_namespace(&self) -> &Namespace {
+        &self.catalog.foreign.system.0
+    }
+
+    /// Whether one of these roots has the key of a root of the federation or a known member.
+    #[must_use]
+    pub fn has_own_key(&self, roots: &[Vec<u8>]) -> bool {
+        let keys: BTreeSet<_> = roots.iter().filter_map(|root| key_hash(root)).collect();
+        let members =
+            self.cached_view.peers().filter_map(|peer| peer.bundle.as_deref()).chain([&self.own.bundle]);
+        let members = members.flat_map(|bundle| &bundle.roots).map(Vec::as_slice);
+        let mut own = members.chain(self.federation.roots().iter().map(|root| &**root));
+        !keys.is_empty() && own.any(|root| key_hash(root).is_some_and(|key| keys.contains(&key)))
+    }
+
+    /// Checks the ForeignMeshes. Of two with the same trust domain, the older one wins.
+    #[must_use]
+    pub fn accept_meshes(&self) -> MeshAcceptance<'a> {
+        let mut meshes: Vec<_> = self.catalog.foreign.meshes.iter().collect();
+        meshes.sort_by_key(|(_, mesh)| mesh.created);
+        let mut result = MeshAcceptance::default();
+        for (key, mesh) in meshes {
+            match self.accept_mesh(key, mesh, &result.accepted) {
+                Ok((name, spec)) => drop(result.accepted.insert(name, spec)),
+                Err(reason) => {
+                    let name =
+                        key.name.as_str().parse().ok().filter(|_| key.namespace == *self.system_namespace());
+                    result.refused.push(report(
+                        ForeignKind::Mesh,
+                        key,
+                        name,
+                        ForeignHealth::NotAccepted,
+                        &reason,
+                    ));
+                }
+            }
+        }
+        result
+    }
+
+    fn accept_mesh(
+        &self,
+        key: &ServiceKey,
+        mesh: &'a IndexedForeign<ForeignMeshSpec>,
+        accepted: &BTreeMap<ClusterName, &ForeignMeshSpec>,
+    ) -> Result<(ClusterName, &'a ForeignMeshSpec), String> {
+        if key.namespace != *self.system_namespace() {
+            return Err(format!("a ForeignMesh counts only in the namespace {}", self.system_namespace()));
+        }
+        let name =
+            ClusterName::parse(key.name.as_str()).map_err(|error| format!("metadata.name: {error}"))?;
+        let spec = mesh.spec.as_ref().map_err(ToString::to_string)?;
+        let (domain, federation) = (&spec.trust_domain, self.federation.trust_domain());
+        if domain == federation || domain.as_str().ends_with(&format!(".{federation}")) {
+            return Err(format!("the trust domain {domain} is the federation's own, or below it"));
+        }
+        let peers = self.cached_view.peers().map(|peer| (&peer.name, &peer.trust_domain));
+        for (member, member_domain) in peers.chain([(&self.own.cluster, &self.own.trust_domain)]) {
+            if member_domain == domain {
+                return Err(format!("the trust domain {domain} belongs to the member {member}"));
+            }
+            if *member == name {
+                return Err(format!("a member is named {name}: give the ForeignMesh another name"));
+            }
+        }
+        if let Some((other, _)) = accepted.iter().find(|(_, other)| other.trust_domain == *domain) {
+            return Err(format!("the trust domain {domain} belongs to the ForeignMesh {other}"));
+        }
+        if self.has_own_key(spec.first_roots()) {
+            return Err(format!("spec.bundle.roots: {}", trust::OWN_KEY_MESSAGE));
+        }
+        if let Some(gateway) = spec.gateways.iter().find(|gateway| self.is_node_local(&gateway.host)) {
+            return Err(format!("spec.gateways: {gateway} is an address of each caller's own node"));
+        }
+        if accepted.len() >= MAX_FOREIGN_MESHES {
+            return Err(format!("a cluster can have {MAX_FOREIGN_MESHES} ForeignMeshes"));
+        }
+        Ok((name, spec))
+    }
+
+    /// On Kubernetes, a loopback or link-local address would reach other software on the node.
+    fn is_node_local(&self, host: &GatewayHost) -> bool {
+        self.own.on_kubernetes && matches!(host, GatewayHost::Ip(ip) if is_host_local(*ip))
+    }
+
+    /// Builds the proxies' configuration and a report for each object, the worst first. `trust` gives the state of an accepted
+    /// mesh. `service_errors` says which Services cannot be created.
+    pub fn resolve(
+        &self,
+        meshes: MeshAcceptance<'_>,
+        trust: impl Fn(&ClusterName, &ForeignMeshSpec) -> MeshTrust,
+        service_errors: &BTreeMap<ServiceKey, String>,
+    ) -> (ForeignConfig, Vec<ForeignReport>) {
+        let (mut config, mut reports) = (ForeignConfig::default(), meshes.refused);
+        for (key, _) in
+            self.catalog.foreign.meshes.iter().filter(|(key, _)| key.namespace == *self.system_namespace())
+        {
+            let Some((name, spec)) =
+                meshes.accepted.iter().find(|(name, _)| name.as_str() == key.name.as_str())
+            else {
+                continue;
+            };
+            let MeshTrust { roots, health, message } = trust(name, spec);
+            reports.push(report(ForeignKind::Mesh, key, Some(name.clone()), health, &message));
+            config.meshes.insert(name.clone(), (spec.trust_domain.clone(), roots));
+        }
+        for (key, service) in &self.catalog.foreign.services {
+            let mesh = service.spec.as_ref().ok().map(|spec| spec.mesh.clone());
+            let (health, message) = match services::accept(self, key, service, &meshes.accepted) {
+                Ok(accepted) => {
+                    let state = services::health(self, &config, &accepted, service_errors.get(key));
+                    config.services.insert(key.clone(), accepted);
+                    state
+                }
+                Err(reason) => (ForeignHealth::NotAccepted, reason),
+            };
+            reports.push(report(ForeignKind::Service, key, mesh, health, &message));
+        }
+        for (key, shard) in &self.catalog.shards {
+            reports.extend(export_reports(&config, key, &shard.foreign_callers));
+        }
+        reports.sort_by_key(|report| (report.health == ForeignHealth::Ready, report.kind));
+        (config, reports)
+    }
+}
+
+impl ForeignConfig {
+    fn is_trusted(&self, mesh: &ClusterName) -> bool {
+        self.meshes.get(mesh).is_some_and(|(_, trusted)| !trusted.roots.is_empty())
+    }
+}
+
+/// One report for each trust domain whose callers an export names.
+fn export_reports(config: &ForeignConfig, export: &ServiceKey, callers: &[String]) -> Vec<ForeignReport> {
+    let mut by_domain: BTreeMap<TrustDomain, Vec<&str>> = BTreeMap::new();
+    for (domain, pattern) in callers.iter().filter_map(|pattern| Some((pattern_domain(pattern)?, pattern))) {
+        by_domain.entry(domain).or_default().push(pattern);
+    }
+    let of_domain = |(domain, patterns): (TrustDomain, Vec<&str>)| {
+        let mesh = config.meshes.iter().find(|(_, (own, _))| *own == domain).map(|(name, _)| name.clone());
+        let (health, message) = match &mesh {
+            Some(mesh) if config.is_trusted(mesh) => {
+                (ForeignHealth::Ready, format!("admits {}", patterns.join(", ")))
+            }
+            Some(mesh) => (ForeignHealth::Untrusted, format!("no root of the ForeignMesh {mesh} is trusted")),
+            None => {
+                (ForeignHealth::NotAccepted, format!("no accepted ForeignMesh has the trust domain {domain}"))
+            }
+        };
+        report(ForeignKind::Export, export, mesh, health, &message)
+    };
+    by_domain.into_iter().map(of_domain).collect()
+}
+
+fn report(
+    kind: ForeignKind,
+    object: &ServiceKey,
+    mesh: Option<ClusterName>,
+    health: ForeignHealth,
+    message: &str,
+) -> ForeignReport {
+    ForeignReport { kind, object: object.clone(), mesh, health, message: truncate_text(message) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,125 @@
+//! Checks a ForeignService, and turns it into an import whose candidates are its mesh's gateways.
+
+use super::{ForeignConfig, ForeignInputs};
+use crate::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
+use sealane_core::diagnostics::foreign::ForeignHealth;
+use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
+use sealane_core::model::foreign::{Dialect, ForeignUpstream};
+use sealane_core::model::service::{
+    InternalTrafficPolicy, Port, Protocol, ServiceType, SessionAffinity, Tier,
+};
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::view::{Candidate, CandidateRoute, Import};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The prefix of the Services that the agent makes for imports.
+const DERIVED_SERVICE_PREFIX: &str = "derived-";
+
+pub(super) fn accept(
+    inputs: &ForeignInputs<'_>,
+    key: &ServiceKey,
+    service: &IndexedForeign<ForeignServiceSpec>,
+    meshes: &BTreeMap<ClusterName, &ForeignMeshSpec>,
+) -> Result<(Arc<Import>, ForeignUpstream), String> {
+    let spec = service.spec.as_ref().map_err(ToString::to_string)?;
+    let mesh = meshes.get(&spec.mesh).ok_or_else(|| {
+        format!(
+            "spec.mesh: the namespace {} has no accepted ForeignMesh {}",
+            inputs.system_namespace(),
+            spec.mesh
+        )
+    })?;
+    if inputs.catalog.taken_foreign_names.contains(key)
+        || key.name.as_str().starts_with(DERIVED_SERVICE_PREFIX)
+    {
+        return Err(format!("the name is taken by a Service {key}: rename one of them"));
+    }
+    if let Some(id) = spec.identities.iter().find(|id| *id.trust_domain() != mesh.trust_domain) {
+        return Err(format!(
+            "spec.identities: {id} is outside the mesh's trust domain {}",
+            mesh.trust_domain
+        ));
+    }
+    let (host, is_direct) = (&spec.host, mesh.gateways.is_empty());
+    if mesh.dialect == Dialect::Istio && matches!(host, GatewayHost::Ip(_)) {
+        return Err("spec.host: Istio routes by name, so write the service's DNS name there".to_owned());
+    }
+    let own_name = format!("{}.{}", key.name, key.namespace);
+    let is_itself =
+        host.to_string() == own_name || format!("{host}.").starts_with(&format!("{own_name}.svc."));
+    if is_direct && (inputs.is_node_local(host) || inputs.own.on_kubernetes && is_itself) {
+        return Err(format!("spec.host: {host} leads back into this cluster: give the ForeignMesh gateways"));
+    }
+    let direct = spec
+        .ports
+        .first()
+        .filter(|_| is_direct)
+        .map(|port| GatewayAddress { host: host.clone(), port: *port });
+    let import = import(key, spec, mesh.gateways.iter().cloned().chain(direct));
+    Ok((Arc::new(import), ForeignUpstream { host: host.clone(), dialect: mesh.dialect, is_direct }))
+}
+
+fn import(
+    key: &ServiceKey,
+    spec: &ForeignServiceSpec,
+    gateways: impl Iterator<Item = GatewayAddress>,
+) -> Import {
+    let port = |port: &u16| {
+        let (name, app_protocol) = (format!("port-{port}").parse().ok()?, spec.app_protocol.clone());
+        Some(Port { name, protocol: Protocol::Tcp, port: *port, app_protocol })
+    };
+    let ports: Vec<Port> = spec.ports.iter().filter_map(port).collect();
+    let candidate = |address| Candidate {
+        draining: false,
+        tier: Tier::Remote,
+        cluster: spec.mesh.clone(),
+        path: CandidateRoute::Gateway {
+            address,
+            locality: Locality::default(),
+            weights: ports.iter().map(|port| (port.name.clone(), 1)).collect(),
+            milli_weights: BTreeMap::new(),
+            identities: spec.identities.clone(),
+            answered: BTreeMap::new(),
+            endpoints: Vec::new(),
+        },
+    };
+    Import {
+        service: key.clone(),
+        service_type: ServiceType::ClusterSetIp,
+        candidates: gateways.map(candidate).collect(),
+        ports,
+        session_affinity: SessionAffinity::None,
+        session_affinity_timeout_s: None,
+        internal_traffic_policy: InternalTrafficPolicy::Cluster,
+        traffic_distribution: None,
+        ip_families: Vec::new(),
+        labels: BTreeMap::new(),
+        annotations: BTreeMap::new(),
+        clusters: BTreeSet::from([spec.mesh.clone()]),
+        unreached: BTreeMap::new(),
+        routing: None,
+    }
+}
+
+/// The health of an accepted ForeignService. `error` says why its Service cannot be created.
+pub(super) fn health(
+    inputs: &ForeignInputs<'_>,
+    config: &ForeignConfig,
+    (import, upstream): &(Arc<Import>, ForeignUpstream),
+    error: Option<&String>,
+) -> (ForeignHealth, String) {
+    if let Some(error) = error {
+        return (ForeignHealth::NotAccepted, error.clone());
+    }
+    if let Some(mesh) = import.clusters.iter().find(|mesh| !config.is_trusted(mesh)) {
+        return (ForeignHealth::Untrusted, format!("no root of the ForeignMesh {mesh} is trusted"));
+    }
+    if inputs.cached_view.import(&import.service).is_some() {
+        let message = "it hides the import of the same name from this cluster: rename it, or delete it to use the import";
+        return (ForeignHealth::Degraded, message.to_owned());
+    }
+    let ports: Vec<String> = import.ports.iter().map(|port| port.port.to_string()).collect();
+    let path = if upstream.is_direct { "directly" } else { "through its mesh's gateways" };
+    (ForeignHealth::Ready, format!("calls to port {} go to {} {path}", ports.join(", "), upstream.host))
+}

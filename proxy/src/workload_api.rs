@@ -1,0 +1,136 @@
+//! The X.509 part of the SPIFFE Workload API, for an application that does its own TLS.
+//!
+//! Access to the socket is the only authentication: the application gets the sidecar's own certificate and key.
+
+use crate::context::ProxyContext;
+use anyhow::{Context as _, bail};
+use futures::stream::{self, BoxStream, StreamExt};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
+use sealane_proto::workload::v1 as wire;
+use sealane_proto::workload::v1::spiffe_workload_api_server::{SpiffeWorkloadApi, SpiffeWorkloadApiServer};
+use sealane_trust::clock;
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UnixListener;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tonic::{Request, Response, Status};
+
+/// The standard requires this header, so that a forged HTTP request cannot fetch the key.
+const SECURITY_HEADER: &str = "workload.spiffe.io";
+const MAX_CONNECTIONS: usize = 64;
+const MAX_STREAMS_PER_CONNECTION: u32 = 16;
+/// How often a stream looks for a renewed certificate, new roots and expired roots.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Binds the socket, and replaces one that a former process left. The folder's permissions decide who may connect.
+pub(crate) fn bind(path: &Path) -> anyhow::Result<UnixListener> {
+    let bound = || {
+        if fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
+            if std::os::unix::net::UnixStream::connect(path).is_ok() {
+                bail!("another process listens there");
+            }
+            fs::remove_file(path)?;
+        }
+        let listener = UnixListener::bind(path)?;
+        fs::set_permissions(path, Permissions::from_mode(0o666))?;
+        Ok(listener)
+    };
+    bound().with_context(|| format!("--workload-api: cannot listen on {}", path.display()))
+}
+
+/// Serves the API until it is dropped.
+pub(crate) async fn serve(context: Arc<ProxyContext>, listener: UnixListener) {
+    let service = TowerToHyperService::new(SpiffeWorkloadApiServer::new(WorkloadApi(context)));
+    let mut http2 = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+    http2.max_concurrent_streams(MAX_STREAMS_PER_CONNECTION);
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = listener.accept().await;
+        while connections.try_join_next().is_some() {}
+        match accepted {
+            Ok((stream, _)) if connections.len() < MAX_CONNECTIONS => {
+                connections.spawn(http2.serve_connection(TokioIo::new(stream), service.clone()));
+            }
+            Ok(_) => tracing::warn!(limit = MAX_CONNECTIONS, "the Workload API has too many connections"),
+            Err(error) => {
+                tracing::warn!(%error, "the Workload API cannot accept a connection");
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+struct WorkloadApi(Arc<ProxyContext>);
+
+type Updates<T> = BoxStream<'static, Result<T, Status>>;
+
+impl WorkloadApi {
+    /// Streams the current response, and each change of it.
+    fn watch<R, T: Clone + PartialEq + Send + 'static>(
+        &self,
+        request: &Request<R>,
+        current: fn(&ProxyContext) -> Option<T>,
+    ) -> Result<Response<Updates<T>>, Status> {
+        if request.metadata().get(SECURITY_HEADER).is_none_or(|value| value != "true") {
+            return Err(Status::invalid_argument(format!("the header {SECURITY_HEADER}: true is missing")));
+        }
+        let updates = stream::unfold((Arc::clone(&self.0), None), move |(context, sent)| async move {
+            loop {
+                match current(&context).filter(|response| Some(response) != sent.as_ref()) {
+                    Some(response) => return Some((Ok(response.clone()), (context, Some(response)))),
+                    None => sleep(POLL_INTERVAL).await,
+                }
+            }
+        });
+        Ok(Response::new(updates.boxed()))
+    }
+}
+
+#[tonic::async_trait]
+impl SpiffeWorkloadApi for WorkloadApi {
+    type FetchX509SVIDStream = Updates<wire::X509svidResponse>;
+    type FetchX509BundlesStream = Updates<wire::X509BundlesResponse>;
+
+    async fn fetch_x509svid(
+        &self,
+        request: Request<wire::X509svidRequest>,
+    ) -> Result<Response<Self::FetchX509SVIDStream>, Status> {
+        self.watch(&request, svid_response)
+    }
+
+    async fn fetch_x509_bundles(
+        &self,
+        request: Request<wire::X509BundlesRequest>,
+    ) -> Result<Response<Self::FetchX509BundlesStream>, Status> {
+        self.watch(&request, |context| Some(wire::X509BundlesResponse { bundles: bundles(context) }))
+    }
+}
+
+/// The sidecar's certificate with all bundles; `None` until the own cluster's bundle is known.
+fn svid_response(context: &ProxyContext) -> Option<wire::X509svidResponse> {
+    let ((chain, key), id) = (context.identity.export(), context.identity.current().spiffe_id);
+    let mut federated_bundles = bundles(context);
+    let svid = wire::X509svid {
+        spiffe_id: id.to_string(),
+        x509_svid: chain.iter().flat_map(|certificate| certificate.iter().copied()).collect(),
+        x509_svid_key: key.to_pkcs8_der().to_vec(),
+        bundle: federated_bundles.remove(&format!("spiffe://{}", id.trust_domain()))?,
+    };
+    Some(wire::X509svidResponse { svids: vec![svid], federated_bundles })
+}
+
+/// The trusted roots of each peer's trust domain.
+fn bundles(context: &ProxyContext) -> BTreeMap<String, Vec<u8>> {
+    let (snapshot, now) = (context.current.load(), clock::now());
+    let bundles = snapshot.peers.values().filter_map(|peer| peer.bundle.as_ref()).map(|bundle| {
+        let roots: Vec<u8> = bundle.roots_at(now).flat_map(|root| root.iter().copied()).collect();
+        (format!("spiffe://{}", bundle.trust_domain()), roots)
+    });
+    bundles.filter(|(_, roots)| !roots.is_empty()).collect()
+}
