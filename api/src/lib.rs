@@ -225,6 +225,9 @@ pub struct OneCluster {
     /// The cluster's objects that concern foreign meshes.
     #[serde(default)]
     pub foreign: Vec<ForeignObject>,
+    /// The number of such objects that the agent's report had no room for.
+    #[serde(default)]
+    pub more_foreign: u32,
 }
 
 /// A member cluster.

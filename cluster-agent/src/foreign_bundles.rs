@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+const FIRST_LOAD_RETRIES: u32 = 5;
 /// The delay before the key store is tried again after an error.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -66,7 +67,15 @@ impl BundleFollower {
 
     async fn load(&mut self) {
         let location = self.key_store.foreign_bundles_location();
-        let loaded = match self.key_store.foreign_bundles().await {
+        // Proxies keep their roots until the agent sends a configuration, so a short fault must not end their trust.
+        let mut read = self.key_store.foreign_bundles().await;
+        for _ in 0..FIRST_LOAD_RETRIES {
+            if self.store_error.is_none() && read.as_ref().is_err_and(|error| error.is_transient()) {
+                tokio::time::sleep(INITIAL_RETRY_DELAY).await;
+                read = self.key_store.foreign_bundles().await;
+            }
+        }
+        let loaded = match read {
             Ok(None) => Ok(BundleRecords::new()),
             Ok(Some(bytes)) => trust::decode(&bytes).map_err(|error| {
                 format!("{location} is damaged ({error}): delete it to start again from spec.bundle.roots")
@@ -96,10 +105,7 @@ impl BundleFollower {
         }
         let Some(records) = &mut self.records else { return };
         // A mesh that is invalid for a while keeps its record, because the roots in its object may be long expired.
-        let exists = |name: &ClusterName| {
-            inputs.catalog.foreign.meshes.keys().any(|key| key.name.as_str() == name.as_str())
-        };
-        records.retain(|name, _| exists(name));
+        records.retain(|name, _| inputs.mesh_key(name).is_some());
         let mut fetchers = std::mem::take(&mut self.fetchers);
         for (name, spec) in accepted {
             let Some(endpoint) = &spec.endpoint else { continue };
@@ -121,13 +127,16 @@ impl BundleFollower {
         }
     }
 
-    /// Stores the records, if they changed.
-    pub(crate) async fn save(&mut self) {
-        let Some(records) =
-            self.records.as_ref().filter(|records| **records != self.stored && self.may_use_store())
-        else {
+    /// Stores the records, if they changed and this replica leads.
+    pub(crate) async fn save(&mut self, is_leader: bool) {
+        let Some(records) = &self.records else { return };
+        if !is_leader || *records == self.stored {
+            self.store_error = None;
             return;
-        };
+        }
+        if !self.may_use_store() {
+            return;
+        }
         let saved = match trust::encode(records) {
             Ok(bytes) => self.key_store.save_foreign_bundles(&bytes).await.map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),

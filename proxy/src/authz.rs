@@ -44,7 +44,7 @@ pub(crate) enum AuthzError {
     NotAnImporter(ClusterName),
     /// A member called like a foreign caller, or the reverse, or the export does not name the foreign caller.
     #[error("{0} is not among the callers that the export names")]
-    NotNamed(SpiffeId),
+    ForeignCallerDenied(SpiffeId),
 }
 
 /// Authorizes an identity, and returns its cluster.
@@ -61,8 +61,8 @@ pub(crate) fn authorize<'a>(
     let is_named = |pattern: &String| matches_foreign_identity(pattern, &peer.to_string());
     let admitted = match filter {
         CallerFilter::Foreign(patterns) if cluster.is_foreign && patterns.iter().any(is_named) => true,
-        CallerFilter::Foreign(_) => return Err(AuthzError::NotNamed(peer.clone())),
-        _ if cluster.is_foreign => return Err(AuthzError::NotNamed(peer.clone())),
+        CallerFilter::Foreign(_) => return Err(AuthzError::ForeignCallerDenied(peer.clone())),
+        _ if cluster.is_foreign => return Err(AuthzError::ForeignCallerDenied(peer.clone())),
         CallerFilter::AnyPeer => true,
         CallerFilter::Importers(_) if peer.caller().is_none() => {
             return Err(AuthzError::NoCaller(peer.clone()));

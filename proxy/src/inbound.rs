@@ -107,7 +107,13 @@ pub(crate) async fn accept_hello(
         {
             return Some((permit, stream, hello));
         }
-        Ok(_) => TlsAlert::NoApplicationProtocol,
+        Ok(_) => {
+            let why = "they offer no Sealane protocol, and their server name is not pPORT.NAME.NAMESPACE.svc.clusterset.local \
+                       of an export with sealane.dev/foreign-callers";
+            context.metrics.refused(("not_our_protocol", RefusalCause::Client(why)), from.ip());
+            refuse(stream, TlsAlert::NoApplicationProtocol).await;
+            return None;
+        }
         Err(error) => {
             tracing::debug!(%from, %error, "a connection did not begin with a TLS ClientHello");
             if matches!(error, HelloReadError::Invalid(_)) {

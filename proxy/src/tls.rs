@@ -9,6 +9,7 @@ pub(crate) mod server;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use crate::io::tcp_stream::ALPN_PREFIX;
 use std::io;
 
 /// The ALPN protocol of a dedicated connection: no preamble, and close_notify means half-close.
@@ -19,8 +20,6 @@ pub(crate) const ALPN_SESSION: &[u8] = b"sealane-h2/1";
 pub(crate) const ALPN_CONTINUE: &[u8] = b"sealane-continue/1";
 /// HTTP/2, which gRPC clients of foreign meshes require.
 pub(crate) const ALPN_H2: &[u8] = b"h2";
-/// The prefix of all our ALPN protocols, including future ones.
-pub(crate) const ALPN_PREFIX: &[u8] = b"sealane-";
 
 /// The fatal alert that the peer sent, if that caused the error.
 pub(crate) fn alert_of(error: &io::Error) -> Option<rustls::AlertDescription> {

@@ -3,7 +3,7 @@
 //! Access to the socket is the only authentication: the application gets the sidecar's own certificate and key.
 
 use crate::context::ProxyContext;
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
 use futures::stream::{self, BoxStream, StreamExt};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
@@ -31,10 +31,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Binds the socket, and replaces one that a former process left. The folder's permissions decide who may connect.
 pub(crate) fn bind(path: &Path) -> anyhow::Result<UnixListener> {
     let bound = || {
-        if fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
-            if std::os::unix::net::UnixStream::connect(path).is_ok() {
-                bail!("another process listens there");
-            }
+        ensure!(!path.starts_with("unix:"), "give a file's path, without unix://");
+        if let Ok(file) = fs::symlink_metadata(path) {
+            ensure!(
+                file.file_type().is_socket(),
+                "it exists, and is not a socket: give the path of a new file"
+            );
+            ensure!(std::os::unix::net::UnixStream::connect(path).is_err(), "another process listens there");
             fs::remove_file(path)?;
         }
         let listener = UnixListener::bind(path)?;

@@ -49,12 +49,23 @@ pub struct EgressTarget {
 }
 
 impl EgressTarget {
-    /// The target of a request URI.
+    /// The target of a request URI; `None` without a host, or with an invalid port.
     #[must_use]
     pub fn from_uri(uri: &Uri) -> Option<Self> {
         let tls = uri.scheme_str() != Some("http");
         let host = without_brackets(uri.host()?).to_owned();
-        Some(EgressTarget { host, port: uri.port_u16().unwrap_or(if tls { 443 } else { 80 }), tls })
+        // `Uri` treats a port that is out of range as absent.
+        let port = match uri.authority()?.as_str().rsplit_once(uri.host()?)?.1 {
+            "" | ":" => {
+                if tls {
+                    443
+                } else {
+                    80
+                }
+            }
+            _ => uri.port_u16()?,
+        };
+        Some(EgressTarget { host, port, tls })
     }
 }
 
@@ -242,8 +253,8 @@ impl tower::Service<Uri> for EgressConnector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let EgressConnector { egress, timeout } = self.clone();
         Box::pin(async move {
-            let target =
-                EgressTarget::from_uri(&uri).ok_or_else(|| io::Error::other(format!("{uri} has no host")))?;
+            let target = EgressTarget::from_uri(&uri)
+                .ok_or_else(|| io::Error::other(format!("{uri} has no host, or an invalid port")))?;
             let stream = egress.connect_with_timeout(&target, None, timeout).await?;
             Ok(TokioIo::new(stream))
         })

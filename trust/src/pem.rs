@@ -65,6 +65,20 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
     certificates_up_to(MAX_CERTIFICATES, text)
 }
 
+/// The library's messages quote the text as a list of numbers.
+fn damaged(error: rustls_pki_types::pem::Error) -> PemError {
+    use rustls_pki_types::pem::Error;
+    PemError::Damaged(match error {
+        Error::MissingSectionEnd { .. } => {
+            "a section has no END line: the text is truncated, or lost its line breaks".to_owned()
+        }
+        Error::IllegalSectionStart { .. } => {
+            "a BEGIN line does not end with ----- and a line break".to_owned()
+        }
+        other => other.to_string(),
+    })
+}
+
 pub(crate) fn certificates_up_to(
     limit: usize,
     text: &[u8],
@@ -73,8 +87,12 @@ pub(crate) fn certificates_up_to(
         return Err(PemError::TooLarge);
     }
     let mut out = Vec::new();
-    for certificate in CertificateDer::pem_slice_iter(&decode(text)) {
-        out.push(certificate.map_err(|e| PemError::Damaged(e.to_string()))?);
+    // `cat` joins two sections on one line if the first file has no final newline.
+    let text = Zeroizing::new(
+        String::from_utf8_lossy(&decode(text)).replace("----------BEGIN", "-----\n-----BEGIN"),
+    );
+    for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
+        out.push(certificate.map_err(damaged)?);
         if out.len() > limit {
             return Err(PemError::TooMany(limit));
         }

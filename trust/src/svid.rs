@@ -255,7 +255,8 @@ fn pod(certificate: &X509Certificate<'_>) -> Result<Option<PodUid>, SvidError> {
 }
 
 /// The trust domain that a root certificate claims.
-pub(crate) fn root_domain(root: &CertificateDer<'_>) -> Option<TrustDomain> {
+#[must_use]
+pub fn root_domain(root: &CertificateDer<'_>) -> Option<TrustDomain> {
     signing_domain(&x509(root).ok()?)
 }
 

@@ -4,7 +4,8 @@
 //! policies add up, so a denial that cannot be converted empties every policy that may select the same pods.
 
 use crate::field::{Field, InputObject};
-use crate::inventory::{Inventory, Labels};
+use crate::inventory::Inventory;
+use crate::labels::Labels;
 use crate::manifest::{SEALANE_VERSION, check_manifest, manifest};
 use crate::matches::{RequestMatch, TextMatch};
 use serde_json::{Value, json};

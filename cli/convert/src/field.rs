@@ -1,7 +1,7 @@
 //! An object of the input, and a cursor that records which of its fields were read.
 
 use crate::Severity;
-use crate::inventory::{self, Labels, is_label_value};
+use crate::labels::{Labels, is_label_value, labels};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -217,7 +217,7 @@ impl<'a> Field<'a> {
                 value.fail("is not a valid label value");
             }
         }
-        inventory::labels(self.value)
+        labels(self.value)
     }
 
     /// Reports an error for each field with another name. Ignoring a misspelt one would select too much.

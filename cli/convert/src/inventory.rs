@@ -2,11 +2,10 @@
 
 use crate::Options;
 use crate::field::{Field, InputObject};
+use crate::labels::{Labels, labels, selects};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-
-pub(crate) type Labels = BTreeMap<String, String>;
 
 type ByNames<'a, T> = BTreeMap<(&'a str, &'a str), T>;
 
@@ -254,19 +253,6 @@ fn pod_template(input: &InputObject) -> Option<Field<'_>> {
         _ => return None,
     };
     Some(path.iter().fold(input.root(), |field, name| field.get(name))).filter(Field::is_set)
-}
-
-pub(crate) fn is_label_value(text: &str) -> bool {
-    text.len() <= 63 && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-}
-
-pub(crate) fn selects(selector: &Labels, labels: &Labels) -> bool {
-    selector.iter().all(|(name, value)| labels.get(name) == Some(value))
-}
-
-pub(crate) fn labels(value: &Value) -> Labels {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    value.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), text(value))).collect()
 }
 
 pub(crate) fn list(value: &Value) -> impl Iterator<Item = &Value> + Clone {

@@ -8,6 +8,7 @@ mod consul;
 mod field;
 mod inventory;
 mod istio;
+mod labels;
 mod linkerd;
 mod manifest;
 mod matches;

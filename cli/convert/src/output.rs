@@ -2,7 +2,8 @@
 
 use crate::access::AccessPolicies;
 use crate::field::{Field, InputObject};
-use crate::inventory::{Inventory, Labels, Service, ServiceRef, list};
+use crate::inventory::{Inventory, Service, ServiceRef, list};
+use crate::labels::Labels;
 use crate::manifest::{SEALANE_VERSION, check_manifest, manifest, reference};
 use sealane_core::name::ServiceName;
 use sealane_route::object::GATEWAY_GROUP;

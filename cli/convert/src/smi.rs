@@ -2,7 +2,8 @@
 
 use crate::access::{AccessPolicy, AccessRule, MAX_RULES, PodScope, identity};
 use crate::field::{Field, InputObject};
-use crate::inventory::{Inventory, ServiceRef, selects};
+use crate::inventory::{Inventory, ServiceRef};
+use crate::labels::selects;
 use crate::matches::{RequestMatch, TextMatch, read_methods};
 use crate::output::Output;
 use crate::routes::{RouteParent, Rule, set_weights};

@@ -8,13 +8,13 @@ mod labels;
 
 pub use endpoints::{ExportBackend, endpoint_id, locality_of};
 pub use labels::is_exportable;
-pub(crate) use labels::is_protocol;
 pub use labels::{annotation_error, label_error};
 
 use crate::gateway_state::{GatewayLiveness, GatewayState};
 use crate::index::RoutingObjects;
 use crate::index::foreign::ForeignObjects;
 use crate::index::{AffectedKeys, ClusterIndex, IndexedPolicy, NamespaceSelector, PolicyKey, ServiceExport};
+use crate::label_syntax::is_protocol;
 use crate::shared_map::{self, SharedMap};
 use labels::MetadataField;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};

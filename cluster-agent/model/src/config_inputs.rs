@@ -5,7 +5,7 @@ use crate::foreign::ForeignConfig;
 use crate::lanes::LaneVerdicts;
 use crate::view::CachedView;
 use sealane_core::model::service::Tier;
-use sealane_core::name::ClusterName;
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::LaneVerdict;
 use sealane_core::view::Import;
 use std::sync::Arc;
@@ -23,6 +23,13 @@ pub struct ProxyConfigInputs<'a> {
     pub verdicts: &'a Arc<LaneVerdicts>,
     /// The accepted ForeignMeshes and ForeignServices.
     pub foreign: &'a Arc<ForeignConfig>,
+}
+
+impl<'a> ProxyConfigInputs<'a> {
+    /// The import of a service, unless a ForeignService hides it.
+    pub(crate) fn import(&self, service: &ServiceKey) -> Option<&'a Arc<Import>> {
+        self.cached_view.import(service).filter(|_| !self.foreign.hidden_imports.contains(service))
+    }
 }
 
 /// Applies this cluster's probe results to an import: endpoints and gateways in an unreachable cluster become a last resort

@@ -5,7 +5,7 @@
 mod services;
 pub mod trust;
 
-use crate::catalog::{LocalCatalog, LocalCluster};
+use crate::catalog::{ExportShard, LocalCatalog, LocalCluster};
 use crate::index::foreign::{ForeignMeshSpec, IndexedForeign};
 use crate::view::CachedView;
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
@@ -30,6 +30,9 @@ pub struct ForeignConfig {
     pub meshes: BTreeMap<ClusterName, (TrustDomain, ForeignRoots)>,
     /// The accepted ForeignServices, each in the form of an import from its mesh.
     pub services: BTreeMap<ServiceKey, (Arc<Import>, ForeignUpstream)>,
+    /// The names whose imports are hidden, so that no export can take over the calls to a ForeignService. One that is not
+    /// accepted counts too, unless a Service has its name.
+    pub hidden_imports: BTreeSet<ServiceKey>,
 }
 
 /// The cluster and its federation, against which foreign objects are checked.
@@ -58,6 +61,14 @@ impl<'a> ForeignInputs<'a> {
         &self.catalog.foreign.system.0
     }
 
+    /// The key of the ForeignMesh with this name in the agent's namespace, whether it is accepted or not.
+    #[must_use]
+    pub fn mesh_key(&self, name: &ClusterName) -> Option<&'a ServiceKey> {
+        let key =
+            ServiceKey { namespace: self.system_namespace().clone(), name: name.as_str().parse().ok()? };
+        self.catalog.foreign.meshes.get_key_value(&key).map(|(key, _)| key)
+    }
+
     /// Whether one of these roots has the key of a root of the federation or a known member.
     #[must_use]
     pub fn has_own_key(&self, roots: &[Vec<u8>]) -> bool {
@@ -69,7 +80,8 @@ impl<'a> ForeignInputs<'a> {
         !keys.is_empty() && own.any(|root| key_hash(root).is_some_and(|key| keys.contains(&key)))
     }
 
-    /// Checks the ForeignMeshes. Of two with the same trust domain, the older one wins.
+    /// Checks the ForeignMeshes. Of two with the same trust domain, the older one wins. Manifests have no age, so
+    /// neither wins there.
     #[must_use]
     pub fn accept_meshes(&self) -> MeshAcceptance<'a> {
         let mut meshes: Vec<_> = self.catalog.foreign.meshes.iter().collect();
@@ -122,6 +134,16 @@ impl<'a> ForeignInputs<'a> {
         if let Some((other, _)) = accepted.iter().find(|(_, other)| other.trust_domain == *domain) {
             return Err(format!("the trust domain {domain} belongs to the ForeignMesh {other}"));
         }
+        let is_rival = |(other, rival): &(&ServiceKey, &IndexedForeign<ForeignMeshSpec>)| {
+            (other.namespace == key.namespace && *other != key && rival.created == mesh.created)
+                && rival.spec.as_ref().is_ok_and(|rival| rival.trust_domain == *domain)
+        };
+        if let Some((other, _)) = self.catalog.foreign.meshes.iter().find(is_rival) {
+            return Err(format!(
+                "the ForeignMesh {} has the trust domain {domain} too: delete one of them",
+                other.name
+            ));
+        }
         if self.has_own_key(spec.first_roots()) {
             return Err(format!("spec.bundle.roots: {}", trust::OWN_KEY_MESSAGE));
         }
@@ -139,7 +161,7 @@ impl<'a> ForeignInputs<'a> {
         self.own.on_kubernetes && matches!(host, GatewayHost::Ip(ip) if is_host_local(*ip))
     }
 
-    /// Builds the proxies' configuration and a report for each object, the worst first. `trust` gives the state of an accepted
+    /// Builds the proxies' configuration and a report for each object: first the meshes, then what fails. `trust` gives the state of an accepted
     /// mesh. `service_errors` says which Services cannot be created.
     pub fn resolve(
         &self,
@@ -148,19 +170,16 @@ impl<'a> ForeignInputs<'a> {
         service_errors: &BTreeMap<ServiceKey, String>,
     ) -> (ForeignConfig, Vec<ForeignReport>) {
         let (mut config, mut reports) = (ForeignConfig::default(), meshes.refused);
-        for (key, _) in
-            self.catalog.foreign.meshes.iter().filter(|(key, _)| key.namespace == *self.system_namespace())
-        {
-            let Some((name, spec)) =
-                meshes.accepted.iter().find(|(name, _)| name.as_str() == key.name.as_str())
-            else {
-                continue;
-            };
+        for (name, spec) in &meshes.accepted {
+            let Some(key) = self.mesh_key(name) else { continue };
             let MeshTrust { roots, health, message } = trust(name, spec);
             reports.push(report(ForeignKind::Mesh, key, Some(name.clone()), health, &message));
             config.meshes.insert(name.clone(), (spec.trust_domain.clone(), roots));
         }
         for (key, service) in &self.catalog.foreign.services {
+            if !self.catalog.taken_foreign_names.contains(key) {
+                config.hidden_imports.insert(key.clone());
+            }
             let mesh = service.spec.as_ref().ok().map(|spec| spec.mesh.clone());
             let (health, message) = match services::accept(self, key, service, &meshes.accepted) {
                 Ok(accepted) => {
@@ -173,9 +192,10 @@ impl<'a> ForeignInputs<'a> {
             reports.push(report(ForeignKind::Service, key, mesh, health, &message));
         }
         for (key, shard) in &self.catalog.shards {
-            reports.extend(export_reports(&config, key, &shard.foreign_callers));
+            reports.extend(export_reports(&config, key, shard));
         }
-        reports.sort_by_key(|report| (report.health == ForeignHealth::Ready, report.kind));
+        reports
+            .sort_by_key(|report| (report.kind != ForeignKind::Mesh, report.health == ForeignHealth::Ready));
         (config, reports)
     }
 }
@@ -187,14 +207,19 @@ impl ForeignConfig {
 }
 
 /// One report for each trust domain whose callers an export names.
-fn export_reports(config: &ForeignConfig, export: &ServiceKey, callers: &[String]) -> Vec<ForeignReport> {
+fn export_reports(config: &ForeignConfig, export: &ServiceKey, shard: &ExportShard) -> Vec<ForeignReport> {
     let mut by_domain: BTreeMap<TrustDomain, Vec<&str>> = BTreeMap::new();
-    for (domain, pattern) in callers.iter().filter_map(|pattern| Some((pattern_domain(pattern)?, pattern))) {
+    for (domain, pattern) in
+        shard.foreign_callers.iter().filter_map(|pattern| Some((pattern_domain(pattern)?, pattern)))
+    {
         by_domain.entry(domain).or_default().push(pattern);
     }
     let of_domain = |(domain, patterns): (TrustDomain, Vec<&str>)| {
         let mesh = config.meshes.iter().find(|(_, (own, _))| *own == domain).map(|(name, _)| name.clone());
         let (health, message) = match &mesh {
+            _ if shard.export.spec.is_err() => {
+                (ForeignHealth::NotAccepted, "the export is not valid".to_owned())
+            }
             Some(mesh) if config.is_trusted(mesh) => {
                 (ForeignHealth::Ready, format!("admits {}", patterns.join(", ")))
             }

@@ -13,6 +13,7 @@ pub mod gateway_state;
 pub mod import_index;
 pub mod index;
 pub mod ip_allocator;
+mod label_syntax;
 pub mod lanes;
 pub mod mesh;
 mod multimap;

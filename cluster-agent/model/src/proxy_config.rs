@@ -17,11 +17,12 @@ pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentPr
 pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::{OutdatedProxies, ProxyStatus};
 
-use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster, is_protocol};
+use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster};
 use crate::foreign::ForeignConfig;
 use crate::gateway_ports::GatewayPortMap;
 use crate::index::policy::PolicyRules;
 use crate::index::service::AFFINITY_TIMEOUT_RANGE_S;
+use crate::label_syntax::is_protocol;
 use crate::lanes::LaneVerdicts;
 use crate::routing::RouteTables;
 use crate::shared_map::{self, SharedMap};
@@ -225,7 +226,7 @@ impl ProxyConfigChanges {
         }
         if before.foreign != **foreign {
             for config in [&before.foreign, *foreign] {
-                changed.outbound.extend(config.services.keys().cloned());
+                changed.outbound.extend(config.hidden_imports.iter().cloned());
                 changed.peers.extend(config.meshes.keys().cloned());
             }
         }
@@ -245,7 +246,7 @@ impl ProxyConfigChanges {
     ) -> impl Iterator<Item = (&'a ServiceKey, bool)> {
         let needs_address = move |service| {
             inputs.foreign.services.contains_key(service)
-                || inputs.cached_view.import(service).is_some_and(|i| i.service_type != ServiceType::Headless)
+                || inputs.import(service).is_some_and(|i| i.service_type != ServiceType::Headless)
         };
         self.outbound.iter().map(move |service| (service, needs_address(service)))
     }
@@ -289,14 +290,13 @@ impl SharedProxyConfig {
         };
         let mut differs = self.revision != cached_view.revision || !Arc::ptr_eq(&self.catalog, catalog);
         for service in &changed.outbound {
-            // A ForeignService hides an import of the same name, so that no export can take over its calls.
             if let Some((import, upstream)) = foreign.services.get(service) {
                 let made = OutboundService::of(import.clone(), assigned(service), TrafficPolicy::Spread);
                 let made = OutboundService { foreign: Some(upstream.clone()), ..made };
                 differs |= shared_map::set(&mut next.outbound, service, Some(made));
                 continue;
             }
-            let made = cached_view.import(service).map(|import| {
+            let made = inputs.import(service).map(|import| {
                 let strict = is_strict(&cached_view.items, service);
                 let import = with_local_endpoints(
                     &apply_lane_verdicts(import, verdicts),

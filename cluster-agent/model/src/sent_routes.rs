@@ -133,8 +133,6 @@ impl SentRoutes {
     fn routing(&self, index: &ClusterIndex, own: &LocalCluster, parent: &Target) -> Option<wire::Routing> {
         let routes = &self.common.routes;
         match &self.receiver {
-            // The routes of a hidden import do not apply to the ForeignService of the same name.
-            _ if self.common.outbound.get(&parent.service).is_some_and(|to| to.foreign.is_some()) => None,
             RouteReceiver::Unsupported => None,
             RouteReceiver::Gateway => routes.gateway_message(parent),
             RouteReceiver::Sidecar(pod) => {

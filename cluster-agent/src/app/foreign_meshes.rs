@@ -97,8 +97,6 @@ impl ForeignMeshController {
         send_if_changed(&self.config, Some(Arc::new(config)));
         self.summaries.set_foreign_reports(reports.clone());
         send_if_changed(&self.statuses, (catalog.foreign.clone(), reports));
-        if self.leadership.may_write() {
-            self.bundles.save().await;
-        }
+        self.bundles.save(self.leadership.may_write()).await;
     }
 }

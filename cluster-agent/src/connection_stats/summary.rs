@@ -102,7 +102,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
     sidecar_faults.extend(take_within_budget(&mut left, MAX_DISCONNECTED_SIDECARS_BYTES, disconnected).0);
     let (undeclared_http, _) = take_within_budget(&mut left, MAX_UNDECLARED_HTTP_BYTES, undeclared_http);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES).min(MAX_FOREIGN_BYTES);
-    let (foreign, _) = take_within_budget(&mut left, budget, foreign);
+    let (foreign, more_foreign) = take_within_budget(&mut left, budget, foreign);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES).min(MAX_ROUTE_COVERAGE_BYTES);
     let (route_coverage, _) = take_within_budget(&mut left, budget, route_coverage);
     let budget = left.saturating_sub(HEALTHY_PROXIES_RESERVED_BYTES);
@@ -115,6 +115,7 @@ pub fn summarize(window: &mut StatsWindow, extras: SummaryExtras, now: u64) -> C
         version: env!("CARGO_PKG_VERSION").to_owned(),
         proxies,
         more_proxies: u32::try_from(more.len()).unwrap_or(u32::MAX),
+        more_foreign: u32::try_from(more_foreign.len()).unwrap_or(u32::MAX),
         failures,
         traffic,
         invalid_objects,

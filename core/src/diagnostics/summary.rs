@@ -84,6 +84,8 @@ pub struct ClusterHealthSummary {
     pub agent_errors: Vec<String>,
     /// The objects that concern foreign meshes.
     pub foreign: Vec<ForeignReport>,
+    /// The number of such objects that did not fit.
+    pub more_foreign: u32,
 }
 
 /// A port of a Service or an import that declares no protocol, but receives HTTP.

@@ -104,10 +104,12 @@ pub(super) async fn cluster(
     let collected = reading.serving.summaries.collect().await;
     let own = super::foreign::reports(&reading, &collected).filter(|(name, _)| **name == cluster.name);
     let foreign = own.map(super::foreign::to_api).collect();
+    let summary = collected.clusters.get(&cluster.id).and_then(|seen| seen.summary.as_ref());
+    let more_foreign = summary.map_or(0, |(summary, _)| summary.more_foreign);
     let one = reading
         .compute(move |reading| cluster_of(reading, &cluster, &ClusterListContext::of(reading, &collected)));
     let (cluster, freshness) = one.await?;
-    Ok(ApiJson(api::OneCluster { cluster, foreign, freshness }))
+    Ok(ApiJson(api::OneCluster { cluster, foreign, more_foreign, freshness }))
 }
 
 /// Looks up a cluster by a name from the request.

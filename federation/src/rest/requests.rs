@@ -34,7 +34,7 @@ pub(super) struct RequestsQuery {
     service: Option<String>,
     /// Only requests from or to these namespaces, separated by commas.
     namespace: Option<String>,
-    /// Only requests from or to this cluster.
+    /// Only requests from or to this cluster or foreign mesh.
     cluster: Option<String>,
     /// The most rows, from 1 to 20,000. Default: 1,000.
     limit: Option<usize>,
@@ -49,12 +49,18 @@ pub(super) async fn requests(
 ) -> Result<ApiJson<Requests>, ApiErrorResponse> {
     let service = query.service.as_deref().map(ServiceKey::parse).transpose();
     let service = service.map_err(|error| ApiErrorResponse::invalid(format!("service: {error}")))?;
-    let cluster = query.cluster.map(|name| find_cluster(&reading, &name)).transpose()?;
     let namespaces = ValueFilter::<Namespace>::of("namespace", query.namespace.as_deref())?;
     let limit = Some(query.limit.unwrap_or(DEFAULT_ROWS)).filter(|limit| (1..=MAX_ROWS).contains(limit));
     let limit =
         limit.ok_or_else(|| ApiErrorResponse::invalid(format!("limit: must be from 1 to {MAX_ROWS}")))?;
     let collected = reading.serving.summaries.collect().await;
+    let cluster_or_mesh = |name: String| {
+        let mut meshes =
+            super::foreign::reports(&reading, &collected).filter_map(|(_, report)| report.mesh.as_ref());
+        let mesh = meshes.find(|mesh| mesh.as_str() == name).cloned();
+        mesh.map_or_else(|| find_cluster(&reading, &name).map(|cluster| cluster.name.clone()), Ok)
+    };
+    let cluster = query.cluster.map(cluster_or_mesh).transpose()?;
     let unanswered = super::problems::unanswered(&collected);
     let computed = reading.compute(move |reading| {
         let mut all = flows(collected.requests(&reading.state));
@@ -64,7 +70,7 @@ pub(super) async fn requests(
             service.as_ref().is_none_or(|wanted| flow.services().any(|service| service == wanted))
                 && cluster
                     .as_ref()
-                    .is_none_or(|wanted| [flow.from_cluster, flow.to_cluster].contains(&Some(&wanted.name)))
+                    .is_none_or(|wanted| [flow.from_cluster, flow.to_cluster].contains(&Some(wanted)))
                 && (flow.services().any(|service| namespaces.admits(|| service.namespace.clone()))
                     || caller().is_some_and(|namespace| namespaces.admits(|| namespace)))
         });

@@ -58,6 +58,7 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
         requests: requests(&pieces),
         agent_errors: pieces.iter().flat_map(|piece| piece.summary.agent_errors.clone()).collect(),
         foreign: foreign(&pieces),
+        more_foreign: pieces.iter().map(|piece| piece.summary.more_foreign).max().unwrap_or(0),
         now: newest.summary.now,
         version: newest.summary.version.clone(),
         sidecar_faults: sidecar_faults(&pieces),
@@ -67,7 +68,7 @@ pub(super) fn merge(mut pieces: Vec<ReplicaSummary>) -> Option<ReplicaSummary> {
     Some(ReplicaSummary { summary: Arc::new(summary), ..newest })
 }
 
-/// Each replica fetches bundles by itself and serves its own proxies, so the worst report on an object counts.
+/// Only the leader reports. While leadership moves, the worst report on an object counts.
 fn foreign(pieces: &[ReplicaSummary]) -> Vec<ForeignReport> {
     let mut all: Vec<&ForeignReport> = pieces.iter().flat_map(|piece| &piece.summary.foreign).collect();
     all.sort_by_key(|report| (report.kind, &report.object, &report.mesh, Reverse(report.health)));

@@ -1,6 +1,7 @@
 //! One module for each page.
 
 pub(crate) mod cluster;
+mod foreign;
 pub(crate) mod graph;
 pub(crate) mod history;
 pub(crate) mod overview;

@@ -226,6 +226,7 @@ pub fn summary() -> impl Strategy<Value = ClusterHealthSummary> {
                 version,
                 proxies,
                 more_proxies,
+                more_foreign: more_proxies / 2,
                 failures,
                 traffic,
                 invalid_objects,

@@ -220,7 +220,12 @@ impl SnapshotBuilder {
             }
             ConfigKey::Peer(cluster) => {
                 if let Some(peer) = self.peers.remove(cluster) {
-                    tracing::info!(%cluster, "closing the connections of a cluster that is no longer a member");
+                    let what = if peer.is_foreign {
+                        "foreign mesh that is no longer trusted"
+                    } else {
+                        "cluster that is no longer a member"
+                    };
+                    tracing::info!(%cluster, "closing the connections of a {what}");
                     peer.removed.cancel();
                     self.client_tls.retain(|(of, ..), _| of != cluster);
                     dirty.peers = true;

@@ -4,7 +4,6 @@
 //! its bytes are consumed. The stream also replays bytes that were read before TLS began (a ClientHello).
 
 use crate::io::linger::reset_on_drop;
-use crate::tls::ALPN_PREFIX;
 use socket2::{SockRef, TcpKeepalive};
 use std::cell::RefCell;
 use std::io;
@@ -29,6 +28,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval between pings of an idle connection. A load balancer that terminates TCP does not count TCP keepalive as
 /// activity, and the shortest common idle timeout is 30 s.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// The prefix of all our ALPN protocols, including future ones.
+pub(crate) const ALPN_PREFIX: &[u8] = b"sealane-";
 
 thread_local! {
     static POOL: RefCell<Vec<Box<[u8]>>> = const { RefCell::new(Vec::new()) };

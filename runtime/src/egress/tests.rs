@@ -16,6 +16,7 @@ fn a_request_s_host_and_port_are_the_target() {
     for (uri, expected) in cases {
         assert_eq!(EgressTarget::from_uri(&uri.parse().unwrap()).unwrap().to_string(), expected);
     }
+    assert!(EgressTarget::from_uri(&"https://example.org:84433".parse().unwrap()).is_none());
 }
 
 #[tokio::test]

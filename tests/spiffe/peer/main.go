@@ -4,6 +4,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"flag"
@@ -56,6 +57,15 @@ func main() {
 		actions = domain.actions()
 	}
 	actions["/call"] = source.call
+	var open *tls.Conn
+	actions["/connect"] = func(query url.Values) (protocol string, err error) {
+		open, err = source.connect(query)
+		if err != nil {
+			return "", err
+		}
+		return open.ConnectionState().NegotiatedProtocol, nil
+	}
+	actions["/request"] = func(url.Values) (string, error) { return request(open) }
 	serveTLS(*serve, tlsconfig.MTLSServerConfig(source.svid(""), source.bundles, tlsconfig.AuthorizeAny()), http.HandlerFunc(greet))
 
 	for path, act := range actions {
@@ -108,6 +118,32 @@ func (s identitySource) call(query url.Values) (string, error) {
 		return "", fmt.Errorf("%s: %s", response.Status, body)
 	}
 	return fmt.Sprintf("[%s] %s", response.TLS.NegotiatedProtocol, body), err
+}
+
+// Opens a connection to any server, without verifying it.
+func (s identitySource) connect(query url.Values) (*tls.Conn, error) {
+	return tls.DialWithDialer(&net.Dialer{Timeout: callTimeout}, "tcp", query.Get("to"), &tls.Config{
+		ServerName:           query.Get("sni"),
+		NextProtos:           query["alpn"],
+		InsecureSkipVerify:   true,
+		GetClientCertificate: tlsconfig.GetClientCertificate(s.svid(query.Get("as"))),
+	})
+}
+
+// Sends an HTTP/1 request on an open connection, and returns the response's status.
+func request(connection *tls.Conn) (string, error) {
+	if err := connection.SetDeadline(time.Now().Add(callTimeout)); err != nil {
+		return "", err
+	}
+	if _, err := io.WriteString(connection, "GET / HTTP/1.1\r\nhost: any\r\n\r\n"); err != nil {
+		return "", err
+	}
+	response, err := http.ReadResponse(bufio.NewReader(connection), nil)
+	if err != nil {
+		return "", err
+	}
+	_, err = io.Copy(io.Discard, response.Body)
+	return response.Status, err
 }
 
 // Lists the trust domains that FetchX509Bundles returns, each with the number of its roots that the workload uses.

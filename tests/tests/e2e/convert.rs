@@ -27,7 +27,8 @@ const SERVER: &str = "policy.linkerd.io/v1beta3 Server {podSelector: {}, port: 8
 /// The requests that the applications have seen, as `POD PATH`.
 type SeenRequests = Arc<Mutex<Vec<String>>>;
 
-/// Answers with the pod's name. `/slow` never answers, and a path below `/flaky` fails the first time.
+/// Answers with the pod's name. `/slow` never answers, a path below `/flaky` fails the first time, and `/broken`
+/// fails in `v2`.
 async fn answer(stream: TcpStream, pod: &str, seen: SeenRequests) -> Result<()> {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
@@ -43,7 +44,11 @@ async fn answer(stream: TcpStream, pod: &str, seen: SeenRequests) -> Result<()> 
     if path == "/slow" {
         return Ok(stream.read_to_string(&mut String::new()).await.map(drop)?);
     }
-    let status = if path.starts_with("/flaky") && !is_repeat { 503 } else { 200 };
+    let status = match path {
+        "/broken" if pod == "v2" => 500,
+        _ if path.starts_with("/flaky") && !is_repeat => 503,
+        _ => 200,
+    };
     let response =
         format!("HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{pod}", pod.len());
     Ok(stream.write_all(response.as_bytes()).await?)
@@ -172,7 +177,10 @@ async fn linkerd_tasks(shop: &Shop<'_>) -> Result<()> {
     let route = "policy.linkerd.io/v1beta3 HTTPRoute {parentRefs: [{group: core, kind: Service, name: cart, port: 80}], rules: [
         {matches: [{headers: [{name: user, value: ada}]}], backendRefs: [{name: cart-v2, port: 80}]}, {}]}";
     shop.convert("retry.linkerd.io/http: 5xx, timeout.linkerd.io/request: 300ms", &[route]).await?;
-    shop.expect(&[("GET /flaky/N ada", "v2"), ("GET /", "v1 v2"), ("GET /slow", "504")]).await?;
+    // Wait for each case alone: repeating the failures of the first would keep the load balancer away from v2.
+    for case in [("GET /flaky/N ada", "v2"), ("GET /", "v1 v2"), ("GET /slow", "504")] {
+        shop.expect(&[case]).await?;
+    }
     let profile = "linkerd.io/v1alpha2 ServiceProfile {dstOverrides: [{authority: cart-v1.shop.svc.cluster.local:80, weight: 1}],
         routes: [{name: get, condition: {method: GET, pathRegex: '/flaky/[0-9]+'}, isRetryable: true}]}";
     shop.convert("", &[profile]).await?;
@@ -183,7 +191,16 @@ async fn linkerd_tasks(shop: &Shop<'_>) -> Result<()> {
     let authorization = "policy.linkerd.io/v1alpha1 AuthorizationPolicy {targetRef: {group: policy.linkerd.io, kind: Server, name: cart},
         requiredAuthenticationRefs: [{kind: ServiceAccount, name: caller}]}";
     shop.convert("", &[SERVER, authorization, split]).await?;
-    shop.expect(&[("GET /", "v2")]).await
+    shop.expect(&[("GET /", "v2")]).await?;
+
+    // Linkerd injects faults by sending a share of the requests to a backend that fails.
+    let faults = "policy.linkerd.io/v1beta3 HTTPRoute {parentRefs: [{group: core, kind: Service, name: cart, port: 80}], rules: [
+        {backendRefs: [{name: cart-v1, port: 80, weight: 1}, {name: cart-v2, port: 80, weight: 1}]}]}";
+    shop.convert("", &[faults]).await?;
+    shop.expect(&[("GET /broken", "500 v1"), ("GET /", "v1 v2")]).await?;
+    let accrual = "balancer.linkerd.io/failure-accrual: consecutive, balancer.linkerd.io/failure-accrual-consecutive-max-failures: '2'";
+    shop.convert(accrual, &[]).await?;
+    shop.expect(&[("GET /broken", "v1"), ("GET /", "v1")]).await
 }
 
 #[test]

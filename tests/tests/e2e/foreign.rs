@@ -10,9 +10,12 @@ mod refusals;
 mod spire;
 
 use anyhow::{Context, Result, ensure};
-use fixture::{CLIENT, DOMAIN, ECHO, ForeignLab, LEDGER, eventually, with_go};
+use fixture::{CLIENT, DOMAIN, ForeignLab, LEDGER, LEDGER_HOST, MeshCalls, eventually, with_go};
+use sealane_api::requests::{RequestLabels, Requests};
 use sealane_demo::harness::{LocalLab, manifests};
 use sealane_tests::third_party::spiffe_peer::SpiffePeer;
+use serde_json::json;
+use tokio::net::TcpStream;
 
 #[test]
 fn go_spiffe_calls_and_is_called_while_both_sides_change_roots() {
@@ -35,11 +38,11 @@ fn go_spiffe_calls_and_is_called_while_both_sides_change_roots() {
             east.wait_for_former_root_to_end().await
         };
         calls.succeed_during(changes).await?;
-        commands_show_the_mesh(&east).await
+        commands_show_the_mesh(&east, &calls).await
     });
 }
 
-async fn commands_show_the_mesh(east: &ForeignLab) -> Result<()> {
+async fn commands_show_the_mesh(east: &ForeignLab, calls: &MeshCalls<'_>) -> Result<()> {
     for (command, expected) in [
         ("status", "trusts 1 root of legacy.example"),
         ("check", "the ForeignMesh sealane-system/legacy of east trusts 1 root"),
@@ -49,11 +52,23 @@ async fn commands_show_the_mesh(east: &ForeignLab) -> Result<()> {
         ),
         ("explain shop/echo --from east", "admits spiffe://legacy.example/ns/bank/*"),
         ("check shop/ledger --from east --proxy shop/client --http /", "the call succeeded"),
-        ("stat shop/echo --by caller", "legacy.example"),
+        ("stat --by caller --cluster legacy", "legacy.example/ns/bank/sa/ledger"),
     ] {
         east.wait_for_output(command, expected).await?;
     }
-    Ok(())
+    let spec = json!({"mesh": "legacy", "host": LEDGER_HOST, "ports": [80], "appProtocol": "http", "identities": [LEDGER]});
+    east.apply("ForeignService", "ledger", &spec)?;
+    let client = east.federation.client()?;
+    eventually("the graph has both directions", async || {
+        calls.once().await?;
+        let edges: Requests = client.get("requests?by=edge&cluster=legacy").await?;
+        let has = |end: fn(&RequestLabels) -> &Option<String>| {
+            edges.rows.iter().any(|row| end(&row.labels).as_deref() == Some("legacy"))
+        };
+        ensure!(has(|labels| &labels.from_cluster) && has(|labels| &labels.to_cluster), "{edges:?}");
+        Ok(())
+    })
+    .await
 }
 
 #[test]
@@ -63,6 +78,7 @@ fn rsa_and_p384_domains_call_and_are_called() {
             let (east, peer) = ForeignLab::with_peer(lab, key).await?;
             let own = east.start_workload_api_client(lab).await?;
             east.calls(&peer, &own).succeed_during(async { Ok(()) }).await?;
+            grpc_port_is_called_with_h2(&east).await?;
             east.apply_foreign_service("direct", &peer.server.ip().to_string(), peer.server.port(), LEDGER)?;
             east.add_mesh(&peer, &[]).await?;
             eventually("the host is dialled", async || {
@@ -99,14 +115,27 @@ async fn gateway_answers_for_a_pod_without_a_sidecar(
             .await?;
     ensure!(answer.starts_with("[] ") && answer.contains("east/plain"), "{answer}");
 
-    // The application speaks only HTTP/1, so only the handshake shows the selected protocol.
     let offer = [("alpn", "h2"), ("alpn", "http/1.1")];
-    let answer = peer.call(cluster.gateway_address(), ECHO, &offer).await?;
-    ensure!(answer.starts_with("[] "), "a port that declares HTTP/1 selects {answer}");
+    let selected = async || peer.connect(cluster.gateway_address(), target.0, &offer).await;
+    ensure!(selected().await?.is_empty(), "a port that declares HTTP/1 selects a protocol");
     cluster.apply("plain.service", &format!("{service}    appProtocol: kubernetes.io/h2c\n"))?;
     eventually("h2 is selected", async || {
-        let result = peer.call(cluster.gateway_address(), target, &offer).await;
-        ensure!(!result.as_ref().is_ok_and(|answer| answer.starts_with("[] ")), "{result:?}");
+        ensure!(selected().await? == "h2");
+        Ok(())
+    })
+    .await
+}
+
+/// Go's server speaks HTTP/2 only if ALPN has selected it.
+async fn grpc_port_is_called_with_h2(east: &ForeignLab) -> Result<()> {
+    let spec = json!({"mesh": "legacy", "host": "grpc.legacy.example", "ports": [80], "appProtocol": "grpc", "identities": [LEDGER]});
+    east.apply("ForeignService", "ledger", &spec)?;
+    eventually("the server speaks HTTP/2", async || {
+        let stream = TcpStream::connect(east.cluster.pod("client")?.calls("shop/ledger:80")?).await?;
+        let (mut client, connection) = h2::client::handshake(stream).await?;
+        tokio::spawn(connection);
+        let response = client.send_request(http::Request::get("http://ledger/").body(())?, true)?.0.await?;
+        ensure!(response.status() == 200, "{response:?}");
         Ok(())
     })
     .await

@@ -105,3 +105,11 @@ proptest! {
         check(&bytes);
     }
 }
+
+#[test]
+fn concatenated_files_keep_both_roots_and_a_truncated_one_is_explained() {
+    let joined = [include_str!("p384.pem").trim_end(), include_str!("rsa2048.pem")].concat();
+    assert_eq!(SpiffeBundle::parse_pem_or_document(joined.as_bytes()).unwrap().roots.len(), 2);
+    let error = SpiffeBundle::parse_pem_or_document(&joined.as_bytes()[..200]).unwrap_err();
+    assert!(error.to_string().contains("truncated"), "{error}");
+}

@@ -2,7 +2,8 @@
 
 use super::{GROUP, http_matches, service_named};
 use crate::field::{Field, InputObject};
-use crate::inventory::{Labels, ServiceRef, is_label_value, list};
+use crate::inventory::{ServiceRef, list};
+use crate::labels::{Labels, is_label_value};
 use crate::output::Output;
 use crate::routes::{
     RouteParent, Rule, header_filters, retry_attempts, retry_conditions, set_weights_if_several,

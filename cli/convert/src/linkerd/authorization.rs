@@ -3,7 +3,8 @@
 use super::{POLICY, ROUTE_KINDS};
 use crate::access::{AccessPolicy, AccessRule, MAX_RULES, PodScope, identity};
 use crate::field::{Field, InputObject};
-use crate::inventory::{Inventory, Labels, labels, list, selects};
+use crate::inventory::{Inventory, list};
+use crate::labels::{Labels, labels, selects};
 use crate::matches::{RequestMatch, TextMatch};
 use crate::output::Output;
 use std::collections::BTreeMap;

@@ -15,6 +15,7 @@ use sealane_runtime::bundle_endpoint;
 use sealane_trust::bundle::{RootHash, expiry};
 use sealane_trust::clock;
 use sealane_trust::spiffe_bundle::SpiffeBundle;
+use sealane_trust::svid::root_domain;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -44,7 +45,7 @@ pub struct MeshAddArgs {
     #[arg(long, value_name = "DOMAIN")]
     pub trust_domain: TrustDomain,
     /// The mesh's bundle endpoint. Without it, the roots never change.
-    #[arg(long, required_unless_present = "roots")]
+    #[arg(long)]
     pub url: Option<String>,
     /// The SPIFFE ID of the endpoint, for the profile https_spiffe. Without it, the profile is https_web.
     #[arg(long, value_name = "SPIFFE-ID", requires_all = ["url", "roots"])]
@@ -104,7 +105,11 @@ pub async fn run(args: &MeshAddArgs, format: OutputFormat) -> Result<()> {
     }
     let ends: Vec<_> = roots.iter().filter_map(|root| Some((root, expiry(root)?))).collect();
     for (root, end) in &ends {
-        let hash = RootHash::of(&root.as_slice().into());
+        let root = root.as_slice().into();
+        if let Some(named) = root_domain(&root).filter(|named| *named != spec.trust_domain) {
+            eprintln!("warning: the next root names the trust domain {named}: check --trust-domain");
+        }
+        let hash = RootHash::of(&root);
         eprintln!("root of {}: SHA-256 {hash}, expires {}", spec.trust_domain, clock::rfc3339(*end));
     }
     ensure!(
@@ -128,7 +133,12 @@ pub async fn run(args: &MeshAddArgs, format: OutputFormat) -> Result<()> {
 fn read_roots(path: &Path) -> Result<SpiffeBundle> {
     let parsed = manifest_input::read(path)
         .and_then(|text| SpiffeBundle::parse_pem_or_document(&text).map_err(|error| error.to_string()));
-    parsed.map_err(|reason| anyhow!("--roots {}: {reason}", manifest_input::display_name(path)))
+    let name = manifest_input::display_name(path);
+    let roots = parsed.map_err(|reason| {
+        anyhow!("--roots {name}: {reason}. Give the mesh's CA certificates, as PEM or as a SPIFFE bundle")
+    })?;
+    ensure!(!roots.roots.is_empty(), "--roots {name}: the bundle has no X.509 root");
+    Ok(roots)
 }
 
 fn object(args: &MeshAddArgs, roots: Option<&SpiffeBundle>) -> Value {

@@ -7,10 +7,11 @@ use sealane_api::{ForeignObject, OneCluster, Port, Root, Trust};
 use sealane_client::exit::CommandFailure;
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
-use sealane_core::diagnostics::foreign::ForeignKind;
+use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind};
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::sni::{EndpointSelector, SniTarget};
+use sealane_core::text::one_line;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,6 +143,22 @@ async fn collect(client: &StatusClient, args: &MeshShowArgs) -> Result<PeerSetup
     for roots in trust.clusters.iter().filter(|roots| names.contains(&roots.cluster)) {
         let (name, trust_domain) = (roots.cluster.clone(), roots.trust_domain.clone());
         let cluster = client.cluster(&name).await?;
+        let failing = status
+            .foreign_meshes
+            .iter()
+            .filter(is_of_mesh)
+            .filter(|mesh| mesh.cluster == name && mesh.state != ForeignHealth::Ready.as_str());
+        warnings.extend(
+            failing.map(|mesh| {
+                one_line(format!("the ForeignMesh of {name} is {}: {}", mesh.state, mesh.message))
+            }),
+        );
+        if cluster.more_foreign > 0 {
+            warnings.push(format!(
+                "exports of {name} may be missing: its agent's report omits {} objects",
+                cluster.more_foreign
+            ));
+        }
         let exports = cluster
             .foreign
             .iter()
@@ -174,9 +191,13 @@ async fn add_export(
     service: &mut ServiceSetup,
 ) -> Result<Option<String>> {
     let name = key.to_string();
-    let endpoints = client.endpoints(&name, &cluster.name).await.map(|endpoints| endpoints.candidates);
-    let own: Vec<_> =
-        endpoints.into_iter().flatten().filter(|endpoint| endpoint.cluster == cluster.name).collect();
+    let endpoints = match client.endpoints(&name, &cluster.name).await {
+        Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::NotFound(_))) => {
+            return Ok(Some(format!("{name} in {} is left out: {error}", cluster.name)));
+        }
+        result => result?.candidates,
+    };
+    let own: Vec<_> = endpoints.into_iter().filter(|endpoint| endpoint.cluster == cluster.name).collect();
     if own.is_empty() || cluster.gateways.is_empty() {
         let lacks = if own.is_empty() {
             "no ready endpoint of it is known there"

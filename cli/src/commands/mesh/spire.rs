@@ -27,7 +27,8 @@ pub(super) fn script(setup: &PeerSetup) -> String {
         lines.push(set_bundle(trust_domain, roots));
         lines.extend(bundle_url.iter().map(|url| {
             format!(
-                "spire-server federation create -trustDomain {} -bundleEndpointURL {} \\\n  -bundleEndpointProfile {profile}",
+                "verb=create; spire-server federation show -trustDomain {0} >/dev/null 2>&1 && verb=update\n\
+                 spire-server federation $verb -trustDomain {0} -bundleEndpointURL {1} \\\n  -bundleEndpointProfile {profile}",
                 quoted(trust_domain),
                 quoted(url)
             )

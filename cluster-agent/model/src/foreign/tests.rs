@@ -122,6 +122,28 @@ fn mesh_with_a_domain_name_or_key_of_the_federation_is_not_accepted() {
 }
 
 #[test]
+fn meshes_beyond_the_limit_are_not_accepted() {
+    let (mut cluster, root) = (TestCluster::new(), root(30));
+    for number in 1..=MAX_FOREIGN_MESHES {
+        cluster
+            .add_mesh(&format!("sealane-system/m{number}"), &mesh_spec(&format!("m{number}.example"), &root));
+    }
+    cluster.assert_refused("sealane-system/m64", "can have 64");
+}
+
+#[test]
+fn neither_of_two_meshes_without_an_age_gets_the_domain() {
+    let mut cluster = TestCluster::new();
+    let rival = cluster.indexed(ForeignMeshSpec::parse(&mesh_spec("legacy.example", &root(30))));
+    cluster.put(IndexedObject::ForeignMesh(
+        name("sealane-system/aaa"),
+        IndexedForeign { created: Millis(0), ..rival },
+    ));
+    cluster.assert_refused("sealane-system/aaa", "delete one of them");
+    cluster.assert_refused("sealane-system/legacy", "delete one of them");
+}
+
+#[test]
 fn member_that_joins_later_wins_the_domain() {
     let mut cluster = TestCluster::new();
     assert_eq!(cluster.resolve().0.meshes.len(), 1);
@@ -177,7 +199,7 @@ fn no_export_takes_over_a_foreign_service() {
     cluster.add_service("bank/ledger", &service_spec());
     cluster.view = held(2, vec![ViewItem::Import(import("bank/ledger", Vec::new()))]);
     let (config, reports) = cluster.resolve();
-    assert!(reports[0].health == ForeignHealth::Degraded && reports[0].message.contains("hides the import"));
+    assert!(reports[1].health == ForeignHealth::Degraded && reports[1].message.contains("hides the import"));
     let build = |before: &SharedProxyConfig, foreign: ForeignConfig| {
         let (catalog, verdicts, foreign) = (&Arc::default(), &Arc::default(), &Arc::new(foreign));
         let inputs =
@@ -190,7 +212,11 @@ fn no_export_takes_over_a_foreign_service() {
         with_mesh.peers[&name::<ClusterName>("legacy")].bundle.is_none(),
         "an older proxy would treat the mesh as a member"
     );
-    let without = build(&with_mesh, ForeignConfig::default());
+    let mut invalid = TestCluster::new();
+    invalid.add_service("bank/ledger", &with(service_spec(), "mesh", json!("typo")));
+    let refused = build(&with_mesh, invalid.resolve().0);
+    assert!(refused.outbound.is_empty(), "the import takes the place of a refused ForeignService");
+    let without = build(&refused, ForeignConfig::default());
     assert!(
         without.outbound[&name::<ServiceKey>("bank/ledger")].foreign.is_none()
             && !without.peers.contains_key(&name::<ClusterName>("legacy"))
@@ -230,6 +256,10 @@ fn refused_bundle_leaves_the_last_one_and_an_empty_one_ends_trust() {
     assert!(record.update(&endpoint, &bundle(&[&first], 6), true, now).unwrap_err().contains("root key"));
     assert_eq!(record, last);
     assert!(record.is_of(&spec) && !record.is_of(&followed(&second, LEDGER).0), "editing roots starts anew");
+    assert!(
+        !record.is_of(&followed(&first, "spiffe://legacy.example/another").0),
+        "so does another endpoint"
+    );
     record.update(&endpoint, &bundle(&[], 6), false, now).unwrap();
     let trust = record.trust(&spec, &endpoint, None, now);
     assert!(trust.roots.roots.is_empty() && trust.health == ForeignHealth::Untrusted, "{trust:?}");
@@ -277,7 +307,7 @@ fn roots_of_an_endpoint_in_another_domain_vouch_for_no_workload() {
 
 #[test]
 fn stored_format_1_is_read_and_written() {
-    let stored = r#"{"version":1,"meshes":{"legacy":{"seed":"00","roots":["AQ=="],"sequence":7,"refreshHintS":60,"fetched":true,"confirmedAtMs":5}}}"#;
+    let stored = r#"{"version":1,"meshes":{"legacy":{"specHash":"00","roots":["AQ=="],"sequence":7,"refreshHintS":60,"fetched":true,"confirmedAtMs":5}}}"#;
     assert_eq!(trust::encode(&trust::decode(stored.as_bytes()).unwrap()).unwrap(), stored.as_bytes());
     assert!(trust::decode(stored.replace(":1,", ":2,").as_bytes()).unwrap_err().contains("version 2"));
 }

@@ -29,8 +29,8 @@ const INTERVALS_BEFORE_WARNING: u64 = 3;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BundleRecord {
-    /// The hash of the trust domain and the roots in the object. With another hash the record starts anew.
-    seed: String,
+    /// The hash of the trust domain, the endpoint and the roots in the object. With another hash the record starts anew.
+    spec_hash: String,
     /// The roots, each in base64.
     roots: Vec<String>,
     /// The highest sequence number so far.
@@ -93,10 +93,15 @@ pub fn decode(bytes: &[u8]) -> Result<BundleRecords, String> {
     Ok(meshes.into_iter().filter_map(|(name, record)| Some((name.parse().ok()?, record))).collect())
 }
 
-fn seed(spec: &ForeignMeshSpec) -> String {
-    HEXLOWER.encode(&sealane_trust::sha256(
-        &[spec.trust_domain.as_str().as_bytes(), &spec.roots.concat()].concat(),
-    ))
+fn spec_hash(spec: &ForeignMeshSpec) -> String {
+    let url = spec.endpoint.as_ref().map(|endpoint| endpoint.url.as_str()).unwrap_or_default();
+    let id = spec
+        .endpoint
+        .as_ref()
+        .and_then(|endpoint| Some(endpoint.id.as_ref()?.to_string()))
+        .unwrap_or_default();
+    let source = format!("{} {url} {id} ", spec.trust_domain);
+    HEXLOWER.encode(&sealane_trust::sha256(&[source.as_bytes(), &spec.roots.concat()].concat()))
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -109,7 +114,7 @@ impl BundleRecord {
     pub fn first(spec: &ForeignMeshSpec, now: Millis) -> Self {
         let roots = spec.first_roots().iter().map(|root| BASE64.encode(root)).collect();
         BundleRecord {
-            seed: seed(spec),
+            spec_hash: spec_hash(spec),
             roots,
             sequence: None,
             refresh_hint_s: None,
@@ -118,10 +123,10 @@ impl BundleRecord {
         }
     }
 
-    /// Whether the record descends from this spec's trust domain and roots.
+    /// Whether the record descends from this spec's trust domain, endpoint and roots.
     #[must_use]
     pub fn is_of(&self, spec: &ForeignMeshSpec) -> bool {
-        self.seed == seed(spec)
+        self.spec_hash == spec_hash(spec)
     }
 
     fn roots(&self) -> Vec<Vec<u8>> {

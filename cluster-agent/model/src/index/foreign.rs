@@ -3,8 +3,8 @@
 
 use super::policy::SystemNamespace;
 use super::{FieldError, describe_parse_error, millis, name_of, namespace_of, non_empty};
-use crate::catalog::is_protocol;
 use crate::condition::Condition;
+use crate::label_syntax::is_protocol;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
@@ -151,7 +151,7 @@ impl ForeignMeshSpec {
         let roots = roots.transpose().map_err(|error| FieldError::new("spec.bundle.roots", error))?;
         let (roots, endpoint) = (roots.unwrap_or_default().roots, bundle.endpoint()?);
         if roots.is_empty() && endpoint.as_ref().is_none_or(|endpoint| endpoint.id.is_some()) {
-            let reason = "is missing: only a url without an endpointID needs no roots";
+            let reason = "is missing. Only a bundle endpoint with the profile https_web needs no roots";
             return Err(FieldError::new("spec.bundle.roots", reason));
         }
         Ok(ForeignMeshSpec {

@@ -33,7 +33,7 @@ impl ImportFacts {
         service: &ServiceKey,
         before: Option<&Self>,
     ) -> Option<Self> {
-        let (import, own) = (config.cached_view.import(service)?, &config.own.cluster);
+        let (import, own) = (config.import(service)?, &config.own.cluster);
         let sent =
             import.routing.as_ref().filter(|r| r.cluster != *own && import.clusters.contains(&r.cluster));
         let received = sent.map(|sent| match before.and_then(|before| before.received.as_ref()) {

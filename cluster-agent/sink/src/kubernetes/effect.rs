@@ -34,7 +34,7 @@ pub enum SinkEffect {
         endpoints_move: bool,
     },
     /// Check whether a conflicting unmanaged object still exists. No watch covers it.
-    CheckForeign(ObjectKey),
+    CheckUnmanaged(ObjectKey),
     /// Reports how an object that another writer keeps changing differs from this pending apply. Writes nothing.
     Compare(ApplyRequest),
     /// Record an Event.
@@ -79,7 +79,7 @@ impl SinkEffect {
         match self {
             SinkEffect::Apply(apply) => Some(apply.target()),
             SinkEffect::Delete { key, .. } => Some((key.clone(), ObjectPart::Main)),
-            SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) | SinkEffect::RecordEvent(_) => None,
+            SinkEffect::CheckUnmanaged(_) | SinkEffect::Compare(_) | SinkEffect::RecordEvent(_) => None,
         }
     }
 
@@ -89,7 +89,7 @@ impl SinkEffect {
         match self {
             SinkEffect::Apply(apply) => Some(apply.content),
             SinkEffect::Delete { .. }
-            | SinkEffect::CheckForeign(_)
+            | SinkEffect::CheckUnmanaged(_)
             | SinkEffect::Compare(_)
             | SinkEffect::RecordEvent(_) => None,
         }
@@ -100,7 +100,7 @@ impl SinkEffect {
     #[must_use]
     pub fn waits_for(&self, unwritten: &BTreeSet<WriteTarget>) -> bool {
         match self {
-            SinkEffect::Apply(_) | SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) => false,
+            SinkEffect::Apply(_) | SinkEffect::CheckUnmanaged(_) | SinkEffect::Compare(_) => false,
             SinkEffect::Delete { endpoints_move, .. } => {
                 *endpoints_move
                     && unwritten

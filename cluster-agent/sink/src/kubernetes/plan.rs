@@ -144,7 +144,7 @@ impl ServicePlanner<'_> {
         let key = self.key(SinkKind::Import, self.service.name.as_str());
         let observed = self.observed;
         let current = observed.import();
-        if let Some(message) = self.foreign_conflict(&key) {
+        if let Some(message) = self.unmanaged_conflict(&key) {
             if let Some(current) = current {
                 self.record_event(&key, current, true, "ForeignObject", message.clone());
             }
@@ -176,20 +176,23 @@ impl ServicePlanner<'_> {
 
     /// The conflict message if an unmanaged object has this key, whatever its labels. Schedules a recheck for one that no
     /// watch covers.
-    fn foreign_conflict(&mut self, key: &ObjectKey) -> Option<String> {
-        if let Some(ObjectOwnership::Foreign(writers)) =
+    fn unmanaged_conflict(&mut self, key: &ObjectKey) -> Option<String> {
+        if let Some(ObjectOwnership::Unmanaged(writers)) =
             self.observed.objects.get(key).map(|current| &current.owner)
         {
-            return Some(foreign_object_message(key, writers));
+            return Some(unmanaged_object_message(key, writers));
         }
         let writers = self.feedback.foreign.get(key)?;
-        self.effects.push(SinkEffect::CheckForeign(key.clone()));
-        Some(foreign_object_message(key, writers))
+        self.effects.push(SinkEffect::CheckUnmanaged(key.clone()));
+        Some(unmanaged_object_message(key, writers))
     }
 
     /// The observed derived Service, unless it is missing or another writer created it.
     fn derived(&self, key: &ObjectKey) -> Option<&'_ ObservedObject> {
-        self.observed.objects.get(key).filter(|current| !matches!(current.owner, ObjectOwnership::Foreign(_)))
+        self.observed
+            .objects
+            .get(key)
+            .filter(|current| !matches!(current.owner, ObjectOwnership::Unmanaged(_)))
     }
 
     /// Sets the `Ready` condition of an otherwise ready import to false if its writes are rejected, mutated by admission, or
@@ -235,7 +238,7 @@ impl ServicePlanner<'_> {
         if headless || readiness.families.is_empty() {
             return None;
         }
-        self.conflict = self.foreign_conflict(key);
+        self.conflict = self.unmanaged_conflict(key);
         if self.conflict.is_some() {
             return None;
         }
@@ -313,7 +316,7 @@ impl ServicePlanner<'_> {
     /// Plans one slice.
     fn slice(&mut self, slice: DesiredSlice, owner: &Value) {
         let (observed, key) = (self.observed, self.key(SinkKind::Slice, &slice.name));
-        if let Some(message) = self.foreign_conflict(&key) {
+        if let Some(message) = self.unmanaged_conflict(&key) {
             self.conflict.get_or_insert(message);
             return;
         }
@@ -538,7 +541,7 @@ fn differs(current: &ObservedObject, condition: &Condition) -> bool {
     !current.conditions.iter().any(same)
 }
 
-pub(super) fn foreign_object_message(key: &ObjectKey, writers: &[String]) -> String {
+pub(super) fn unmanaged_object_message(key: &ObjectKey, writers: &[String]) -> String {
     let writers = if writers.is_empty() { "others".to_owned() } else { writers.join(", ") };
     format!("{key} was made by {writers}; it is not taken over: remove or rename it")
 }

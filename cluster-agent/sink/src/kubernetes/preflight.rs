@@ -197,7 +197,7 @@ async fn known_families(client: &Client) -> Result<Vec<IpFamily>, SinkRequestErr
 /// because any exporter can write anything into them.
 pub(super) fn other_controller(observed: &ObservedObjects) -> Result<(), SinkPreflightError> {
     let is_foreign_import = |(key, seen): &(&ObjectKey, &ObservedObject)| {
-        key.kind == SinkKind::Import && matches!(seen.owner, ObjectOwnership::Foreign(_))
+        key.kind == SinkKind::Import && matches!(seen.owner, ObjectOwnership::Unmanaged(_))
     };
     for (key, seen) in observed.objects().filter(is_foreign_import) {
         if let Some(writer) = seen.controllers().next() {

@@ -13,7 +13,7 @@ use super::events::{EventRateLimiter, SharedEventRateLimiter};
 use super::invalid_names::MisnamedExports;
 use super::messages::service_problem;
 use super::metrics::{SinkGauges, SinkMetrics};
-use super::plan::{IP_FAMILY_NOT_SUPPORTED, WriteFeedback, foreign_object_message};
+use super::plan::{IP_FAMILY_NOT_SUPPORTED, WriteFeedback, unmanaged_object_message};
 use super::timers::KeyedTimers;
 use super::writer::{EffectOutcome, ReconcileResult};
 use retry::WriteBackoffs;
@@ -36,7 +36,7 @@ const MAX_CONCURRENT_RECONCILES: usize = 16;
 /// The initial and maximum backoff after a service fails to reconcile.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
 /// How often to recheck a conflicting unmanaged object that no watch covers.
-const FOREIGN_OBJECT_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+const UNMANAGED_OBJECT_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How long an address may be denied before it counts as taken by another Service. The API server reports a deleted Service
 /// before it frees the address.
 const ADDRESS_RELEASE_GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -237,7 +237,7 @@ impl SinkReconciler {
         for service in services {
             let instances = || self.observed.instances(service);
             let foreign_service = || self.observed.get(&ObjectKey::of_service(SinkKind::Service, service));
-            let is_own = |seen: &&ObservedObject| !matches!(seen.owner, ObjectOwnership::Foreign(_));
+            let is_own = |seen: &&ObservedObject| !matches!(seen.owner, ObjectOwnership::Unmanaged(_));
             let assigned = foreign_service().filter(is_own).or_else(|| self.observed.import(service));
             let assigned = assigned
                 .map(|import| AssignedAddresses { instances: instances(), ..assigned_addresses(import) });
@@ -282,15 +282,15 @@ impl SinkReconciler {
                     if let Some(answered) = self.listing.get_mut(&found.0.kind) {
                         answered.insert(found.0.clone());
                     }
-                    self.clear_foreign(&service, &found.0);
+                    self.clear_unmanaged(&service, &found.0);
                     self.put(*found);
                 }
                 EffectOutcome::Deleted(key) => {
-                    self.clear_foreign(&service, &key);
+                    self.clear_unmanaged(&service, &key);
                     self.on_deleted(&key);
                     self.dirty.insert(service.clone());
                 }
-                EffectOutcome::Foreign(key, writers) => {
+                EffectOutcome::Unmanaged(key, writers) => {
                     let foreign = &mut self.feedback.entry(service.clone()).or_default().foreign;
                     if foreign.get(&key) != Some(&writers) {
                         tracing::warn!(
@@ -299,7 +299,7 @@ impl SinkReconciler {
                         );
                         foreign.insert(key, writers);
                     }
-                    self.rechecks.set(service.clone(), now + FOREIGN_OBJECT_RECHECK_INTERVAL);
+                    self.rechecks.set(service.clone(), now + UNMANAGED_OBJECT_RECHECK_INTERVAL);
                     self.dirty.insert(service.clone());
                 }
                 EffectOutcome::AddressDenied(addresses) => {
@@ -374,7 +374,7 @@ impl SinkReconciler {
     }
 
     /// Records that an object no longer conflicts.
-    fn clear_foreign(&mut self, service: &ServiceKey, key: &ObjectKey) {
+    fn clear_unmanaged(&mut self, service: &ServiceKey, key: &ObjectKey) {
         let foreign = self.feedback.get_mut(service).map(|feedback| &mut feedback.foreign);
         if foreign.is_some_and(|foreign| foreign.remove(key).is_some()) {
             self.dirty.insert(service.clone());
@@ -426,7 +426,7 @@ impl SinkReconciler {
     /// The number of managed objects, the conflicting unmanaged objects, and the first error.
     pub(super) fn status(&self) -> (usize, Vec<String>, Option<String>) {
         let feedback = self.feedback.values().flat_map(|feedback| &feedback.foreign);
-        let foreign = feedback.map(|(key, writers)| foreign_object_message(key, writers));
+        let foreign = feedback.map(|(key, writers)| unmanaged_object_message(key, writers));
         let unavailable = self.unavailable.iter().next();
         let unavailable = unavailable.map(|(kind, error)| format!("cannot read {}s: {error}", kind.as_str()));
         let failed = || self.retries.values().next().map(|wait| wait.error.clone());

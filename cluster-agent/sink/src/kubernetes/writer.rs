@@ -27,7 +27,7 @@ pub(super) enum EffectOutcome {
     /// An object no longer exists.
     Deleted(ObjectKey),
     /// An unmanaged object has the key of a desired one.
-    Foreign(ObjectKey, Vec<String>),
+    Unmanaged(ObjectKey, Vec<String>),
     /// The API server refuses to give a derived Service its previous addresses, at least for now.
     AddressDenied(Vec<IpAddr>),
     /// The write conflicted: the object changed after the agent last observed it. The preceding `EffectOutcome` has the
@@ -114,7 +114,7 @@ impl SinkEffectExecutor {
                     let preconditions = Preconditions { uid: Some(uid), resource_version: Some(version) };
                     self.delete(key, preconditions, &mut outcomes).await
                 }
-                SinkEffect::CheckForeign(key) => {
+                SinkEffect::CheckUnmanaged(key) => {
                     self.check_owner(&(key, ObjectPart::Main), &mut outcomes).await
                 }
                 SinkEffect::Compare(apply) => self.compare(&apply, &mut outcomes).await,
@@ -332,11 +332,11 @@ fn classify_existing(key: &ObjectKey, object: LenientObject) -> EffectOutcome {
         // Return an unmanaged ServiceImport as an observed object, like a managed one: the planner handles that conflict
         // itself.
         Some(found)
-            if key.kind == SinkKind::Import || !matches!(found.2.owner, ObjectOwnership::Foreign(_)) =>
+            if key.kind == SinkKind::Import || !matches!(found.2.owner, ObjectOwnership::Unmanaged(_)) =>
         {
             EffectOutcome::Observed(Box::new(found))
         }
-        _ => EffectOutcome::Foreign(key.clone(), writers),
+        _ => EffectOutcome::Unmanaged(key.clone(), writers),
     }
 }
 

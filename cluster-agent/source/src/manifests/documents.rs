@@ -499,7 +499,8 @@ impl DocumentHeader {
             }
             (_, kind) if self.resembles_policy() => {
                 let reason = format!(
-                    "{kind:?} is not a kind that the agent reads; a policy is a sealane.dev/v1alpha1 AccessPolicy"
+                    "{kind:?} is not a kind that the agent reads; a policy is a sealane.dev/v1alpha1 AccessPolicy. \
+                     That group also has TrafficPolicy, ForeignMesh and ForeignService"
                 );
                 return Err(FieldError::new("kind", reason));
             }

@@ -2,8 +2,10 @@
 
 use super::calls::{FailureImpact, FailureIndex, ReportedFailure};
 use super::context::{DiagnosisContext, is_served};
+use super::foreign;
 use super::formatting::{join_nonempty, list, quote_untrusted};
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
+use crate::diagnostics::foreign::ForeignKind;
 use crate::diagnostics::summary::CallFailureReason;
 use crate::identity::ClusterId;
 use crate::name::{ClusterName, ServiceKey};
@@ -52,7 +54,9 @@ pub(super) fn find<'a>(context: &DiagnosisContext<'a>, calls: &mut FailureIndex<
             continue;
         }
         problems.push(match reason {
-            CallFailureReason::NotAllowed => caller_denied_problem(service, cluster, &group, &impact),
+            CallFailureReason::NotAllowed => {
+                caller_denied_problem(context, service, cluster, &group, &impact)
+            }
             _ => application_problem(context, (service, cluster, reason), &group, &impact),
         });
     }
@@ -132,6 +136,7 @@ fn application_problem(
 }
 
 fn caller_denied_problem(
+    context: &DiagnosisContext<'_>,
     service: &ServiceKey,
     cluster: &ClusterName,
     calls: &[ReportedFailure<'_>],
@@ -141,6 +146,10 @@ fn caller_denied_problem(
     let why = list(why.into_iter().filter(|why| !why.is_empty()).map(quote_untrusted));
     let why = if why.is_empty() { why } else { format!(": {why}") };
     let from = impact.callers().next().unwrap_or(cluster);
+    let annotation = match foreign::has_report(context, cluster, ForeignKind::Export, service) {
+        true => ". A foreign caller must also be in the export's `sealane.dev/foreign-callers`",
+        false => "",
+    };
     Problem {
         code: Code::CallerNotAllowed,
         severity: ProblemSeverity::Warning,
@@ -150,7 +159,7 @@ fn caller_denied_problem(
         message: format!("{cluster} refuses callers of {service}{why}"),
         next_step: format!(
             "run `sealane explain {service} --from {from}`: it lists the callers and the AccessPolicies. \
-             If the callers should have access, add them to a rule"
+             If the callers should have access, add them to a rule{annotation}"
         ),
     }
 }

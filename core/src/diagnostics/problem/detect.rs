@@ -19,6 +19,7 @@ use std::cmp::Reverse;
 pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     let context = DiagnosisContext::new(facts);
     let mut calls = FailureIndex::of(&context);
+    let foreign = foreign::find(&context, &mut calls);
     let causes = root_causes::find(&context);
     let mut problems = servers::find(&context);
     problems.extend(clusters::find(&context, &mut calls));
@@ -36,7 +37,7 @@ pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
     problems.extend(unexplained_calls::find(&context, &calls));
     root_causes::absorb(&context, causes, &mut problems);
     problems.extend(error_rates::find(&context, &calls, &problems));
-    problems.extend(foreign::find(&context));
+    problems.extend(foreign);
     problems.extend(undeclared_http::find(&context));
     problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
     problems.sort_by(|one, other| rank(one, &calls).cmp(&rank(other, &calls)));

@@ -1,14 +1,24 @@
 //! Problems of foreign meshes, and of the services that call or admit them.
 
+use super::calls::FailureIndex;
 use super::context::DiagnosisContext;
 use super::formatting::quote_untrusted;
 use super::{AffectedObject, Code, Problem};
 use crate::diagnostics::foreign::{ForeignKind, ForeignReport};
-use crate::name::ClusterName;
+use crate::diagnostics::summary::CallFailureReason;
+use crate::name::{ClusterName, ServiceKey};
 
-pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
+pub(super) fn find(context: &DiagnosisContext<'_>, calls: &mut FailureIndex<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (cluster, summary, _) in context.summaries() {
+        // An unusable ForeignService explains why its callers have no upstream.
+        let unusable =
+            |report: &&ForeignReport| report.kind == ForeignKind::Service && !report.health.is_usable();
+        for report in summary.foreign.iter().filter(unusable) {
+            calls.take_of(&report.object, |call| {
+                *call.reporter == cluster.name && call.failure.reason == CallFailureReason::NoHealthyUpstream
+            });
+        }
         let meshes = || summary.foreign.iter().filter(|report| report.kind == ForeignKind::Mesh);
         // An unusable mesh is the root cause for the services that name it.
         let is_consequence = |report: &ForeignReport| {
@@ -20,6 +30,18 @@ pub(super) fn find(context: &DiagnosisContext<'_>) -> Vec<Problem> {
         problems.extend(causes.filter_map(|report| problem(&cluster.name, report)));
     }
     problems
+}
+
+/// Whether a cluster reports this object.
+pub(super) fn has_report(
+    context: &DiagnosisContext<'_>,
+    cluster: &ClusterName,
+    kind: ForeignKind,
+    object: &ServiceKey,
+) -> bool {
+    let own = context.summaries().filter(|(reporter, ..)| reporter.name == *cluster);
+    own.flat_map(|(_, summary, _)| &summary.foreign)
+        .any(|report| report.kind == kind && report.object == *object)
 }
 
 fn problem(cluster: &ClusterName, report: &ForeignReport) -> Option<Problem> {
@@ -37,7 +59,9 @@ fn problem(cluster: &ClusterName, report: &ForeignReport) -> Option<Problem> {
         ForeignKind::Export => (Code::ForeignServiceFailing, service, format!("foreign callers of {object}")),
     };
     let next_step = match report.kind {
-        ForeignKind::Mesh => "check the ForeignMesh and its bundle endpoint: `sealane mesh add` tests both",
+        ForeignKind::Mesh => {
+            "run `sealane mesh add` with the mesh's current roots: it tests the endpoint, and writes the object anew"
+        }
         ForeignKind::Service => "change the ForeignService, or the object that the message names",
         ForeignKind::Export => {
             "correct `sealane.dev/foreign-callers`, or add the mesh with `sealane mesh add`"

@@ -3,9 +3,11 @@
 
 use super::calls::{FailureImpact, FailureIndex, MIN_BROKEN_CALLS, ReportedFailure};
 use super::context::DiagnosisContext;
+use super::foreign;
 use super::formatting::{join_nonempty, list, quote_untrusted};
 use super::{AffectedObject, Code, Problem, ProblemSeverity};
 use crate::compute::report::NotImportedReason;
+use crate::diagnostics::foreign::ForeignKind;
 use crate::diagnostics::summary::{CallFailureReason, ConnectionSide};
 use crate::name::{ClusterName, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,6 +107,11 @@ fn problem(
             "correct the EndpointSlice, or the Pod: no pod has the address {stray}. Use --allow-endpoints only for an endpoint \
              that is no pod"
         ),
+        Some(from) if foreign::has_report(context, from, ForeignKind::Service, service) => {
+            format!(
+                "run `sealane check {service} --from {from}`: it names the first broken step of a call to this ForeignService"
+            )
+        }
         Some(from) => format!(
             "run `sealane explain {service} --from {from}`: it shows every endpoint and gateway, and why \
              it is used or not"

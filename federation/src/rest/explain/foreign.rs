@@ -21,7 +21,8 @@ pub(super) fn add<'a>(
     {
         let mesh = own(ForeignKind::Mesh).filter(|(_, mesh)| mesh.mesh == report.mesh);
         explanation.foreign.extend([called].into_iter().chain(mesh).map(to_api));
-        if report.health != ForeignHealth::NotAccepted {
+        // A refused one may have lost its name to a Service, which may be exported.
+        if report.health != ForeignHealth::NotAccepted || explanation.exports.is_empty() {
             (explanation.imported, explanation.not_imported) = (false, None);
             (explanation.ready, explanation.reach) = (Some(report.health.is_usable()), Vec::new());
             (explanation.exports, explanation.decisions, explanation.conflicts) = Default::default();

@@ -35,7 +35,19 @@ pub(crate) async fn page(client: PageApiClient, Path(name): Path<String>) -> Res
         client.fetch::<Problems>("problems"),
         client.fetch::<Traffic>(&traffic)
     );
-    let OneCluster { freshness, cluster, foreign } = found?;
+    let OneCluster { freshness, cluster, foreign, .. } = match found {
+        Ok(found) => found,
+        Err(error) => {
+            let is_of_mesh = |object: &ForeignObject| object.mesh.as_ref() == Some(&name);
+            return super::foreign::page_instead_of(
+                error,
+                &client,
+                format!("Foreign mesh {name}"),
+                is_of_mesh,
+            )
+            .await;
+        }
+    };
     let content = render(&ClusterPageData { cluster, foreign, problems, traffic }, clock::now());
     Ok(HtmlPage {
         title: format!("Cluster {name}"),
@@ -62,7 +74,7 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
         }
         (agent(it, now))
         (connectivity(it, now))
-        @if !answers.foreign.is_empty() { (foreign_meshes(&answers.foreign)) }
+        @if !answers.foreign.is_empty() { (super::foreign::section(&answers.foreign)) }
         @match &answers.traffic {
             Ok(found) if found.pairs.is_empty() => { p { "No calls to or from other clusters in the last minute." } }
             Ok(found) => {
@@ -78,25 +90,6 @@ pub(crate) fn render(answers: &ClusterPageData, now: Millis) -> Markup {
                 a href={ "/ui/what-if" (query([("cluster_down", Some(name))])) } { "What if this cluster were down?" }
                 " · "
                 a href={ "/ui/history" (query([("cluster", Some(name))])) } { "History" }
-            }
-        }
-    }
-}
-
-fn foreign_meshes(objects: &[ForeignObject]) -> Markup {
-    let level = |object: &ForeignObject| match object.state.as_str() {
-        "Ready" => HealthLevel::Good,
-        "Degraded" => HealthLevel::Warning,
-        _ => HealthLevel::Bad,
-    };
-    html! {
-        section aria-labelledby="foreign" {
-            h2 #foreign { "Foreign meshes" }
-            dl {
-                @for object in objects {
-                    dt { (object.kind) " " (object.name) }
-                    dd { (status_badge(level(object), &object.state)) " " (object.message) }
-                }
             }
         }
     }

@@ -11,6 +11,7 @@ use layout::{GraphEdge, GraphNode, NodeKey, ServiceGraph};
 use maud::{Markup, html};
 use sealane_api::Problems;
 use sealane_api::requests::Requests;
+use sealane_core::diagnostics::problem::Code;
 use serde::Deserialize;
 
 /// The most edges on the page. Those with failures come first, then the busiest.
@@ -120,7 +121,9 @@ fn node(key: &NodeKey<'_>, node: &GraphNode, problems: &Problems) -> Markup {
         let subject = &problem.subject;
         key.is_service
             && subject.name == key.name
-            && subject.cluster.as_deref().is_none_or(|name| Some(name) == key.cluster)
+            // The node of a ForeignService is in the band of its mesh.
+            && (subject.cluster.as_deref().is_none_or(|name| Some(name) == key.cluster)
+                || problem.code == Code::ForeignServiceFailing.as_str())
     });
     let level = problem.map_or(HealthLevel::Good, |problem| super::problems::health(problem.severity));
     let level = level.min(health(node.failures, node.requests));
@@ -129,9 +132,11 @@ fn node(key: &NodeKey<'_>, node: &GraphNode, problems: &Problems) -> Markup {
         (None, true) => format!("{} of {} failed", node.failures, node.requests),
         (None, false) => "caller".to_owned(),
     };
-    let short: String = match key.name.chars().count() > MAX_NAME_CHARS {
-        true => key.name.chars().take(MAX_NAME_CHARS - 1).chain(['…']).collect(),
-        false => key.name.to_owned(),
+    let short: String = match key.name.chars().count().saturating_sub(MAX_NAME_CHARS) {
+        0 => key.name.to_owned(),
+        _ if key.is_service => key.name.chars().take(MAX_NAME_CHARS - 1).chain(['…']).collect(),
+        // The names of callers differ at their end.
+        excess => ['…'].into_iter().chain(key.name.chars().skip(excess + 1)).collect(),
     };
     let shape = html! {
         title { (key.name) ": " (note) }

@@ -73,7 +73,7 @@ pub(crate) async fn page(
                 && !(details.points.is_empty() && edges.rows.is_empty()) =>
         {
             let content = html! {
-                p { "No cluster exports this service. It is called within clusters." }
+                p { "No cluster exports this service. It is called within clusters, or is a ForeignService." }
                 (problems::for_subject(&problems, |it| it.subject.kind == "service" && it.subject.name == title, clock::now()))
                 (requests::of_service(details, &edges.rows))
             };
@@ -84,7 +84,13 @@ pub(crate) async fn page(
                 content,
             });
         }
-        (service, _) => service?,
+        (Err(error), _) => {
+            return super::foreign::page_instead_of(error, &client, title.clone(), |object| {
+                object.name == title
+            })
+            .await;
+        }
+        (Ok(service), _) => service,
     };
     let answers = ServicePageData { service, problems, traffic, requests, explanation };
     let content = render(&answers, from, clock::now());

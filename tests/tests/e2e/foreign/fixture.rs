@@ -143,7 +143,8 @@ impl ForeignLab {
     }
 
     pub(super) fn apply(&self, kind: &str, name: &str, spec: &Value) -> Result<()> {
-        let metadata = json!({"name": name, "namespace": "shop"});
+        let metadata =
+            json!({"name": name, "namespace": if kind == "ForeignMesh" { "sealane-system" } else { "shop" }});
         let object =
             json!({"apiVersion": "sealane.dev/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec});
         self.cluster.apply(name, &object.to_string())

@@ -33,12 +33,16 @@ fn only_named_foreign_callers_are_admitted() {
             ensure_refused(call(&[("as", id), SEALANE_ALPN]).await)?;
         }
         ensure_refused(call(&[SEALANE_ALPN]).await)?;
-        let agent = ("agent", "spiffe://east.sealane.local/sealane/agent");
-        for id in [CLIENT, LEDGER] {
-            ensure_refused(
-                peer.call(east.cluster.agent_listen(), agent, &[("as", id), ("alpn", "h2")]).await,
-            )?;
+        for (listener, id) in [
+            (east.cluster.agent_listen(), CLIENT),
+            (east.cluster.agent_listen(), LEDGER),
+            (east.federation.servers[0].status, LEDGER),
+            (east.federation.servers[0].status, "spiffe://sealane.local/admin/root"),
+        ] {
+            peer.connect(listener, "any", &[("as", id)]).await?;
+            ensure_refused(peer.run("request", &[]).await)?;
         }
+        own_bundle_is_refused_under_another_domain(&east).await?;
 
         let admits = async |expected: bool| {
             eventually(&format!("the caller is admitted: {expected}"), async || match expected {
@@ -53,7 +57,7 @@ fn only_named_foreign_callers_are_admitted() {
         east.apply(
             "AccessPolicy",
             "policy",
-            &json!({"rules": [{"identities": [LEDGER], "methods": ["GET"]}]}),
+            &json!({"rules": [{"http": {"identities": [LEDGER], "ports": [8080], "methods": ["GET"]}}]}),
         )?;
         admits(true).await?;
         east.cluster.apply("echo.export", &manifests::export("shop", "echo"))?;
@@ -66,6 +70,14 @@ fn only_named_foreign_callers_are_admitted() {
         )
         .await
     });
+}
+
+async fn own_bundle_is_refused_under_another_domain(east: &ForeignLab) -> Result<()> {
+    let setup = east.show(&["--for", "spire", "--bundle-url", &east.bundle_url]).await?;
+    let endpoint = &setup["endpoint"];
+    let bundle = json!({"url": setup["clusters"][0]["bundle_url"], "endpointID": endpoint["id"], "roots": endpoint["roots"]});
+    east.apply("ForeignMesh", "mirror", &json!({"trustDomain": "mirror.example", "bundle": bundle}))?;
+    east.wait_for_output("status", "the bundle holds a root key of this federation").await
 }
 
 #[test]
@@ -87,33 +99,36 @@ fn trust_ends_with_an_empty_bundle_or_a_deleted_mesh() {
         east.wait_for_output("status", "foreign-mesh-failing").await?;
         east.wait_for_output("status", "sequence number fell from 1 to 0").await?;
 
-        let connection = open_connection(&east).await?;
+        let connection = open_connections(&east, &peer).await?;
         peer.run("revoke", &[]).await?;
         fetch("2d").await?;
         east.wait_for_output("explain shop/ledger --from east", "the fetched bundle is empty").await?;
         ensure_no_trust(&east, &peer, connection).await?;
 
         east.add_mesh_with_roots(&roots, &[&gateway]).await?;
-        let connection = open_connection(&east).await?;
+        let connection = open_connections(&east, &peer).await?;
         east.cluster.remove("legacy")?;
         east.wait_for_output("status", "no accepted ForeignMesh legacy").await?;
         ensure_no_trust(&east, &peer, connection).await
     });
 }
 
-async fn open_connection(east: &ForeignLab) -> Result<KeepAliveConnection> {
+/// Opens a connection in each direction. The peer keeps its own.
+async fn open_connections(east: &ForeignLab, peer: &SpiffePeer) -> Result<KeepAliveConnection> {
     eventually("a connection is open", async || {
         let mut connection =
             KeepAliveConnection::open(east.cluster.pod("client")?.calls("shop/ledger:80")?).await?;
         connection.get_with_marker("first").await?;
+        peer.connect(east.cluster.gateway_address(), ECHO.0, &[]).await?;
+        ensure!(peer.run("request", &[]).await? == "200 OK" && peer.run("request", &[]).await? == "200 OK");
         Ok(connection)
     })
     .await
 }
 
 async fn ensure_no_trust(east: &ForeignLab, peer: &SpiffePeer, mut open: KeepAliveConnection) -> Result<()> {
-    eventually("the open connection ends", async || {
-        ensure!(open.get_with_marker("next").await.is_err());
+    eventually("the open connections end", async || {
+        ensure!(open.get_with_marker("next").await.is_err() && peer.run("request", &[]).await.is_err());
         ensure_refused(peer.call(east.cluster.gateway_address(), ECHO, &[]).await)
     })
     .await?;

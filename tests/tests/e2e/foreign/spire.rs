@@ -118,9 +118,9 @@ fn spire_calls_and_is_called_while_both_sides_change_roots() {
         .await?;
         let options = ["--for", "spire", "--bundle-url", &east.bundle_url];
         east.show(&options).await?;
-        spire
-            .run(&east.federation.sealane(&[&["mesh", "show", "legacy"], &options[..]].concat()).await?)
-            .await?;
+        let script = east.federation.sealane(&[&["mesh", "show", "legacy"], &options[..]].concat()).await?;
+        spire.run(&script).await?;
+        spire.run(&script).await.context("the second run")?;
         let (_agent, foreign) = spire.start_workload().await?;
         let own = east.start_workload_api_client(lab).await?;
         let calls = east.calls(&foreign, &own);

@@ -78,7 +78,7 @@ pub(crate) type ConditionCounts = BTreeMap<ConditionLabels, usize>;
 /// Updates the condition counts for metrics: adds (`true`) or subtracts the status conditions of a managed object or a
 /// ServiceExport.
 pub(crate) fn count(counts: &mut ConditionCounts, key: &ObjectKey, seen: &ObservedObject, added: bool) {
-    let is_foreign = key.kind != SinkKind::Export && matches!(seen.owner, ObjectOwnership::Foreign(_));
+    let is_foreign = key.kind != SinkKind::Export && matches!(seen.owner, ObjectOwnership::Unmanaged(_));
     if is_foreign {
         return;
     }

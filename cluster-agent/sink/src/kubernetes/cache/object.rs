@@ -117,7 +117,7 @@ pub enum ObjectOwnership {
     /// The agent applied the object, but its label was removed. It is still reconciled, but never deleted.
     Unlabelled,
     /// The agent did not apply the object. Holds the field managers that wrote it.
-    Foreign(Vec<String>),
+    Unmanaged(Vec<String>),
 }
 
 /// The observed state of an object in the API server.
@@ -335,7 +335,7 @@ fn owner(kind: SinkKind, meta: &ObjectMeta, entries: &[ManagedFieldsEntry]) -> O
         ObjectOwnership::Unlabelled
     } else {
         let writers: BTreeSet<String> = entries.iter().filter_map(|e| e.manager.clone()).collect();
-        ObjectOwnership::Foreign(writers.into_iter().collect())
+        ObjectOwnership::Unmanaged(writers.into_iter().collect())
     }
 }
 

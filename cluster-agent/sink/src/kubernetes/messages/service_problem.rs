@@ -4,7 +4,7 @@
 use crate::kubernetes::cache::by_service::ObservedObjects;
 use crate::kubernetes::cache::object::{ObjectKey, ObjectOwnership, ObjectPart, ObservedObject, SinkKind};
 use crate::kubernetes::plan::{
-    IP_FAMILY_NOT_SUPPORTED, WriteFeedback, foreign_object_message, refusal_message,
+    IP_FAMILY_NOT_SUPPORTED, WriteFeedback, refusal_message, unmanaged_object_message,
 };
 use crate::kubernetes::status_owner::StatusOwner;
 use sealane_agent_model::desired::{Condition, refusal, validities};
@@ -24,7 +24,7 @@ pub(crate) fn service_error(
             Some(seen) => import(service, seen, feedback),
             // No ServiceImport exists whose status could give the reason, so use the write results.
             None => feedback
-                .and_then(|feedback| feedback.import_refusal(service).or_else(|| feedback.blocking_error())),
+                .and_then(|feedback| feedback.import_refusal(service).or_else(|| feedback.import_error())),
         };
         why.map(|why| format!("{IMPORT_NOT_READY_PREFIX}{why}"))
     };
@@ -36,8 +36,8 @@ pub(crate) fn service_error(
 /// Why an import is not ready, for causes local to this cluster, which the federation's servers cannot know.
 fn import(service: &ServiceKey, seen: &ObservedObject, feedback: Option<&WriteFeedback>) -> Option<String> {
     match &seen.owner {
-        ObjectOwnership::Foreign(writers) => {
-            Some(foreign_object_message(&ObjectKey::of_service(SinkKind::Import, service), writers))
+        ObjectOwnership::Unmanaged(writers) => {
+            Some(unmanaged_object_message(&ObjectKey::of_service(SinkKind::Import, service), writers))
         }
         ObjectOwnership::Managed | ObjectOwnership::Unlabelled => {
             // An older ServiceImport CRD has no status conditions, so fall back to the errors from the agent's API writes.

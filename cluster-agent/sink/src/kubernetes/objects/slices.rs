@@ -256,7 +256,7 @@ fn number(base: &str, name: &str) -> Option<usize> {
 /// The endpoint addresses of the existing managed EndpointSlices in the group `base`, by slice index.
 fn existing_slices(observed: &ServiceObjects, base: &str) -> SliceAssignments {
     let managed =
-        observed.of(SinkKind::Slice).filter(|(_, seen)| !matches!(seen.owner, ObjectOwnership::Foreign(_)));
+        observed.of(SinkKind::Slice).filter(|(_, seen)| !matches!(seen.owner, ObjectOwnership::Unmanaged(_)));
     let numbered = managed.filter_map(|(key, seen)| Some((number(base, &key.name)?, seen)));
     numbered.map(|(number, seen)| (number, seen.addresses.iter().copied().collect())).collect()
 }

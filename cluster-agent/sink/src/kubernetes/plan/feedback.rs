@@ -1,7 +1,7 @@
 //! Feedback from API responses about one service, which its objects do not show.
 
 use super::super::effect::{WriteTarget, describe_target};
-use super::foreign_object_message;
+use super::unmanaged_object_message;
 use crate::kubernetes::cache::object::{ObjectKey, ObjectPart, SinkKind};
 use crate::kubernetes::messages::mutation::DriftReport;
 use sealane_agent_model::gateway_ports::GatewayPortMap;
@@ -44,7 +44,7 @@ impl WriteFeedback {
     }
 
     /// The message of a rejected write, or of a severe change to a managed object, that affects the import's clients.
-    pub(crate) fn blocking_error(&self) -> Option<String> {
+    pub(super) fn blocking_error(&self) -> Option<String> {
         let found = self.refused_writes.iter().find(|(target, _)| affects_clients(target));
         let mut altered =
             self.altered.iter().filter(|(target, altered)| affects_clients(target) && altered.severe);
@@ -63,7 +63,7 @@ impl WriteFeedback {
     /// The import's error, whether or not its status can show it.
     pub(crate) fn import_error(&self) -> Option<String> {
         let conflict =
-            || self.foreign.iter().next().map(|(key, writers)| foreign_object_message(key, writers));
+            || self.foreign.iter().next().map(|(key, writers)| unmanaged_object_message(key, writers));
         self.blocking_error().or_else(conflict)
     }
 

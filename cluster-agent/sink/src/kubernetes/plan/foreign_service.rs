@@ -14,7 +14,9 @@ impl ServicePlanner<'_> {
         let object = self.sources.common.catalog.foreign.services.get(self.service);
         let Some(uid) = object.and_then(|object| object.uid.as_ref()) else { return };
         let readiness = self.readiness(outbound, &key);
-        let (Some(family), None) = (readiness.families.first(), self.foreign_conflict(&key)) else { return };
+        let (Some(family), None) = (readiness.families.first(), self.unmanaged_conflict(&key)) else {
+            return;
+        };
         let current = observed.objects.get(&key);
         // The address of a hidden import is not taken over.
         let pinned = if current.is_some() { readiness.addresses.as_slice() } else { &[] };

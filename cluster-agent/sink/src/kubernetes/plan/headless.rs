@@ -88,7 +88,7 @@ impl ServicePlanner<'_> {
             if service.is_none() && route.gateways.is_empty() {
                 continue;
             }
-            if let Some(message) = self.foreign_conflict(&route.service) {
+            if let Some(message) = self.unmanaged_conflict(&route.service) {
                 self.conflict.get_or_insert(message);
                 continue;
             }

@@ -107,7 +107,7 @@ fn settle(
     for _ in 0..10 {
         let effects = plan_of(api, sources, setting, feedback);
         if !effects.iter().any(|e| {
-            !matches!(e, SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) | SinkEffect::RecordEvent(_))
+            !matches!(e, SinkEffect::CheckUnmanaged(_) | SinkEffect::Compare(_) | SinkEffect::RecordEvent(_))
         }) {
             return steps;
         }
@@ -134,7 +134,7 @@ fn short(effect: &SinkEffect) -> String {
             }
         }
         SinkEffect::Delete { key, .. } => format!("delete {}", key.kind.as_str()),
-        SinkEffect::CheckForeign(key) => format!("look at {}", key.kind.as_str()),
+        SinkEffect::CheckUnmanaged(key) => format!("look at {}", key.kind.as_str()),
         SinkEffect::Compare(apply) => format!("compare {}", apply.key.kind.as_str()),
         SinkEffect::RecordEvent(note) => format!("tell {}", note.reason),
     }

@@ -2,7 +2,7 @@
 
 use super::super::effect::{SinkEffect, WriteTarget};
 use super::super::plan::{PlanContext, WriteFeedback, plan};
-use super::{FOREIGN_OBJECT_RECHECK_INTERVAL, MAX_CONCURRENT_RECONCILES, SinkReconciler};
+use super::{MAX_CONCURRENT_RECONCILES, SinkReconciler, UNMANAGED_OBJECT_RECHECK_INTERVAL};
 use crate::kubernetes::cache::object::SinkKind;
 use crate::kubernetes::messages::conflict;
 use crate::kubernetes::objects::remote_networks;
@@ -80,15 +80,15 @@ impl SinkReconciler {
             effects = plan(sources, setting, service, &observed, feedback);
         }
         // Forget unmanaged objects that no longer conflict.
-        feedback.foreign.retain(|key, _| effects.contains(&SinkEffect::CheckForeign(key.clone())));
+        feedback.foreign.retain(|key, _| effects.contains(&SinkEffect::CheckUnmanaged(key.clone())));
         if self.rechecks.contains(service) {
-            effects.retain(|effect| !matches!(effect, SinkEffect::CheckForeign(_)));
+            effects.retain(|effect| !matches!(effect, SinkEffect::CheckUnmanaged(_)));
         } else if !feedback.foreign.is_empty() {
-            self.rechecks.set(service.clone(), now + FOREIGN_OBJECT_RECHECK_INTERVAL);
+            self.rechecks.set(service.clone(), now + UNMANAGED_OBJECT_RECHECK_INTERVAL);
         }
         // Some gateway ports could not be allocated. Poll, because no event signals that other services released theirs.
         if lacks_ports && !self.rechecks.contains(service) {
-            self.rechecks.set(service.clone(), now + FOREIGN_OBJECT_RECHECK_INTERVAL);
+            self.rechecks.set(service.clone(), now + UNMANAGED_OBJECT_RECHECK_INTERVAL);
         }
         for apply in self.write_backoffs.defer_effects(service, &mut effects, recheck_at, now) {
             let target = apply.target();

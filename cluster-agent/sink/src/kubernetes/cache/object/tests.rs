@@ -83,7 +83,7 @@ fn owned_digest_equals_applied_digest() {
     let seen = ObservedObject::of(SinkKind::Service, &meta(vec![kubectl]), &service());
     assert_eq!(
         seen.owner,
-        ObjectOwnership::Foreign(vec!["kubectl".to_owned()]),
+        ObjectOwnership::Unmanaged(vec!["kubectl".to_owned()]),
         "a label alone makes nothing ours"
     );
     let bare = ObjectMeta { labels: None, ..meta(vec![agent_entry()]) };

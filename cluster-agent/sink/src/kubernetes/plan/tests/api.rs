@@ -64,7 +64,7 @@ impl InMemoryApiServer {
     /// Executes an effect. Fails with the addresses that were denied.
     pub(super) fn execute(&mut self, effect: SinkEffect) -> Result<(), Vec<IpAddr>> {
         match effect {
-            SinkEffect::CheckForeign(_) | SinkEffect::Compare(_) => {}
+            SinkEffect::CheckUnmanaged(_) | SinkEffect::Compare(_) => {}
             SinkEffect::RecordEvent(note) => {
                 self.events.push((note.regarding.to_string(), format!("{}: {}", note.reason, note.message)))
             }

@@ -49,7 +49,7 @@ pub(super) fn round(
         }
         if let Some(key) = conflicting_object(api, &effect) {
             outcomes.push(match api.objects.contains_key(&key) {
-                true => EffectOutcome::Foreign(key, vec!["kubectl".to_owned()]),
+                true => EffectOutcome::Unmanaged(key, vec!["kubectl".to_owned()]),
                 false => EffectOutcome::Deleted(key),
             });
             unwritten.extend(target);
@@ -85,7 +85,7 @@ pub(super) fn round(
 /// the key that `effect` would create.
 fn conflicting_object(api: &InMemoryApiServer, effect: &SinkEffect) -> Option<ObjectKey> {
     match effect {
-        SinkEffect::CheckForeign(key) => Some(key.clone()),
+        SinkEffect::CheckUnmanaged(key) => Some(key.clone()),
         SinkEffect::Apply(apply)
             if apply.resource_version.is_none() && api.objects.contains_key(&apply.key) =>
         {
