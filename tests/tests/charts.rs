@@ -308,8 +308,11 @@ fn the_ports_of_the_charts_are_those_of_the_docs() -> Result<()> {
         return Ok(());
     }
     let mut rendered = BTreeSet::new();
-    let mut all =
-        objects(&render("sealane-federation", None, &[&["metrics.enabled=true"][..], WEB].concat())?)?;
+    let mut all = objects(&render(
+        "sealane-federation",
+        None,
+        &[&["metrics.enabled=true", "bundles.enabled=true"][..], WEB].concat(),
+    )?)?;
     all.extend(objects(&render("sealane-cluster", None, &[GATEWAY, "injection.enabled=true"])?)?);
     for object in &all {
         for container in containers(object) {

@@ -453,6 +453,28 @@ groups:
           description: >-
             These calls are balanced by connection, not by request. `sealane check` prints the patch that declares the ports.
           runbook_url: docs/troubleshoot/problems.md#undeclared-http
+      - alert: SealaneForeignMeshFailing
+        expr: >-
+          max(sealane_federation_problems{code="foreign-mesh-failing"}) > 0
+        for: 15m
+        labels: {severity: warning, code: foreign-mesh-failing}
+        annotations:
+          summary: >-
+            {{ $value }} ForeignMeshes are not accepted or not updated
+          description: >-
+            Calls with such a mesh fail now, or after its next change of roots. `sealane status` names the cause.
+          runbook_url: docs/troubleshoot/problems.md#foreign-mesh-failing
+      - alert: SealaneForeignServiceFailing
+        expr: >-
+          max(sealane_federation_problems{code="foreign-service-failing"}) > 0
+        for: 15m
+        labels: {severity: warning, code: foreign-service-failing}
+        annotations:
+          summary: >-
+            {{ $value }} services cannot call a foreign mesh or be called from it
+          description: >-
+            A ForeignService is not accepted, or an export names a trust domain that no ForeignMesh has. `sealane status` names the cause.
+          runbook_url: docs/troubleshoot/problems.md#foreign-service-failing
       - alert: SealaneJoinTokenExpired
         expr: >-
           max(sealane_federation_problems{code="join-token-expired"}) > 0
