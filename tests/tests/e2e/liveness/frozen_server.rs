@@ -9,9 +9,9 @@ use sealane_tests::faults::shim::in_lab_with;
 use sealane_tests::{LEASE_TTL, WAIT_TIMEOUT};
 use std::time::Instant;
 
-/// The maximum number of times that agents are restarted until some of them connect to a follower. Each attempt succeeds
-/// about one time in three.
-const MAX_RECONNECT_ATTEMPTS: usize = 30;
+/// The maximum number of times that agents are restarted until some of them connect to a follower. If the exporter's agent
+/// is connected to the leader, only about one attempt in eight succeeds.
+const MAX_RECONNECT_ATTEMPTS: usize = 120;
 
 /// A follower that serves agents' catalog sessions and view streams freezes. No lease lapses, and a cluster that dies then
 /// or later is withdrawn in time.
