@@ -39,10 +39,11 @@ reclaim() {
 
 claim='{.object.metadata.uid}|{.object.metadata.namespace}|{.object.metadata.name}|{.object.spec.storageClassName}'
 claim="$claim|{.object.spec.resources.requests.storage}|{.object.spec.accessModes[0]}|{.object.status.phase}"
-# A watch ends now and then, and with the API server.
+# Each watch lists all claims again, so its timeout retries a volume that could not be created.
 while :; do
   reclaim
-  kube get pvc --all-namespaces --watch --output-watch-events --output=jsonpath="{.type}|$claim{\"\n\"}" |
+  kube get pvc --all-namespaces --watch --output-watch-events --request-timeout=60s \
+    --output=jsonpath="{.type}|$claim{\"\n\"}" |
     while IFS='|' read -r event uid namespace name class size mode phase; do
       [ "$class" = standard ] || continue
       if [ "$event" = DELETED ]; then

@@ -175,6 +175,8 @@ impl<'a> StartingNode<'a> {
             format!("--kubeconfig={scheduler}"),
             format!("--bind-address={LOOPBACK}"),
             "--leader-elect=false".to_owned(),
+            // By default, a pod whose requeue event was missed waits for five minutes, longer than the tests do.
+            "--pod-max-in-unschedulable-pods-duration=10s".to_owned(),
         ];
         self.daemon(&tools::SCHEDULER, args).await
     }
