@@ -11,13 +11,13 @@ use crate::commands::history::HistoryArgs;
 use crate::commands::mesh::MeshCommand;
 use crate::commands::problem;
 use crate::commands::proxies::{self, ProxiesArgs};
-use crate::commands::reader::ReaderCommand;
 use crate::commands::stat::{self, StatArgs};
 use crate::commands::status::StatusArgs;
 use crate::commands::tap::{self, TapArgs};
 use crate::commands::token::TokenCommand;
 use crate::commands::ui::{self, UiArgs};
 use crate::commands::upgrade::UpgradeArgs;
+use crate::commands::users::{AdminCommand, ReaderCommand};
 use crate::commands::wait::{self, WaitArgs};
 use crate::commands::watch::WatchArgs;
 use crate::commands::what_if::WhatIfArgs;
@@ -227,7 +227,10 @@ pub enum Command {
     /// Create join tokens for clusters and servers.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Create read-only credentials.
+    /// Create, list and revoke administrators.
+    #[command(subcommand)]
+    Admin(AdminCommand),
+    /// Create, list and revoke read-only credentials.
     #[command(subcommand)]
     Reader(ReaderCommand),
     /// Add and remove clusters.
@@ -318,6 +321,7 @@ impl Command {
         match self {
             Command::Federation(args) => matches!(args.command, FederationCommand::Install(_)),
             Command::Dns(_)
+            | Command::Admin(AdminCommand::Recover(_))
             | Command::Mesh(MeshCommand::Add(_))
             | Command::Problem { .. }
             | Command::Proxies(_)
@@ -334,6 +338,9 @@ impl Command {
     pub fn queries_servers(&self) -> bool {
         if let Command::Check(args) = self {
             return !args.pre && args.mesh.is_none();
+        }
+        if let Command::Admin(command) = self {
+            return !matches!(command, AdminCommand::Recover(_));
         }
         matches!(
             self,

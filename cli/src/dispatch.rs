@@ -5,7 +5,7 @@ mod remote;
 
 use crate::args::{self, Args, ClusterCommand, Command, FederationArgs, FederationCommand, ServerCommand};
 use crate::commands::mesh::{self, MeshCommand};
-use crate::commands::reader::ReaderCommand;
+use crate::commands::users::{self, AdminCommand, ReaderCommand};
 use crate::commands::{clusters, explain, history, services, status, what_if};
 use crate::controller::{self, KubernetesCommand};
 use crate::k8s::hub::{HubCluster, ServerAccess};
@@ -16,6 +16,7 @@ use sealane_client::credentials::Context as AdminContext;
 use sealane_client::exit::CommandFailure;
 use sealane_client::output::OutputFormat;
 use sealane_client::rest::StatusClient;
+use sealane_core::state::UserRole;
 use sealane_demo::{echo_app, harness};
 use std::future::Future;
 use std::process::ExitCode;
@@ -78,6 +79,9 @@ pub fn run(args: Args) -> Result<ExitCode> {
         Command::Uninstall(args) => run_multi_threaded_logged("info", uninstall::uninstall(args))?,
         Command::Dns(command) => run_single_threaded(dns::run(command, global.output))?,
         Command::Mesh(MeshCommand::Add(args)) => run_single_threaded(mesh::add::run(&args, global.output))?,
+        Command::Admin(AdminCommand::Recover(args)) => {
+            run_single_threaded(users::recover::run(&args, global.output))?
+        }
         Command::Proxies(args) => run_single_threaded(commands::proxies::run(&args, global.output))?,
         Command::Check(args) => return run_single_threaded(commands::check::run(global, *args)),
         Command::Convert(args) => return convert::run(&args, global.output),
@@ -93,6 +97,7 @@ pub fn run(args: Args) -> Result<ExitCode> {
 fn runs_locally(command: &Command) -> bool {
     match command {
         Command::Cluster(ClusterCommand::Add(_))
+        | Command::Admin(AdminCommand::Create(_))
         | Command::Reader(ReaderCommand::Create(_))
         | Command::Upgrade(_)
         | Command::Ui(_) => true,
@@ -143,7 +148,10 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
                 return commands::what_if::relay(&hub, what_if_args, global.output).await;
             }
             Command::Reader(ReaderCommand::Create(args)) => {
-                return commands::reader::create(servers, args, global.output).await;
+                return users::create::run(servers, UserRole::Reader, args, global.output).await;
+            }
+            Command::Admin(AdminCommand::Create(args)) => {
+                return users::create::run(servers, UserRole::Admin, args, global.output).await;
             }
             Command::Ui(args) => return commands::ui::run_via_port_forward(&hub, *args, global.output).await,
             // No other command gets here with `--federation-context`: all others were already run in a server's pod.
@@ -157,10 +165,8 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
     let mut client = StatusClient::new(context.clone());
     let result = match command {
         Command::Token(command) => commands::token::run(&context, command, format).await,
-        Command::Reader(ReaderCommand::Create(args)) => {
-            commands::reader::create(ServerAccess::Direct(&context), &args, format).await
-        }
-        Command::Reader(ReaderCommand::Sign(who)) => commands::reader::sign(&context, &who, format).await,
+        Command::Admin(command) => command.run(&context, global.consistent, format).await,
+        Command::Reader(command) => command.run(&context, global.consistent, format).await,
         Command::Ui(args) => {
             client.refresh_members().await;
             return commands::ui::run(client, args, format).await;

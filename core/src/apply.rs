@@ -23,6 +23,7 @@ mod servers;
 mod session;
 #[cfg(test)]
 mod tests;
+mod users;
 
 pub use profile::MAX_PROBES;
 pub use session::FENCE_PERIOD_MS;
@@ -164,6 +165,7 @@ impl State {
 
 fn dispatch_action(draft: &mut StateDraft, command: &Command) -> Result<Reply, Refusal> {
     let by = command.principal.as_ref();
+    users::check_not_revoked(&draft.state, by)?;
     match &command.action {
         Action::Found { federation, trust_domain, limits } => {
             authorization::server(by)?;

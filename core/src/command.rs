@@ -7,7 +7,9 @@ use crate::model::trust_bundle::Bundle;
 use crate::name::{
     ClusterName, ClusterUid, EndpointId, Namespace, NetworkName, ServiceKey, Subject, TrustDomain,
 };
-use crate::state::{CatalogLimits, Hash, LaneVerdict, NamespaceGrant, TokenIssuer, TokenScope};
+use crate::state::{
+    CatalogLimits, Hash, LaneVerdict, NamespaceGrant, TokenIssuer, TokenScope, UserCertificate, UserId,
+};
 use crate::time::Millis;
 use std::collections::BTreeSet;
 
@@ -27,7 +29,11 @@ use std::collections::BTreeSet;
 /// the keys of new clusters start at the restore's generation.
 ///
 /// 6: exports carry routes and TrafficPolicies.
-pub const COMMAND_VERSION: u32 = 6;
+///
+/// 7: administrators and readers are recorded and can be revoked ([`AdminAction::AddUser`], [`AdminAction::RevokeUser`]).
+pub const COMMAND_VERSION: u32 = 7;
+/// First command version that records and revokes administrators and readers.
+pub const USERS_VERSION: u32 = 7;
 /// First command version in which exports carry [routes and TrafficPolicies](Export::routing).
 pub const ROUTES_VERSION: u32 = 6;
 /// First command version with [long](ClusterName::is_long) cluster names.
@@ -230,6 +236,9 @@ impl Action {
         match self {
             // A new federation starts at the command version of its first server.
             Action::Found { .. } => COMMAND_VERSION,
+            Action::Admin {
+                action: AdminAction::AddUser { .. } | AdminAction::RevokeUser { .. }, ..
+            } => USERS_VERSION,
             Action::Catalog { changes, .. } if changes.iter().any(CatalogChange::has_routes) => {
                 ROUTES_VERSION
             }
@@ -263,7 +272,9 @@ impl Action {
                 | AdminAction::RemoveCluster { name }
                 | AdminAction::EndAdmission { name }
                 | AdminAction::AddCluster(AddCluster { name, .. }) => name.is_long(),
-                AdminAction::CreateToken { .. } => false,
+                AdminAction::CreateToken { .. }
+                | AdminAction::AddUser { .. }
+                | AdminAction::RevokeUser { .. } => false,
             },
             Action::JoinByIssuer { proof, .. } => proof.cluster.is_long(),
             Action::Catalog { changes, .. } => changes.iter().any(CatalogChange::has_long_name),
@@ -358,6 +369,20 @@ pub enum AdminAction {
     EndAdmission {
         /// The cluster's name.
         name: ClusterName,
+    },
+    /// Records a certificate of an administrator or a reader. The user's other certificates stay valid.
+    AddUser {
+        /// The certificate's owner.
+        user: UserId,
+        /// The certificate that will be issued.
+        certificate: UserCertificate,
+    },
+    /// Revokes the certificates of an administrator or a reader, who need not have a record.
+    RevokeUser {
+        /// The user to revoke.
+        user: UserId,
+        /// For a revocation that is replayed after a restore: the lowest generation that stays valid. `None` revokes all.
+        below: Option<u32>,
     },
 }
 

@@ -21,6 +21,7 @@ mod export_usage;
 mod grant;
 mod query;
 mod records;
+mod user;
 
 pub use admission::{
     Admission, IssuerKey, MAX_AUTHORITIES, MAX_AUTHORITY_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_KID,
@@ -29,6 +30,10 @@ pub use admission::{
 pub use export_usage::ExportTally;
 pub(crate) use query::{MEMBER_OVERHEAD_BYTES, NAMESPACE_OVERHEAD_BYTES};
 pub use records::RecordError;
+pub use user::{
+    FIRST_ADMIN, KUBERNETES_ADMIN, RESTORE_ADMIN, ROOT_KEY_ADMIN, UserCertificate, UserId, UserRecord,
+    UserRole,
+};
 
 /// The SHA-256 of a secret or of a key; never the secret itself.
 pub type Hash = [u8; 32];
@@ -44,6 +49,8 @@ pub struct State {
     pub tokens: OrdMap<Hash, Arc<JoinTokenRecord>>,
     /// The clusters, members or not, that may join with tokens from their own issuers.
     pub admissions: OrdMap<ClusterName, Arc<Admission>>,
+    /// The administrators and readers that were added or revoked.
+    pub users: OrdMap<UserId, Arc<UserRecord>>,
     /// The member clusters, by ID.
     pub clusters: OrdMap<ClusterId, Arc<Cluster>>,
     /// The catalogs, as one shard per (service, exporting cluster). The key order makes a service's shards a contiguous
@@ -357,6 +364,8 @@ pub enum RecordKey {
     AdminResult(AdminKey),
     /// The key of an entry in [`State::admissions`].
     Admission(ClusterName),
+    /// The key of an entry in [`State::users`].
+    User(UserId),
 }
 
 /// One record of the state.
@@ -376,4 +385,6 @@ pub enum Record {
     AdminResult(AdminKey, Arc<AdminResult>),
     /// A cluster's admission record.
     Admission(Arc<Admission>),
+    /// An administrator's or a reader's record.
+    User(Arc<UserRecord>),
 }

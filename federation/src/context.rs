@@ -2,6 +2,7 @@
 
 mod history_query;
 mod server_events;
+mod user_revocation;
 
 pub(crate) use server_events::follow_leaders;
 

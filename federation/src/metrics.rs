@@ -239,9 +239,11 @@ impl ServerMetrics {
         self.federation.set(&watched);
     }
 
-    /// Records an administrator's request and certificate expiry.
+    /// Records an administrator's request and certificate expiry. The root key's certificate is short-lived on purpose.
     pub fn record_admin_request(&self, name: &str, not_after: Millis) {
-        self.federation.record_admin_request(name, not_after, Instant::now());
+        if name != sealane_core::state::ROOT_KEY_ADMIN {
+            self.federation.record_admin_request(name, not_after, Instant::now());
+        }
     }
 
     /// Refreshes the scrape-time gauges and renders all metrics.
@@ -254,6 +256,7 @@ impl ServerMetrics {
         suspected: bool,
     ) -> String {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+        self.federation.forget_revoked_admins(state);
         self.term.set(number(raft.term));
         self.leader.set(i64::from(raft.role == RaftRole::Leader));
         self.commit.set(number(raft.commit));

@@ -17,6 +17,7 @@ mod requests;
 mod routing;
 mod service;
 mod summary;
+mod user;
 mod view;
 
 pub use catalog::MAX_ENDPOINTS;

@@ -6,7 +6,7 @@
 use crate::InvalidMessage;
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::ServiceKey;
-use sealane_core::state::{AdminKey, RecordKey};
+use sealane_core::state::{AdminKey, RecordKey, UserId, UserRole};
 
 const TAG_META: u8 = 1;
 const TAG_SERVER: u8 = 2;
@@ -15,6 +15,8 @@ const TAG_CLUSTER: u8 = 4;
 const TAG_SHARD: u8 = 5;
 const TAG_ADMIN_RESULT: u8 = 6;
 const TAG_ADMISSION: u8 = 7;
+const TAG_ADMIN: u8 = 8;
+const TAG_READER: u8 = 9;
 
 /// Encodes a key.
 #[must_use]
@@ -36,6 +38,12 @@ pub fn encode(key: &RecordKey) -> Vec<u8> {
         .concat(),
         RecordKey::AdminResult(at) => tagged(TAG_ADMIN_RESULT, &at.0.to_be_bytes()),
         RecordKey::Admission(name) => tagged(TAG_ADMISSION, name.as_str().as_bytes()),
+        RecordKey::User(UserId { role: UserRole::Admin, name }) => {
+            tagged(TAG_ADMIN, name.as_str().as_bytes())
+        }
+        RecordKey::User(UserId { role: UserRole::Reader, name }) => {
+            tagged(TAG_READER, name.as_str().as_bytes())
+        }
     }
 }
 
@@ -58,8 +66,14 @@ pub fn decode(bytes: &[u8]) -> Result<RecordKey, InvalidMessage> {
             let name = std::str::from_utf8(rest).ok().and_then(|text| text.parse().ok());
             RecordKey::Admission(name.ok_or_else(refusal)?)
         }
+        TAG_ADMIN => user(UserRole::Admin, rest).ok_or_else(refusal)?,
+        TAG_READER => user(UserRole::Reader, rest).ok_or_else(refusal)?,
         _ => return Err(refusal()),
     })
+}
+
+fn user(role: UserRole, rest: &[u8]) -> Option<RecordKey> {
+    Some(RecordKey::User(UserId { role, name: std::str::from_utf8(rest).ok()?.parse().ok()? }))
 }
 
 fn shard(rest: &[u8]) -> Option<RecordKey> {

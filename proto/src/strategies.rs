@@ -27,6 +27,7 @@ use sealane_core::state::{
     AdminKey, AdminResult, Admission, CatalogLimits, CertificateRecord, Cluster, FederationMeta, Hash,
     IssuerKey, JoinTokenRecord, Lane, LaneVerdict, Lease, NamespaceGrant, Record, RecordKey, ServerRecord,
     Session, Shard, SignatureAlgorithm, TokenConsumption, TokenIssuer, TokenScope, UsedToken,
+    UserCertificate, UserId, UserRecord, UserRole,
 };
 use sealane_core::time::{Millis, Revision};
 use sealane_core::view::{
@@ -382,6 +383,26 @@ fn admission() -> impl Strategy<Value = Admission> {
     })
 }
 
+fn user_id() -> impl Strategy<Value = UserId> {
+    (select(vec![UserRole::Admin, UserRole::Reader]), label()).prop_map(|(role, name)| UserId { role, name })
+}
+
+fn user_certificate() -> impl Strategy<Value = UserCertificate> {
+    (any::<u32>(), millis()).prop_map(|(generation, not_after)| UserCertificate { generation, not_after })
+}
+
+fn user() -> impl Strategy<Value = UserRecord> {
+    (user_id(), any::<u32>(), option::of(user_certificate()), label(), millis()).prop_map(
+        |(id, min_generation, certificate, changed_by, changed)| UserRecord {
+            id,
+            min_generation,
+            certificate,
+            changed_by,
+            changed,
+        },
+    )
+}
+
 fn action() -> impl Strategy<Value = Action> {
     let admin = prop_oneof![
         (hash(), token_scope(), millis()).prop_map(|(hash, scope, expires)| AdminAction::CreateToken {
@@ -392,6 +413,9 @@ fn action() -> impl Strategy<Value = Action> {
         label().prop_map(|name| AdminAction::RemoveCluster { name }),
         add_cluster().prop_map(AdminAction::AddCluster),
         label().prop_map(|name| AdminAction::EndAdmission { name }),
+        (user_id(), user_certificate())
+            .prop_map(|(user, certificate)| AdminAction::AddUser { user, certificate }),
+        (user_id(), any::<Option<u32>>()).prop_map(|(user, below)| AdminAction::RevokeUser { user, below }),
     ];
     prop_oneof![
         (any::<[u8; 16]>(), label(), limits()).prop_map(|(id, trust_domain, limits)| Action::Found {
@@ -486,6 +510,7 @@ pub fn record_key() -> impl Strategy<Value = RecordKey> {
         (service(), cluster_id()).prop_map(|(service, cluster)| RecordKey::Shard(service, cluster)),
         any::<u64>().prop_map(|at| RecordKey::AdminResult(AdminKey(at))),
         label().prop_map(RecordKey::Admission),
+        user_id().prop_map(RecordKey::User),
     ]
 }
 
@@ -600,6 +625,7 @@ pub fn record() -> impl Strategy<Value = Record> {
             Record::AdminResult(AdminKey(at), Arc::new(AdminResult { by, key, reply }))
         }),
         admission().prop_map(|a| Record::Admission(Arc::new(a))),
+        user().prop_map(|u| Record::User(Arc::new(u))),
     ]
 }
 

@@ -1,6 +1,8 @@
 //! The end-to-end tests: real processes of the real binary, one topology at a time.
 #![allow(clippy::unwrap_used)] // tests may panic with `unwrap`
 
+#[path = "e2e/administrators.rs"]
+mod administrators;
 #[path = "e2e/agent.rs"]
 mod agent;
 #[path = "e2e/alone.rs"]

@@ -72,6 +72,11 @@ fn failure(context: &AdminContext, status: &Status) -> anyhow::Error {
     match status.code() {
         Code::NotFound => CommandFailure::NotFound(message).into(),
         Code::Unavailable => CommandFailure::Unreachable(message).into(),
+        Code::Unimplemented => {
+            let message = "the server is too old for this command: upgrade every server, then run `sealane server \
+                           raise-version`";
+            CommandFailure::Refused(message.to_owned()).into()
+        }
         Code::ResourceExhausted => CommandFailure::Busy(message).into(),
         Code::Cancelled | Code::DeadlineExceeded | Code::Unknown | Code::Aborted | Code::Internal => {
             anyhow::anyhow!(

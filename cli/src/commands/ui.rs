@@ -7,7 +7,7 @@ mod browser;
 mod port_forward;
 mod upstream;
 
-use crate::commands::reader::{self, ReaderIdentityArgs};
+use crate::commands::users::create::{self, UserIdentityArgs};
 use crate::k8s::hub::{HubCluster, ServerAccess};
 use anyhow::{Context, Result};
 use auth::UiAuth;
@@ -21,6 +21,7 @@ use port_forward::PortForward;
 use sealane_client::credentials::{Context as AdminContext, ServerAddress};
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
+use sealane_core::state::UserRole;
 use serde::Serialize;
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -96,8 +97,8 @@ pub async fn run(client: StatusClient, args: UiArgs, format: OutputFormat) -> Re
 pub async fn run_via_port_forward(hub: &HubCluster, args: UiArgs, format: OutputFormat) -> Result<()> {
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
     let out = directory.path().join("context");
-    let who = ReaderIdentityArgs { name: "ui".parse()?, ttl: READER_CERT_TTL };
-    reader::write(ServerAccess::Kubernetes(hub), &who, &out).await?;
+    let who = UserIdentityArgs { name: "ui".parse()?, ttl: READER_CERT_TTL };
+    create::write(ServerAccess::Kubernetes(hub), UserRole::Reader, &who, &out).await?;
     let tunnel = PortForward::open(hub).await?;
     let status = tunnel.address();
     let context = AdminContext::load(&out)?.without_proxy();

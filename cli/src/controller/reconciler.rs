@@ -86,7 +86,7 @@ async fn reconcile(
     (context, version): (&AdminContext, u32),
 ) -> Result<()> {
     if let Some(name) = &args.backup_secret {
-        backup_identity::renew_if_needed(&args.at, client, name).await?;
+        backup_identity::renew_if_needed(&args.at, client, name, (context, version)).await?;
     }
     admissions.reconcile(context, version).await
 }

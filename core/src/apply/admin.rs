@@ -2,7 +2,7 @@
 //! latest replies are cached, and commands issued before the oldest cached one are refused.
 
 use super::draft::StateDraft;
-use super::{issuer, join, readmit};
+use super::{issuer, join, readmit, users};
 use crate::apply::events::ClusterFact;
 use crate::command::{ADMIN_CLOCK_SKEW_WINDOW_MS, AdminAction, issued_at};
 use crate::identity::{ClusterId, ServerId};
@@ -37,7 +37,7 @@ pub(super) fn run_idempotent(
              needed";
         return Reply::Refused(Refusal::new(RefusalCode::Forgotten, rule));
     }
-    let reply = match draft.attempt(|draft| run(draft, action)) {
+    let reply = match draft.attempt(|draft| run(draft, by, action)) {
         Ok(reply) => reply,
         Err(refusal) => Reply::Refused(refusal),
     };
@@ -62,12 +62,14 @@ fn cache_result(draft: &mut StateDraft, result: AdminResult) {
     }
 }
 
-fn run(draft: &mut StateDraft, action: &AdminAction) -> Result<Reply, Refusal> {
+fn run(draft: &mut StateDraft, by: &ServiceAccount, action: &AdminAction) -> Result<Reply, Refusal> {
     match action {
         AdminAction::CreateToken { hash, scope, expires } => create_token(draft, *hash, scope, *expires),
         AdminAction::RemoveCluster { name } => remove_cluster(draft, name),
         AdminAction::AddCluster(add) => issuer::add(draft, add),
         AdminAction::EndAdmission { name } => issuer::end_declared_admission(draft, name),
+        AdminAction::AddUser { user, certificate } => users::add(draft, by, user, *certificate),
+        AdminAction::RevokeUser { user, below } => users::revoke(draft, by, user, *below),
     }
 }
 

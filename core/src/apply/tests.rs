@@ -7,6 +7,7 @@ mod issuer;
 mod readmission;
 mod routing;
 mod sessions;
+mod users;
 
 use crate::apply::FatalApplyError;
 use crate::apply::events::StateEvents;

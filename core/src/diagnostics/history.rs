@@ -67,6 +67,10 @@ kinds! {
     LeaderElected = "leader-elected",
     /// The federation's command version was raised, which completes a server upgrade.
     VersionRaised = "version-raised",
+    /// A certificate was issued to an administrator or a reader.
+    CredentialIssued = "credential-issued",
+    /// The certificates of an administrator or a reader were revoked.
+    CredentialRevoked = "credential-revoked",
     /// A join token was created.
     TokenCreated = "token-created",
     /// A cluster's admission (its permission to join with tokens of its issuer) was created or changed.

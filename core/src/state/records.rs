@@ -48,6 +48,7 @@ impl Record {
             Record::Shard(service, cluster, _) => RecordKey::Shard(service.clone(), *cluster),
             Record::AdminResult(key, _) => RecordKey::AdminResult(*key),
             Record::Admission(admission) => RecordKey::Admission(admission.cluster.clone()),
+            Record::User(user) => RecordKey::User(user.id.clone()),
         }
     }
 }
@@ -72,6 +73,7 @@ impl State {
             servers: OrdMap::new(),
             tokens: OrdMap::new(),
             admissions: OrdMap::new(),
+            users: OrdMap::new(),
             clusters: OrdMap::new(),
             shards: OrdMap::new(),
             admin_results: OrdMap::new(),
@@ -97,6 +99,7 @@ impl State {
             }
             RecordKey::AdminResult(key) => Record::AdminResult(*key, self.admin_results.get(key)?.clone()),
             RecordKey::Admission(name) => Record::Admission(self.admissions.get(name)?.clone()),
+            RecordKey::User(id) => Record::User(self.users.get(id)?.clone()),
         })
     }
 
@@ -109,6 +112,7 @@ impl State {
             .chain(self.shards.iter().map(|((s, c), shard)| Record::Shard(s.clone(), *c, shard.clone())))
             .chain(self.admin_results.iter().map(|(key, result)| Record::AdminResult(*key, result.clone())))
             .chain(self.admissions.values().cloned().map(Record::Admission))
+            .chain(self.users.values().cloned().map(Record::User))
     }
 
     /// The key of every record, in order.
@@ -145,6 +149,7 @@ impl State {
             Record::Shard(service, id, shard) => self.load_shard(service, id, shard),
             Record::AdminResult(key, result) => self.load_result(key, result),
             Record::Admission(admission) => self.load_admission(admission),
+            Record::User(user) => self.users.insert(user.id.clone(), user).is_none(),
         };
         if fresh { Ok(()) } else { Err(twice(key)) }
     }

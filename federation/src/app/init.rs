@@ -12,9 +12,8 @@ use crate::replication::writer::command;
 use anyhow::{Context, bail};
 use sealane_core::command::Action;
 use sealane_core::identity::{FederationId, Principal, ServerId};
-use sealane_core::name::ServiceAccount;
 use sealane_core::reply::Reply;
-use sealane_core::state::CatalogLimits;
+use sealane_core::state::{CatalogLimits, UserId};
 use sealane_federation_consensus::open::{BootstrapMode, ReplicaConfig, open};
 use sealane_federation_consensus::replica::Replica;
 use sealane_federation_consensus::transport::{RaftTransport, ReplicaLink};
@@ -57,7 +56,7 @@ pub async fn init(args: InitArgs) -> anyhow::Result<()> {
     let founded = timeout(INIT_TIMEOUT, commit_founding_commands(&replica, &directory.identity)).await;
     replica.shutdown().await;
     founded.context("the new federation did not write its first command in time: the disk may be slow")??;
-    write_context(&args.admin_out, &pki, &directory.identity)?;
+    write_context(&args.admin_out, &pki, &directory.identity, 0)?;
     directory.store()?;
     tracing::info!(
         %federation,
@@ -117,8 +116,14 @@ struct ServerAddresses {
     status: String,
 }
 
-pub(super) fn write_context(out: &Path, pki: &ServerPki, me: &ServerIdentity) -> anyhow::Result<()> {
-    pki.write_admin(out, &ServiceAccount::parse("root")?)?;
+/// Writes the first administrator's context, with a certificate of this generation.
+pub(super) fn write_context(
+    out: &Path,
+    pki: &ServerPki,
+    me: &ServerIdentity,
+    generation: u32,
+) -> anyhow::Result<()> {
+    pki.write_admin(out, &UserId::first_admin().name, generation)?;
     let context = ContextFile {
         federation: me.federation.to_string(),
         trust_domain: me.trust_domain.to_string(),

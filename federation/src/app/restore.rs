@@ -7,9 +7,10 @@ use super::data_dir::{ServerDirectory, ServerIdentity, ensure_empty_dir};
 use super::init::write_context;
 use crate::args::RestoreArgs;
 use crate::backup::VerifiedBackup;
-use crate::identity::pki::{ServerPki, create_root};
+use crate::identity::pki::{ADMIN_CERT_TTL, ServerPki, create_root};
 use anyhow::{Context, Result};
 use sealane_core::identity::FederationId;
+use sealane_core::state::{RESTORE_ADMIN, State, UserCertificate, UserId};
 use sealane_federation_consensus::open::ReplicaConfig;
 use sealane_federation_consensus::restore::create_restored_storage;
 use sealane_runtime::{file, key_file};
@@ -23,8 +24,9 @@ const MAX_CONTEXT_BYTES: u64 = 1024 * 1024;
 
 /// The warning that a restored backup lacks the revocations made after it was taken.
 const UNKNOWN_REVOCATIONS_WARNING: &str = "the backup lacks the revocations made after it was taken. Removed clusters, replaced \
-    agent keys and dropped roots are revoked again when an agent that recorded them connects. If no such agent is left, they \
-    are valid again: check `sealane clusters`, and repeat `sealane cluster remove`. Agents do not record later changes to which \
+    agent keys, dropped roots and revoked users are revoked again when an agent that recorded them connects. If no such agent is left, they \
+    are valid again: check `sealane clusters`, and repeat `sealane cluster remove`, `sealane admin revoke` and \
+    `sealane reader revoke`. Agents do not record later changes to which \
     clusters may join by their issuer's tokens: repeat those";
 
 /// Creates a server from a backup.
@@ -45,7 +47,10 @@ pub async fn restore(args: RestoreArgs, backup: VerifiedBackup) -> Result<()> {
     let server = machine.state.restore_to_new_server(clock::now(), address.clone(), status_address.clone());
     if args.new_identity {
         machine.state.meta.federation = FederationId(sealane_trust::random()?);
+        // The copy has a new root, so no user's certificate is valid in it.
+        machine.state.users.clear();
     }
+    let generation = record_first_admin(&mut machine.state)?;
     let meta = &machine.state.meta;
     let (federation, trust_domain, revision) = (meta.federation, meta.trust_domain.clone(), meta.revision);
     let members = machine.state.by_name.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -55,7 +60,7 @@ pub async fn restore(args: RestoreArgs, backup: VerifiedBackup) -> Result<()> {
     let directory = ServerDirectory { path: args.dir, identity };
     let config = ReplicaConfig::new(directory.storage(), server, federation);
     tokio::task::spawn_blocking(move || create_restored_storage(&config, &machine, revision.index)).await??;
-    write_context(&args.admin_out, &pki, &directory.identity)?;
+    write_context(&args.admin_out, &pki, &directory.identity, generation)?;
     directory.store()?;
     tracing::info!(
         %federation,
@@ -70,6 +75,16 @@ pub async fn restore(args: RestoreArgs, backup: VerifiedBackup) -> Result<()> {
         tracing::warn!(taken = clock::rfc3339(taken), members, "{UNKNOWN_REVOCATIONS_WARNING}");
     }
     Ok(())
+}
+
+/// Records the certificate that the restore issues, and returns its generation. That is later than every revocation of the
+/// lost servers, so the new context works even if its name was revoked.
+fn record_first_admin(state: &mut State) -> Result<u32> {
+    let (admin, now) = (UserId::first_admin(), clock::now());
+    let generation = state.next_user_generation(&admin, now);
+    let certificate = UserCertificate { generation, not_after: now.plus(clock::millis(ADMIN_CERT_TTL)) };
+    state.record_user_certificate(&admin, certificate, &RESTORE_ADMIN.parse()?, now);
+    Ok(generation)
 }
 
 /// Whether a directory holds an administrator's `context.json` for this federation.

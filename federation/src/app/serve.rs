@@ -321,7 +321,12 @@ fn status_acceptor(
     BoundedAcceptor {
         listener,
         tls: server_config(&serving.pki.identity, auth, &[ALPN_H2, ALPN_HTTP1]),
-        limits: AcceptorLimits { connections: 512, streams: 64, ..AcceptorLimits::default() },
+        limits: AcceptorLimits {
+            connections: 512,
+            streams: 64,
+            revocation_grace_period: REVOCATION_GRACE_PERIOD,
+            ..AcceptorLimits::default()
+        },
         revocations: revocations.clone(),
         shutdown: stop.clone(),
     }
@@ -360,14 +365,14 @@ async fn renew_admin_loop(pki: Arc<ServerPki>, context: PathBuf) {
 }
 
 /// Keeps the listeners' certificate revocation check in sync with the membership. The check closes the connections of
-/// removed clusters and servers.
+/// removed clusters and servers, and of revoked administrators and readers.
 async fn update_revocations_loop(serving: ServerContext, revocations: Revocations) {
     // Detect membership changes by comparing the numbers of clusters, servers and tokens, and the next ids to assign. Every
     // change alters at least one of them, because ids are never reused.
     let shape = |s: &State| {
         let used = s.tokens.values().filter(|t| t.consumed.is_some()).count();
         let next = (s.meta.next_cluster, s.meta.next_server);
-        (s.clusters.len(), s.servers.len(), next, s.tokens.len(), used)
+        (s.clusters.len(), s.servers.len(), next, s.tokens.len(), used, s.users.clone())
     };
     let mut applied = serving.replica.applied();
     let mut previous = None;
@@ -386,7 +391,12 @@ async fn update_revocations_loop(serving: ServerContext, revocations: Revocation
                 tallies: Default::default(),
                 ..state
             };
-            revocations.set(move |svid| is_removed(&rule, svid, svid.spiffe_id.principal(&federation)));
+            // Check users against the current state, so that a name that was just added again is not disconnected.
+            let serving = serving.clone();
+            revocations.set(move |svid| {
+                is_removed(&rule, svid, svid.spiffe_id.principal(&federation))
+                    || serving.check_user_not_revoked(svid).is_err()
+            });
         }
         if applied.changed().await.is_err() {
             return;

@@ -16,3 +16,4 @@ mod routes;
 mod servers;
 mod streams;
 mod summaries;
+mod users;

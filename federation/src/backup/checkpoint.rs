@@ -7,9 +7,9 @@
 use sealane_core::identity::{ClusterId, SessionId};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ClusterName;
-use sealane_core::state::{Cluster, State};
-use sealane_proto::digest;
-use sealane_proto::federation::v1::{Checkpoint, CheckpointMember};
+use sealane_core::state::{Cluster, State, UserId};
+use sealane_proto::federation::v1::{Checkpoint, CheckpointMember, CheckpointRevocation};
+use sealane_proto::{Wire, digest};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -24,9 +24,12 @@ pub(crate) enum MissingRevocation {
     /// The cluster published a newer trust bundle. The bundle is committed as the next write of the cluster's export session
     /// in the backup.
     Roots { cluster: ClusterName, id: ClusterId, session: SessionId, sequence: u64, bundle: Bundle },
+    /// The certificates of an administrator or a reader below this generation were revoked.
+    User { user: UserId, below: u32 },
 }
 
 /// Builds the membership checkpoint of a state: each member cluster's id, join time, key generation and trust bundle digest.
+/// It also has the revocations of administrators and readers.
 pub(crate) fn checkpoint(state: &State) -> Checkpoint {
     let member = |cluster: &Arc<Cluster>| CheckpointMember {
         id: cluster.id.0,
@@ -40,7 +43,15 @@ pub(crate) fn checkpoint(state: &State) -> Checkpoint {
         time_ms: state.meta.now.0,
         next_cluster: state.meta.next_cluster,
         members: state.clusters.values().map(member).collect(),
+        revoked_users: revoked_users(state)
+            .map(|(user, min_generation)| CheckpointRevocation { user: Some(user.to_wire()), min_generation })
+            .collect(),
     }
+}
+
+/// The users who were ever revoked, each with the lowest generation that is still valid.
+pub(crate) fn revoked_users(state: &State) -> impl Iterator<Item = (&UserId, u32)> {
+    state.users.values().map(|record| (&record.id, record.min_generation)).filter(|(_, min)| *min > 0)
 }
 
 /// Returns the revocations in a verified membership checkpoint that the restored state lacks. The trust bundles in `bundles`
@@ -74,7 +85,15 @@ pub(crate) fn missing_revocations(
             Some(_) => {}
         }
     }
+    missing.extend(checkpoint.revoked_users.iter().filter_map(|revoked| missing_user(state, revoked)));
     missing
+}
+
+fn missing_user(state: &State, revoked: &CheckpointRevocation) -> Option<MissingRevocation> {
+    let user = UserId::from_wire(revoked.user.clone()?).ok()?;
+    let restored = state.users.get(&user).map_or(0, |record| record.min_generation);
+    (restored < revoked.min_generation)
+        .then_some(MissingRevocation::User { user, below: revoked.min_generation })
 }
 
 fn newer_roots(

@@ -98,7 +98,7 @@ fn only_servers_of_the_federation_make_backups() {
 
     let mut made = BackupFixture::new();
     let out = tempfile::tempdir().unwrap();
-    made.pki.write_admin(out.path(), &ServiceAccount::parse("root").unwrap()).unwrap();
+    made.pki.write_admin(out.path(), &ServiceAccount::parse("root").unwrap(), 0).unwrap();
     let read = |name: &str| std::fs::read(out.path().join(name)).unwrap();
     let chain = sealane_trust::pem::certificates(&read("identity.pem")).unwrap();
     let key = sealane_trust::key::PrivateKey::from_pem(&read("identity.key")).unwrap();

@@ -5,6 +5,7 @@
 
 use sealane_core::identity::{ClusterId, Principal, ServerId, SpiffeId};
 use sealane_core::name::{ClusterName, ServiceAccount, TrustDomain};
+use sealane_core::state::{UserId, UserRole};
 use sealane_core::time::Millis;
 use sealane_runtime::error_text::describe_io_error;
 use sealane_runtime::file::{self, FileAccess, FileError};
@@ -16,6 +17,7 @@ use sealane_trust::issue::{CertificateAuthority, IssueError, IssuedCertificate, 
 use sealane_trust::key::{PrivateKey, PublicKey};
 use sealane_trust::pem::{self, PemError};
 use sealane_trust::tls::{IdentityError, TlsIdentity};
+use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, verify_chain};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -230,18 +232,18 @@ impl ServerPki {
         self.issuer.issue_with_generation(key, &leaf, generation)
     }
 
-    /// Issues a read-only user certificate.
+    /// Issues a certificate to an administrator or a reader. A revocation rejects all generations up to its own time.
     ///
     /// # Errors
     /// Fails if the issuer has expired.
-    pub fn issue_reader(
+    pub fn issue_user(
         &self,
         key: &PublicKey,
-        name: &ServiceAccount,
+        user: &UserId,
+        generation: u32,
         validity: Validity,
     ) -> Result<IssuedCertificate, IssueError> {
-        let spiffe_id = SpiffeId::reader(self.issuer.trust_domain(), name);
-        self.issuer.issue(key, &LeafParams { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() })
+        self.issuer.issue_with_generation(key, &user_leaf(&self.issuer, user, validity), generation)
     }
 
     /// Signs the issuer certificate of another server; `None` if this server does not have the root key.
@@ -261,28 +263,34 @@ impl ServerPki {
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn write_admin(&self, out: &Path, name: &ServiceAccount) -> Result<(), PkiError> {
-        write_admin(&self.issuer, out, name)
+    pub fn write_admin(&self, out: &Path, name: &ServiceAccount, generation: u32) -> Result<(), PkiError> {
+        write_admin_with_generation(&self.issuer, out, name, generation)
     }
 
     /// Renews an administrator's certificate after half of its lifetime, in a directory made by [`ServerPki::write_admin`]
     /// or `sealane kubernetes enter`. Returns whether it did. The key is kept, so only one file changes and no reader sees a
-    /// mismatched pair.
+    /// mismatched pair. The generation is kept too, so a revoked certificate stays revoked.
     ///
     /// # Errors
     /// Fails if the directory holds no administrator's certificate, or cannot be written.
     pub fn renew_admin(&self, context: &Path, now: Millis) -> Result<bool, PkiError> {
         let path = context.join("identity.pem");
         let key = read_key(&context.join("identity.key"))?;
-        let svid = TlsIdentity::new(read_certificates(&path)?, &key)?.current();
+        let chain = read_certificates(&path)?;
+        let svid = TlsIdentity::new(chain.clone(), &key)?.current();
         if now < svid.half_life() {
             return Ok(false);
         }
         let domain = self.issuer.trust_domain();
-        let Some(Principal::Admin(name)) = svid.spiffe_id.principal(domain) else {
+        // Verify the chain, or whoever can write the directory could choose any name and generation.
+        let verified =
+            verify_chain(&self.bundle, &chain, now, CertificateUsage::Client, ExpiryPolicy::Ignored);
+        let Some(Principal::Admin(name)) = verified.ok().and_then(|leaf| leaf.spiffe_id.principal(domain))
+        else {
             return Err(PkiError::NoAdmin(path));
         };
-        let issued = self.issuer.issue(key.public(), &admin_leaf(&self.issuer, &name, now))?;
+        let leaf = admin_leaf(&self.issuer, &name, now);
+        let issued = self.issuer.issue_with_generation(key.public(), &leaf, svid.generation)?;
         file::write(&path, issued.chain_pem().as_bytes(), FileAccess::Public)?;
         Ok(true)
     }
@@ -308,26 +316,33 @@ pub fn create_root(trust_domain: &TrustDomain) -> Result<CertificateAuthority, I
 /// # Errors
 /// Fails if the issuer has expired, or a file cannot be written.
 pub fn write_admin(issuer: &CertificateAuthority, out: &Path, name: &ServiceAccount) -> Result<(), PkiError> {
+    write_admin_with_generation(issuer, out, name, 0)
+}
+
+fn write_admin_with_generation(
+    issuer: &CertificateAuthority,
+    out: &Path,
+    name: &ServiceAccount,
+    generation: u32,
+) -> Result<(), PkiError> {
     let key = new_key(out)?;
-    let issued = issuer.issue(key.public(), &admin_leaf(issuer, name, clock::now()))?;
+    let issued =
+        issuer.issue_with_generation(key.public(), &admin_leaf(issuer, name, clock::now()), generation)?;
     write_key(&out.join("identity.key"), &key)?;
     file::write(&out.join("identity.pem"), issued.chain_pem().as_bytes(), FileAccess::Public)?;
     let roots = pem::encode_certificates(&[issuer.root_certificate().clone()]);
     Ok(file::write(&out.join("roots.pem"), roots.as_bytes(), FileAccess::Public)?)
 }
 
-/// The leaf parameters for a read-only user of the status API.
-#[must_use]
-pub fn reader_leaf(issuer: &CertificateAuthority, name: &ServiceAccount) -> LeafParams {
-    user_leaf(SpiffeId::reader(issuer.trust_domain(), name), clock::now())
-}
-
 fn admin_leaf(issuer: &CertificateAuthority, name: &ServiceAccount, now: Millis) -> LeafParams {
-    user_leaf(SpiffeId::admin(issuer.trust_domain(), name), now)
+    user_leaf(issuer, &UserId::admin(name.clone()), Validity::starting(now, ADMIN_CERT_TTL))
 }
 
-fn user_leaf(spiffe_id: SpiffeId, now: Millis) -> LeafParams {
-    let validity = Validity::starting(now, ADMIN_CERT_TTL);
+fn user_leaf(issuer: &CertificateAuthority, user: &UserId, validity: Validity) -> LeafParams {
+    let spiffe_id = match user.role {
+        UserRole::Admin => SpiffeId::admin(issuer.trust_domain(), &user.name),
+        UserRole::Reader => SpiffeId::reader(issuer.trust_domain(), &user.name),
+    };
     LeafParams { spiffe_id, cluster_id: None, validity, dns_sans: Vec::new() }
 }
 
@@ -395,7 +410,6 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PkiErr
 mod tests {
     use super::*;
     use sealane_trust::csr::Csr;
-    use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, verify_chain};
     use std::os::unix::fs::PermissionsExt;
 
     fn domain() -> TrustDomain {
@@ -456,6 +470,22 @@ mod tests {
         assert!(!pki.renew(clock::now()).unwrap());
         assert!(pki.renew(before.half_life()).unwrap());
         assert_ne!(pki.identity.current().serial, before.serial);
+    }
+
+    #[test]
+    fn renewal_keeps_the_generation_and_refuses_a_foreign_certificate() {
+        let [dir, other, out] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let pki = ServerPki::create(dir.path(), &domain(), ServerId(1)).unwrap();
+        let name = ServiceAccount::parse("ada").unwrap();
+        let later = clock::now().plus(60 * 86_400_000);
+        pki.write_admin(out.path(), &name, 7).unwrap();
+        assert!(pki.renew_admin(out.path(), later).unwrap());
+        let leaf = read_certificates(&out.path().join("identity.pem")).unwrap().remove(0);
+        assert_eq!(sealane_trust::svid::Svid::parse(&leaf).unwrap().generation, 7);
+
+        let foreign = ServerPki::create(other.path(), &domain(), ServerId(1)).unwrap();
+        foreign.write_admin(out.path(), &name, u32::MAX).unwrap();
+        assert!(matches!(pki.renew_admin(out.path(), later), Err(PkiError::NoAdmin(_))));
     }
 
     #[test]

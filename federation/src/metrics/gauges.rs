@@ -8,6 +8,7 @@ use prometheus_client::registry::{Registry, Unit};
 use sealane_core::diagnostics::problem::{Code, ProblemSeverity, ServerHealthReport};
 use sealane_core::identity::ServerId;
 use sealane_core::name::ServiceKey;
+use sealane_core::state::{State, UserRole};
 use sealane_core::time::Millis;
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -152,6 +153,15 @@ impl FederationGauges {
         let mut all = self.administrators();
         if all.len() < MAX_TRACKED_ADMINS || all.contains_key(name) {
             all.insert(name.to_owned(), (not_after, now));
+        }
+    }
+
+    /// Stops tracking revoked administrators, whose certificates nobody will renew.
+    pub(super) fn forget_revoked_admins(&self, state: &State) {
+        let mut all = self.administrators();
+        for record in state.users.values().filter(|r| r.id.role == UserRole::Admin && r.certificate.is_none())
+        {
+            all.remove(record.id.name.as_str());
         }
     }
 

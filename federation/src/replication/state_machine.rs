@@ -74,6 +74,10 @@ fn describe(action: &Action) -> String {
         Action::Admin { action: AdminAction::EndAdmission { name }, .. } => {
             format!("the revocation of the admission of cluster {name}")
         }
+        Action::Admin { action: AdminAction::AddUser { user, .. }, .. } => format!("a certificate of {user}"),
+        Action::Admin { action: AdminAction::RevokeUser { user, .. }, .. } => {
+            format!("the revocation of {user}")
+        }
         Action::Join { .. } | Action::Readmit { .. } => "a join by a cluster or server".to_owned(),
         Action::JoinByIssuer { proof, .. } => format!("a join by cluster {}", proof.cluster),
         Action::Renew { cluster, .. } => format!("the renewal of a certificate of cluster {cluster}"),

@@ -26,20 +26,23 @@ pub(crate) enum ApiCaller {
 
 impl ApiCaller {
     /// Identifies the caller from the request's extensions.
-    pub(crate) fn of(serving: &ServerContext, request: &Extensions) -> Option<Self> {
+    fn of(serving: &ServerContext, request: &Extensions) -> Result<Self, ApiErrorResponse> {
         if let Some(person) = request.get::<SignedInUser>() {
-            return Some(match person.role {
+            return Ok(match person.role {
                 WebUserRole::Administrator => ApiCaller::Administrator(person.name.clone(), None),
                 WebUserRole::Reader => ApiCaller::Reader,
             });
         }
-        let verified = request.get::<PeerIdentity>()?.verified()?;
-        match verified.spiffe_id.principal(&serving.trust_domain)? {
+        let no_user =
+            || forbidden("this request requires the client certificate of an administrator or a reader");
+        let verified = request.get::<PeerIdentity>().and_then(PeerIdentity::verified).ok_or_else(no_user)?;
+        serving.check_user_not_revoked(verified).map_err(|message| forbidden(&message))?;
+        match verified.spiffe_id.principal(&serving.trust_domain).ok_or_else(no_user)? {
             Principal::Admin(name) => {
-                Some(ApiCaller::Administrator(name.to_string(), Some(verified.not_after)))
+                Ok(ApiCaller::Administrator(name.to_string(), Some(verified.not_after)))
             }
-            Principal::Reader(_) => Some(ApiCaller::Reader),
-            Principal::Agent(_) | Principal::Server(_) => None,
+            Principal::Reader(_) => Ok(ApiCaller::Reader),
+            Principal::Agent(_) | Principal::Server(_) => Err(no_user()),
         }
     }
 
@@ -63,8 +66,7 @@ impl FromRequestParts<ServerContext> for ApiCaller {
         parts: &mut Parts,
         serving: &ServerContext,
     ) -> Result<Self, ApiErrorResponse> {
-        let message = "this request requires the client certificate of an administrator or a reader";
-        ApiCaller::of(serving, &parts.extensions).ok_or_else(|| forbidden(message))
+        ApiCaller::of(serving, &parts.extensions)
     }
 }
 
@@ -103,7 +105,7 @@ impl FromRequestParts<ServerContext> for Administrator {
 /// Lets administrators and readers see the web UI.
 pub(crate) fn ui_authenticator(serving: ServerContext) -> Authenticator {
     Arc::new(move |request: &Extensions| {
-        ApiCaller::of(&serving, request)?;
+        ApiCaller::of(&serving, request).ok()?;
         // Copy only the caller's identity, not the router's extensions for this request.
         let mut caller = Extensions::new();
         if let Some(peer) = request.get::<PeerIdentity>() {

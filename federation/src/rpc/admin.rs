@@ -2,8 +2,8 @@
 
 mod add_cluster;
 mod raise_version;
-mod reader_cert;
 mod token;
+mod users;
 
 use super::{invalid, refused, unexpected};
 use crate::context::ServerContext;
@@ -12,7 +12,7 @@ use sealane_core::command::{self, Action, AdminAction};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::reply::{RefusalCode, Reply};
-use sealane_core::state::TokenScope;
+use sealane_core::state::{TokenScope, UserRole};
 use sealane_federation_consensus::error::MembershipChangeError;
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::Wire;
@@ -266,7 +266,31 @@ impl Admin for AdminService {
         &self,
         request: Request<pb::CreateReaderRequest>,
     ) -> Result<Response<pb::CreateReaderReply>, Status> {
-        let done = self.handle_create_reader(request);
+        let done = self.handle_create_user(UserRole::Reader, request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
+    }
+
+    async fn create_admin(
+        &self,
+        request: Request<pb::CreateReaderRequest>,
+    ) -> Result<Response<pb::CreateReaderReply>, Status> {
+        let done = self.handle_create_user(UserRole::Admin, request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
+    }
+
+    async fn list_users(
+        &self,
+        request: Request<pb::ListUsersRequest>,
+    ) -> Result<Response<pb::ListUsersReply>, Status> {
+        let done = self.handle_list_users(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
+    }
+
+    async fn revoke_user(
+        &self,
+        request: Request<pb::RevokeUserRequest>,
+    ) -> Result<Response<pb::RevokeUserReply>, Status> {
+        let done = self.handle_revoke_user(request).await;
         done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 

@@ -162,6 +162,7 @@ impl ServerContext {
     pub(crate) fn admin<T>(&self, request: &Request<T>) -> Result<ServiceAccount, Status> {
         match self.principal(request)? {
             (Principal::Admin(name), verified) => {
+                self.check_user_not_revoked(&verified).map_err(Status::permission_denied)?;
                 self.metrics.record_admin_request(name.as_ref(), verified.not_after);
                 Ok(name)
             }

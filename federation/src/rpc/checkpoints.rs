@@ -5,7 +5,7 @@
 //! is missing.
 
 use super::AuthenticatedAgent;
-use crate::backup::checkpoint::{MissingRevocation, checkpoint, missing_revocations};
+use crate::backup::checkpoint::{MissingRevocation, checkpoint, missing_revocations, revoked_users};
 use crate::context::ServerContext;
 use crate::replication::writer::{CommittedWrite, WriteError};
 use anyhow::ensure;
@@ -14,7 +14,7 @@ use sealane_core::command::{Action, AdminAction, CatalogChange, PreviousKey, adm
 use sealane_core::identity::{ClusterId, Principal};
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::ServiceAccount;
-use sealane_core::state::{State, TokenScope};
+use sealane_core::state::{RESTORE_ADMIN, State, TokenScope, UserId};
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::{CHECKPOINT_PURPOSE, Wire, hello};
 use sealane_trust::CertificateDer;
@@ -32,8 +32,6 @@ const MAX_REPLAY_ATTEMPTS: usize = 3;
 /// The lifetime of the join token that is used to replay a cluster's readmission after a restore. Its secret is never known
 /// to anyone.
 const REPLAY_TOKEN_TTL_MS: u64 = 600_000;
-/// The administrator name under which the history shows revocations that were replayed after a restore.
-const REPLAY_ADMIN: &str = "restore";
 
 /// Caches the signed membership checkpoint (the member list that agents store in case of a restore), shared by all agent
 /// streams.
@@ -46,6 +44,8 @@ struct CacheEntry {
     /// Each member cluster's id, key generation and trust bundle sequence number when the checkpoint was signed. Comparing
     /// them detects membership changes cheaply.
     members: Vec<(ClusterId, u32, Option<u64>)>,
+    /// The revocations of users when the checkpoint was signed.
+    users: Vec<(UserId, u32)>,
     signed: Arc<pb::SignedCheckpoint>,
 }
 
@@ -58,14 +58,21 @@ impl CheckpointCache {
         let index = state.meta.revision.index;
         let members =
             || state.clusters.values().map(|c| (c.id, c.generation, c.bundle.as_ref().map(|b| b.sequence)));
+        let users = || revoked_users(state).map(|(user, generation)| (user.clone(), generation));
         if let Some(entry) = cached.as_mut()
-            && (entry.index == index || members().eq(entry.members.iter().copied()))
+            && (entry.index == index
+                || (members().eq(entry.members.iter().copied()) && users().eq(entry.users.iter().cloned())))
         {
             entry.index = index;
             return Some(entry.signed.clone());
         }
         let signed = sign(serving, state)?;
-        *cached = Some(CacheEntry { index, members: members().collect(), signed: signed.clone() });
+        *cached = Some(CacheEntry {
+            index,
+            members: members().collect(),
+            users: users().collect(),
+            signed: signed.clone(),
+        });
         Some(signed)
     }
 }
@@ -139,8 +146,8 @@ impl ServerContext {
         let missing = || missing_revocations(&self.state(), &checkpoint, &bundles);
         for _ in 0..MAX_REPLAY_ATTEMPTS {
             for revocation in missing() {
-                let (cluster, what) = self.describe(&revocation);
-                tracing::warn!(cluster, what, known_by = %agent.name, "replaying a revocation that the backup lacks");
+                let (subject, what) = self.describe(&revocation);
+                tracing::warn!(subject, what, known_by = %agent.name, "replaying a revocation that the backup lacks");
                 match self.replay(revocation).await {
                     // Ignore a rejected revocation command, because retrying cannot help. Revocations that are still missing
                     // after all attempts are logged.
@@ -150,6 +157,10 @@ impl ServerContext {
             }
         }
         for revocation in missing() {
+            if let MissingRevocation::User { user, .. } = revocation {
+                tracing::error!(%user, "cannot replay a revocation: revoke the user again");
+                continue;
+            }
             let (cluster, what) = self.describe(&revocation);
             tracing::error!(
                 cluster,
@@ -177,6 +188,7 @@ impl ServerContext {
         match revocation {
             MissingRevocation::Cluster(cluster) => (cluster.to_string(), "membership"),
             MissingRevocation::Roots { cluster, .. } => (cluster.to_string(), "roots"),
+            MissingRevocation::User { user, .. } => (user.to_string(), "certificates"),
             MissingRevocation::AgentKeys { cluster, .. } => {
                 let name = self.state().clusters.get(cluster).map(|member| member.name.to_string());
                 (name.unwrap_or_default(), "agent keys")
@@ -188,6 +200,9 @@ impl ServerContext {
         let written = match revocation {
             MissingRevocation::Cluster(name) => {
                 self.write_as_admin(AdminAction::RemoveCluster { name }).await?
+            }
+            MissingRevocation::User { user, below } => {
+                self.write_as_admin(AdminAction::RevokeUser { user, below: Some(below) }).await?
             }
             MissingRevocation::Roots { cluster, id, session, sequence, bundle } => {
                 let changes = vec![CatalogChange::PutBundle { bundle }];
@@ -213,7 +228,7 @@ impl ServerContext {
     }
 
     async fn write_as_admin(&self, action: AdminAction) -> Result<CommittedWrite, WriteError> {
-        let admin = ServiceAccount::parse(REPLAY_ADMIN).expect("the constant is a valid name");
+        let admin = ServiceAccount::parse(RESTORE_ADMIN).expect("the constant is a valid name");
         let key = admin_key(self.writer.clock().now(), rand::random());
         self.writer.write(Some(Principal::Admin(admin)), Action::Admin { key, action }).await
     }

@@ -224,6 +224,13 @@ fn to_admin(action: &AdminAction) -> wire::admin::Action {
         AdminAction::RemoveCluster { name } => wire::admin::Action::RemoveCluster(name.to_string()),
         AdminAction::AddCluster(add) => wire::admin::Action::AddCluster(add.to_wire()),
         AdminAction::EndAdmission { name } => wire::admin::Action::EndAdmission(name.to_string()),
+        AdminAction::AddUser { user, certificate } => wire::admin::Action::AddUser(wire::AddUser {
+            user: Some(user.to_wire()),
+            certificate: Some(certificate.to_wire()),
+        }),
+        AdminAction::RevokeUser { user, below } => {
+            wire::admin::Action::RevokeUser(wire::RevokeUser { user: Some(user.to_wire()), below: *below })
+        }
     }
 }
 
@@ -310,6 +317,13 @@ fn admin(action: wire::admin::Action) -> Result<AdminAction, InvalidMessage> {
         wire::admin::Action::AddCluster(m) => AdminAction::AddCluster(inner(m, "add_cluster")?),
         wire::admin::Action::EndAdmission(text) => {
             AdminAction::EndAdmission { name: name(&text, "end_admission")? }
+        }
+        wire::admin::Action::AddUser(m) => AdminAction::AddUser {
+            user: required(m.user, "add_user.user")?,
+            certificate: required(m.certificate, "add_user.certificate")?,
+        },
+        wire::admin::Action::RevokeUser(m) => {
+            AdminAction::RevokeUser { user: required(m.user, "revoke_user.user")?, below: m.below }
         }
     })
 }

@@ -25,7 +25,9 @@ use std::sync::Arc;
 /// Version 4 added admissions managed by Admission objects.
 ///
 /// Version 5 added the routes and TrafficPolicies of exports.
-pub(super) const RECORD_VERSION: u32 = 5;
+///
+/// Version 6 added administrators and readers.
+pub(super) const RECORD_VERSION: u32 = 6;
 
 /// The lowest record format version that can represent this record. Using it lets older builds read every record that needs
 /// no newer field.
@@ -36,6 +38,7 @@ fn min_record_version(record: &Record) -> u32 {
         Record::Server(server) if server.capacity > 0 => 3,
         Record::Admission(admission) if admission.declared => 4,
         Record::Shard(_, _, shard) if !shard.export.routing().is_empty() => 5,
+        Record::User(_) => 6,
         Record::Admission(_) => 2,
         Record::Cluster(cluster) if cluster.uid.is_some() => 2,
         _ => 1,
@@ -57,6 +60,7 @@ impl Wire for RecordKey {
             }
             RecordKey::AdminResult(at) => Kind::AdminResult(at.0),
             RecordKey::Admission(name) => Kind::Admission(name.to_string()),
+            RecordKey::User(id) => Kind::User(id.to_wire()),
         };
         wire::RecordKey { kind: Some(kind) }
     }
@@ -71,6 +75,7 @@ impl Wire for RecordKey {
             Kind::Shard(m) => RecordKey::Shard(required(m.service, "shard.service")?, ClusterId(m.cluster)),
             Kind::AdminResult(number) => RecordKey::AdminResult(AdminKey(number)),
             Kind::Admission(text) => RecordKey::Admission(name(&text, "admission")?),
+            Kind::User(m) => RecordKey::User(inner(m, "user")?),
         })
     }
 }
@@ -93,6 +98,7 @@ impl Wire for Record {
                 by: result.by.to_string(),
             }),
             Record::Admission(admission) => Kind::Admission(admission.to_wire()),
+            Record::User(user) => Kind::User(user.to_wire()),
         };
         wire::Record { min_version: min_record_version(self), kind: Some(kind) }
     }
@@ -115,6 +121,7 @@ impl Wire for Record {
                 }),
             ),
             Kind::Admission(m) => Record::Admission(shared(m, "admission")?),
+            Kind::User(m) => Record::User(shared(m, "user")?),
         })
     }
 }

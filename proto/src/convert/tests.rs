@@ -198,6 +198,7 @@ proptest! {
             Record::Server(server) if server.capacity > 0 => 3,
             Record::Admission(admission) if admission.declared => 4,
             Record::Shard(_, _, shard) if !shard.export.routing().is_empty() => 5,
+            Record::User(_) => 6,
             Record::Admission(_) => 2,
             Record::Cluster(cluster) if cluster.uid.is_some() => 2,
             _ => 1,

@@ -21,12 +21,13 @@ const NON_LOCAL_WORDS: [&str; 11] =
     ["cargo", "kubectl", "helm", "context", "sudo", "subctl", "ui", "dig", "getent", "clusterset", "example"];
 /// The docs pages that continue with the federation of by-hand.md, in order. Each comes with commands to run before it
 /// (setup) and after it (verification).
-const FOLLOW_UP_PAGES: [(&str, &[&str], &[&str]); 9] = [
+const FOLLOW_UP_PAGES: [(&str, &[&str], &[&str]); 10] = [
     ("troubleshoot/check.md", &[], &[]),
     ("guides/what-if.md", &["cp west/manifests/shop.yaml ."], &[]),
     ("troubleshoot/history.md", &[], &[]),
     ("troubleshoot/diagnose.md", &[], &[]),
     ("guides/ui.md", &[], &["sealane --credentials anna status"]),
+    ("operate/administrators.md", &[], &["sealane --credentials zoe admin list"]),
     ("operate/certificates.md", &[], &["sealane check shop/cart --from east"]),
     (
         "troubleshoot/failure-modes.md",

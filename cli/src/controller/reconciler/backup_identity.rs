@@ -1,6 +1,8 @@
 //! The client certificate for making backups, stored in its own Secret. It is a read-only identity, so it can change
-//! nothing.
+//! nothing. If an administrator revokes it, it is replaced.
 
+use crate::commands::users::create::{self, UserIdentityArgs};
+use crate::commands::users::list;
 use crate::controller::ServerPodArgs;
 use crate::controller::federation_secret::FederationRecord;
 use crate::k8s::with_api_timeout;
@@ -10,14 +12,18 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::{Api, Client};
 use sealane_client::credentials::{Context as AdminContext, ServerAddress};
-use sealane_core::name::ServiceAccount;
+use sealane_core::command::USERS_VERSION;
+use sealane_core::state::{UserRecord, UserRole};
 use sealane_core::time::Millis;
 use sealane_federation::identity::pki;
-use sealane_trust::issue::Validity;
+use sealane_trust::csr::Csr;
 use sealane_trust::key::PrivateKey;
 use sealane_trust::svid::Svid;
 use sealane_trust::{CertificateDer, clock, pem};
 use std::collections::BTreeMap;
+
+/// The name of the reader that makes backups.
+const BACKUP_READER: &str = "backup";
 
 /// The file names of a context, which are also the Secret's data keys.
 const CONTEXT_FILE: &str = "context.json";
@@ -27,8 +33,13 @@ const ROOTS_FILE: &str = "roots.pem";
 
 type SecretData = BTreeMap<String, ByteString>;
 
-/// Writes a new identity if the current one is missing, past half-life, or from another federation.
-pub(super) async fn renew_if_needed(at: &ServerPodArgs, client: &Client, name: &str) -> Result<()> {
+/// Writes a new identity if the current one is missing, past half-life, revoked, or from another federation.
+pub(super) async fn renew_if_needed(
+    at: &ServerPodArgs,
+    client: &Client,
+    name: &str,
+    (admin, version): (&AdminContext, u32),
+) -> Result<()> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), at.namespace.as_str());
     let found = with_api_timeout(secrets.get_opt(name)).await?;
     let found = found.with_context(|| format!("cannot read the Secret {name}"))?;
@@ -38,41 +49,64 @@ pub(super) async fn renew_if_needed(at: &ServerPodArgs, client: &Client, name: &
     let record = record.context("the federation's Secret has no federation record")?;
     let context = context_json(&record, at.server_addresses())?;
     let root = record.root.root_certificate();
-    if secret.data.as_ref().is_some_and(|data| is_current(data, &context, root, clock::now())) {
+    let user = if version >= USERS_VERSION { fetch_record(admin).await? } else { None };
+    if secret.data.as_ref().is_some_and(|data| is_current(data, &context, root, user.as_ref(), clock::now()))
+    {
         return Ok(());
     }
-    secret.data = Some(issue_identity(&record, context)?);
+    secret.data = Some(issue_identity(admin, root, context).await?);
     let written = with_api_timeout(secrets.replace(name, &PostParams::default(), &secret)).await?;
     written.with_context(|| format!("cannot write the Secret {name}"))?;
     tracing::info!(secret = name, "renewed the identity for backups");
     Ok(())
 }
 
+/// The servers' record of the reader that makes backups.
+async fn fetch_record(admin: &AdminContext) -> Result<Option<UserRecord>> {
+    let users = list::fetch(admin, true).await.context("cannot list the readers")?.records;
+    Ok(users
+        .into_iter()
+        .find(|user| user.id.role == UserRole::Reader && user.id.name.as_str() == BACKUP_READER))
+}
+
 fn context_json(record: &FederationRecord, servers: Vec<ServerAddress>) -> Result<Vec<u8>> {
     AdminContext::file_text(&record.federation.to_string(), record.root.trust_domain(), servers)
 }
 
-/// Whether the stored backup identity needs no renewal: its context and root certificate match, and its certificate is not
-/// past half of its lifetime.
-fn is_current(data: &SecretData, context: &[u8], root: &CertificateDer<'static>, now: Millis) -> bool {
+/// Whether the stored backup identity needs no renewal: its context and root certificate match, and its certificate is
+/// neither revoked nor past half of its lifetime.
+fn is_current(
+    data: &SecretData,
+    context: &[u8],
+    root: &CertificateDer<'static>,
+    user: Option<&UserRecord>,
+    now: Millis,
+) -> bool {
     let get = |key: &str| data.get(key).map(|value| value.0.as_slice());
     let certificates = |key: &str| get(key).and_then(|text| pem::certificates(text).ok()).unwrap_or_default();
     let svid = certificates(IDENTITY_FILE).first().and_then(|leaf| Svid::parse(leaf).ok());
     get(CONTEXT_FILE) == Some(context)
         && certificates(ROOTS_FILE) == [root.clone()]
-        && svid.is_some_and(|svid| now < svid.half_life())
+        && svid.is_some_and(|svid| {
+            now < svid.half_life() && !user.is_some_and(|user| user.revokes(svid.generation))
+        })
 }
 
 /// Issues a new identity, with all files of its context.
-fn issue_identity(record: &FederationRecord, context: Vec<u8>) -> Result<SecretData> {
-    let validity = Validity::starting(clock::now(), pki::ADMIN_CERT_TTL);
-    let issuer = record.root.intermediate(PrivateKey::generate()?, "Sealane readers", validity)?;
+async fn issue_identity(
+    admin: &AdminContext,
+    root: &CertificateDer<'static>,
+    context: Vec<u8>,
+) -> Result<SecretData> {
     let key = PrivateKey::generate()?;
-    let issued = issuer.issue(key.public(), &pki::reader_leaf(&issuer, &ServiceAccount::parse("backup")?))?;
-    let roots = pem::encode_certificates(std::slice::from_ref(record.root.root_certificate()));
+    let who = UserIdentityArgs { name: BACKUP_READER.parse()?, ttl: pki::ADMIN_CERT_TTL };
+    let csr = Csr::create(&key)?.der().to_vec();
+    let signed = create::request_certificate(admin, UserRole::Reader, &who, csr).await;
+    let signed = signed.context("cannot get a certificate for backups")?;
+    let roots = pem::encode_certificates(std::slice::from_ref(root));
     let files = [
         (CONTEXT_FILE, context),
-        (IDENTITY_FILE, issued.chain_pem().into_bytes()),
+        (IDENTITY_FILE, signed.identity.into_bytes()),
         (KEY_FILE, key.to_pem().as_bytes().to_vec()),
         (ROOTS_FILE, roots.into_bytes()),
     ];
@@ -82,33 +116,62 @@ fn issue_identity(record: &FederationRecord, context: Vec<u8>) -> Result<SecretD
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::identity::{FederationId, Principal};
-    use sealane_trust::issue::CertificateAuthority;
-    use std::time::Duration;
+    use crate::commands::users::revoke::{self, RevokeUserArgs};
+    use sealane_client::output::OutputFormat;
+    use sealane_core::identity::Principal;
+    use sealane_federation::app::{self, RunningServer, ServerDirectory, ServerListeners};
+    use sealane_federation::args::{AdvertisedAddresses, InitArgs};
+    use std::path::Path;
+    use tokio::net::TcpListener;
 
-    fn record() -> FederationRecord {
-        let validity = Validity::starting(clock::now(), Duration::from_secs(400 * 86_400));
-        let root = CertificateAuthority::root(&"sealane.local".parse().unwrap(), "root", validity).unwrap();
-        FederationRecord { federation: FederationId([7; 16]), root }
+    /// Starts a federation of one server, and returns it with its administrator's context.
+    async fn start_server(directory: &Path) -> (RunningServer, AdminContext) {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listeners = ServerListeners { grpc: bind().await, status: bind().await, metrics: bind().await };
+        let [address, status_address] =
+            [&listeners.grpc, &listeners.status].map(|l| l.local_addr().unwrap().to_string());
+        let (dir, admin_out) = (directory.join("server"), directory.join("admin"));
+        let (addresses, trust_domain) =
+            (AdvertisedAddresses { address, status_address }, "sealane.local".parse().unwrap());
+        app::init(InitArgs { dir: dir.clone(), addresses, trust_domain, admin_out: admin_out.clone() })
+            .await
+            .unwrap();
+        let server = app::start(ServerDirectory::load(&dir).unwrap(), listeners).await.unwrap();
+        (server, AdminContext::load(&admin_out).unwrap().without_proxy())
     }
 
-    #[test]
-    fn identity_is_read_only_and_renewed_at_half_life_or_for_another_federation() {
-        let record = record();
-        let servers = vec![ServerAddress { grpc: "s0:7443".to_owned(), status: "s0:7444".to_owned() }];
-        let context = context_json(&record, servers).unwrap();
-        let data = issue_identity(&record, context.clone()).unwrap();
+    #[tokio::test(flavor = "multi_thread")]
+    async fn identity_is_read_only_and_renewed_at_half_life_for_another_federation_or_if_revoked() {
+        let directory = tempfile::tempdir().unwrap();
+        let (server, admin) = start_server(directory.path()).await;
+        let (context, root, now) = (b"context".to_vec(), &admin.roots()[0], clock::now());
+        let data = issue_identity(&admin, root, context.clone()).await.unwrap();
         let names: Vec<&str> = data.keys().map(String::as_str).collect();
         assert_eq!(names, ["context.json", "identity.key", "identity.pem", "roots.pem"]);
-        let (root, now) = (record.root.root_certificate(), clock::now());
-        assert!(is_current(&data, &context, root, now));
-        assert!(!is_current(&data, b"{}", root, now), "the servers moved");
-        assert!(!is_current(&data, &context, root, now.plus(46 * 86_400_000)), "half of its life is over");
-        assert!(!is_current(&data, &context, super::tests::record().root.root_certificate(), now));
-        assert!(!is_current(&SecretData::new(), &context, root, now));
+        assert!(is_current(&data, &context, root, None, now));
+        assert!(!is_current(&data, b"{}", root, None, now), "the servers moved");
+        assert!(
+            !is_current(&data, &context, root, None, now.plus(46 * 86_400_000)),
+            "half of its life is over"
+        );
+        let other = pki::create_root(admin.trust_domain()).unwrap();
+        assert!(!is_current(&data, &context, other.root_certificate(), None, now));
+        assert!(!is_current(&SecretData::new(), &context, root, None, now));
 
         let leaf = pem::certificates(&data[IDENTITY_FILE].0).unwrap().remove(0);
-        let principal = Svid::parse(&leaf).unwrap().spiffe_id.principal(record.root.trust_domain());
-        assert_eq!(principal, Some(Principal::Reader(ServiceAccount::parse("backup").unwrap())));
+        let principal = Svid::parse(&leaf).unwrap().spiffe_id.principal(admin.trust_domain());
+        assert_eq!(principal, Some(Principal::Reader("backup".parse().unwrap())));
+
+        let is_accepted = async |data: &SecretData| {
+            let user = fetch_record(&admin).await.unwrap();
+            is_current(data, &context, root, user.as_ref(), now)
+        };
+        assert!(is_accepted(&data).await);
+        let args = RevokeUserArgs { name: "backup".parse().unwrap(), unlisted: false };
+        revoke::run(&admin, UserRole::Reader, &args, OutputFormat::Json).await.unwrap();
+        assert!(!is_accepted(&data).await);
+        let replaced = issue_identity(&admin, root, context.clone()).await.unwrap();
+        assert_eq!((is_accepted(&data).await, is_accepted(&replaced).await), (false, true));
+        server.stop().await;
     }
 }

@@ -89,7 +89,18 @@ fn administrator(described: &mut CommandChanges, before: &State, action: &AdminA
         AdminAction::RemoveCluster { name } | AdminAction::EndAdmission { name } => {
             describe_admission_removal(described, before, name, after);
         }
-        AdminAction::CreateToken { .. } | AdminAction::AddCluster(_) => {}
+        AdminAction::AddUser { user, .. } if before.users.get(user) != after.users.get(user) => {
+            let what = format!("a certificate was issued to {user}");
+            described.push(Kind::CredentialIssued, AffectedObject::Federation, what);
+        }
+        AdminAction::RevokeUser { user, .. } if before.users.get(user) != after.users.get(user) => {
+            let what = format!("the certificates of {user} were revoked");
+            described.push(Kind::CredentialRevoked, AffectedObject::Federation, what);
+        }
+        AdminAction::CreateToken { .. }
+        | AdminAction::AddCluster(_)
+        | AdminAction::AddUser { .. }
+        | AdminAction::RevokeUser { .. } => {}
     }
 }
 

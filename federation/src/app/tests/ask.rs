@@ -1,26 +1,17 @@
 //! Tests of who may query a cluster's agent, and of queries that no agent can answer.
 
 use super::harness::TestServers;
-use crate::identity::pki::reader_leaf;
 use sealane_api::{ApiError, ErrorCode};
-use sealane_trust::key::PrivateKey;
+use sealane_core::state::UserRole;
 use sealane_trust::tls::TlsIdentity;
 
 const LOGS: &str = r#"{"logs":{"program":"agent","lines":5}}"#;
-
-/// An identity with read-only access.
-fn reader(bench: &TestServers) -> TlsIdentity {
-    let issuer = &bench.servers[&1].serving.pki.issuer;
-    let key = PrivateKey::generate().unwrap();
-    let issued = issuer.issue(key.public(), &reader_leaf(issuer, &"ann".parse().unwrap())).unwrap();
-    TlsIdentity::new(issued.chain, &key).unwrap()
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_administrators_ask_clusters_and_read_logs() {
     let bench = TestServers::new().await;
     let east = bench.member(1, "east").await;
-    let reader = reader(&bench);
+    let reader = super::users::unrecorded(&bench, UserRole::Reader, "ann");
     let refused = async |path: &str, identity: &TlsIdentity, body: &str| {
         let (status, response) = bench.post_as(1, path, Some(identity), body).await;
         (status, serde_json::from_slice::<ApiError>(&response).unwrap())

@@ -291,7 +291,7 @@ impl TestServers {
         read_response(self.send_request(server, request, identity).await).await
     }
 
-    async fn send_request(
+    pub(super) async fn send_request(
         &self,
         server: u64,
         request: http::Request<Body>,
@@ -308,7 +308,7 @@ impl TestServers {
     }
 }
 
-fn get_request(path: &str, headers: &[(&str, &str)]) -> http::Request<Body> {
+pub(super) fn get_request(path: &str, headers: &[(&str, &str)]) -> http::Request<Body> {
     let request = http::Request::get(path).header("host", "status");
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     request.body(Body::empty()).unwrap()

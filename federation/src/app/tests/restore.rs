@@ -1,7 +1,8 @@
 //! Tests of restoring a lost federation from a backup.
 
-use super::harness::{TestMember, TestServers, admin_key, export, subscribe};
+use super::harness::{TestMember, TestServers, admin_key, eventually, export, subscribe};
 use super::readmission::readmit;
+use super::users;
 use crate::app::{ServerDirectory, restore};
 use crate::args::{AdvertisedAddresses, RestoreArgs};
 use crate::backup::VerifiedBackup;
@@ -10,10 +11,13 @@ use sealane_core::command::CatalogChange;
 use sealane_core::identity::ServerId;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ServiceKey, TrustDomain};
+use sealane_core::state::{UserId, UserRole};
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::{CHECKPOINT_PURPOSE, Wire, hello};
 use sealane_trust::key::PrivateKey;
 use sealane_trust::signed_statement::SignedStatement;
+use sealane_trust::tls::TlsIdentity;
+use sealane_trust::{clock, pem};
 use std::path::{Path, PathBuf};
 
 async fn backup(bench: &TestServers) -> VerifiedBackup {
@@ -194,6 +198,48 @@ async fn a_checkpoint_that_a_server_signed_revokes_roots_keys_and_clusters_again
     }
     readmitted.session(&bench, server, 1).await.expect("the new key counts");
     west.session(&bench, server, 2).await.expect("the agent of west can come back");
+    bench.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_checkpoint_revokes_users_again_and_spares_the_context_of_the_restore() {
+    let mut bench = TestServers::new().await;
+    let east = bench.member(1, "east").await;
+    let _session = east.publish(&bench, 1, 1, &[]).await;
+    let bob = users::create(&bench, &bench.admin, UserRole::Admin, "bob").await.unwrap();
+    let ann = users::create(&bench, &bob, UserRole::Reader, "ann").await.unwrap();
+    users::revoke(&bench, &bob, UserRole::Reader, "ann").await.unwrap();
+    let backup = backup(&bench).await;
+    let mut watching = east.watch(&bench, 1, with_checkpoints(&bench, None)).await.unwrap();
+    watching.synced().await;
+    users::revoke(&bench, &bob, UserRole::Admin, "root").await.unwrap();
+    let checkpoint = loop {
+        if let pb::watch_reply::Kind::Checkpoint(checkpoint) = watching.step().await.unwrap() {
+            break checkpoint;
+        }
+    };
+    let revoked = bench.servers[&1].serving.state().users[&UserId::first_admin()].min_generation;
+    eventually("the second of the revocation is over", || async {
+        (clock::now().0 / 1000 >= revoked.into()).then_some(())
+    })
+    .await;
+
+    let server = lose_and_restore(&mut bench, backup).await;
+    let read = |name: &str| std::fs::read(bench.dir.path().join("restored-admin").join(name)).unwrap();
+    let key = PrivateKey::from_pem(&read("identity.key")).unwrap();
+    let new_root = TlsIdentity::new(pem::certificates(&read("identity.pem")).unwrap(), &key).unwrap();
+    let statuses = async || {
+        let mut statuses = Vec::new();
+        for identity in [&bench.admin, &new_root, &bob, &ann] {
+            statuses.push(users::read_status(&bench, server, identity).await);
+        }
+        statuses
+    };
+    assert_eq!(statuses().await, [200, 200, 200, 403]);
+    let _session = east.publish(&bench, server, 2, &[]).await;
+    let returned = pb::CheckpointReport { checkpoint: Some(checkpoint), bundles: Vec::new() };
+    report(&bench, server, &east, &watching.token, returned).await;
+    assert_eq!(statuses().await, [403, 200, 200, 403]);
     bench.stop().await;
 }
 

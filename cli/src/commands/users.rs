@@ -1,0 +1,129 @@
+//! `sealane admin` and `sealane reader`: the command lines that create, list and revoke users.
+
+pub mod create;
+pub mod list;
+pub mod recover;
+pub mod revoke;
+
+use crate::k8s::hub::ServerAccess;
+use anyhow::Result;
+use clap::Subcommand;
+use create::{CreateUserArgs, UserIdentityArgs};
+use recover::RecoverAdminArgs;
+use revoke::RevokeUserArgs;
+use sealane_client::credentials::Context as AdminContext;
+use sealane_client::output::OutputFormat;
+use sealane_core::state::UserRole;
+
+const CREATE_ADMIN_HELP: &str = "\
+Examples:
+  sealane admin create ada --out ada
+  sealane admin create pipeline --out pipeline --ttl 7d --federation-context hub
+
+Give the whole directory to the administrator over a secure channel. They use it with `--credentials DIR`. If the name \
+exists, its other certificates stay valid, so this command also renews.";
+
+const LIST_ADMINS_HELP: &str = "\
+Examples:
+  sealane admin list
+  sealane admin list -o json --federation-context hub";
+
+const REVOKE_ADMIN_HELP: &str = "\
+Examples:
+  sealane admin revoke ada
+  sealane admin revoke ada --federation-context hub
+
+You cannot revoke your own name, so one administrator always remains. Join tokens and users that the administrator \
+created stay valid: `sealane history` shows them.";
+
+const CREATE_READER_HELP: &str = "\
+Examples:
+  sealane reader create anna --out anna
+  sealane reader create wall --out wall --ttl 7d --federation-context hub
+
+Give the whole directory to the reader over a secure channel. With `--credentials DIR` the reader can run `sealane \
+status`, `sealane ui` and every other command that changes nothing. `sealane reader revoke` ends the access.";
+
+const LIST_READERS_HELP: &str = "\
+Examples:
+  sealane reader list
+  sealane reader list -o json --federation-context hub";
+
+const REVOKE_READER_HELP: &str = "\
+Examples:
+  sealane reader revoke anna
+  sealane reader revoke wall --unlisted    for a certificate that an older version issued";
+
+/// Subcommands of `sealane admin`.
+#[derive(Debug, Subcommand)]
+pub enum AdminCommand {
+    /// Create a context for an administrator.
+    #[command(after_help = CREATE_ADMIN_HELP)]
+    Create(CreateUserArgs),
+    /// List the administrators.
+    #[command(after_help = LIST_ADMINS_HELP)]
+    List,
+    /// Revoke all certificates of an administrator, and close their connections.
+    #[command(after_help = REVOKE_ADMIN_HELP)]
+    Revoke(RevokeUserArgs),
+    /// Create an administrator's context with the federation's root key, if no other context is left.
+    #[command(after_help = recover::HELP)]
+    Recover(RecoverAdminArgs),
+    /// Sign the CSR on standard input. `create` runs this in a server's pod.
+    #[command(hide = true)]
+    Sign(UserIdentityArgs),
+}
+
+/// Subcommands of `sealane reader`.
+#[derive(Debug, Subcommand)]
+pub enum ReaderCommand {
+    /// Create a context for a read-only user.
+    #[command(after_help = CREATE_READER_HELP)]
+    Create(CreateUserArgs),
+    /// List the readers.
+    #[command(after_help = LIST_READERS_HELP)]
+    List,
+    /// Revoke all certificates of a reader, and close their connections.
+    #[command(after_help = REVOKE_READER_HELP)]
+    Revoke(RevokeUserArgs),
+    /// Sign the CSR on standard input. `create` runs this in a server's pod.
+    #[command(hide = true)]
+    Sign(UserIdentityArgs),
+}
+
+impl AdminCommand {
+    /// Runs the command with a local context. `recover` does not use it.
+    ///
+    /// # Errors
+    /// Fails if the request is refused, or no server responds.
+    pub async fn run(&self, context: &AdminContext, consistent: bool, format: OutputFormat) -> Result<()> {
+        let role = UserRole::Admin;
+        match self {
+            AdminCommand::Create(args) => {
+                create::run(ServerAccess::Direct(context), role, args, format).await
+            }
+            AdminCommand::List => list::run(context, role, consistent, format).await,
+            AdminCommand::Revoke(args) => revoke::run(context, role, args, format).await,
+            AdminCommand::Recover(args) => recover::run(args, format).await,
+            AdminCommand::Sign(who) => create::sign(context, role, who, format).await,
+        }
+    }
+}
+
+impl ReaderCommand {
+    /// Runs the command with a local context.
+    ///
+    /// # Errors
+    /// Fails if the request is refused, or no server responds.
+    pub async fn run(&self, context: &AdminContext, consistent: bool, format: OutputFormat) -> Result<()> {
+        let role = UserRole::Reader;
+        match self {
+            ReaderCommand::Create(args) => {
+                create::run(ServerAccess::Direct(context), role, args, format).await
+            }
+            ReaderCommand::List => list::run(context, role, consistent, format).await,
+            ReaderCommand::Revoke(args) => revoke::run(context, role, args, format).await,
+            ReaderCommand::Sign(who) => create::sign(context, role, who, format).await,
+        }
+    }
+}
