@@ -22,6 +22,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 FROM gcr.io/distroless/cc-debian12:nonroot
 # `sealane proxy` executes /sealane-proxy, which needs less memory.
 COPY --from=build /sealane /sealane-proxy /
+COPY LICENSE THIRD-PARTY-NOTICES /usr/share/doc/sealane/
 USER 65532:65532
 ENTRYPOINT ["/sealane"]
 LABEL org.opencontainers.image.title="sealane" \

@@ -1,4 +1,5 @@
-//! Sealane's container image: `sealane` and `sealane-proxy`, their user, an empty /tmp, and the public CA certificates.
+//! Sealane's container image: `sealane` and `sealane-proxy`, their user, an empty /tmp, the public CA certificates, and
+//! the licences.
 //!
 //! The image has no shell or package manager. The CA certificates are only for cluster token issuers and backup buckets:
 //! Sealane's components trust only their own roots. A dynamically linked program gets the loader and shared libraries of its
@@ -15,6 +16,15 @@ pub const USER: u32 = 65532;
 
 /// The standard path of the public CA bundle.
 const CA_BUNDLE_PATH: &str = "etc/ssl/certs/ca-certificates.crt";
+
+/// The directory of [`LICENSE_FILES`]. The Dockerfile and the Debian package use it too.
+pub const LICENSE_DIRECTORY: &str = "usr/share/doc/sealane";
+
+/// The names and contents of Sealane's licence and of the third-party notices.
+pub const LICENSE_FILES: [(&str, &str); 2] = [
+    ("LICENSE", include_str!("../../../LICENSE")),
+    ("THIRD-PARTY-NOTICES", include_str!("../../../THIRD-PARTY-NOTICES")),
+];
 
 /// The path of the proxy-only program, which `sealane proxy` executes.
 const PROXY_PATH: &str = "sealane-proxy";
@@ -44,10 +54,13 @@ pub fn image(binary: &Path, proxy: Option<&Path>, names: Vec<String>) -> Result<
     ];
     let mut image = program("sealane", binary, names)?;
     let authorities = pem::encode_certificates(webpki_root_certs::TLS_SERVER_ROOT_CERTS);
-    // Put the CA bundle's layer between the C library's and the program's, because the bundle changes only with this
-    // checkout.
+    let mut files = LayerTree::new().file(CA_BUNDLE_PATH, 0o644, authorities);
+    for (name, text) in LICENSE_FILES {
+        files = files.file(&format!("{LICENSE_DIRECTORY}/{name}"), 0o644, text);
+    }
+    // Put this layer between the C library's and the program's, because its files change only with the dependencies.
     let at = image.layers.len().saturating_sub(1);
-    image.layers.insert(at, LayerTree::new().file(CA_BUNDLE_PATH, 0o644, authorities).into());
+    image.layers.insert(at, files.into());
     if let Some(proxy) = proxy {
         ensure!(
             elf::architecture(proxy)? == elf::architecture(binary)?,

@@ -172,6 +172,10 @@ fn program_runs_in_its_image_root_alone() {
         assert!(tar.wait().unwrap().success());
     }
     assert!(root.path().join("sealane-proxy").is_file());
+    for name in ["LICENSE", "THIRD-PARTY-NOTICES"] {
+        let packed = std::fs::read(root.path().join("usr/share/doc/sealane").join(name)).unwrap();
+        assert!(packed == std::fs::read(crate::charts::root().join(name)).unwrap(), "{name} differs");
+    }
     // `unshare -r` lets any user change the root where the kernel allows user namespaces.
     let run = Command::new("unshare")
         .args(["-r", "chroot"])

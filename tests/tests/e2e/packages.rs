@@ -1,10 +1,12 @@
 //! Tests the Debian packages of `./release`: their units have valid command lines, and the packages are reproducible.
+//! Also tests the third-party notices that the packages and the image carry.
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use sealane::args::Args;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::charts::root;
+use sealane_tests::oci::product::{LICENSE_DIRECTORY, LICENSE_FILES};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -119,5 +121,57 @@ fn a_debian_package_is_the_same_every_time_and_debian_reads_it() -> Result<()> {
     };
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(String::from_utf8(output.stdout)?, "sealane\t1.2.3~rc.1\n");
+    let files = first.path().join("files");
+    let extracted = Command::new("dpkg-deb")
+        .arg("--extract")
+        .arg(first.path().join("sealane.deb"))
+        .arg(&files)
+        .status()?;
+    ensure!(extracted.success(), "dpkg-deb cannot extract the package");
+    for (name, (_, text)) in ["copyright", "THIRD-PARTY-NOTICES"].into_iter().zip(LICENSE_FILES) {
+        let packed = std::fs::read_to_string(files.join(LICENSE_DIRECTORY).join(name)).context(name)?;
+        ensure!(packed == text, "{name} differs");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_dockerfile_copies_the_licence_files() -> Result<()> {
+    let copy = format!("COPY {} /{LICENSE_DIRECTORY}/", LICENSE_FILES.map(|(name, _)| name).join(" "));
+    let dockerfile = std::fs::read_to_string(root().join("Dockerfile"))?;
+    let last_stage = dockerfile.rsplit("\nFROM ").next().context("no stage")?;
+    ensure!(last_stage.lines().any(|line| line == copy), "the last stage lacks `{copy}`");
+    Ok(())
+}
+
+#[test]
+fn third_party_notices_are_current_and_hold_the_licence_texts() -> Result<()> {
+    if Command::new("python3").arg("--version").output().is_err() {
+        sealane_tests::skip("third_party_notices_are_current_and_hold_the_licence_texts", "needs python3");
+        return Ok(());
+    }
+    let output = Command::new(root().join("packaging/notices")).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let notices = std::fs::read_to_string(root().join("THIRD-PARTY-NOTICES"))?;
+    ensure!(output.stdout == notices.as_bytes(), "outdated: run `packaging/notices > THIRD-PARTY-NOTICES`");
+    for (component, passage) in [
+        ("tokio ", "Copyright (c) Tokio Contributors"),
+        ("imbl ", "Mozilla Public License"),
+        ("ring ", "fiat-crypto"),
+        ("object_store ", "The Apache Software Foundation"),
+        // These two crates are published without a licence file.
+        ("tonic-prost ", "Permission is hereby granted"),
+        ("kube ", "TERMS AND CONDITIONS FOR USE"),
+        ("webpki-root-certs ", "Community Data License Agreement"),
+        ("musl, ", "Rich Felker"),
+    ] {
+        let entry = notices.split("\n\n").find(|entry| entry.starts_with(component)).context(component)?;
+        let (_, numbers) = entry.split_once("texts: ").context(component)?;
+        let has_passage = |number: &str| {
+            let mut texts = notices.split("\n======== Text ");
+            texts.any(|text| text.starts_with(&format!("{number} =")) && text.contains(passage))
+        };
+        ensure!(numbers.split(", ").any(has_passage), "no text of {component}has {passage:?}");
+    }
     Ok(())
 }
