@@ -25,6 +25,7 @@ use crate::completion::{self, Shell};
 use crate::controller::KubernetesCommand;
 use crate::convert::{self, ConvertArgs};
 use crate::dns::DnsCommand;
+use crate::federation_root::FederationRootCommand;
 use crate::install::cluster_add::AddArgs;
 use crate::install::{self, InstallArgs};
 use crate::options::{GlobalArgs, ServiceFromArgs};
@@ -257,6 +258,9 @@ pub enum Command {
     /// Install federation servers on Kubernetes; or create, join and run them.
     #[command(args = unused_globals::none())]
     Federation(FederationArgs),
+    /// Replace the federation's root certificate: as planned, or at once after its key was stolen.
+    #[command(subcommand, args = unused_globals::but_output())]
+    FederationRoot(FederationRootCommand),
     /// Run a cluster's agent.
     ///
     /// It publishes the cluster's exports to the federation, brings imported services into the cluster, and configures the
@@ -322,6 +326,7 @@ impl Command {
             Command::Federation(args) => matches!(args.command, FederationCommand::Install(_)),
             Command::Dns(_)
             | Command::Admin(AdminCommand::Recover(_))
+            | Command::FederationRoot(_)
             | Command::Mesh(MeshCommand::Add(_))
             | Command::Problem { .. }
             | Command::Proxies(_)

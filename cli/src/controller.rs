@@ -17,6 +17,7 @@ mod reconciler;
 
 pub use bootstrap::enter;
 pub use crds::{CrdsArgs, crds};
+pub(crate) use federation_secret::update_root;
 pub use pod::{ServerPod, ServerPodArgs};
 pub(crate) use reconciler::admission_error;
 pub use reconciler::{AttendArgs, attend};

@@ -10,7 +10,7 @@ use crate::commands::{clusters, explain, history, services, status, what_if};
 use crate::controller::{self, KubernetesCommand};
 use crate::k8s::hub::{HubCluster, ServerAccess};
 use crate::options::GlobalArgs;
-use crate::{backup, commands, completion, convert, dns, install, uninstall, validate};
+use crate::{backup, commands, completion, convert, dns, federation_root, install, uninstall, validate};
 use anyhow::{Context, Result, bail, ensure};
 use sealane_client::credentials::Context as AdminContext;
 use sealane_client::exit::CommandFailure;
@@ -53,6 +53,9 @@ pub fn run(args: Args) -> Result<ExitCode> {
     }
     match command {
         Command::Federation(args) => federation(args)?,
+        Command::FederationRoot(command) => {
+            run_single_threaded(federation_root::run(command, global.output))?
+        }
         Command::Agent(args) => multi_thread_runtime()?.block_on(sealane_agent::run(args))?,
         Command::Proxy(args) => proxy::run(*args)?,
         Command::App(args) => run_single_threaded(echo_app::run(args))?,

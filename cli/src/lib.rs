@@ -12,6 +12,7 @@ pub mod controller;
 pub mod convert;
 pub mod dispatch;
 pub mod dns;
+pub mod federation_root;
 pub mod install;
 pub mod k8s;
 mod manifest_input;

@@ -101,7 +101,7 @@ pub(crate) fn write(
     created_at: Millis,
     out: impl Write,
 ) -> io::Result<()> {
-    write_signed(machine, pki.roots(), &pki.identity, created_at, out)
+    write_signed(machine, vec![pki.lineage.current().to_vec()], &pki.identity, created_at, out)
 }
 
 fn write_signed(

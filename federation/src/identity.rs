@@ -3,3 +3,4 @@
 pub(crate) mod expiry;
 pub(crate) mod jwks;
 pub mod pki;
+pub mod root_lineage;

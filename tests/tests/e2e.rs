@@ -31,6 +31,8 @@ mod explain;
 mod export_stream;
 #[path = "e2e/failures.rs"]
 mod failures;
+#[path = "e2e/federation_root.rs"]
+mod federation_root;
 #[path = "e2e/foreign.rs"]
 mod foreign;
 #[path = "e2e/forward_proxy.rs"]

@@ -274,6 +274,25 @@ impl CertificateAuthority {
     /// # Errors
     /// Fails if the next CA is in another trust domain, or this CA has expired.
     pub fn cross_sign(&self, next: &CertificateAuthority) -> Result<CertificateDer<'static>, IssueError> {
+        self.cross_certificate(next, 0)
+    }
+
+    /// Like [`CertificateAuthority::cross_sign`], for a root whose intermediate CAs sign the leaves.
+    ///
+    /// # Errors
+    /// Fails in the same cases.
+    pub fn cross_sign_delegating(
+        &self,
+        next: &CertificateAuthority,
+    ) -> Result<CertificateDer<'static>, IssueError> {
+        self.cross_certificate(next, 1)
+    }
+
+    fn cross_certificate(
+        &self,
+        next: &CertificateAuthority,
+        path_length: u8,
+    ) -> Result<CertificateDer<'static>, IssueError> {
         if next.trust_domain != self.trust_domain {
             return Err(IssueError::BadAuthority("it belongs to another trust domain"));
         }
@@ -281,7 +300,7 @@ impl CertificateAuthority {
         let validity = Validity { not_before, not_after: next.not_after };
         let own = svid::x509(&next.chain[0])
             .map_err(|_| IssueError::BadAuthority("it is not a well-formed certificate"))?;
-        let mut params = signing_params(&self.trust_domain, "", self.clamp_validity(validity)?, 0)?;
+        let mut params = signing_params(&self.trust_domain, "", self.clamp_validity(validity)?, path_length)?;
         params.distinguished_name = copy_name(own.subject())?;
         Ok(self.sign(params, next.key.public())?.swap_remove(0))
     }

@@ -65,6 +65,24 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
     certificates_up_to(MAX_CERTIFICATES, text)
 }
 
+/// Decodes the sections with this label, in order. It is for Sealane's own labels, which other PEM parsers skip.
+///
+/// # Errors
+/// Fails if the text is too large, or such a section is malformed.
+pub fn sections(label: &str, text: &[u8]) -> Result<Vec<Vec<u8>>, PemError> {
+    if text.len() > MAX_PEM {
+        return Err(PemError::TooLarge);
+    }
+    let text = Zeroizing::new(encoding::decode(text));
+    let (begin, end) = (format!("-----BEGIN {label}-----"), format!("-----END {label}-----"));
+    let section = |rest: &str| {
+        let base64: String = rest.split_once(&end)?.0.split_whitespace().collect();
+        BASE64.decode(base64.as_bytes()).ok()
+    };
+    let malformed = || PemError::Damaged(format!("a section {label} is truncated or is not base64"));
+    text.split(&begin).skip(1).map(|rest| section(rest).ok_or_else(malformed)).collect()
+}
+
 /// The library's messages quote the text as a list of numbers.
 fn damaged(error: rustls_pki_types::pem::Error) -> PemError {
     use rustls_pki_types::pem::Error;

@@ -15,6 +15,14 @@ pub enum BackupLocation {
     Bucket(BucketUrl),
 }
 
+impl BackupLocation {
+    /// Whether this is one backup, and not a folder of them.
+    #[must_use]
+    pub fn is_one_backup(&self) -> bool {
+        !matches!(self, BackupLocation::Bucket(bucket) if !super::retention::is_backup(&bucket.path))
+    }
+}
+
 /// A bucket in cloud storage, with a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketUrl {

@@ -20,9 +20,8 @@ use sealane_federation::backup::VerifiedBackup;
 use sealane_federation::identity::pki;
 use sealane_runtime::error_text::error_chain;
 use sealane_runtime::file::{self, FileAccess};
-use sealane_runtime::key_file;
 use sealane_trust::clock;
-use sealane_trust::issue::{CertificateAuthority, Validity};
+use sealane_trust::issue::Validity;
 use sealane_trust::key::PrivateKey;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -222,10 +221,14 @@ impl Bootstrapper {
         clear(&self.args.admin_out)?;
         let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
         let root_key = directory.path().join("root.key");
-        key_file::write(&root_key, record.root.key())?;
+        file::write(&root_key, record.root.to_pem().as_bytes(), FileAccess::Private)?;
         let (dir, admin_out) = (self.args.dir.clone(), self.args.admin_out.clone());
         let (addresses, root_key) = (self.addresses(), Some(root_key));
-        app::restore(RestoreArgs { dir, addresses, root_key, admin_out, new_identity: false }, backup).await
+        // The thief of a revoked root could put a forged backup into a folder, so the operator must name such a backup.
+        let accept_revoked_root = from.is_one_backup();
+        let args =
+            RestoreArgs { dir, addresses, root_key, admin_out, new_identity: false, accept_revoked_root };
+        app::restore(args, backup).await
     }
 
     /// Removes the raft member that this server was before it lost its disk. That member would otherwise count as a voter
@@ -243,11 +246,22 @@ impl Bootstrapper {
         Ok(())
     }
 
-    /// Finishes the bootstrap. Every server keeps the root key, so that any of them can admit a server that lost its disk.
+    /// Finishes the bootstrap, and installs the Secret's root if it has changed. Every server keeps the root key, so that any
+    /// of them can admit a server that lost its disk.
     fn ready(&self, record: &FederationRecord) -> Result<()> {
-        let key = self.args.dir.join("pki").join("root.key");
-        if !key.exists() {
-            key_file::write(&key, record.root.key())?;
+        let dir = &self.args.dir;
+        if pki::read_lineage(dir)? != *record.root.lineage() {
+            let server = ServerDirectory::load(dir)?.identity.server;
+            pki::ServerPki::install_root(dir, &record.root, server).with_context(|| {
+                format!(
+                    "the Secret {} has another root than this disk: restore its newest copy",
+                    self.args.at.secret
+                )
+            })?;
+            tracing::info!("installed the root from the Secret");
+        }
+        if !dir.join("pki").join("root.key").exists() {
+            pki::write_root_key(dir, &record.root)?;
         }
         self.write_admin(record)?;
         tracing::info!(federation = %record.federation, "the disk belongs to a server of the recorded federation");
@@ -266,9 +280,10 @@ impl Bootstrapper {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(out);
         made.with_context(|| format!("cannot create {}", out.display()))?;
         let validity = Validity::starting(clock::now(), pki::ADMIN_CERT_TTL);
-        let issuer = record.root.intermediate(PrivateKey::generate()?, "Sealane administrators", validity)?;
+        let root = record.root.authority();
+        let issuer = root.intermediate(PrivateKey::generate()?, "Sealane administrators", validity)?;
         pki::write_admin(&issuer, out, &ServiceAccount::parse("kubernetes")?)?;
-        let (federation, trust_domain) = (record.federation.to_string(), record.root.trust_domain());
+        let (federation, trust_domain) = (record.federation.to_string(), root.trust_domain());
         AdminContext::write_file(out, &federation, trust_domain, self.args.at.server_addresses())
     }
 
@@ -312,15 +327,12 @@ fn disk(dir: &Path) -> Result<ServerDiskState> {
 /// has.
 fn record_from_disk(dir: &Path) -> Result<FederationRecord> {
     let federation: FederationId = ServerDirectory::load(dir)?.identity.federation;
-    let pki = dir.join("pki");
-    let key = file::read_private(&pki.join("root.key"), pki::MAX_PEM_FILE_BYTES).with_context(|| {
+    let root = pki::read_root_key(dir).with_context(|| {
         format!(
             "the Secret has no federation record, and this server of the federation {federation} cannot \
              write one, because its disk lacks the root key: restore the Secret from your copy"
         )
     })?;
-    let root =
-        CertificateAuthority::load(&file::read(&pki.join("root.pem"), pki::MAX_PEM_FILE_BYTES)?, &key)?;
     Ok(FederationRecord { federation, root })
 }
 

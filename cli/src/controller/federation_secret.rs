@@ -1,6 +1,6 @@
 //! The Secret that records the federation: its id, its root certificate and the root key.
 //!
-//! Invariant: the federation record (id and root CA) is written to the Secret completely and only once. The write uses the
+//! Invariant: the federation record (id and root CA) is written completely, and its id never changes. A write uses the
 //! resourceVersion that was read, so a concurrent write is never overwritten. An annotation marks that a record was written,
 //! and survives if the Secret's data is emptied. The chart marks a new Secret as unused.
 
@@ -12,8 +12,9 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::{Api, Client};
 use sealane_core::identity::FederationId;
+use sealane_core::name::Namespace;
 use sealane_core::text::encoding::decode_value;
-use sealane_trust::issue::CertificateAuthority;
+use sealane_federation::identity::root_lineage::{RootKey, RootLineage};
 use std::collections::BTreeMap;
 
 /// The annotation that marks a new Secret, in which no federation was ever recorded.
@@ -31,7 +32,7 @@ const KEY: &str = "root.key";
 #[derive(Debug, Clone)]
 pub(super) struct FederationRecord {
     pub(super) federation: FederationId,
-    pub(super) root: CertificateAuthority,
+    pub(super) root: RootKey,
 }
 
 /// The Secret that was read, with its parsed federation record.
@@ -136,10 +137,10 @@ impl RecordStore {
         // Leave the `sealane.dev/unused` annotation in place: reapplying the rendered chart would restore it anyway, and the
         // federation annotation takes precedence.
         annotations.insert(FEDERATION_ANNOTATION.to_owned(), record.federation.to_string());
-        let key = record.root.key().to_pem();
+        let key = record.root.authority().key().to_pem();
         let content = [
             (FEDERATION, record.federation.to_string().into_bytes()),
-            (ROOT, record.root.chain_pem().into_bytes()),
+            (ROOT, record.root.lineage().to_pem().into_bytes()),
             (KEY, key.as_bytes().to_vec()),
         ];
         let data = secret.data.get_or_insert_default();
@@ -154,6 +155,23 @@ impl RecordStore {
     }
 }
 
+/// Replaces the root in the Secret with the result of `step`, and returns it.
+pub(crate) async fn update_root(
+    client: Client,
+    namespace: &Namespace,
+    name: &str,
+    step: impl FnOnce(RootKey) -> Result<RootKey>,
+) -> Result<RootKey> {
+    let records = RecordStore::new(client, namespace.as_str(), name);
+    let found = records.read().await?;
+    let record = found.record.clone();
+    let record = record.with_context(|| format!("the Secret {name} records no federation: restore it"))?;
+    let next = FederationRecord { federation: record.federation, root: step(record.root)? };
+    let written = records.write(found, &next).await?;
+    ensure!(written == RecordWriteOutcome::Done, "the Secret {name} changed meanwhile: repeat the command");
+    Ok(next.root)
+}
+
 /// Parses the federation record from the Secret's data, which must have all three keys or none. A partial record is an
 /// error, so that no new federation is created over it.
 fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<FederationRecord>> {
@@ -164,7 +182,8 @@ fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<Federatio
         _ => bail!("it must contain {FEDERATION}, {ROOT} and {KEY}, or none of them"),
     };
     let federation = decode_value(federation).parse().context(FEDERATION)?;
-    let root = CertificateAuthority::load(root, key).context("its root certificate and key")?;
+    let root = RootLineage::parse(root).and_then(|lineage| RootKey::new(lineage, key));
+    let root = root.context("its root certificate and key")?;
     Ok(Some(FederationRecord { federation, root }))
 }
 
@@ -172,23 +191,24 @@ fn parse(data: Option<&BTreeMap<String, ByteString>>) -> Result<Option<Federatio
 mod tests {
     use super::*;
     use sealane_trust::clock;
-    use sealane_trust::issue::Validity;
-    use std::time::Duration;
+
+    fn root() -> RootKey {
+        RootKey::generate(&"sealane.local".parse().unwrap()).unwrap()
+    }
 
     #[test]
     fn a_record_is_whole_or_refused() {
         assert!(parse(None).unwrap().is_none() && parse(Some(&BTreeMap::new())).unwrap().is_none());
-        let validity = Validity::starting(clock::now(), Duration::from_secs(3600));
-        let root = CertificateAuthority::root(&"sealane.local".parse().unwrap(), "root", validity).unwrap();
+        let root = root().lineage().revoke(clock::now()).unwrap();
         let id = FederationId([7; 16]);
         let bytes = |text: &str| ByteString(text.as_bytes().to_vec());
         let whole = BTreeMap::from([
             (FEDERATION.to_owned(), bytes(&id.to_string())),
-            (ROOT.to_owned(), bytes(&root.chain_pem())),
-            (KEY.to_owned(), bytes(&root.key().to_pem())),
+            (ROOT.to_owned(), bytes(&root.lineage().to_pem())),
+            (KEY.to_owned(), bytes(&root.authority().key().to_pem())),
         ]);
         let read = parse(Some(&whole)).unwrap().unwrap();
-        assert_eq!((read.federation, read.root.chain_pem()), (id, root.chain_pem()));
+        assert_eq!((read.federation, read.root.lineage()), (id, root.lineage()));
         for key in [FEDERATION, ROOT, KEY] {
             let mut part = whole.clone();
             part.remove(key);
@@ -205,9 +225,6 @@ mod tests {
             let pairs = annotations.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
             let mut secret = Secret::default();
             secret.metadata.annotations = Some(pairs.collect());
-            let validity = Validity::starting(clock::now(), Duration::from_secs(3600));
-            let root =
-                || CertificateAuthority::root(&"sealane.local".parse().unwrap(), "root", validity).unwrap();
             let record = record.map(|federation| FederationRecord { federation, root: root() });
             let found = RecordSecret { record, secret };
             (found.recorded().map_err(drop), found.is_marked())

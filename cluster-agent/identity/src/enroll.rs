@@ -5,6 +5,7 @@ mod join_credential;
 mod join_token;
 mod readmission;
 mod renewal;
+pub mod root_change;
 
 pub use join_credential::{JoinCredential, ProjectedTokenConfig};
 pub use join_token::{JoinTokenSource, RESTART_WITH_TOKEN_ADVICE, is_stdin};
@@ -73,6 +74,12 @@ pub enum EnrollError {
         /// The id of the federation that this cluster belongs to.
         own: FederationId,
     },
+    /// The token pins a root that the agent does not trust, which may be a stolen one.
+    #[error(
+        "the join token pins the root {0}, which this agent does not trust: create a new token. If the \
+         federation's root was replaced, use the new token with `sealane federation-root rejoin`"
+    )]
+    UntrustedRoot(RootHash),
     /// The servers are too old to support readmission, in which an existing member rejoins with a join token.
     #[error(
         "the federation's servers are too old to readmit a cluster: upgrade them, and run `sealane server \

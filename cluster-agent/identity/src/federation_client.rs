@@ -5,7 +5,7 @@ use crate::state_dir::ClusterMembership;
 use sealane_core::time::{Millis, Revision};
 use sealane_runtime::egress::Egress;
 use sealane_runtime::grpc::{ChannelError, DialOptions, MAX_ADDRESSES, channel, is_address};
-use sealane_trust::bundle::Bundle;
+use sealane_trust::bundle::{Bundle, RootHash};
 use sealane_trust::clock;
 use sealane_trust::tls::{self, TlsIdentity, TrustDomainPolicy};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -83,6 +83,12 @@ impl FederationClient {
     #[must_use]
     pub fn roots(&self) -> Bundle {
         self.peers.bundle()
+    }
+
+    /// Whether this is one of the federation's trusted roots.
+    #[must_use]
+    pub fn trusts(&self, root: RootHash) -> bool {
+        self.roots().roots().iter().any(|trusted| RootHash::of(trusted) == root)
     }
 
     /// Applies a server list from the view stream, unless it is outdated. Malformed addresses are dropped, because one would

@@ -7,6 +7,7 @@ use super::data_dir::{STORAGE_DIR, ServerDirectory, ServerIdentity, ensure_empty
 use super::init::open_without_peers;
 use crate::args::JoinArgs;
 use crate::identity::pki::ServerPki;
+use crate::identity::root_lineage::RootLineage;
 use anyhow::{Context, bail};
 use sealane_core::identity::ServerId;
 use sealane_federation_consensus::open::BootstrapMode;
@@ -17,6 +18,7 @@ use sealane_runtime::file::{self, FileAccess};
 use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_runtime::key_file;
 use sealane_trust::CertificateDer;
+use sealane_trust::bundle::RootHash;
 use sealane_trust::csr::Csr;
 use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
@@ -65,9 +67,15 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
         );
     };
     let id = ServerId(joined.id);
-    let chain = reply.chain.into_iter().map(CertificateDer::from).collect();
-    let pki = ServerPki::join(&args.dir, key, chain, id)?;
-    if pki.root_hash() != token.root_hash {
+    let chain: Vec<_> = reply.chain.into_iter().map(CertificateDer::from).collect();
+    let lineage = match joined.root_lineage.as_str() {
+        // An older server sends no lineage.
+        "" => RootLineage::new(chain.iter().skip(1).cloned().collect()),
+        text => RootLineage::parse(text.as_bytes()),
+    };
+    let lineage = lineage.context("the federation sent invalid root certificates")?;
+    let pki = ServerPki::join(&args.dir, key, chain, &lineage, id)?;
+    if !pki.bundle.roots().iter().any(|root| RootHash::of(root) == token.root_hash) {
         bail!(
             "the federation's root certificate does not match the one pinned in the join token: do not use this token"
         );

@@ -7,15 +7,16 @@ use super::data_dir::{ServerDirectory, ServerIdentity, ensure_empty_dir};
 use super::init::write_context;
 use crate::args::RestoreArgs;
 use crate::backup::VerifiedBackup;
-use crate::identity::pki::{ADMIN_CERT_TTL, ServerPki, create_root};
-use anyhow::{Context, Result};
+use crate::identity::pki::{ADMIN_CERT_TTL, MAX_PEM_FILE_BYTES, ServerPki};
+use crate::identity::root_lineage::{LineageError, RootKey, RootLineage, RootStatus};
+use anyhow::{Context, Result, bail};
 use sealane_core::identity::FederationId;
 use sealane_core::state::{RESTORE_ADMIN, State, UserCertificate, UserId};
 use sealane_federation_consensus::open::ReplicaConfig;
 use sealane_federation_consensus::restore::create_restored_storage;
-use sealane_runtime::{file, key_file};
+use sealane_runtime::file;
 use sealane_trust::clock;
-use sealane_trust::issue::CertificateAuthority;
+use sealane_trust::pem::PemError;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -94,12 +95,27 @@ fn is_context_of(directory: &Path, federation: FederationId) -> bool {
     context["federation"] == federation.to_string()
 }
 
-/// The root CA for the new servers: the backup's own, whose key the caller must supply, or a new one for a clone.
-fn root_authority(args: &RestoreArgs, backup: &VerifiedBackup) -> Result<CertificateAuthority> {
+/// The root for the new servers: the backup's own or a later one, whose key the caller must supply, or a new one for a clone.
+fn root_authority(args: &RestoreArgs, backup: &VerifiedBackup) -> Result<RootKey> {
     let Some(path) = &args.root_key else {
-        return Ok(create_root(&backup.machine.state.meta.trust_domain)?);
+        return Ok(RootKey::generate(&backup.machine.state.meta.trust_domain)?);
     };
-    let key = key_file::read(path)?;
-    CertificateAuthority::new(backup.roots.clone(), key)
-        .with_context(|| format!("{} is not the root key of the federation in this backup", path.display()))
+    let text = file::read_private(path, MAX_PEM_FILE_BYTES)?;
+    let foreign = || format!("{} is not the root key of the federation in this backup", path.display());
+    let own = RootLineage::new(backup.roots.clone())?;
+    let root = match RootKey::parse(&text) {
+        // The file has only a key, so it must be that of the backup's root.
+        Err(LineageError::Pem(PemError::Missing(_))) => RootKey::new(own.clone(), &text),
+        parsed => parsed,
+    };
+    let root = root.with_context(foreign)?;
+    match root.lineage().status_of(own.current()) {
+        None => bail!("{}, or it is older than the backup", foreign()),
+        Some(RootStatus::Revoked) if !args.accept_revoked_root => bail!(
+            "the backup was signed under a revoked root, so whoever has that key could have forged it. If \
+             nobody else could write this copy, add --accept-revoked-root; on Kubernetes, name the backup \
+             itself in restore.from, not its folder"
+        ),
+        Some(_) => Ok(root),
+    }
 }

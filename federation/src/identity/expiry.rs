@@ -1,6 +1,6 @@
 //! Warnings about expired or expiring certificates: which one, when, and what to do.
 
-use crate::identity::pki::ServerPki;
+use crate::identity::pki::{ISSUER_CERT_TTL, ServerPki};
 use sealane_core::diagnostics::problem::{CertificateExpiries, ServerHealthReport, ServerObservation};
 use sealane_core::identity::ServerId;
 use sealane_core::name::ClusterName;
@@ -41,7 +41,20 @@ pub(crate) fn warnings(
     let others = others
         .filter_map(|(id, server)| Some(peer_server_warnings(*id, server.health.as_ref()?, now)))
         .flatten();
-    own_warnings(pki, now).into_iter().chain(others).chain(agents).chain(roots).collect()
+    let behind = servers.iter().filter_map(|(id, server)| {
+        previous_root_warning(*id, server.health.as_ref()?.issuer, pki.lineage.rotating_since()?)
+    });
+    own_warnings(pki, now).into_iter().chain(others).chain(behind).chain(agents).chain(roots).collect()
+}
+
+/// Warns of a server whose issuer is older than the rotation of the federation's root.
+fn previous_root_warning(id: ServerId, issuer_end: Millis, rotating_since: Millis) -> Option<String> {
+    (issuer_end < rotating_since.plus(clock::millis(ISSUER_CERT_TTL))).then(|| {
+        format!(
+            "server {id} still signs with the federation's previous root: install the new one \
+             (`sealane federation-root install`), and restart the server"
+        )
+    })
 }
 
 /// The certificate expiry times that the replicated state does not hold directly.
@@ -107,8 +120,8 @@ pub(crate) fn own_warnings(pki: &ServerPki, now: Millis) -> Vec<String> {
     let root = pki.bundle.roots().first().and_then(Validity::of);
     let root = root.and_then(|root| expiry_text(root.not_after, now, 365 * DAY)).map(|ends| {
         format!(
-            "the federation's root certificate {ends}, along with every certificate that it signed: create \
-             a new federation before then"
+            "the federation's root certificate {ends}, along with every certificate that it signed: replace \
+             it before then, with `sealane federation-root rotate`"
         )
     });
     let issuer = expiry_text(issuer, now, ISSUER_EXPIRY_WARNING_PERIOD)

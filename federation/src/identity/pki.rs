@@ -1,8 +1,9 @@
 //! A server's keys and certificates in DIR/pki: the federation's root (with its key only on the founding server), this
 //! server's intermediate issuer, and the leaf that it presents.
 //!
-//! Invariant: key files have mode 0600 and never leave the machine. None of this is in the replicated state.
+//! Invariant: key files have mode 0600, and no server sends one. None of this is in the replicated state.
 
+use super::root_lineage::{LineageError, RootKey, RootLineage, trusted_roots};
 use sealane_core::identity::{ClusterId, Principal, ServerId, SpiffeId};
 use sealane_core::name::{ClusterName, ServiceAccount, TrustDomain};
 use sealane_core::state::{UserId, UserRole};
@@ -74,10 +75,22 @@ pub enum PkiError {
     Identity(#[from] IdentityError),
     /// The server's issuer certificate (its intermediate CA) was not signed by the root certificate in the same directory.
     #[error(
-        "the issuer's certificate in {dir} was not signed by the root certificate in the same directory",
+        "the issuer's certificate in {dir} was not signed by the root certificate in the same directory: if \
+         `sealane federation-root install` was interrupted, repeat it",
         dir = .0.display()
     )]
     ForeignIssuer(PathBuf),
+    /// The root's lineage or key is invalid.
+    #[error("{path}: {error}", path = .path.display())]
+    Lineage {
+        /// The path of the file.
+        path: PathBuf,
+        /// What is wrong with it.
+        error: LineageError,
+    },
+    /// The root to install does not continue this server's lineage.
+    #[error("cannot install the root: {0}")]
+    Install(LineageError),
     /// The certificate to renew is not an administrator's.
     #[error("{path} is not an administrator's certificate of this federation", path = .0.display())]
     NoAdmin(PathBuf),
@@ -87,8 +100,10 @@ pub enum PkiError {
 #[derive(Debug)]
 pub struct ServerPki {
     dir: PathBuf,
-    /// The federation's root certificates.
+    /// The federation's trusted root certificates, the current one first.
     pub bundle: Bundle,
+    /// The federation's present and former roots.
+    pub lineage: RootLineage,
     /// The root CA with its key, present only on the founding server.
     pub root: Option<CertificateAuthority>,
     /// This server's intermediate CA.
@@ -107,24 +122,36 @@ impl ServerPki {
     /// # Errors
     /// Fails if a file cannot be written.
     pub fn create(dir: &Path, trust_domain: &TrustDomain, id: ServerId) -> Result<Self, PkiError> {
-        Self::create_under_root(dir, &create_root(trust_domain)?, id)
+        let root = RootKey::generate(trust_domain).map_err(lineage_error(dir))?;
+        Self::create_under_root(dir, &root, id)
     }
 
     /// Like `create`, under an existing root whose key this server then stores.
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn create_under_root(
-        dir: &Path,
-        root: &CertificateAuthority,
-        id: ServerId,
-    ) -> Result<Self, PkiError> {
-        let dir = make_dir(dir)?;
-        write_key(&dir.join("root.key"), root.key())?;
+    pub fn create_under_root(dir: &Path, root: &RootKey, id: ServerId) -> Result<Self, PkiError> {
+        write_root_key(dir, root)?;
+        Self::create_issuer(dir, root, id)
+    }
+
+    /// Replaces a server's lineage and issuer. The server keeps the root key only if it had one.
+    ///
+    /// # Errors
+    /// Fails if `root` does not follow from the server's lineage, or a file cannot be written.
+    pub fn install_root(dir: &Path, root: &RootKey, id: ServerId) -> Result<Self, PkiError> {
+        read_lineage(dir)?.check_successor(root.lineage()).map_err(PkiError::Install)?;
+        if file::exists(&dir.join("pki/root.key"))? {
+            write_root_key(dir, root)?;
+        }
+        Self::create_issuer(dir, root, id)
+    }
+
+    fn create_issuer(dir: &Path, root: &RootKey, id: ServerId) -> Result<Self, PkiError> {
         let validity = Validity::starting(clock::now(), ISSUER_CERT_TTL);
-        let issuer = root.intermediate(new_key(&dir)?, &issuer_name(id), validity)?;
-        store_issuer(&dir, &issuer)?;
-        Self::load_from(dir, id)
+        let issuer = root.authority().intermediate(new_key(dir)?, &issuer_name(id), validity)?;
+        store_issuer(&make_dir(dir)?, &issuer, root.lineage())?;
+        Self::load(dir, id)
     }
 
     /// Stores this server's issuer certificate, signed by the server that has the root key, and creates this server's leaf
@@ -136,34 +163,29 @@ impl ServerPki {
         dir: &Path,
         key: PrivateKey,
         chain: Vec<CertificateDer<'static>>,
+        lineage: &RootLineage,
         id: ServerId,
     ) -> Result<Self, PkiError> {
-        let dir = make_dir(dir)?;
-        store_issuer(&dir, &CertificateAuthority::new(chain, key)?)?;
-        Self::load_from(dir, id)
+        store_issuer(&make_dir(dir)?, &CertificateAuthority::new(chain, key)?, lineage)?;
+        Self::load(dir, id)
     }
 
     /// Loads the files that `create` or `join` wrote, and issues a fresh leaf.
     ///
     /// # Errors
     /// Fails if a file is missing, damaged or readable by others.
-    pub fn load(dir: &Path, id: ServerId) -> Result<Self, PkiError> {
-        Self::load_from(dir.join("pki"), id)
-    }
-
-    fn load_from(dir: PathBuf, id: ServerId) -> Result<Self, PkiError> {
-        let roots = read_certificates(&dir.join("root.pem"))?;
+    pub fn load(server_dir: &Path, id: ServerId) -> Result<Self, PkiError> {
+        let (dir, lineage) = (server_dir.join("pki"), read_lineage(server_dir)?);
         let key = read_key(&dir.join("issuer.key"))?;
         let issuer = CertificateAuthority::new(read_certificates(&dir.join("issuer.pem"))?, key)?;
-        if !roots.contains(issuer.root_certificate()) {
+        if issuer.chain()[1..] != *lineage.chain() {
             return Err(PkiError::ForeignIssuer(dir));
         }
-        let root_key = dir.join("root.key");
-        let root = match root_key.exists() {
-            true => Some(CertificateAuthority::new(roots.clone(), read_key(&root_key)?)?),
+        let root = match dir.join("root.key").exists() {
+            true => Some(read_root_key(server_dir)?.authority().clone()),
             false => None,
         };
-        let bundle = Bundle::new(issuer.trust_domain().clone(), roots)?;
+        let bundle = Bundle::new(issuer.trust_domain().clone(), trusted_roots(lineage.chain()))?;
         let ttl = MEMBER_CERT_TTL;
         let issue = |spiffe_id| {
             let (chain, key) = server_leaf(&issuer, spiffe_id, ttl)?;
@@ -171,7 +193,7 @@ impl ServerPki {
         };
         let identity = issue(SpiffeId::server(issuer.trust_domain(), id))?;
         let bundle_endpoint = issue(SpiffeId::bundle_endpoint(issuer.trust_domain()))?;
-        Ok(ServerPki { dir, bundle, root, issuer, identity, bundle_endpoint, ttl })
+        Ok(ServerPki { dir, bundle, lineage, root, issuer, identity, bundle_endpoint, ttl })
     }
 
     /// Sets the certificate TTL, and reissues this server's leaf with it.
@@ -192,16 +214,16 @@ impl ServerPki {
         Ok(())
     }
 
-    /// The root hash that join tokens pin.
+    /// The root hash that join tokens pin. During a rotation it is the previous root's, which every server and context knows.
     #[must_use]
     pub fn root_hash(&self) -> RootHash {
         RootHash::of(self.issuer.root_certificate())
     }
 
-    /// The root certificates in DER.
+    /// The trusted root certificates in DER.
     #[must_use]
     pub fn roots(&self) -> Vec<Vec<u8>> {
-        vec![self.issuer.root_certificate().to_vec()]
+        self.bundle.roots().iter().map(|root| root.to_vec()).collect()
     }
 
     /// Renews this server's leaf after half of its lifetime. Returns whether it did.
@@ -267,9 +289,9 @@ impl ServerPki {
         write_admin_with_generation(&self.issuer, out, name, generation)
     }
 
-    /// Renews an administrator's certificate after half of its lifetime, in a directory made by [`ServerPki::write_admin`]
-    /// or `sealane kubernetes enter`. Returns whether it did. The key is kept, so only one file changes and no reader sees a
-    /// mismatched pair. The generation is kept too, so a revoked certificate stays revoked.
+    /// Renews an administrator's certificate after half of its lifetime or a change of the roots, in a directory made by
+    /// [`ServerPki::write_admin`] or `sealane kubernetes enter`. Returns whether it did. The key is kept, so that no reader
+    /// sees a mismatched pair. The generation is kept too, so a revoked certificate stays revoked.
     ///
     /// # Errors
     /// Fails if the directory holds no administrator's certificate, or cannot be written.
@@ -278,7 +300,8 @@ impl ServerPki {
         let key = read_key(&context.join("identity.key"))?;
         let chain = read_certificates(&path)?;
         let svid = TlsIdentity::new(chain.clone(), &key)?.current();
-        if now < svid.half_life() {
+        let has_old_roots = read_certificates(&context.join("roots.pem"))? != self.bundle.roots();
+        if now < svid.half_life() && !has_old_roots {
             return Ok(false);
         }
         let domain = self.issuer.trust_domain();
@@ -292,6 +315,9 @@ impl ServerPki {
         let leaf = admin_leaf(&self.issuer, &name, now);
         let issued = self.issuer.issue_with_generation(key.public(), &leaf, svid.generation)?;
         file::write(&path, issued.chain_pem().as_bytes(), FileAccess::Public)?;
+        if has_old_roots {
+            write_context_roots(&self.issuer, context)?;
+        }
         Ok(true)
     }
 
@@ -302,13 +328,35 @@ impl ServerPki {
     }
 }
 
-/// Creates the root CA of a new federation.
+/// Reads the lineage in a server's data directory.
 ///
 /// # Errors
-/// Fails if the operating system provides no random bytes.
-pub fn create_root(trust_domain: &TrustDomain) -> Result<CertificateAuthority, IssueError> {
-    let validity = Validity::starting(clock::now(), ROOT_CERT_TTL);
-    CertificateAuthority::root(trust_domain, "Sealane federation root", validity)
+/// Fails if the file is missing or damaged.
+pub fn read_lineage(server_dir: &Path) -> Result<RootLineage, PkiError> {
+    let path = server_dir.join("pki/root.pem");
+    RootLineage::parse(&file::read(&path, MAX_PEM_FILE_BYTES)?).map_err(lineage_error(&path))
+}
+
+/// Reads the root key in a server's data directory. The lineage comes from `root.pem`, because `root.key` may lack it.
+///
+/// # Errors
+/// Fails if a file is missing, damaged or readable by others.
+pub fn read_root_key(server_dir: &Path) -> Result<RootKey, PkiError> {
+    let path = server_dir.join("pki/root.key");
+    let key = file::read_private(&path, MAX_PEM_FILE_BYTES)?;
+    RootKey::new(read_lineage(server_dir)?, &key).map_err(lineage_error(&path))
+}
+
+/// Writes the root key into a server's data directory, with the lineage, so that a copy restores backups of former roots.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn write_root_key(server_dir: &Path, root: &RootKey) -> Result<(), PkiError> {
+    Ok(file::write(&make_dir(server_dir)?.join("root.key"), root.to_pem().as_bytes(), FileAccess::Private)?)
+}
+
+fn lineage_error(path: &Path) -> impl FnOnce(LineageError) -> PkiError {
+    move |error| PkiError::Lineage { path: path.to_owned(), error }
 }
 
 /// Writes an administrator's certificate, key and the roots into a directory.
@@ -330,7 +378,11 @@ fn write_admin_with_generation(
         issuer.issue_with_generation(key.public(), &admin_leaf(issuer, name, clock::now()), generation)?;
     write_key(&out.join("identity.key"), &key)?;
     file::write(&out.join("identity.pem"), issued.chain_pem().as_bytes(), FileAccess::Public)?;
-    let roots = pem::encode_certificates(&[issuer.root_certificate().clone()]);
+    write_context_roots(issuer, out)
+}
+
+fn write_context_roots(issuer: &CertificateAuthority, out: &Path) -> Result<(), PkiError> {
+    let roots = pem::encode_certificates(&trusted_roots(issuer.chain()));
     Ok(file::write(&out.join("roots.pem"), roots.as_bytes(), FileAccess::Public)?)
 }
 
@@ -381,11 +433,11 @@ fn make_dir(dir: &Path) -> Result<PathBuf, PkiError> {
     Ok(path)
 }
 
-fn store_issuer(dir: &Path, issuer: &CertificateAuthority) -> Result<(), PkiError> {
+/// Writes the lineage last: until then the files do not match, so a server does not start with half of a new root.
+fn store_issuer(dir: &Path, issuer: &CertificateAuthority, lineage: &RootLineage) -> Result<(), PkiError> {
     write_key(&dir.join("issuer.key"), issuer.key())?;
     file::write(&dir.join("issuer.pem"), issuer.chain_pem().as_bytes(), FileAccess::Public)?;
-    let roots = pem::encode_certificates(&[issuer.root_certificate().clone()]);
-    Ok(file::write(&dir.join("root.pem"), roots.as_bytes(), FileAccess::Public)?)
+    Ok(file::write(&dir.join("root.pem"), lineage.to_pem().as_bytes(), FileAccess::Public)?)
 }
 
 fn new_key(path: &Path) -> Result<PrivateKey, PkiError> {
@@ -435,7 +487,7 @@ mod tests {
         let founder = ServerPki::create(first.path(), &domain(), ServerId(1)).unwrap();
         let key = PrivateKey::generate().unwrap();
         let chain = founder.certify_server(key.public(), ServerId(2)).unwrap().unwrap();
-        let joined = ServerPki::join(second.path(), key, chain, ServerId(2)).unwrap();
+        let joined = ServerPki::join(second.path(), key, chain, &founder.lineage, ServerId(2)).unwrap();
         let name = ClusterName::parse("east").unwrap();
         let csr = Csr::create(&PrivateKey::generate().unwrap()).unwrap();
         let validity = Validity::starting(clock::now(), MEMBER_CERT_TTL);

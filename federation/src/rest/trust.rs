@@ -60,12 +60,13 @@ fn root(der: &CertificateDer<'_>, now: Millis) -> Root {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::pki::{ROOT_CERT_TTL, create_root};
+    use crate::identity::pki::ROOT_CERT_TTL;
+    use crate::identity::root_lineage::RootKey;
 
     #[test]
     fn root_has_its_hash_and_expiry_flag() {
-        let made = create_root(&"fed.test".parse().unwrap()).unwrap();
-        let (der, now) = (made.root_certificate(), clock::now());
+        let made = RootKey::generate(&"fed.test".parse().unwrap()).unwrap();
+        let (der, now) = (made.lineage().current(), clock::now());
         let fresh = root(der, now);
         assert_eq!((fresh.sha256.len(), fresh.ending), (64, false));
         let end = now.plus(clock::millis(ROOT_CERT_TTL));

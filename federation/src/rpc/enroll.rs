@@ -80,7 +80,7 @@ impl EnrollService {
         }
         let secret: [u8; 32] = field::hash(&request.secret, "secret").map_err(|e| invalid(&e))?;
         let csr = parse(&request.csr)?;
-        let token = sha256(&secret);
+        let token = self.serving.pki.lineage.token_key(sha256(&secret));
         let scope = self.scope(&token).await?;
         if matches!(scope, TokenScope::Server { .. }) && self.serving.pki.root.is_none() {
             return Err(no_root());
@@ -173,8 +173,9 @@ impl EnrollService {
             address: s.address.clone(),
             status_address: s.status_address.clone(),
         });
-        let joined = pb::join_reply::Joined::Server(pb::JoinedServer { id: id.0, peers: peers.collect() });
-        Ok(self.reply(chain, joined))
+        let root_lineage = self.serving.pki.lineage.to_pem();
+        let joined = pb::JoinedServer { id: id.0, peers: peers.collect(), root_lineage };
+        Ok(self.reply(chain, pb::join_reply::Joined::Server(joined)))
     }
 
     fn reply(&self, chain: Vec<CertificateDer<'static>>, joined: pb::join_reply::Joined) -> pb::JoinReply {

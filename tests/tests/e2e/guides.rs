@@ -21,7 +21,7 @@ const NON_LOCAL_WORDS: [&str; 11] =
     ["cargo", "kubectl", "helm", "context", "sudo", "subctl", "ui", "dig", "getent", "clusterset", "example"];
 /// The docs pages that continue with the federation of by-hand.md, in order. Each comes with commands to run before it
 /// (setup) and after it (verification).
-const FOLLOW_UP_PAGES: [(&str, &[&str], &[&str]); 10] = [
+const FOLLOW_UP_PAGES: [(&str, &[&str], &[&str]); 11] = [
     ("troubleshoot/check.md", &[], &[]),
     ("guides/what-if.md", &["cp west/manifests/shop.yaml ."], &[]),
     ("troubleshoot/history.md", &[], &[]),
@@ -40,6 +40,7 @@ const FOLLOW_UP_PAGES: [(&str, &[&str], &[&str]); 10] = [
         &[LOSE_SERVERS, "cp s1/pki/root.key . && rm -r s1"],
         &["sealane check shop/cart --from east"],
     ),
+    ("operate/federation-root.md", &[], &[]),
 ];
 const LOSE_SERVERS: &str = "kill $servers; wait $servers; servers=";
 /// The values that a reader substitutes for the pages' placeholders.
@@ -47,8 +48,8 @@ const PLACEHOLDERS: [(&str, &str); 2] = [("--dir DIR", "--dir s1"), ("s1.example
 /// The page whose commands must all go through an HTTP proxy.
 const HTTP_PROXY_PAGE: &str = "http-proxy.md";
 /// The pages with `kubectl` or `helm` commands that the kind lab does not run.
-const KIND_LAB_EXEMPT_PAGES: [&str; 5] =
-    ["backup.md", "certificates.md", "members.md", "node-mode.md", "sessions.md"];
+const KIND_LAB_EXEMPT_PAGES: [&str; 6] =
+    ["backup.md", "certificates.md", "federation-root.md", "members.md", "node-mode.md", "sessions.md"];
 /// The pages whose commands `kubernetes::routes::guides` runs.
 const ROUTE_GUIDES: [&str; 4] = ["canary.md", "rollouts.md", "ingress.md", "spill-over.md"];
 /// The exit code if a network namespace is unavailable.

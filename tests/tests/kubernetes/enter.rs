@@ -263,3 +263,47 @@ fn chart_marks_only_an_installs_secret_as_new() {
         Ok(())
     });
 }
+
+#[test]
+fn pods_install_the_root_that_was_replaced_in_the_secret() {
+    let needed = [&tools::ETCD, &tools::API_SERVER, &tools::KUBECTL, &tools::HELM];
+    if let Some(reason) = tools::missing(&needed) {
+        return skip("pods_install_the_root_that_was_replaced_in_the_secret", &reason);
+    }
+    in_lab(async |lab| {
+        let (_plane, pods) = home(lab).await?;
+        let update = async |step: &[&str]| {
+            let secret = ["--secret", "sealane-federation", "--kubeconfig", &pods.kubeconfig];
+            lab.launcher().run(&[&["federation-root"], step, &secret].concat()).await
+        };
+        let roots = |at| Ok::<_, anyhow::Error>(AdminContext::load(&pods.admin(at))?.roots().to_vec());
+        let lineage = |at| std::fs::read_to_string(pods.dir(at).join("pki/root.pem"));
+        let restart = async |at, server: ChildProcess| {
+            server.terminate().await?;
+            pods.enter(at).await?;
+            pods.run(at)
+        };
+        pods.enter(0).await?;
+        let (first, old) = (pods.run(0)?, roots(0)?);
+
+        // The second pod joins a server that does not have the new root yet.
+        update(&["rotate"]).await?;
+        pods.enter(1).await?;
+        let second = pods.run(1)?;
+        pods.wait_for_voters(1, &[1, 2]).await?;
+        ensure!(roots(1)?[1..] == old && lineage(0)? != lineage(1)?);
+        let first = restart(0, first).await?;
+        pods.wait_for_voters(0, &[1, 2]).await?;
+        ensure!(lineage(0)? == lineage(1)?);
+
+        // After a revocation, a new pod joins with a token that the servers store under the new salt.
+        update(&["rotate", "--now"]).await?;
+        let _servers = (restart(0, first).await?, restart(1, second).await?);
+        pods.enter(2).await?;
+        let _third = pods.run(2)?;
+        pods.wait_for_voters(2, &[1, 2, 3]).await?;
+        ensure!(roots(2)?.len() == 1 && roots(2)? != old && lineage(0)?.contains("REVOKED ROOT"));
+        ensure!(lineage(0)? == lineage(1)? && lineage(0)? == lineage(2)?);
+        Ok(())
+    });
+}

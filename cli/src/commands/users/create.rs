@@ -9,6 +9,7 @@ use sealane_client::output::{self, OutputFormat};
 use sealane_core::name::{ServiceAccount, TrustDomain};
 use sealane_core::state::UserRole;
 use sealane_core::time::Millis;
+use sealane_federation::identity::root_lineage::trusted_roots;
 use sealane_proto::federation::v1::CreateReaderRequest;
 use sealane_runtime::file::{self, FileAccess};
 use sealane_runtime::key_file;
@@ -51,7 +52,7 @@ pub(crate) struct SignedUser {
     /// The certificate chain in PEM, leaf first.
     pub(crate) identity: String,
     /// The root certificates in PEM.
-    roots: String,
+    pub(crate) roots: String,
     expires: String,
     /// Whether the servers recorded the certificate. Older versions omit this field, and record none.
     #[serde(default)]
@@ -174,7 +175,8 @@ pub(crate) async fn request_certificate(
         trust_domain: context.trust_domain().to_string(),
         servers: context.servers().to_vec(),
         identity: pem::encode_certificates(&chain),
-        roots: pem::encode_certificates(context.roots()),
+        // Take the roots from the chain, so that a context of the previous root creates one that outlasts the rotation.
+        roots: pem::encode_certificates(&trusted_roots(chain.get(1..).unwrap_or_default())),
         expires: clock::rfc3339(Millis(reply.expires_ms)),
         recorded: reply.recorded,
     })

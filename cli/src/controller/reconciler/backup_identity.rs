@@ -48,13 +48,14 @@ pub(super) async fn renew_if_needed(
     let record = at.records(client.clone()).read().await?.record;
     let record = record.context("the federation's Secret has no federation record")?;
     let context = context_json(&record, at.server_addresses())?;
-    let root = record.root.root_certificate();
+    // Compare with the roots that this pod has installed: the Secret's may be newer than those of the signing server.
+    let roots = admin.roots();
     let user = if version >= USERS_VERSION { fetch_record(admin).await? } else { None };
-    if secret.data.as_ref().is_some_and(|data| is_current(data, &context, root, user.as_ref(), clock::now()))
+    if secret.data.as_ref().is_some_and(|data| is_current(data, &context, roots, user.as_ref(), clock::now()))
     {
         return Ok(());
     }
-    secret.data = Some(issue_identity(admin, root, context).await?);
+    secret.data = Some(issue_identity(admin, context).await?);
     let written = with_api_timeout(secrets.replace(name, &PostParams::default(), &secret)).await?;
     written.with_context(|| format!("cannot write the Secret {name}"))?;
     tracing::info!(secret = name, "renewed the identity for backups");
@@ -70,15 +71,15 @@ async fn fetch_record(admin: &AdminContext) -> Result<Option<UserRecord>> {
 }
 
 fn context_json(record: &FederationRecord, servers: Vec<ServerAddress>) -> Result<Vec<u8>> {
-    AdminContext::file_text(&record.federation.to_string(), record.root.trust_domain(), servers)
+    AdminContext::file_text(&record.federation.to_string(), record.root.authority().trust_domain(), servers)
 }
 
-/// Whether the stored backup identity needs no renewal: its context and root certificate match, and its certificate is
+/// Whether the stored backup identity needs no renewal: its context and root certificates match, and its certificate is
 /// neither revoked nor past half of its lifetime.
 fn is_current(
     data: &SecretData,
     context: &[u8],
-    root: &CertificateDer<'static>,
+    roots: &[CertificateDer<'static>],
     user: Option<&UserRecord>,
     now: Millis,
 ) -> bool {
@@ -86,29 +87,24 @@ fn is_current(
     let certificates = |key: &str| get(key).and_then(|text| pem::certificates(text).ok()).unwrap_or_default();
     let svid = certificates(IDENTITY_FILE).first().and_then(|leaf| Svid::parse(leaf).ok());
     get(CONTEXT_FILE) == Some(context)
-        && certificates(ROOTS_FILE) == [root.clone()]
+        && certificates(ROOTS_FILE) == roots
         && svid.is_some_and(|svid| {
             now < svid.half_life() && !user.is_some_and(|user| user.revokes(svid.generation))
         })
 }
 
 /// Issues a new identity, with all files of its context.
-async fn issue_identity(
-    admin: &AdminContext,
-    root: &CertificateDer<'static>,
-    context: Vec<u8>,
-) -> Result<SecretData> {
+async fn issue_identity(admin: &AdminContext, context: Vec<u8>) -> Result<SecretData> {
     let key = PrivateKey::generate()?;
     let who = UserIdentityArgs { name: BACKUP_READER.parse()?, ttl: pki::ADMIN_CERT_TTL };
     let csr = Csr::create(&key)?.der().to_vec();
     let signed = create::request_certificate(admin, UserRole::Reader, &who, csr).await;
     let signed = signed.context("cannot get a certificate for backups")?;
-    let roots = pem::encode_certificates(std::slice::from_ref(root));
     let files = [
         (CONTEXT_FILE, context),
         (IDENTITY_FILE, signed.identity.into_bytes()),
         (KEY_FILE, key.to_pem().as_bytes().to_vec()),
-        (ROOTS_FILE, roots.into_bytes()),
+        (ROOTS_FILE, signed.roots.into_bytes()),
     ];
     Ok(files.map(|(name, content)| (name.to_owned(), ByteString(content))).into())
 }
@@ -121,6 +117,7 @@ mod tests {
     use sealane_core::identity::Principal;
     use sealane_federation::app::{self, RunningServer, ServerDirectory, ServerListeners};
     use sealane_federation::args::{AdvertisedAddresses, InitArgs};
+    use sealane_federation::identity::root_lineage::RootKey;
     use std::path::Path;
     use tokio::net::TcpListener;
 
@@ -144,8 +141,8 @@ mod tests {
     async fn identity_is_read_only_and_renewed_at_half_life_for_another_federation_or_if_revoked() {
         let directory = tempfile::tempdir().unwrap();
         let (server, admin) = start_server(directory.path()).await;
-        let (context, root, now) = (b"context".to_vec(), &admin.roots()[0], clock::now());
-        let data = issue_identity(&admin, root, context.clone()).await.unwrap();
+        let (context, root, now) = (b"context".to_vec(), admin.roots(), clock::now());
+        let data = issue_identity(&admin, context.clone()).await.unwrap();
         let names: Vec<&str> = data.keys().map(String::as_str).collect();
         assert_eq!(names, ["context.json", "identity.key", "identity.pem", "roots.pem"]);
         assert!(is_current(&data, &context, root, None, now));
@@ -154,8 +151,8 @@ mod tests {
             !is_current(&data, &context, root, None, now.plus(46 * 86_400_000)),
             "half of its life is over"
         );
-        let other = pki::create_root(admin.trust_domain()).unwrap();
-        assert!(!is_current(&data, &context, other.root_certificate(), None, now));
+        let other = RootKey::generate(admin.trust_domain()).unwrap();
+        assert!(!is_current(&data, &context, other.lineage().chain(), None, now));
         assert!(!is_current(&SecretData::new(), &context, root, None, now));
 
         let leaf = pem::certificates(&data[IDENTITY_FILE].0).unwrap().remove(0);
@@ -170,7 +167,7 @@ mod tests {
         let args = RevokeUserArgs { name: "backup".parse().unwrap(), unlisted: false };
         revoke::run(&admin, UserRole::Reader, &args, OutputFormat::Json).await.unwrap();
         assert!(!is_accepted(&data).await);
-        let replaced = issue_identity(&admin, root, context.clone()).await.unwrap();
+        let replaced = issue_identity(&admin, context.clone()).await.unwrap();
         assert_eq!((is_accepted(&data).await, is_accepted(&replaced).await), (false, true));
         server.stop().await;
     }

@@ -67,7 +67,13 @@ impl ReadmissionState {
     ) -> Result<Option<AgentCredentials>, EnrollError> {
         let Some(token) = self.token() else { return Ok(None) };
         let key = key_store.readmission_key().await?;
-        match readmit(store, &token, &key).await {
+        // The file may still hold a token that pins a former root. Its servers must not become trusted again.
+        let is_former = token.federation == store.membership().federation && !store.trusts(token.root_hash);
+        let readmitted = match is_former {
+            true => Err(EnrollError::UntrustedRoot(token.root_hash)),
+            false => readmit(store, &token, &key).await,
+        };
+        match readmitted {
             Ok(credentials) => Ok(Some(credentials)),
             Err(error) if error.is_transient() => Err(error),
             Err(error) => {
@@ -81,7 +87,7 @@ impl ReadmissionState {
     }
 }
 
-async fn readmit(
+pub(super) async fn readmit(
     store: &FederationClient,
     token: &JoinToken,
     key: &PrivateKey,

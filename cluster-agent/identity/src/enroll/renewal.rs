@@ -15,6 +15,7 @@ use sealane_agent_model::timestamp::rfc3339;
 use sealane_agent_model::view::CachedView;
 use sealane_runtime::backoff::Backoff;
 use sealane_runtime::watch_ext;
+use sealane_trust::bundle::RootHash;
 use sealane_trust::clock;
 use sealane_trust::key::PrivateKey;
 use std::sync::Arc;
@@ -269,7 +270,11 @@ impl CredentialRenewer {
     }
 
     async fn join_again(&self, join_key: &mut Option<PrivateKey>) -> Result<AgentCredentials, EnrollError> {
-        let projected = self.projected.clone().ok_or(EnrollError::NoToken)?;
+        let mut projected = self.projected.clone().ok_or(EnrollError::NoToken)?;
+        if !self.store.trusts(projected.root) {
+            // `--join-root` names a former root, which must not become trusted again.
+            projected.root = RootHash::of(&self.store.roots().roots()[0]);
+        }
         let key = match join_key.take() {
             Some(key) => key,
             None => PrivateKey::generate()?,

@@ -234,7 +234,7 @@ fn roots(context: &DiagnosisContext<'_>) -> Vec<Problem> {
             message: format!(
                 "the root certificate of the federation {ends}, along with all certificates that it signed"
             ),
-            next_step: "create a new federation before then, and join the clusters to it".to_owned(),
+            next_step: "replace it before then, with `sealane federation-root rotate`".to_owned(),
         })
     });
     let cluster = |cluster: &Cluster| {

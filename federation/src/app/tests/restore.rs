@@ -33,6 +33,7 @@ fn args(bench: &TestServers, dir: &str, root_key: Option<PathBuf>) -> RestoreArg
         dir: bench.dir.path().join(dir),
         addresses: AdvertisedAddresses { address: identity.address, status_address: identity.status_address },
         new_identity: root_key.is_none(),
+        accept_revoked_root: false,
         root_key,
         admin_out: bench.dir.path().join(format!("{dir}-admin")),
     }

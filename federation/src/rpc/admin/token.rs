@@ -30,6 +30,7 @@ impl AdminService {
             return Err(Status::invalid_argument("ttl_s: must be from 1 second to 30 days"));
         }
         let hash = field::hash(&request.secret_hash, "secret_hash").map_err(|e| invalid(&e))?;
+        let hash = self.serving.pki.lineage.token_key(hash);
         let scope = self.scope(request.scope).await?;
         // Start the join token's TTL at the replicated state's time if that is later than the clock: expiry is checked
         // against the state's time, which may be ahead of every server's clock.

@@ -4,6 +4,7 @@
 //! useless.
 
 use super::{EnrollService, LOCAL_APPLY_TIMEOUT, invalid, parse, refused, unexpected};
+use crate::identity::root_lineage::RootStatus;
 use sealane_core::command::{Action, PreviousKey};
 use sealane_core::identity::Principal;
 use sealane_core::name::ClusterName;
@@ -11,6 +12,7 @@ use sealane_core::reply::{JoinOutcome, Reply};
 use sealane_proto::READMIT_PURPOSE;
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
+use sealane_trust::bundle::Bundle;
 use sealane_trust::signed_statement::SignedStatement;
 use sealane_trust::{CertificateDer, sha256};
 use std::net::IpAddr;
@@ -25,10 +27,11 @@ impl EnrollService {
     ) -> Result<pb::JoinReply, Status> {
         self.check_rate_limit(source)?;
         let secret: [u8; 32] = field::hash(&request.secret, "secret").map_err(|e| invalid(&e))?;
-        let (csr, token) = (parse(&request.csr)?, sha256(&secret));
+        let (csr, secret_hash) = (parse(&request.csr)?, sha256(&secret));
+        let token = self.serving.pki.lineage.token_key(secret_hash);
         self.scope(&token).await?;
         let signed = SignedStatement {
-            statement: [&token[..], &request.csr].concat(),
+            statement: [&secret_hash[..], &request.csr].concat(),
             signature: request.signature,
             chain: request.chain.into_iter().map(CertificateDer::from).collect(),
         };
@@ -60,7 +63,17 @@ impl EnrollService {
             Status::permission_denied(format!("the agent's stored identity is not valid proof: {why}"))
         };
         let now = self.serving.writer.clock().now();
-        let verified = signed.verify_expired(&self.serving.pki.bundle, READMIT_PURPOSE, now);
+        // The key may be of a former root: that is how an agent moves to the current one. The holder of a revoked root can
+        // forge such a key, but has no join token.
+        let former = signed.chain.last().filter(|root| {
+            matches!(
+                self.serving.pki.lineage.status_of(root),
+                Some(RootStatus::Retired | RootStatus::Revoked)
+            )
+        });
+        let roots = self.serving.pki.bundle.roots().iter().chain(former).cloned().collect();
+        let bundle = Bundle::from_roots(roots).map_err(|e| refuse(&e.to_string()))?;
+        let verified = signed.verify_expired(&bundle, READMIT_PURPOSE, now);
         let verified = verified.map_err(|e| refuse(&e.to_string()))?;
         match (verified.spiffe_id.principal(&self.serving.trust_domain), verified.cluster_id) {
             (Some(Principal::Agent(name)), Some(cluster)) => {
