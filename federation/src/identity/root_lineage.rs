@@ -197,7 +197,8 @@ impl RootLineage {
         }
     }
 
-    /// Replaces the trusted roots at once with a new one. It needs no key.
+    /// Replaces the trusted roots at once with a new one. It needs no key. Retired roots are revoked too: their keys may have
+    /// been in the same place, and could sign a backup.
     ///
     /// # Errors
     /// Fails if the operating system provides no random bytes.
@@ -205,7 +206,8 @@ impl RootLineage {
         let authority = self.next_root(now)?;
         let lineage = RootLineage {
             chain: authority.chain().to_vec(),
-            revoked: [self.revoked.clone(), trusted_roots(&self.chain)].concat(),
+            retired: Vec::new(),
+            revoked: [self.revoked.clone(), self.retired.clone(), trusted_roots(&self.chain)].concat(),
             token_salt: Some(sealane_trust::random::<32>().map_err(IssueError::from)?.to_vec()),
             ..self.clone()
         };

@@ -63,7 +63,7 @@ fn both_pins_verify_a_server_during_a_rotation() {
 fn every_step_round_trips_and_reads_as_a_plain_ca() {
     let steps = steps();
     let expected =
-        [vec![Current], vec![Current, Previous], vec![Current, Retired], vec![Current, Retired, Revoked]];
+        [vec![Current], vec![Current, Previous], vec![Current, Retired], vec![Current, Revoked, Revoked]];
     assert_eq!(steps.each_ref().map(statuses), expected);
     for root in steps {
         let text = root.to_pem();
