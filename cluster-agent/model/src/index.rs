@@ -112,6 +112,7 @@ pub(crate) fn collect_valid<T, R>(
     {
         return Err(flaw);
     }
+    good.shrink_to_fit();
     Ok(good)
 }
 
@@ -308,7 +309,7 @@ pub struct ClusterIndex {
     system: SystemNamespace,
     slices_of: BTreeMap<ServiceKey, BTreeSet<SliceKey>>,
     /// Pods by IP. An address has several pods only until the agent learns that the old ones ended.
-    pods_at: BTreeMap<IpAddr, BTreeSet<PodKey>>,
+    pods_at: BTreeMap<IpAddr, Vec<PodKey>>,
     /// Services by cluster IP, sorted. An address has several only in faulty manifests, or until the agent learns of a deletion.
     services_at: BTreeMap<IpAddr, Vec<ServiceKey>>,
     announced: AnnouncedPods,
@@ -502,7 +503,11 @@ impl ClusterIndex {
         touched.policies = is_relabelled && !self.policies.is_empty();
         touched.merge(self.forget_pod(&key));
         for ip in pod.ips.iter().filter(|_| !pod.host_network) {
-            self.pods_at.entry(*ip).or_default().insert(key.clone());
+            // A sorted list, because an address has one pod as a rule, and a set would allocate room for eleven.
+            let pods = self.pods_at.entry(*ip).or_insert_with(|| Vec::with_capacity(1));
+            if let Err(at) = pods.binary_search(&key) {
+                pods.insert(at, key.clone());
+            }
         }
         let ips = pod.ips.clone();
         self.pods.insert(key.clone(), pod);
@@ -515,7 +520,7 @@ impl ClusterIndex {
         let Some(old) = self.pods.remove(key) else { return AffectedKeys::default() };
         for ip in &old.ips {
             if let Some(pods) = self.pods_at.get_mut(ip) {
-                pods.remove(key);
+                pods.retain(|pod| pod != key);
                 if pods.is_empty() {
                     self.pods_at.remove(ip);
                 }

@@ -8,6 +8,7 @@ use sealane_core::model::foreign::ForeignRoots;
 use sealane_core::name::ClusterName;
 use sealane_core::time::Millis;
 use sealane_trust::bundle::Bundle;
+use sealane_trust::clock::millis;
 use sealane_trust::spiffe_bundle::SpiffeBundle;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -102,10 +103,6 @@ fn spec_hash(spec: &ForeignMeshSpec) -> String {
         .unwrap_or_default();
     let source = format!("{} {url} {id} ", spec.trust_domain);
     HEXLOWER.encode(&sealane_trust::sha256(&[source.as_bytes(), &spec.roots.concat()].concat()))
-}
-
-fn millis(duration: Duration) -> u64 {
-    duration.as_secs().saturating_mul(1_000)
 }
 
 impl BundleRecord {

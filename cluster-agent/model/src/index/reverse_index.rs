@@ -4,19 +4,20 @@ use super::endpoint_slice::SliceInfo;
 use sealane_core::name::PodKey;
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::net::IpAddr;
 
-/// The number of endpoints per service.
-type EndpointCounts = BTreeMap<ServiceKey, u32>;
+/// The number of endpoints, by a key and their service. One flat map, because most keys have a single service.
+type EndpointCounts<K> = BTreeMap<(K, ServiceKey), u32>;
 
 /// Services by the pods, addresses and nodes of their endpoints.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct ServiceReverseIndex {
-    by_pod: BTreeMap<PodKey, EndpointCounts>,
+    by_pod: EndpointCounts<PodKey>,
     /// The services of endpoints without a pod reference, by IP address.
-    by_address: BTreeMap<IpAddr, EndpointCounts>,
+    by_address: EndpointCounts<IpAddr>,
     /// The services of endpoints, by node name; the key is `None` for endpoints without a node.
-    by_node: BTreeMap<Option<String>, EndpointCounts>,
+    by_node: EndpointCounts<Option<String>>,
 }
 
 impl ServiceReverseIndex {
@@ -35,43 +36,44 @@ impl ServiceReverseIndex {
     pub(super) fn remove(&mut self, service: &ServiceKey, slice: &SliceInfo) {
         for endpoint in &slice.endpoints {
             match &endpoint.pod {
-                Some(pod) => decrement(&mut self.by_pod, &pod.key, service),
-                None => decrement(&mut self.by_address, &endpoint.address, service),
+                Some(pod) => decrement(&mut self.by_pod, pod.key.clone(), service),
+                None => decrement(&mut self.by_address, endpoint.address, service),
             }
-            decrement(&mut self.by_node, &endpoint.node, service);
+            decrement(&mut self.by_node, endpoint.node.clone(), service);
         }
     }
 
     /// The services whose endpoints reference the pod, or have no pod reference and one of its addresses.
     pub(super) fn of_pod(&self, pod: &PodKey, ips: &[IpAddr]) -> impl Iterator<Item = &ServiceKey> {
-        let by_address = ips.iter().filter_map(|ip| self.by_address.get(ip));
-        self.by_pod.get(pod).into_iter().chain(by_address.collect::<Vec<_>>()).flat_map(BTreeMap::keys)
+        let by_address: Vec<_> = ips.iter().flat_map(|ip| services(&self.by_address, *ip)).collect();
+        services(&self.by_pod, pod.clone()).chain(by_address)
     }
 
     /// The services with endpoints on this node.
     pub(super) fn of_node(&self, node: &str) -> impl Iterator<Item = &ServiceKey> {
-        self.by_node.get(&Some(node.to_owned())).into_iter().flat_map(BTreeMap::keys)
+        services(&self.by_node, Some(node.to_owned()))
     }
 
     /// The services with endpoints that have no node name.
     pub(super) fn of_no_node(&self) -> impl Iterator<Item = &ServiceKey> {
-        self.by_node.get(&None).into_iter().flat_map(BTreeMap::keys)
+        services(&self.by_node, None)
     }
 }
 
-fn increment<K: Ord>(map: &mut BTreeMap<K, EndpointCounts>, key: K, service: &ServiceKey) {
-    *map.entry(key).or_default().entry(service.clone()).or_default() += 1;
+fn services<K: Ord + Clone>(counts: &EndpointCounts<K>, key: K) -> impl Iterator<Item = &ServiceKey> {
+    let from = counts.range((key.clone(), ServiceKey::first())..);
+    from.take_while(move |((other, _), _)| *other == key).map(|((_, service), _)| service)
 }
 
-fn decrement<K: Ord>(map: &mut BTreeMap<K, EndpointCounts>, key: &K, service: &ServiceKey) {
-    let Some(counts) = map.get_mut(key) else { return };
-    if let Some(number) = counts.get_mut(service) {
-        *number -= 1;
-        if *number == 0 {
-            counts.remove(service);
+fn increment<K: Ord>(counts: &mut EndpointCounts<K>, key: K, service: &ServiceKey) {
+    *counts.entry((key, service.clone())).or_default() += 1;
+}
+
+fn decrement<K: Ord>(counts: &mut EndpointCounts<K>, key: K, service: &ServiceKey) {
+    if let Entry::Occupied(mut count) = counts.entry((key, service.clone())) {
+        *count.get_mut() -= 1;
+        if *count.get() == 0 {
+            count.remove();
         }
-    }
-    if counts.is_empty() {
-        map.remove(key);
     }
 }

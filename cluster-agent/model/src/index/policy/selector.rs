@@ -10,7 +10,8 @@ const MAX_POD_LABELS: usize = 128;
 /// The labels of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PodLabels {
-    known: BTreeMap<String, String>,
+    /// Sorted by key. A map would take 500 bytes more for each pod.
+    known: Box<[(Box<str>, Box<str>)]>,
     /// Whether the pod has too many labels to store. Then every selector matches, so a pod cannot escape a policy by adding
     /// labels.
     too_many: bool,
@@ -19,8 +20,11 @@ pub struct PodLabels {
 impl From<BTreeMap<String, String>> for PodLabels {
     fn from(labels: BTreeMap<String, String>) -> Self {
         match labels.len() > MAX_POD_LABELS {
-            true => PodLabels { known: BTreeMap::new(), too_many: true },
-            false => PodLabels { known: labels, too_many: false },
+            true => PodLabels { known: Box::default(), too_many: true },
+            false => PodLabels {
+                known: labels.into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
+                too_many: false,
+            },
         }
     }
 }
@@ -29,7 +33,7 @@ impl PodLabels {
     /// The value of a label.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.known.get(key).map(String::as_str)
+        self.known.binary_search_by_key(&key, |(key, _)| key).ok().map(|at| &*self.known[at].1)
     }
 }
 
@@ -72,10 +76,9 @@ impl PodSelector {
     /// Whether the selector matches a pod with these labels.
     #[must_use]
     pub fn selects(&self, labels: &PodLabels) -> bool {
-        let known = &labels.known;
         labels.too_many
-            || (self.match_labels.iter().all(|(key, value)| known.get(key) == Some(value))
-                && self.match_expressions.iter().all(|wanted| wanted.matches(known.get(&wanted.key))))
+            || (self.match_labels.iter().all(|(key, value)| labels.get(key) == Some(value))
+                && self.match_expressions.iter().all(|wanted| wanted.matches(labels.get(&wanted.key))))
     }
 
     /// The value that `matchLabels` requires for a label key.
@@ -130,8 +133,8 @@ impl PodSelector {
 }
 
 impl LabelRequirement {
-    fn matches(&self, value: Option<&String>) -> bool {
-        let is_named = || value.is_some_and(|value| self.values.contains(value));
+    fn matches(&self, value: Option<&str>) -> bool {
+        let is_named = || value.is_some_and(|value| self.values.iter().any(|named| named == value));
         match self.operator {
             SelectorOperator::In => is_named(),
             SelectorOperator::NotIn => !is_named(),
