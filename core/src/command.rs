@@ -31,7 +31,11 @@ use std::collections::BTreeSet;
 /// 6: exports carry routes and TrafficPolicies.
 ///
 /// 7: administrators and readers are recorded and can be revoked ([`AdminAction::AddUser`], [`AdminAction::RevokeUser`]).
-pub const COMMAND_VERSION: u32 = 7;
+///
+/// 8: shard records and size estimates group the endpoints that have equal attributes.
+pub const COMMAND_VERSION: u32 = 8;
+/// First command version in which a shard that changes becomes [grouped](crate::state::Shard::grouped).
+pub const GROUPED_ENDPOINTS_VERSION: u32 = 8;
 /// First command version that records and revokes administrators and readers.
 pub const USERS_VERSION: u32 = 7;
 /// First command version in which exports carry [routes and TrafficPolicies](Export::routing).

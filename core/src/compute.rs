@@ -120,9 +120,9 @@ impl<'a> ViewComputation<'a> {
     /// The `explain` report of every exported service, for one importing cluster. Empty for a non-member.
     #[must_use]
     pub fn report(&self, importer: ClusterId) -> ViewExplanation {
-        let services = self.state.services().into_iter();
+        let services = self.state.services();
         let reports =
-            services.filter_map(|service| Some((service.clone(), self.explain(importer, &service)?)));
+            services.filter_map(|service| Some((service.clone(), self.explain(importer, service)?)));
         ViewExplanation { services: reports.collect() }
     }
 

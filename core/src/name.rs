@@ -65,6 +65,13 @@ macro_rules! name {
             }
         }
 
+        text_traits!($name);
+    };
+}
+
+/// Implements the conversions from and to text for a type that has `parse` and `as_str`.
+macro_rules! text_traits {
+    ($name:ident) => {
         impl FromStr for $name {
             type Err = NameError;
             fn from_str(s: &str) -> Result<Self, NameError> {
@@ -74,19 +81,19 @@ macro_rules! name {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
+                f.write_str(self.as_str())
             }
         }
 
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{:?}", &*self.0)
+                write!(f, "{:?}", self.as_str())
             }
         }
 
         impl AsRef<str> for $name {
             fn as_ref(&self) -> &str {
-                &self.0
+                self.as_str()
             }
         }
     };
@@ -193,16 +200,6 @@ name!(
     |s| s.len() <= 253 && s.split('.').all(|l| is_label(l, 63))
 );
 name!(
-    /// The ID of one endpoint, stable for the lifetime of its pod: `e-` and 13 base32 characters, issued by the exporting
-    /// agent. As the leading SNI label, it selects exactly this endpoint.
-    EndpointId,
-    "endpoint id",
-    "must be 'e-' followed by 13 characters of a-z and 2-7",
-    |s| s.len() == 15
-        && s.starts_with("e-")
-        && s[2..].bytes().all(|b| b.is_ascii_lowercase() || (b'2'..=b'7').contains(&b))
-);
-name!(
     /// A SPIFFE trust domain name (SPIFFE-ID section 2.1): lower case, at most 255 characters.
     TrustDomain,
     "trust domain",
@@ -211,6 +208,37 @@ name!(
         && s.len() <= 255
         && s.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-' | b'_'))
 );
+
+/// The ID of one endpoint, stable for the lifetime of its pod: `e-` and 13 base32 characters, issued by the exporting
+/// agent. As the leading SNI label, it selects exactly this endpoint.
+///
+/// The text is inline, because a server holds millions of IDs.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct EndpointId([u8; 15]);
+
+impl EndpointId {
+    /// Parses the ID.
+    ///
+    /// # Errors
+    /// Fails if the text does not have the form of an endpoint ID.
+    pub fn parse(s: &str) -> Result<Self, NameError> {
+        let is_base32 = |b: &u8| b.is_ascii_lowercase() || (b'2'..=b'7').contains(b);
+        match <[u8; 15]>::try_from(s.as_bytes()) {
+            Ok(id) if id.starts_with(b"e-") && id[2..].iter().all(is_base32) => Ok(EndpointId(id)),
+            _ => {
+                Err(NameError::new("endpoint id", s, "must be 'e-' followed by 13 characters of a-z and 2-7"))
+            }
+        }
+    }
+
+    /// The ID as text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        std::str::from_utf8(&self.0).expect("`parse` accepts only ASCII")
+    }
+}
+
+text_traits!(EndpointId);
 
 impl ClusterName {
     /// Maximum name length in the first command version. Longer names need command version 4.

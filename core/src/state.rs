@@ -5,31 +5,33 @@
 //! snapshots and backups share one format.
 
 use crate::identity::{ClusterId, FederationId, InstanceId, ServerId, SessionId};
-use crate::model::endpoint::{Endpoint, Gateway, Locality};
+use crate::model::endpoint::{Gateway, Locality};
 use crate::model::service::Export;
 use crate::model::trust_bundle::Bundle;
-use crate::name::{
-    ClusterName, ClusterUid, EndpointId, Namespace, NetworkName, ServiceAccount, ServiceKey, TrustDomain,
-};
+use crate::name::{ClusterName, ClusterUid, Namespace, NetworkName, ServiceAccount, ServiceKey, TrustDomain};
 use crate::time::{Millis, Revision};
 use imbl::{OrdMap, OrdSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 mod admission;
+mod endpoint_set;
 mod export_usage;
 mod grant;
 mod query;
 mod records;
+mod shards;
 mod user;
 
 pub use admission::{
     Admission, IssuerKey, MAX_AUTHORITIES, MAX_AUTHORITY_BYTES, MAX_KEY_BYTES, MAX_KEYS, MAX_KID,
     SignatureAlgorithm, TOKEN_CLOCK_SKEW_WINDOW_MS, TokenIssuer, UsedToken,
 };
+pub use endpoint_set::{EndpointAttributes, EndpointSet, StoredEndpoint};
 pub use export_usage::ExportTally;
 pub(crate) use query::{MEMBER_OVERHEAD_BYTES, NAMESPACE_OVERHEAD_BYTES};
 pub use records::RecordError;
+pub use shards::ServiceIndex;
 pub use user::{
     FIRST_ADMIN, KUBERNETES_ADMIN, RESTORE_ADMIN, ROOT_KEY_ADMIN, UserCertificate, UserId, UserRecord,
     UserRole,
@@ -70,6 +72,8 @@ pub struct State {
     pub tallies: OrdMap<ClusterId, ExportTally>,
     /// The estimated size of all exports: a cached sum of the per-cluster sizes in `tallies`.
     pub exports_bytes: u64,
+    /// Further indexes. Derived from `shards`.
+    pub service_index: ServiceIndex,
 }
 
 /// The federation's metadata.
@@ -320,13 +324,16 @@ pub struct Shard {
     /// The export's position in the order in which the servers first saw exports; smaller is older. Preserved across resync
     /// and restore.
     pub observed: u64,
-    /// The exporter's endpoints, by id.
-    pub endpoints: OrdMap<EndpointId, Arc<Endpoint>>,
+    /// The exporter's endpoints.
+    pub endpoints: EndpointSet,
     /// The revision at which the export or its endpoints last actually changed.
     pub changed: Revision,
     /// Whether gateways skip the export's stray endpoints (addresses that belong to no pod). False for exports created
     /// before command version 4.
     pub strict: bool,
+    /// Whether the record and the size estimate have the attributes that endpoints share only once. True from the shard's
+    /// first change at [`crate::command::GROUPED_ENDPOINTS_VERSION`].
+    pub grouped: bool,
 }
 
 /// The key of an admin command's result: its log index, so that the oldest is evicted first.

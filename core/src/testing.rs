@@ -109,7 +109,7 @@ pub(crate) fn endpoint(cluster: &str, n: u8) -> Endpoint {
     Endpoint {
         id: endpoint_id(n),
         address: [10, 0, 0, n].into(),
-        ports: BTreeMap::from([(PortName::parse("http").unwrap(), 8080)]),
+        ports: BTreeMap::from([(PortName::parse("http").unwrap(), 8080)]).into(),
         ready: true,
         draining: false,
         locality: Locality::default(),

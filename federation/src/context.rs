@@ -74,6 +74,8 @@ pub struct ServerComponents {
     pub reads: Arc<Semaphore>,
     /// Limits concurrent backup downloads, each of which lasts as long as its client takes to read it.
     pub backups: Arc<Semaphore>,
+    /// Serializes the comparisons of catalog digests, so that hundreds of reconnecting agents leave CPU time for raft.
+    pub digest_comparisons: Arc<Semaphore>,
     /// Serializes changes of the servers' membership.
     pub changes: Arc<Semaphore>,
     /// This server's start time, by the wall clock (to compare with session timestamps) and by the monotonic clock.

@@ -16,6 +16,7 @@ mod reply;
 mod requests;
 mod routing;
 mod service;
+mod shard;
 mod summary;
 mod user;
 mod view;

@@ -4,11 +4,12 @@
 //! with the same functions. They exclude store-only data (observation order, revisions) and the order of unordered lists.
 
 use crate::Wire;
+use crate::convert::field::address_bytes;
 use sealane_core::model::endpoint::{Endpoint, Gateway, GatewayAddress, Locality};
 use sealane_core::model::service::Export;
 use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{Namespace, NetworkName};
-use sealane_core::state::{Hash, Shard};
+use sealane_core::state::{Hash, Shard, StoredEndpoint};
 use sealane_core::view::ViewItem;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -35,14 +36,29 @@ fn sorted(parts: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
 
 /// The digest of an export and its endpoints, independent of their order.
 pub fn shard<'a>(export: &Export, endpoints: impl IntoIterator<Item = &'a Endpoint>) -> Hash {
-    let endpoints = sorted(endpoints.into_iter().map(Wire::encode));
-    hash_parts("shard", std::iter::once(export.encode()).chain(endpoints))
+    encoded_shard(export, endpoints.into_iter().map(Wire::encode))
+}
+
+fn encoded_shard(export: &Export, endpoints: impl Iterator<Item = Vec<u8>>) -> Hash {
+    hash_parts("shard", std::iter::once(export.encode()).chain(sorted(endpoints)))
 }
 
 /// The digest of a stored shard (one cluster's export of a service), equal to the digest of its export and endpoints.
 #[must_use]
 pub fn of_shard(record: &Shard) -> Hash {
-    shard(&record.export, record.endpoints.values().map(AsRef::as_ref))
+    let mut encoded = Vec::with_capacity(record.endpoints.len());
+    // Convert shared attributes once: after a failover, a server digests millions of endpoints.
+    for group in record.endpoints.groups() {
+        let mut message = Endpoint::from(group[0]).to_wire();
+        for StoredEndpoint { id, address, ready, draining, stray, hostname, attributes: _ } in group {
+            id.as_str().clone_into(&mut message.id);
+            message.address = address_bytes(*address);
+            (message.ready, message.draining, message.stray) = (*ready, *draining, *stray);
+            message.hostname = hostname.as_ref().map(ToString::to_string);
+            encoded.push(prost::Message::encode_to_vec(&message));
+        }
+    }
+    encoded_shard(&record.export, encoded.into_iter())
 }
 
 /// The digest of a cluster's default network, locality and probe addresses.
@@ -87,7 +103,6 @@ mod tests {
     use super::*;
     use crate::strategies;
     use proptest::prelude::*;
-    use std::sync::Arc;
 
     proptest! {
         #[test]
@@ -99,11 +114,11 @@ mod tests {
             let digest = of_shard(&record);
             let elsewhere = Shard { observed, changed: Default::default(), ..record.clone() };
             prop_assert_eq!(of_shard(&elsewhere), digest);
-            let mut backwards: Vec<Endpoint> = record.endpoints.values().map(|e| (**e).clone()).collect();
+            let mut backwards: Vec<Endpoint> = record.endpoints.iter().map(Endpoint::from).collect();
             backwards.reverse();
             prop_assert_eq!(shard(&record.export, &backwards), digest);
             let mut more = record.clone();
-            more.endpoints.insert(other.id.clone(), Arc::new(other.clone()));
+            more.endpoints = record.endpoints.with(&[other]);
             prop_assert_eq!(of_shard(&more) == digest, more.endpoints == record.endpoints);
         }
 

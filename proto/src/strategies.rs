@@ -24,10 +24,10 @@ use sealane_core::reply::{
     CatalogError, CatalogResult, ClusterUidMismatch, JoinOutcome, Refusal, RefusalCode, Reply, SessionError,
 };
 use sealane_core::state::{
-    AdminKey, AdminResult, Admission, CatalogLimits, CertificateRecord, Cluster, FederationMeta, Hash,
-    IssuerKey, JoinTokenRecord, Lane, LaneVerdict, Lease, NamespaceGrant, Record, RecordKey, ServerRecord,
-    Session, Shard, SignatureAlgorithm, TokenConsumption, TokenIssuer, TokenScope, UsedToken,
-    UserCertificate, UserId, UserRecord, UserRole,
+    AdminKey, AdminResult, Admission, CatalogLimits, CertificateRecord, Cluster, EndpointSet, FederationMeta,
+    Hash, IssuerKey, JoinTokenRecord, Lane, LaneVerdict, Lease, NamespaceGrant, Record, RecordKey,
+    ServerRecord, Session, Shard, SignatureAlgorithm, StoredEndpoint, TokenConsumption, TokenIssuer,
+    TokenScope, UsedToken, UserCertificate, UserId, UserRecord, UserRole,
 };
 use sealane_core::time::{Millis, Revision};
 use sealane_core::view::{
@@ -127,7 +127,7 @@ pub fn endpoint() -> impl Strategy<Value = Endpoint> {
             )| Endpoint {
                 id,
                 address,
-                ports,
+                ports: Arc::new(ports),
                 ready,
                 draining,
                 locality,
@@ -243,10 +243,26 @@ pub fn export() -> impl Strategy<Value = Export> {
 
 /// Generates an arbitrary shard: one cluster's export of a service, with its endpoints.
 pub fn shard() -> impl Strategy<Value = Shard> {
-    (export(), any::<u64>(), vec(endpoint(), 0..4), revision(), any::<bool>()).prop_map(
-        |(export, observed, endpoints, changed, strict)| {
-            let endpoints = endpoints.into_iter().map(|e| (e.id.clone(), Arc::new(e))).collect();
-            Shard { export: Arc::new(export), observed, endpoints, changed, strict }
+    let endpoints = vec((endpoint(), any::<bool>()), 0..6).prop_map(|drawn| {
+        // Let some endpoints have the attributes of the one before.
+        let mut endpoints: Vec<StoredEndpoint> = Vec::new();
+        for (endpoint, is_alike) in drawn {
+            let mut endpoint = StoredEndpoint::from(endpoint);
+            if let Some(last) = endpoints.last().filter(|_| is_alike) {
+                endpoint.attributes = last.attributes.clone();
+            }
+            endpoints.push(endpoint);
+        }
+        endpoints.into_iter().collect::<EndpointSet>()
+    });
+    (export(), any::<u64>(), endpoints, revision(), any::<[bool; 2]>()).prop_map(
+        |(export, observed, endpoints, changed, [strict, grouped])| Shard {
+            export: Arc::new(export),
+            observed,
+            endpoints,
+            changed,
+            strict,
+            grouped,
         },
     )
 }
@@ -633,7 +649,7 @@ fn candidate() -> impl Strategy<Value = Candidate> {
     let direct = endpoint().prop_map(|e| CandidateRoute::Direct {
         id: e.id,
         address: e.address,
-        ports: e.ports,
+        ports: Arc::unwrap_or_clone(e.ports),
         locality: e.locality,
         spiffe_id: e.spiffe_id,
         inbound_port: e.inbound_port,

@@ -127,6 +127,12 @@ spec:
             {{- if $bundles.enabled }}
             - {name: bundles, containerPort: 7447, protocol: TCP}
             {{- end }}
+          {{- /* A server answers only when it has loaded its state. A large one may take minutes. */}}
+          startupProbe:
+            httpGet: {path: /livez, port: status, scheme: HTTPS}
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 600
           livenessProbe:
             httpGet: {path: /livez, port: status, scheme: HTTPS}
             initialDelaySeconds: 10

@@ -74,11 +74,11 @@ fn apply_change(draft: &mut StateDraft, id: ClusterId, change: &CatalogChange) -
         }
         CatalogChange::PutEndpoints { service, endpoints } => endpoints::put(draft, id, service, endpoints),
         CatalogChange::RemoveEndpoints { service, ids } => {
-            endpoints::remove(draft, id, service, ids);
+            endpoints::retain(draft, id, service, |endpoint| !ids.contains(endpoint));
             Ok(())
         }
         CatalogChange::RetainEndpoints { service, ids } => {
-            endpoints::retain(draft, id, service, ids);
+            endpoints::retain(draft, id, service, |endpoint| ids.contains(endpoint));
             Ok(())
         }
         CatalogChange::PutGateways { gateways } => profile::put_gateways(draft, id, gateways),

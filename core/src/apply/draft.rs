@@ -1,6 +1,7 @@
 //! An uncommitted change: a structurally shared copy of the state, its dirty records and its events.
 
 use crate::apply::events::{ClusterFact, ShardEvent, StateEvents};
+use crate::command::GROUPED_ENDPOINTS_VERSION;
 use crate::identity::ClusterId;
 use crate::name::ServiceKey;
 use crate::reply::Refusal;
@@ -64,18 +65,19 @@ impl StateDraft {
         }
     }
 
+    /// Marks a shard as changed by this command.
+    pub(super) fn stamp(&self, shard: Shard) -> Shard {
+        let meta = &self.state.meta;
+        Shard { changed: meta.revision, grouped: meta.cluster_version >= GROUPED_ENDPOINTS_VERSION, ..shard }
+    }
+
     pub(super) fn put_shard(&mut self, service: &ServiceKey, cluster: ClusterId, shard: Shard, export: bool) {
-        self.state.exported.insert((cluster, service.clone()));
-        let shard = Arc::new(shard);
-        let before = self.state.shards.insert((service.clone(), cluster), shard.clone());
-        self.state.update_tally(cluster, before.as_deref(), Some(&shard));
+        let before = self.state.set_shard(service, cluster, Some(Arc::new(shard)));
         self.note_shard(service, cluster, ShardEvent { existed: before.is_some(), export });
     }
 
     pub(super) fn remove_shard(&mut self, service: &ServiceKey, cluster: ClusterId) {
-        self.state.exported.remove(&(cluster, service.clone()));
-        if let Some(before) = self.state.shards.remove(&(service.clone(), cluster)) {
-            self.state.update_tally(cluster, Some(&before), None);
+        if self.state.set_shard(service, cluster, None).is_some() {
             self.note_shard(service, cluster, ShardEvent { existed: true, export: true });
         }
     }

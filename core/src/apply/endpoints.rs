@@ -9,7 +9,6 @@ use crate::reply::{Refusal, RefusalCode};
 use crate::state::{CatalogLimits, Cluster, Shard};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 /// Maximum number of endpoints in one change.
 pub(super) const MAX_ENDPOINTS_PER_CHANGE: usize = 100;
@@ -29,71 +28,31 @@ pub(super) fn put(
         return Err(Refusal::new(RefusalCode::NotFound, rule));
     };
     validate_chunk(&cluster, service, chunk, &draft.state.meta.limits)?;
-    let changed =
-        chunk.iter().filter(|e| shard.endpoints.get(&e.id).is_none_or(|existing| **existing != **e));
-    let mut endpoints = shard.endpoints.clone();
-    endpoints.extend(changed.map(|e| (e.id.clone(), Arc::new(e.clone()))));
+    let endpoints = shard.endpoints.with(chunk);
     let max = draft.state.meta.limits.endpoints;
     if endpoints.len() > max as usize {
         return Err(invalid(format!("{service} has more endpoints than the limit of {max}")));
     }
-    let after = Shard { endpoints, ..(*shard).clone() };
-    check_size_limits(draft, &cluster, Some(&shard), &after)?;
-    commit(draft, id, service, &shard, after.endpoints);
+    if endpoints != shard.endpoints {
+        let after = draft.stamp(Shard { endpoints, ..(*shard).clone() });
+        check_size_limits(draft, &cluster, Some(&shard), &after)?;
+        draft.put_shard(service, id, after, false);
+    }
     Ok(())
 }
 
-/// Removes these endpoints, at a cost proportional to their number. A no-op if the service is not exported.
-pub(super) fn remove(
-    draft: &mut StateDraft,
-    id: ClusterId,
-    service: &ServiceKey,
-    gone: &BTreeSet<EndpointId>,
-) {
-    let Some(shard) = draft.state.shard(service, id).cloned() else { return };
-    let mut endpoints = shard.endpoints.clone();
-    for endpoint in gone {
-        endpoints.remove(endpoint);
-    }
-    if endpoints.len() < shard.endpoints.len() {
-        replace(draft, id, service, &shard, endpoints);
-    }
-}
-
-/// Removes all endpoints of the service except the given ones.
+/// Keeps only the endpoints that `keep` accepts. A no-op if the service is not exported.
 pub(super) fn retain(
     draft: &mut StateDraft,
     id: ClusterId,
     service: &ServiceKey,
-    retained: &BTreeSet<EndpointId>,
+    keep: impl Fn(&EndpointId) -> bool,
 ) {
-    let Some(shard) = draft.state.shard(service, id) else { return };
-    let gone = shard.endpoints.keys().filter(|endpoint| !retained.contains(*endpoint));
-    let gone: BTreeSet<EndpointId> = gone.cloned().collect();
-    remove(draft, id, service, &gone);
-}
-
-fn commit(
-    draft: &mut StateDraft,
-    id: ClusterId,
-    service: &ServiceKey,
-    shard: &Shard,
-    endpoints: imbl::OrdMap<EndpointId, Arc<Endpoint>>,
-) {
-    if endpoints != shard.endpoints {
-        replace(draft, id, service, shard, endpoints);
+    let Some(shard) = draft.state.shard(service, id).cloned() else { return };
+    if !shard.endpoints.iter().all(|endpoint| keep(&endpoint.id)) {
+        let endpoints = shard.endpoints.iter().filter(|endpoint| keep(&endpoint.id)).cloned().collect();
+        draft.put_shard(service, id, draft.stamp(Shard { endpoints, ..(*shard).clone() }), false);
     }
-}
-
-fn replace(
-    draft: &mut StateDraft,
-    id: ClusterId,
-    service: &ServiceKey,
-    shard: &Shard,
-    endpoints: imbl::OrdMap<EndpointId, Arc<Endpoint>>,
-) {
-    let changed = draft.state.meta.revision;
-    draft.put_shard(service, id, Shard { endpoints, changed, ..shard.clone() }, false);
 }
 
 fn validate_chunk(

@@ -8,8 +8,8 @@ use crate::model::routing::{FederatedObject, MAX_FEDERATED_BYTES};
 use crate::model::service::{Export, ExportSpec, Port};
 use crate::name::ServiceKey;
 use crate::reply::{Refusal, RefusalCode};
-use crate::state::{CatalogLimits, Cluster, Shard};
-use imbl::OrdMap;
+use crate::state::{CatalogLimits, Cluster, EndpointSet, Shard};
+use crate::time::Revision;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -30,22 +30,20 @@ pub(super) fn put(
     let Some(cluster) = draft.cluster(id) else { return Err(not_a_member()) };
     check_export_grant(&cluster, service)?;
     validate_export(service, export, &draft.state.meta.limits)?;
-    let revision = draft.state.meta.revision;
     let before = draft.state.shard(service, id).cloned();
     let shard = match &before {
         Some(existing) if *existing.export == *export => return Ok(()),
-        Some(existing) => {
-            Shard { export: Arc::new(export.clone()), changed: revision, ..(**existing).clone() }
-        }
+        Some(existing) => Shard { export: Arc::new(export.clone()), ..(**existing).clone() },
         None => {
             check_service_limit(draft, &cluster)?;
             let observed = draft.state.meta.next_observed;
             draft.state.meta.next_observed += 1;
             let strict = draft.state.meta.cluster_version >= STRICT_EXPORTS_VERSION;
-            let (export, endpoints) = (Arc::new(export.clone()), OrdMap::new());
-            Shard { export, observed, endpoints, changed: revision, strict }
+            let (export, endpoints) = (Arc::new(export.clone()), EndpointSet::default());
+            Shard { export, observed, endpoints, changed: Revision::default(), strict, grouped: false }
         }
     };
+    let shard = draft.stamp(shard);
     check_size_limits(draft, &cluster, before.as_deref(), &shard)?;
     draft.put_shard(service, id, shard, true);
     Ok(())

@@ -9,10 +9,9 @@ use crate::identity::SpiffeId;
 use crate::model::endpoint::{Endpoint, Gateway, Locality, is_host_local};
 use crate::model::service::{ExportSpec, Port, Protocol, ServiceType, SessionAffinity, Tier};
 use crate::name::{ClusterName, EndpointId, Hostname, NetworkName, PortName};
-use crate::state::{Cluster, LaneVerdict, Shard};
+use crate::state::{Cluster, LaneVerdict, Shard, StoredEndpoint};
 use crate::view::{Candidate, CandidateRoute, Import, Standing, TlsTerminationCounts};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// One endpoint or gateway of an exporter, and whether it became a candidate. Display text is built only for `explain`
 /// reports.
@@ -24,7 +23,7 @@ pub(super) struct TargetOutcome<'a> {
 
 #[derive(Clone, Copy)]
 enum ExportTarget<'a> {
-    Endpoint(&'a Endpoint),
+    Endpoint(&'a StoredEndpoint),
     Gateway(&'a Gateway),
 }
 
@@ -35,7 +34,7 @@ struct GatewayBackends<'a> {
     /// The number of endpoints without a sidecar, by port.
     without_sidecar: BTreeMap<&'a PortName, u32>,
     identities: BTreeSet<SpiffeId>,
-    endpoints: Vec<&'a Endpoint>,
+    endpoints: Vec<&'a StoredEndpoint>,
 }
 
 /// Whether an endpoint or gateway is draining, and so used only while nothing else is ready.
@@ -99,7 +98,7 @@ fn map_targets<'a>(
     exporter: &ServiceExporter<'a>,
     outcome: impl Fn(ExportTarget<'a>) -> SelectionOutcome,
 ) -> Vec<TargetOutcome<'a>> {
-    let endpoints = exporter.shard.endpoints.values().map(|endpoint| ExportTarget::Endpoint(endpoint));
+    let endpoints = exporter.shard.endpoints.iter().map(ExportTarget::Endpoint);
     let gateways = exporter.cluster.gateways.iter().map(ExportTarget::Gateway);
     let weighed = |target| TargetOutcome { exporter: exporter.cluster, target, outcome: outcome(target) };
     endpoints.chain(gateways).map(weighed).collect()
@@ -199,27 +198,27 @@ impl<'a> ExposedPorts<'a> {
     }
 
     /// The import's ports that the endpoint serves, with their target ports.
-    fn of_endpoint(&self, endpoint: &Endpoint) -> impl Iterator<Item = (&'a Port, u16)> {
+    fn of_endpoint(&self, endpoint: &StoredEndpoint) -> impl Iterator<Item = (&'a Port, u16)> {
         endpoint.ports.iter().filter_map(|(name, target)| Some((*self.ports.get(name)?, *target)))
     }
 
     /// The names of the endpoint's ports that gateways forward (TCP only).
-    fn gateway_ports(&self, endpoint: &Endpoint) -> impl Iterator<Item = &'a PortName> {
+    fn gateway_ports(&self, endpoint: &StoredEndpoint) -> impl Iterator<Item = &'a PortName> {
         let tcp = self.of_endpoint(endpoint).filter(|(port, _)| port.protocol == Protocol::Tcp);
         tcp.map(|(port, _)| &port.name)
     }
 
-    fn has_port_for(&self, endpoint: &Endpoint) -> bool {
+    fn has_port_for(&self, endpoint: &StoredEndpoint) -> bool {
         self.headless || self.of_endpoint(endpoint).next().is_some()
     }
 
     /// Whether the endpoint can receive connections: it is ready, or draining and so used while no other is ready. Headless
     /// names resolve only to ready endpoints.
-    fn accepts(&self, endpoint: &Endpoint) -> bool {
+    fn accepts(&self, endpoint: &StoredEndpoint) -> bool {
         endpoint.ready || (endpoint.draining && !self.headless)
     }
 
-    fn direct(&self, endpoint: &Endpoint, locality: &Locality, strict: bool) -> CandidateRoute {
+    fn direct(&self, endpoint: &StoredEndpoint, locality: &Locality, strict: bool) -> CandidateRoute {
         CandidateRoute::Direct {
             id: endpoint.id.clone(),
             address: endpoint.address,
@@ -245,18 +244,19 @@ pub fn local_candidates<'a>(
 ) -> Vec<Candidate> {
     let exposed =
         ExposedPorts::of((import.service_type, import.session_affinity), &import.ports, &export.ports);
+    let endpoints = endpoints.cloned().map(StoredEndpoint::from);
     let accepted = endpoints.filter(|endpoint| exposed.accepts(endpoint) && exposed.has_port_for(endpoint));
-    let candidate = |endpoint: &Endpoint| Candidate {
+    let candidate = |endpoint: StoredEndpoint| Candidate {
         draining: !endpoint.ready,
         cluster: cluster.clone(),
         tier: Tier::Local,
-        path: exposed.direct(endpoint, locality, strict),
+        path: exposed.direct(&endpoint, locality, strict),
     };
     accepted.map(candidate).collect()
 }
 
 impl<'a> ImporterExporterPair<'a> {
-    fn network(&self, endpoint: &'a Endpoint) -> &'a NetworkName {
+    fn network(&self, endpoint: &'a StoredEndpoint) -> &'a NetworkName {
         endpoint.network.as_ref().unwrap_or(&self.exporter.network)
     }
 
@@ -266,7 +266,7 @@ impl<'a> ImporterExporterPair<'a> {
     }
 
     /// Whether gateways skip an endpoint because it is stray: its address belongs to no pod and is not explicitly allowed.
-    fn is_excluded_stray(&self, endpoint: &Endpoint) -> bool {
+    fn is_excluded_stray(&self, endpoint: &StoredEndpoint) -> bool {
         self.strict && endpoint.stray
     }
 
@@ -274,8 +274,8 @@ impl<'a> ImporterExporterPair<'a> {
     fn collect_backends(&mut self, shard: &'a Shard) {
         let mut all: BTreeMap<(&NetworkName, IsDraining), GatewayBackends<'a>> = BTreeMap::new();
         let routable =
-            |endpoint: &&Arc<Endpoint>| self.exposed.accepts(endpoint) && !self.is_excluded_stray(endpoint);
-        for endpoint in shard.endpoints.values().filter(routable) {
+            |endpoint: &&StoredEndpoint| self.exposed.accepts(endpoint) && !self.is_excluded_stray(endpoint);
+        for endpoint in shard.endpoints.iter().filter(routable) {
             let network = self.network(endpoint);
             let mut ports = self.exposed.gateway_ports(endpoint).peekable();
             if !self.is_direct(network) && ports.peek().is_some() {
@@ -293,7 +293,7 @@ impl<'a> ImporterExporterPair<'a> {
             .find_map(|draining| Some((self.backends.get(&(network, draining))?, draining)))
     }
 
-    fn endpoint(&self, endpoint: &'a Endpoint) -> SelectionOutcome {
+    fn endpoint(&self, endpoint: &'a StoredEndpoint) -> SelectionOutcome {
         let network = self.network(endpoint);
         if !self.exposed.accepts(endpoint) {
             return SelectionOutcome::Rejected(RejectionReason::NotReady);
@@ -377,7 +377,12 @@ impl<'a> ImporterExporterPair<'a> {
 }
 
 impl<'a> GatewayBackends<'a> {
-    fn add(&mut self, endpoint: &'a Endpoint, exporter: &Cluster, ports: impl Iterator<Item = &'a PortName>) {
+    fn add(
+        &mut self,
+        endpoint: &'a StoredEndpoint,
+        exporter: &Cluster,
+        ports: impl Iterator<Item = &'a PortName>,
+    ) {
         // The cluster's gateway terminates TLS for an endpoint without a sidecar.
         let lacks_sidecar = endpoint.inbound_port.is_none() || endpoint.spiffe_id.is_none();
         for port in ports {
@@ -410,10 +415,10 @@ impl<'a> GatewayBackends<'a> {
     /// The endpoints that a client may request by name. One without a hostname is named as in its cluster's DNS: its address
     /// with dashes.
     fn named(&self) -> Vec<(EndpointId, Option<Hostname>)> {
-        let dashed = |endpoint: &Endpoint| {
+        let dashed = |endpoint: &StoredEndpoint| {
             Hostname::parse(&endpoint.address.to_string().replace(['.', ':'], "-")).ok()
         };
-        let name = |endpoint: &Endpoint| endpoint.hostname.clone().or_else(|| dashed(endpoint));
+        let name = |endpoint: &StoredEndpoint| endpoint.hostname.clone().or_else(|| dashed(endpoint));
         self.endpoints.iter().map(|endpoint| (endpoint.id.clone(), name(endpoint))).collect()
     }
 }

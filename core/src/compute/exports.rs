@@ -21,7 +21,8 @@ pub(super) fn status(
         Ok(()) => computation.merged(service).map(|merged| merged.conflicts).unwrap_or_default(),
         Err(_) => Vec::new(),
     };
-    let importers = state.clusters.values().filter(|other| admits(shard, own, other, service));
+    let importers =
+        state.interested_in(&service.namespace).filter(|other| admits(shard, own, other, service));
     let importers = importers.map(|other| other.name.clone()).collect();
     let owner = (!shard.export.routing().is_empty()).then(|| routing_owner(state, service)).flatten();
     Some(ExportStatus {

@@ -3,8 +3,9 @@
 use crate::identity::ClusterId;
 use crate::model::endpoint::GatewayAddress;
 use crate::model::service::InvalidExportReason;
-use crate::name::{ClusterName, Namespace};
+use crate::name::{ClusterName, Namespace, ServiceKey};
 use crate::state::{Cluster, Shard, State};
+use std::collections::BTreeMap;
 
 /// Why an export is not visible to an importer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,22 +60,48 @@ pub(crate) fn check_export_visible(
 
 /// Whether `importer` imports anything from `exporter`, another cluster.
 pub(crate) fn imports_from(state: &State, importer: &Cluster, exporter: ClusterId) -> bool {
-    if importer.id == exporter || importer.interest.is_empty() {
-        return false;
+    // Intersect the two sorted lists of namespaces, and skip ahead in each.
+    let mut wanted = importer.interest.first().filter(|_| importer.id != exporter);
+    while let Some(namespace) = wanted {
+        let mut services = state.services_from(exporter, ServiceKey::first_of(namespace)).peekable();
+        let Some(next) = services.peek().map(|service| &service.namespace) else { break };
+        let services = services.take_while(|service| service.namespace == *namespace);
+        if imports_any(state, importer, exporter, services) {
+            return true;
+        }
+        wanted = importer.interest.range(next..).find(|later| *later != namespace);
     }
-    // Services are sorted by namespace, so caching the last result checks each namespace only once.
-    let mut last_namespace: Option<(&Namespace, bool)> = None;
-    state.services_of(exporter).any(|service| {
-        let wanted = match last_namespace {
-            Some((namespace, wanted)) if *namespace == service.namespace => wanted,
-            _ => imports_namespace(importer, &service.namespace),
-        };
-        last_namespace = Some((&service.namespace, wanted));
-        wanted
-            && state
-                .shard(service, exporter)
-                .is_some_and(|s| check_export_visible(s, exporter, importer).is_ok())
-    })
+    false
+}
+
+/// The other clusters that import anything from `exporter`, in ID order. Cheaper than asking [`imports_from`] about each.
+pub(super) fn importers_of(state: &State, exporter: ClusterId) -> impl Iterator<Item = &Cluster> {
+    let services: Vec<&ServiceKey> = state.services_of(exporter).collect();
+    let mut importers: BTreeMap<ClusterId, &Cluster> = BTreeMap::new();
+    for services in services.chunk_by(|one, other| one.namespace == other.namespace) {
+        if importers.len() + 1 == state.clusters.len() {
+            break;
+        }
+        for importer in state.interested_in(&services[0].namespace) {
+            let is_new = importer.id != exporter && !importers.contains_key(&importer.id);
+            if is_new && imports_any(state, importer, exporter, services.iter().copied()) {
+                importers.insert(importer.id, importer);
+            }
+        }
+    }
+    importers.into_values()
+}
+
+/// Whether `importer` imports one of these services from `exporter`.
+fn imports_any<'a>(
+    state: &State,
+    importer: &Cluster,
+    exporter: ClusterId,
+    services: impl Iterator<Item = &'a ServiceKey>,
+) -> bool {
+    let granted = services.filter(|service| imports_namespace(importer, &service.namespace));
+    let mut shards = granted.filter_map(|service| state.shard(service, exporter));
+    shards.any(|shard| check_export_visible(shard, exporter, importer).is_ok())
 }
 
 /// Whether the importer must not dial a gateway address. On Kubernetes, a loopback or link-local address would reach the

@@ -4,6 +4,7 @@ use super::{check_export_visible, imports_namespace};
 use crate::identity::ClusterId;
 use crate::name::{Namespace, ServiceKey};
 use crate::state::{Cluster, Shard, State};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 /// Whether the view of a cluster has an import of a service.
@@ -16,10 +17,11 @@ fn is_counted(exporter: ClusterId, shard: &Shard, importer: &Cluster) -> bool {
     check_export_visible(shard, exporter, importer).is_ok()
 }
 
-/// An index of importable services by namespace. Built once, it counts the imports of any cluster.
+/// Counts the imports of many clusters. It scans each imported namespace once.
 #[derive(Debug)]
 pub struct ImportCounter<'a> {
-    namespaces: BTreeMap<&'a Namespace, NamespaceServices<'a>>,
+    state: &'a State,
+    namespaces: RefCell<BTreeMap<Namespace, NamespaceServices<'a>>>,
 }
 
 /// The exported services of one namespace.
@@ -32,16 +34,12 @@ struct NamespaceServices<'a> {
     others: Vec<Vec<(ClusterId, &'a Shard)>>,
 }
 
-impl<'a> ImportCounter<'a> {
-    /// Builds the index of importable services from the replicated state.
-    #[must_use]
-    pub fn of(state: &'a State) -> Self {
-        let mut namespaces: BTreeMap<&'a Namespace, NamespaceServices<'a>> = BTreeMap::new();
-        let shards: Vec<(&'a ServiceKey, ClusterId, &'a Shard)> =
-            state.shards.iter().map(|((service, exporter), shard)| (service, *exporter, &**shard)).collect();
+impl<'a> NamespaceServices<'a> {
+    fn of(state: &'a State, namespace: &Namespace) -> Self {
+        let mut services = NamespaceServices::default();
+        let is_open = |shard: &Shard| shard.export.spec.is_ok() && shard.export.importers.is_none();
+        let shards: Vec<_> = state.shards_in(namespace).collect();
         for exports in shards.chunk_by(|one, other| one.0 == other.0) {
-            let services = namespaces.entry(&exports[0].0.namespace).or_default();
-            let is_open = |shard: &Shard| shard.export.spec.is_ok() && shard.export.importers.is_none();
             if exports.iter().any(|(_, _, shard)| is_open(shard)) {
                 services.open += 1;
             } else {
@@ -50,15 +48,25 @@ impl<'a> ImportCounter<'a> {
                     .push(exports.iter().map(|(_, exporter, shard)| (*exporter, *shard)).collect());
             }
         }
-        ImportCounter { namespaces }
+        services
+    }
+}
+
+impl<'a> ImportCounter<'a> {
+    /// Creates a counter over the replicated state.
+    #[must_use]
+    pub fn of(state: &'a State) -> Self {
+        ImportCounter { state, namespaces: RefCell::default() }
     }
 
     /// How many services a cluster imports.
     #[must_use]
     pub fn count(&self, importer: &Cluster) -> usize {
-        let mut imports = 0;
+        let (mut imports, mut scanned) = (0, self.namespaces.borrow_mut());
         for namespace in importer.interest.iter().filter(|namespace| imports_namespace(importer, namespace)) {
-            let Some(services) = self.namespaces.get(namespace) else { continue };
+            let services = scanned
+                .entry(namespace.clone())
+                .or_insert_with(|| NamespaceServices::of(self.state, namespace));
             let others = services.others.iter().filter(|exports| {
                 exports.iter().any(|(exporter, shard)| is_counted(*exporter, shard, importer))
             });

@@ -1,7 +1,7 @@
 //! Decides a cluster's standing (live, suspect or withdrawn), as a pure function of the leases and lane reports in the
 //! replicated state.
 
-use crate::compute::imports_from;
+use super::import_relation::importers_of;
 use crate::identity::ClusterId;
 use crate::name::ClusterName;
 use crate::state::{Cluster, LaneVerdict, Lease, State};
@@ -51,7 +51,7 @@ pub enum WitnessExclusion {
 #[must_use]
 pub fn verdict(state: &State, cluster: ClusterId) -> Liveness {
     let lease = state.clusters.get(&cluster).map_or(Lease::Never, |cluster| cluster.lease);
-    let importers = state.clusters.values().filter(|other| imports_from(state, other, cluster));
+    let importers = importers_of(state, cluster);
     let mut witnesses: Vec<Witness> = importers.map(|other| witness_report(other, cluster)).collect();
     // Sort by name for display. The state lists clusters in join order.
     witnesses.sort_by(|one, other| one.cluster.cmp(&other.cluster));

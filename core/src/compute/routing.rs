@@ -78,7 +78,7 @@ pub(super) fn for_importer(
     let has_policy = spec.routing.iter().any(FederatedObject::is_traffic_policy);
     let counted = exporters.iter().filter(|exporter| has_policy && exporter.counted.is_ok());
     let unready = counted.filter_map(|exporter| {
-        let count: u32 = exporter.shard.endpoints.values().map(|endpoint| u32::from(!endpoint.ready)).sum();
+        let count: u32 = exporter.shard.endpoints.iter().map(|endpoint| u32::from(!endpoint.ready)).sum();
         (count > 0).then(|| (exporter.cluster.name.clone(), count))
     });
     Some(FederatedRouting {

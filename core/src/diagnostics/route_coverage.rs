@@ -72,10 +72,9 @@ pub struct ImporterCoverage {
 /// The services whose routes or policies the importers get from `exporter`.
 pub fn services_with_routes(state: &State, exporter: ClusterId) -> impl Iterator<Item = &ServiceKey> {
     let sends = move |service: &&ServiceKey| {
-        state.shard(service, exporter).is_some_and(|shard| !shard.export.routing().is_empty())
-            && routing_owner(state, service).is_some_and(|owner| owner.cluster.id == exporter)
+        routing_owner(state, service).is_some_and(|owner| owner.cluster.id == exporter)
     };
-    state.services_of(exporter).filter(sends).take(MAX_COVERED_SERVICES)
+    state.service_index.routed_by(exporter).filter(sends).take(MAX_COVERED_SERVICES)
 }
 
 /// The coverage of each export of `exporter` that has routes or a policy.

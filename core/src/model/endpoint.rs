@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+use std::sync::Arc;
 
 /// A region and a zone, either of which may be unknown.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -23,8 +24,9 @@ pub struct Endpoint {
     pub id: EndpointId,
     /// The address within the endpoint's network.
     pub address: IpAddr,
-    /// The target port of each Service port that the endpoint serves, by Service port name.
-    pub ports: BTreeMap<PortName, u16>,
+    /// The target port of each Service port that the endpoint serves, by Service port name. The endpoints of an
+    /// EndpointSlice share one map.
+    pub ports: Arc<BTreeMap<PortName, u16>>,
     /// Whether the endpoint accepts new connections.
     pub ready: bool,
     /// Whether the pod is terminating but still serving. Such an endpoint is used only while none is ready.

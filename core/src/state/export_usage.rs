@@ -1,7 +1,6 @@
 //! Estimates the size of each cluster's exports, to limit one member's share of server memory.
 
-use super::Shard;
-use crate::model::endpoint::Endpoint;
+use super::{EndpointAttributes, Shard};
 use crate::model::service::Export;
 
 /// The number of a cluster's exports, and their approximate size in bytes.
@@ -13,9 +12,11 @@ pub struct ExportTally {
     pub bytes: u64,
 }
 
-/// The estimated size of an export or endpoint record without its strings.
+/// The estimated sizes of an export without its lists, an endpoint without its attributes, and attributes without their
+/// ports. They decide which writes are refused, so a change needs a new command version.
 const EXPORT_OVERHEAD_BYTES: u64 = 512;
-const ENDPOINT_OVERHEAD_BYTES: u64 = 384;
+const ENDPOINT_OVERHEAD_BYTES: u64 = 96;
+const ATTRIBUTES_OVERHEAD_BYTES: u64 = 288;
 /// The estimated memory size of one port or other list entry of an export, including its text.
 const LIST_ENTRY_BYTES: u64 = 96;
 
@@ -24,26 +25,10 @@ impl ExportTally {
     #[must_use]
     pub(crate) fn with(self, before: Option<&Shard>, after: Option<&Shard>) -> ExportTally {
         let one = |shard: Option<&Shard>| u64::from(shard.is_some());
-        let export = |shard: Option<&Shard>| shard.map_or(0, |shard| export_bytes(&shard.export));
-        let (mut more, mut less) = (export(after), export(before));
-        let none = imbl::OrdMap::new();
-        let endpoints =
-            |shard: Option<&'_ Shard>| shard.map_or_else(|| none.clone(), |s| s.endpoints.clone());
-        // Comparing the endpoint maps is cheap: the `imbl` diff skips structure that both maps share.
-        for change in endpoints(before).diff(&endpoints(after)) {
-            use imbl::ordmap::DiffItem::{Add, Remove, Update};
-            match change {
-                Add(_, new) => more += endpoint_bytes(new),
-                Remove(_, old) => less += endpoint_bytes(old),
-                Update { old, new } => {
-                    more += endpoint_bytes(new.1);
-                    less += endpoint_bytes(old.1);
-                }
-            }
-        }
+        let bytes = |shard: Option<&Shard>| shard.map_or(0, |s| export_bytes(&s.export) + endpoints_bytes(s));
         ExportTally {
             services: (self.services + one(after)).saturating_sub(one(before)),
-            bytes: (self.bytes + more).saturating_sub(less),
+            bytes: (self.bytes + bytes(after)).saturating_sub(bytes(before)),
         }
     }
 }
@@ -57,6 +42,12 @@ fn export_bytes(export: &Export) -> u64 {
     EXPORT_OVERHEAD_BYTES + importers + texts + routes + spec.ports.len() as u64 * LIST_ENTRY_BYTES
 }
 
-fn endpoint_bytes(endpoint: &Endpoint) -> u64 {
-    ENDPOINT_OVERHEAD_BYTES + endpoint.ports.len() as u64 * LIST_ENTRY_BYTES
+fn endpoints_bytes(Shard { endpoints, grouped, .. }: &Shard) -> u64 {
+    let bytes =
+        |of: &EndpointAttributes| ATTRIBUTES_OVERHEAD_BYTES + of.ports.len() as u64 * LIST_ENTRY_BYTES;
+    let attributes: u64 = match grouped {
+        true => endpoints.attributes().map(bytes).sum(),
+        false => endpoints.iter().map(|endpoint| bytes(endpoint)).sum(),
+    };
+    endpoints.len() as u64 * ENDPOINT_OVERHEAD_BYTES + attributes
 }

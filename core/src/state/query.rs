@@ -4,7 +4,6 @@ use super::{Cluster, ExportTally, Shard, State};
 use crate::identity::{ClusterId, ServerId};
 use crate::name::{ClusterName, Namespace, ServiceKey};
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::sync::Arc;
 
 /// Approximate size of a member cluster's record without its exports and namespaces: root certificates, gateways and lanes
@@ -46,28 +45,22 @@ impl State {
 
     /// The services that one cluster exports, in order.
     pub fn services_of(&self, cluster: ClusterId) -> impl Iterator<Item = &ServiceKey> {
-        let from = cluster_start(cluster);
-        self.exported
-            .range((from, Bound::Unbounded))
-            .take_while(move |(id, _)| *id == cluster)
-            .map(|(_, s)| s)
+        self.services_from(cluster, ServiceKey::first())
+    }
+
+    /// The services that one cluster exports, in order, from `first` on.
+    pub(crate) fn services_from(
+        &self,
+        cluster: ClusterId,
+        first: ServiceKey,
+    ) -> impl Iterator<Item = &ServiceKey> {
+        self.exported.range((cluster, first)..).take_while(move |(id, _)| *id == cluster).map(|(_, s)| s)
     }
 
     /// The number and size of a cluster's exports.
     #[must_use]
     pub fn tally(&self, cluster: ClusterId) -> ExportTally {
         self.tallies.get(&cluster).copied().unwrap_or_default()
-    }
-
-    /// Updates the export counts and sizes after a shard (an export with its endpoints) was added, replaced or removed.
-    pub(crate) fn update_tally(&mut self, cluster: ClusterId, before: Option<&Shard>, after: Option<&Shard>) {
-        let current = self.tally(cluster);
-        let tally = current.with(before, after);
-        match tally.services {
-            0 => self.tallies.remove(&cluster),
-            _ => self.tallies.insert(cluster, tally),
-        };
-        self.exports_bytes = self.exports_bytes.saturating_sub(current.bytes) + self.tally(cluster).bytes;
     }
 
     /// The approximate memory that the state uses on each server.
@@ -88,19 +81,26 @@ impl State {
     /// The services that any cluster exports from one namespace.
     #[must_use]
     pub fn services_in(&self, namespace: &Namespace) -> BTreeSet<ServiceKey> {
-        let from = (ServiceKey::first_of(namespace), ClusterId(0));
-        self.shards
-            .range((Bound::Included(from), Bound::Unbounded))
-            .map(|((service, _), _)| service)
-            .take_while(|service| service.namespace == *namespace)
-            .cloned()
-            .collect()
+        self.shards_in(namespace).map(|(service, ..)| service.clone()).collect()
     }
 
-    /// All services that any cluster exports.
-    #[must_use]
-    pub fn services(&self) -> BTreeSet<ServiceKey> {
-        self.shards.keys().map(|(service, _)| service.clone()).collect()
+    /// The shards of one namespace, by service and cluster.
+    pub(crate) fn shards_in(
+        &self,
+        namespace: &Namespace,
+    ) -> impl Iterator<Item = (&ServiceKey, ClusterId, &Shard)> {
+        let from = self.shards.range((ServiceKey::first_of(namespace), ClusterId(0))..);
+        let from = from.map(|((service, cluster), shard)| (service, *cluster, &**shard));
+        from.take_while(move |(service, ..)| service.namespace == *namespace)
+    }
+
+    /// All services that any cluster exports, in order.
+    pub fn services(&self) -> impl Iterator<Item = &ServiceKey> {
+        let mut last = None;
+        self.shards
+            .keys()
+            .map(|(service, _)| service)
+            .filter(move |service| last.replace(*service) != Some(service))
     }
 }
 
@@ -110,9 +110,4 @@ impl Cluster {
     pub fn is_generation_revoked(&self, generation: u32) -> bool {
         generation < self.generation
     }
-}
-
-/// The lower bound for a range scan over one cluster's services in the `exported` index.
-fn cluster_start(cluster: ClusterId) -> Bound<(ClusterId, ServiceKey)> {
-    Bound::Included((cluster, ServiceKey::first()))
 }

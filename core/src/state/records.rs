@@ -2,7 +2,7 @@
 
 use super::{
     AdminKey, AdminResult, Admission, Cluster, FederationMeta, Hash, JoinTokenRecord, Record, RecordKey,
-    ServerRecord, Shard, State,
+    ServerRecord, State,
 };
 use crate::identity::{ClusterId, FederationId, ServerId};
 use crate::name::{ServiceKey, TrustDomain};
@@ -83,6 +83,7 @@ impl State {
             exported: OrdSet::new(),
             tallies: OrdMap::new(),
             exports_bytes: 0,
+            service_index: super::ServiceIndex::default(),
         }
     }
 
@@ -146,7 +147,7 @@ impl State {
             Record::Server(server) => self.load_server(server),
             Record::Token(token) => self.load_token(token),
             Record::Cluster(cluster) => return self.load_cluster(cluster),
-            Record::Shard(service, id, shard) => self.load_shard(service, id, shard),
+            Record::Shard(service, id, shard) => self.set_shard(&service, id, Some(shard)).is_none(),
             Record::AdminResult(key, result) => self.load_result(key, result),
             Record::Admission(admission) => self.load_admission(admission),
             Record::User(user) => self.users.insert(user.id.clone(), user).is_none(),
@@ -162,12 +163,6 @@ impl State {
     fn load_token(&mut self, token: Arc<JoinTokenRecord>) -> bool {
         let hash: Hash = token.hash;
         self.tokens.insert(hash, token).is_none()
-    }
-
-    fn load_shard(&mut self, service: ServiceKey, cluster: ClusterId, shard: Arc<Shard>) -> bool {
-        self.exported.insert((cluster, service.clone()));
-        self.update_tally(cluster, None, Some(&shard));
-        self.shards.insert((service, cluster), shard).is_none()
     }
 
     fn load_result(&mut self, key: AdminKey, result: Arc<AdminResult>) -> bool {

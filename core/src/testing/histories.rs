@@ -311,7 +311,7 @@ fn flavoured_endpoint(cluster: &str, n: u8, flavour: u8) -> Endpoint {
         endpoint.network = Some(network_name(usize::from(flavour >> 7)));
     }
     if flavour & 64 != 0 {
-        endpoint.ports = [(PortName::parse("grpc").unwrap(), 9090)].into();
+        endpoint.ports = std::sync::Arc::new([(PortName::parse("grpc").unwrap(), 9090)].into());
     }
     endpoint
 }

@@ -130,6 +130,7 @@ impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {
         let ticks = self.ticks(now);
         inputs.extend((0..ticks).map(|_| NodeInput::Tick));
         let RaftDriver { node, actor, .. } = self;
+        node.set_state_records(actor.state_records());
         node::run(node, inputs, &mut |effect| {
             before(&effect)?;
             actor.act(effect)

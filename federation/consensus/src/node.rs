@@ -34,6 +34,11 @@ const BUILD_RETRY_TICKS: u64 = 400;
 /// Identifies the caller that waits for an outcome.
 pub(crate) type RequestToken = u64;
 
+/// A large state gets a snapshot after one log entry for this many records, or after this many bytes of log for each record.
+/// Either takes about as long to replay as the snapshot takes to load.
+const RECORDS_PER_SNAPSHOT_ENTRY: u64 = 4;
+const SNAPSHOT_BYTES_PER_RECORD: u64 = 1_024;
+
 /// Raft timeouts and snapshot thresholds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeConfig {
@@ -41,9 +46,9 @@ pub struct NodeConfig {
     pub heartbeat_ticks: usize,
     /// The minimum election timeout in ticks. The maximum is twice that.
     pub election_ticks: usize,
-    /// The number of entries applied since the last snapshot that triggers a new snapshot.
+    /// The number of entries applied since the last snapshot that triggers a new snapshot of a small state.
     pub snapshot_entries: u64,
-    /// The number of bytes applied since the last snapshot that triggers a new snapshot.
+    /// The number of bytes applied since the last snapshot that triggers a new snapshot of a small state.
     pub snapshot_bytes: u64,
     /// The number of log entries kept before a snapshot, for followers that were briefly offline.
     pub tail_entries: u64,
@@ -199,6 +204,8 @@ pub(crate) struct RaftNode<L: RaftLog> {
     /// The node does not request a new snapshot before this raft tick.
     build_after: u64,
     bytes_since_snapshot: u64,
+    /// The size of the state machine; see `set_state_records`.
+    state_records: u64,
     seed: u64,
     draws: u64,
     timeout: usize,
@@ -349,6 +356,7 @@ impl<L: RaftLog> RaftNode<L> {
             ticks: 0,
             build_after: 0,
             bytes_since_snapshot: 0,
+            state_records: 0,
             seed: seed ^ id.wrapping_mul(0xa24b_aed4_963e_e407),
             draws: 0,
             timeout: 0,
@@ -685,12 +693,19 @@ impl<L: RaftLog> RaftNode<L> {
         );
     }
 
+    /// Sets the size of the state machine. The snapshot thresholds grow with it, so that the snapshots' cost for each write stays
+    /// constant.
+    pub(crate) fn set_state_records(&mut self, records: u64) {
+        self.state_records = records;
+    }
+
     fn request_snapshot_if_due(&mut self) {
         let wanted = self.raw.store().wanted.take();
         let covered = self.raw.store().snapshot.as_ref().map_or(0, |m| m.index);
         let since = self.applied.index.saturating_sub(covered);
-        let due =
-            since >= self.config.snapshot_entries || self.bytes_since_snapshot >= self.config.snapshot_bytes;
+        let due = since >= self.config.snapshot_entries.max(self.state_records / RECORDS_PER_SNAPSHOT_ENTRY)
+            || self.bytes_since_snapshot
+                >= self.config.snapshot_bytes.max(self.state_records * SNAPSHOT_BYTES_PER_RECORD);
         let able = !self.building && self.in_flight.is_none() && self.ticks >= self.build_after;
         if able && self.applied.index > 0 && (wanted || due) {
             self.building = true;

@@ -50,6 +50,8 @@ pub(crate) struct ReplicaShared<M: StateMachine> {
     pub(crate) inbox: Arc<RaftInbox<M::Reply>>,
     pub(crate) state: ArcSwap<(u64, M)>,
     pub(crate) applied: watch::Sender<u64>,
+    /// The commit index in the log at the start.
+    pub(crate) stored_commit: u64,
     pub(crate) rounds: broadcast::Sender<Arc<AppliedRound<M>>>,
     pub(crate) status: watch::Sender<RaftStatus>,
     pub(crate) stopped: watch::Sender<Option<Arc<str>>>,
@@ -139,6 +141,16 @@ impl<M: StateMachine> Replica<M> {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ReadIndexError::Stopped(self.stop_reason())),
             Err(_) => Err(ReadIndexError::Expired),
+        }
+    }
+
+    /// Waits until the replica has applied what its log had as committed at the start. That needs no other server. Also returns if
+    /// the replica stops or its disk is full.
+    pub async fn replayed(&self) {
+        let mut status = self.status();
+        tokio::select! {
+            _ = status.wait_for(|now| now.applied >= self.shared.stored_commit || now.disk_full.is_some()) => {}
+            _ = self.stopped() => {}
         }
     }
 

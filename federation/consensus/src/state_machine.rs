@@ -23,6 +23,16 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         command: &[u8],
     ) -> Result<AppliedCommand<Self::Reply>, FatalReplicaError>;
 
+    /// Like `apply`, for a replica without a restart image: it need not encode the changed records.
+    fn apply_without_records(
+        &mut self,
+        index: u64,
+        term: u64,
+        command: &[u8],
+    ) -> Result<Self::Reply, FatalReplicaError> {
+        Ok(self.apply(index, term, command)?.reply)
+    }
+
     /// The lowest version of the command set that can apply this command, as far as its bytes can be decoded.
     fn required_version(_command: &[u8]) -> u32 {
         1
@@ -35,6 +45,11 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
 
     /// All records of the state.
     fn records(&self) -> Box<dyn Iterator<Item = KeyValueRecord> + Send + '_>;
+
+    /// The approximate number of records, at no cost. A large state has no restart image, and is snapshotted less often.
+    fn record_count(&self) -> u64 {
+        0
+    }
 
     /// Rebuilds the state machine from exactly these key-value records. With no records, returns the initial state machine.
     fn restore<I>(records: I) -> Result<Self, FatalReplicaError>

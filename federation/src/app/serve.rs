@@ -175,13 +175,15 @@ pub async fn start_with(
     let web =
         web.map(|config| web::open(config, serving.issuers.clone(), router.clone(), &stop)).transpose()?;
     let web_address = web.as_ref().and_then(HttpsListener::address);
+    tasks.spawn(serving.history.clone().follow(serving.replica.clone(), stop.clone()));
+    // A snapshot may be minutes old. Serve nobody whom the log has revoked since.
+    serving.replica.replayed().await;
     if let Some(config) = bundles {
         tasks.spawn(bundle_endpoint::open(config, &serving, &stop)?);
     }
     tasks.spawn(serving.publisher.clone().follow(serving.replica.clone(), stop.clone()));
     tasks.spawn(serving.leasing.clone().run(stop.clone()));
     tasks.spawn(run_until_cancelled(stop.clone(), rest::problems::diagnosis_loop(serving.clone())));
-    tasks.spawn(serving.history.clone().follow(serving.replica.clone(), stop.clone()));
     tasks.spawn(run_until_cancelled(stop.clone(), context::follow_leaders(serving.clone())));
     tasks.spawn(run_until_cancelled(stop.clone(), renew_leaf_loop(serving.pki.clone())));
     if let Some(context) = renew_admin {
@@ -251,6 +253,7 @@ async fn assemble(directory: &ServerDirectory, settings: ServerSettings) -> anyh
         metrics,
         reads: Arc::new(Semaphore::new(rest::MAX_CONCURRENT_READS)),
         backups: Arc::new(Semaphore::new(rest::MAX_CONCURRENT_BACKUPS)),
+        digest_comparisons: Arc::new(Semaphore::new(1)),
         changes: Arc::new(Semaphore::new(1)),
         started_at: (clock::now(), Instant::now()),
         drain: CancellationToken::new(),

@@ -203,7 +203,7 @@ fn cluster_of(reading: &ReadContext, c: &Cluster, context: &ClusterListContext<'
         probes: c.probes.iter().map(ToString::to_string).collect(),
         interest: c.interest.iter().map(ToString::to_string).collect(),
         bundle_sequence: c.bundle.as_ref().map(|b| b.sequence),
-        exports: count(state.services_of(c.id).count()),
+        exports: count(usize::try_from(state.tally(c.id).services).unwrap_or(usize::MAX)),
         imports: count(context.importable.count(c)),
         lanes: lanes(state, c),
         witnesses: witnesses(&liveness),

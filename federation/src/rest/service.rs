@@ -43,6 +43,12 @@ pub(super) struct ServiceFilterQuery {
     cluster: Option<String>,
     /// Only services that one of these clusters imports, separated by commas.
     importer: Option<String>,
+    /// Only services with this text in `NAMESPACE/NAME`, or in the name of an exporting cluster.
+    search: Option<String>,
+    /// With `true`, only services with an export that is invalid, has no ready endpoint, differs from another, or is of a
+    /// withdrawn cluster.
+    #[param(value_type = Option<bool>)]
+    degraded: Option<String>,
 }
 
 /// The parsed service filter.
@@ -51,6 +57,8 @@ struct ServiceFilter {
     names: ValueFilter<ServiceName>,
     exporters: Option<BTreeSet<ClusterId>>,
     importers: Option<BTreeSet<ClusterId>>,
+    search: Option<String>,
+    only_degraded: bool,
 }
 
 impl ServiceFilterQuery {
@@ -65,6 +73,9 @@ impl ServiceFilterQuery {
             names: ValueFilter::of("name", self.name.as_deref())?,
             exporters: clusters("cluster", self.cluster.as_deref())?,
             importers: clusters("importer", self.importer.as_deref())?,
+            search: self.search.as_deref().map(str::to_lowercase),
+            only_degraded: (self.degraded.as_deref().map_or(Ok(false), str::parse))
+                .map_err(|_| ApiErrorResponse::invalid("degraded: must be true or false"))?,
         })
     }
 }
@@ -78,7 +89,24 @@ impl ServiceFilter {
             && self.names.admits(|| key.name.clone())
             && self.exporters.as_ref().is_none_or(exports)
             && self.importers.as_ref().is_none_or(imports)
+            && self.search.as_deref().is_none_or(|text| mentions(computation.state(), key, text))
     }
+}
+
+/// Whether the text is part of a service's key, or of the name of one of its exporters.
+fn mentions(state: &State, key: &ServiceKey, text: &str) -> bool {
+    let mut exporters = state.shards_of(key).filter_map(|(id, _)| state.clusters.get(&id));
+    key.to_string().contains(text) || exporters.any(|cluster| cluster.name.as_str().contains(text))
+}
+
+/// The services with an export that is invalid, has no ready endpoint, differs from another, or is of a withdrawn cluster.
+pub(crate) fn degraded<'a>(computation: &ViewComputation<'a>) -> BTreeSet<&'a ServiceKey> {
+    let state = computation.state();
+    let withdrawn =
+        state.clusters.keys().filter(|id| computation.standing(**id) == view::Standing::Withdrawn);
+    let mut services = state.service_index.irregular();
+    services.extend(withdrawn.flat_map(|id| state.services_of(*id)));
+    services
 }
 
 /// Lists all exported services, sorted by namespace and name.
@@ -93,8 +121,11 @@ pub(super) async fn services(
     let (page, filter) = (paging.page::<ServiceKey>()?, query.parse(&reading.state)?);
     let all = reading.compute(move |reading| {
         let computation = ViewComputation::new(&reading.state);
-        let keys = reading.state.services().into_iter().filter(|key| filter.admits(&computation, key));
-        let part = page.select(keys);
+        let keys: Box<dyn Iterator<Item = &ServiceKey>> = match filter.only_degraded {
+            true => Box::new(degraded(&computation).into_iter()),
+            false => Box::new(reading.state.services()),
+        };
+        let part = page.select(keys.filter(|key| filter.admits(&computation, key)).cloned());
         (part.keys.iter().filter_map(|key| service_of(&computation, key)).collect(), part.continue_token())
     });
     let ((services, next), freshness) = all.await?;
@@ -198,15 +229,13 @@ pub(crate) fn conflicts_and_ready_count(
 fn ready(computation: &ViewComputation<'_>, cluster: &Cluster, shard: &Shard) -> usize {
     match computation.standing(cluster.id) {
         view::Standing::Withdrawn => 0,
-        view::Standing::Live | view::Standing::Suspect => {
-            shard.endpoints.values().filter(|e| e.ready).count()
-        }
+        view::Standing::Live | view::Standing::Suspect => shard.endpoints.iter().filter(|e| e.ready).count(),
     }
 }
 
 fn importers(computation: &ViewComputation<'_>, key: &ServiceKey, state: &State) -> BTreeSet<ClusterName> {
     let imports = |id: ClusterId| computation.imports(id, key);
-    state.clusters.values().filter(|c| imports(c.id)).map(|c| c.name.clone()).collect()
+    state.interested_in(&key.namespace).filter(|c| imports(c.id)).map(|c| c.name.clone()).collect()
 }
 
 fn port(port: &sealane_core::model::service::Port) -> api::Port {

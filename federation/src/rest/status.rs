@@ -14,7 +14,7 @@ use sealane_core::diagnostics::problem;
 use sealane_core::diagnostics::problem::is_unheard;
 use sealane_core::identity::ServerId;
 use sealane_core::name::ClusterName;
-use sealane_core::state::State;
+use sealane_core::state::{Lease, State};
 use sealane_federation_consensus::status::{RaftRole, RaftStatus};
 use sealane_proto::service_errors;
 use sealane_trust::clock;
@@ -52,7 +52,7 @@ pub(super) async fn status(who: ApiCaller, reading: ReadContext) -> ApiJson<api:
             .into_iter()
             .map(|(standing, names)| (standing.to_owned(), count(names.len())))
             .collect(),
-        services: count(reading.state.services().len()),
+        services: count(reading.state.service_index.count),
         warnings,
         problems: found.iter().map(to_api_problem).collect(),
         foreign_meshes: foreign::reports(&reading, &collected)
@@ -130,7 +130,11 @@ fn reachable(id: ServerId, reading: &ReadContext) -> Option<bool> {
 fn standings(state: &State) -> BTreeMap<&'static str, Vec<String>> {
     let mut all = BTreeMap::from([("live", Vec::new()), ("suspect", Vec::new()), ("withdrawn", Vec::new())]);
     for cluster in state.clusters.values() {
-        let standing = match standing(&liveness::verdict(state, cluster.id)) {
+        // The verdict collects witnesses, which a live lease does not need.
+        let is_live = matches!(cluster.lease, Lease::Live { .. });
+        let standing =
+            if is_live { api::Standing::Live } else { standing(&liveness::verdict(state, cluster.id)) };
+        let standing = match standing {
             api::Standing::Joining => "joining",
             api::Standing::Live => "live",
             api::Standing::Suspect => "suspect",

@@ -289,9 +289,10 @@ impl ExportStreamHandler {
     /// Compares the agent's catalog digests with the replicated state, and returns the parts that the agent must resend.
     /// Runs on a blocking thread, because a large catalog takes a while.
     async fn want(&self, digests: pb::Digests) -> Result<pb::Want, Status> {
+        let permit = self.serving.digest_comparisons.clone().acquire_owned().await;
         let (machine, id) = (self.serving.replica.state(), self.agent.id);
         let compared = tokio::task::spawn_blocking(move || {
-            let state = &machine.1.state;
+            let (_permit, state) = (permit, &machine.1.state);
             state.clusters.get(&id).map(|cluster| diff_digests(state, cluster, digests))
         });
         let compared = compared.await.map_err(|e| Status::internal(e.to_string()))?;

@@ -22,6 +22,8 @@ use tower::ServiceExt;
 const RESPONSE_CACHE_TTL: Duration = Duration::from_secs(1);
 /// An unused response is evicted after this time, because responses of a large federation take much memory.
 const CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum number of services that a page loads. Beyond it, the status API filters them.
+pub(super) const MAX_LISTED_SERVICES: usize = 10_000;
 /// The maximum size of an API response used for a page.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
@@ -102,9 +104,9 @@ impl PageApiClient {
         self.pages.0.clusters.get(self, "clusters").await
     }
 
-    /// Returns all services, from the cache if it is fresh.
+    /// Returns the first [`MAX_LISTED_SERVICES`] services, from the cache if it is fresh.
     pub(super) async fn services(&self) -> Result<Arc<Services>, PageError> {
-        self.pages.0.services.get(self, "services").await
+        self.pages.0.services.get(self, &format!("services?limit={MAX_LISTED_SERVICES}")).await
     }
 
     /// Returns the traffic between clusters, from the cache if it is fresh.

@@ -72,7 +72,7 @@ impl Wire for Endpoint {
         Ok(Endpoint {
             id: name(&m.id, "id")?,
             address: address(&m.address, "address")?,
-            ports: targets(m.ports, "ports")?,
+            ports: targets(m.ports, "ports")?.into(),
             ready: m.ready,
             draining: m.draining,
             locality: required(m.locality, "locality")?,

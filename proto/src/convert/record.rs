@@ -5,13 +5,13 @@ use super::endpoint::shared;
 use super::field::{
     hash, id, inner, list, map, name, names, optional, optional_name, required, texts, to_list,
 };
+use super::shard::{shard, to_shard};
 use super::{InvalidMessage, Wire, WireEnum};
 use crate::store::v1 as wire;
 use sealane_core::identity::{ClusterId, FederationId, InstanceId, SessionId};
-use sealane_core::name::{EndpointId, ServiceKey};
 use sealane_core::state::{
     AdminKey, AdminResult, CertificateRecord, Cluster, FederationMeta, JoinTokenRecord, Lane, LaneVerdict,
-    Lease, Record, RecordKey, ServerRecord, Session, Shard, TokenConsumption, TokenScope,
+    Lease, Record, RecordKey, ServerRecord, Session, TokenConsumption, TokenScope,
 };
 use sealane_core::time::Millis;
 use std::sync::Arc;
@@ -27,7 +27,9 @@ use std::sync::Arc;
 /// Version 5 added the routes and TrafficPolicies of exports.
 ///
 /// Version 6 added administrators and readers.
-pub(super) const RECORD_VERSION: u32 = 6;
+///
+/// Version 7 added grouped endpoints.
+pub(super) const RECORD_VERSION: u32 = 7;
 
 /// The lowest record format version that can represent this record. Using it lets older builds read every record that needs
 /// no newer field.
@@ -37,6 +39,7 @@ fn min_record_version(record: &Record) -> u32 {
         Record::Token(token) if matches!(token.scope, TokenScope::Member { .. }) => 3,
         Record::Server(server) if server.capacity > 0 => 3,
         Record::Admission(admission) if admission.declared => 4,
+        Record::Shard(_, _, shard) if shard.grouped => 7,
         Record::Shard(_, _, shard) if !shard.export.routing().is_empty() => 5,
         Record::User(_) => 6,
         Record::Admission(_) => 2,
@@ -124,39 +127,6 @@ impl Wire for Record {
             Kind::User(m) => Record::User(shared(m, "user")?),
         })
     }
-}
-
-fn to_shard(service: &ServiceKey, cluster: ClusterId, shard: &Shard) -> wire::ShardRecord {
-    wire::ShardRecord {
-        service: Some(service.to_wire()),
-        cluster: cluster.0,
-        export: Some(shard.export.to_wire()),
-        observed: shard.observed,
-        endpoints: shard.endpoints.values().map(|e| e.to_wire()).collect(),
-        changed: Some(shard.changed.to_wire()),
-        strict: shard.strict,
-    }
-}
-
-fn shard(m: wire::ShardRecord) -> Result<Record, InvalidMessage> {
-    let endpoints = map(
-        m.endpoints.into_iter().map(|m| {
-            let endpoint = sealane_core::model::endpoint::Endpoint::from_wire(m)?;
-            Ok::<(EndpointId, _), InvalidMessage>((endpoint.id.clone(), Arc::new(endpoint)))
-        }),
-        "endpoints",
-    )?;
-    Ok(Record::Shard(
-        required(m.service, "service")?,
-        ClusterId(m.cluster),
-        Arc::new(Shard {
-            export: Arc::new(required(m.export, "export")?),
-            observed: m.observed,
-            endpoints: endpoints.into_iter().collect(),
-            changed: required(m.changed, "changed")?,
-            strict: m.strict,
-        }),
-    ))
 }
 
 impl Wire for FederationMeta {

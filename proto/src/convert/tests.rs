@@ -197,6 +197,7 @@ proptest! {
             Record::Token(token) if matches!(token.scope, TokenScope::Member { .. }) => 3,
             Record::Server(server) if server.capacity > 0 => 3,
             Record::Admission(admission) if admission.declared => 4,
+            Record::Shard(_, _, shard) if shard.grouped => 7,
             Record::Shard(_, _, shard) if !shard.export.routing().is_empty() => 5,
             Record::User(_) => 6,
             Record::Admission(_) => 2,

@@ -326,6 +326,11 @@ spec:
             - {name: grpc, containerPort: 7443, protocol: TCP}
             - {name: status, containerPort: 7444, protocol: TCP}
             - {name: metrics, containerPort: 7445, protocol: TCP}
+          startupProbe:
+            httpGet: {path: /livez, port: status, scheme: HTTPS}
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 600
           livenessProbe:
             httpGet: {path: /livez, port: status, scheme: HTTPS}
             initialDelaySeconds: 10

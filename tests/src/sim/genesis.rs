@@ -44,7 +44,7 @@ pub(super) fn endpoint(cluster: &str, number: u8, port: u16) -> Result<Endpoint,
     Ok(Endpoint {
         id: sealane_core::name::EndpointId::parse(&format!("e-aaaaaaaaaaaa{letter}"))?,
         address: [10, 0, 0, number].into(),
-        ports: [(sealane_core::name::PortName::parse("http")?, port)].into(),
+        ports: std::sync::Arc::new([(sealane_core::name::PortName::parse("http")?, port)].into()),
         ready: true,
         draining: false,
         locality: sealane_core::model::endpoint::Locality::default(),

@@ -24,7 +24,7 @@ fn previous_server_version_refuses_to_start_after_version_raise() {
         check_refuses_to_start(
             &launcher,
             &federation,
-            "the restart image needs version 7 of the command set, and this build has 3",
+            "the restart image needs version 8 of the command set, and this build has 3",
         )
         .await?;
         // Delete the restart image (the on-disk copy of the applied state), which is derived data and may be lost. With only
@@ -34,7 +34,7 @@ fn previous_server_version_refuses_to_start_after_version_raise() {
         check_refuses_to_start(
             &launcher,
             &federation,
-            "needs version 7, and this process understands up to 3",
+            "needs version 8, and this process understands up to 3",
         )
         .await?;
 

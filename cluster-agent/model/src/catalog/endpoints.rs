@@ -41,7 +41,7 @@ pub(super) fn join(
 ) -> BTreeMap<EndpointId, ExportBackend> {
     let mut backends: BTreeMap<EndpointId, ExportBackend> = BTreeMap::new();
     for (slice_key, slice) in index.slices_of(key) {
-        let ports = target_ports(slice, spec);
+        let ports = Arc::new(target_ports(slice, spec));
         if ports.is_empty() && !slice.endpoints.is_empty() {
             let misnamed = port_name_mismatch(slice, spec);
             diagnostics
@@ -122,7 +122,7 @@ fn add(backends: &mut BTreeMap<EndpointId, ExportBackend>, seed: &str, mut backe
             other.endpoint.ready |= backend.endpoint.ready;
             other.endpoint.draining =
                 !other.endpoint.ready && (other.endpoint.draining || backend.endpoint.draining);
-            other.endpoint.ports.extend(backend.endpoint.ports);
+            Arc::make_mut(&mut other.endpoint.ports).extend(Arc::unwrap_or_clone(backend.endpoint.ports));
             return;
         }
         backend.endpoint.id = endpoint_id(&format!("{seed}/{}", backend.endpoint.address));
@@ -155,7 +155,7 @@ fn endpoint(
     slice_endpoint: &SliceEndpoint,
     pod: Option<(&PodKey, &PodInfo)>,
     id: EndpointId,
-    ports: BTreeMap<PortName, u16>,
+    ports: Arc<BTreeMap<PortName, u16>>,
 ) -> Endpoint {
     let identity = |(key, pod): (&PodKey, &PodInfo)| {
         Some(SpiffeId::workload(&own.trust_domain, &key.namespace, pod.account.as_ref()?))

@@ -43,7 +43,7 @@ fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
     let with_pod = Endpoint {
         id: endpoint_id("6b1f"),
         address: "10.1.0.1".parse().unwrap(),
-        ports: http.clone(),
+        ports: http.clone().into(),
         ready: true,
         draining: false,
         locality: Locality { region: topology("r1"), zone: topology("z1") },
@@ -56,7 +56,7 @@ fn an_export_is_its_service_with_endpoints_of_slices_pods_and_nodes() {
     let without = Endpoint {
         id: endpoint_id("shop/web-1/10.1.0.2"),
         address: "10.1.0.2".parse().unwrap(),
-        ports: http,
+        ports: http.into(),
         ready: true,
         draining: false,
         locality: Locality { region: topology("r0"), zone: topology("z-slice") },

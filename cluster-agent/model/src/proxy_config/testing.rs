@@ -113,7 +113,7 @@ pub fn shard(pods: &[&str]) -> ExportShard {
         let endpoint = Endpoint {
             id: endpoint_id(p),
             address: "10.1.0.1".parse().unwrap(),
-            ports: BTreeMap::from([(name("http"), 8080)]),
+            ports: BTreeMap::from([(name("http"), 8080)]).into(),
             ready: true,
             draining: false,
             locality: Locality::default(),

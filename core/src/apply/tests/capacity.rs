@@ -1,7 +1,7 @@
 //! Tests of the servers' state capacity.
 
 use super::code;
-use crate::command::{Action, CatalogChange};
+use crate::command::{Action, CatalogChange, GROUPED_ENDPOINTS_VERSION};
 use crate::identity::ServerId;
 use crate::reply::{RefusalCode, Reply};
 use crate::testing::{TestFederation, agent, endpoint, http, interest, key, put, put_endpoints, scope};
@@ -64,4 +64,23 @@ fn address_change_keeps_server_capacity() {
     let (address, status_address) = ("127.0.0.2:2".to_owned(), "127.0.0.1:9".to_owned());
     world.run(None, Action::PutServer { id: ServerId(2), address, status_address });
     assert_eq!(world.state.capacity(), before);
+}
+
+#[test]
+fn shard_is_grouped_at_its_first_change_after_the_version_is_raised() {
+    let mut world = TestFederation::of(&["east"]);
+    world.state.meta.cluster_version = GROUPED_ENDPOINTS_VERSION - 1;
+    let endpoints = |last| put_endpoints("shop/cart", (1..=last).map(|n| endpoint("east", n)).collect());
+    let size = |world: &TestFederation| {
+        (world.state.shard(&key("shop/cart"), world.id("east")).unwrap().grouped, world.state.exports_bytes)
+    };
+    world.put("east", vec![put("shop/cart", http()), endpoints(20)]);
+    // The estimate of released versions, which older servers compute too.
+    let flat = (false, 608 + 20 * 480);
+    assert_eq!(size(&world), flat);
+    world.run(None, Action::RaiseVersion { version: GROUPED_ENDPOINTS_VERSION });
+    world.put("east", vec![endpoints(20)]);
+    assert_eq!(size(&world), flat);
+    world.put("east", vec![endpoints(21)]);
+    assert_eq!(size(&world), (true, 608 + 384 + 21 * 96));
 }

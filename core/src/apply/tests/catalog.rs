@@ -54,7 +54,7 @@ fn an_export_outside_its_grant_is_refused_by_name() {
                     the service from a namespace that it covers, or remove the cluster and let it join again with a \
                     grant that covers this one";
     assert_eq!(refusals, [(0, RefusalCode::Forbidden, sentence)]);
-    assert_eq!(world.state.services(), BTreeSet::from([key("shop-eu/cart")]));
+    assert!(world.state.services().eq([&key("shop-eu/cart")]));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn endpoints_are_validated_against_their_cluster() {
         &|e| e.address = [0, 0, 0, 0].into(),
         &|e| e.address = [224, 0, 0, 1].into(),
         &|e| e.inbound_port = Some(0),
-        &|e| *e.ports.values_mut().next().unwrap() = 0,
+        &|e| *std::sync::Arc::make_mut(&mut e.ports).values_mut().next().unwrap() = 0,
     ];
     for mutation in mutations {
         assert_eq!(refused(&mut world, changed(mutation)), [RefusalCode::Invalid]);
@@ -129,7 +129,7 @@ fn endpoints_are_added_updated_and_removed() {
     world.put("east", vec![put("shop/cart", http()), put_endpoints("shop/cart", all)]);
     let ids = |world: &TestFederation| {
         let shard = world.state.shard(&key("shop/cart"), world.id("east")).unwrap();
-        shard.endpoints.keys().cloned().collect::<Vec<_>>()
+        shard.endpoints.iter().map(|endpoint| &endpoint.id).cloned().collect::<Vec<_>>()
     };
     let of = |ids: &[u8]| ids.iter().map(|n| endpoint_id(*n)).collect::<Vec<_>>();
     let set = |ids: &[u8]| ids.iter().map(|n| endpoint_id(*n)).collect::<BTreeSet<_>>();

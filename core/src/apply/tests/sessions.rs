@@ -25,7 +25,7 @@ fn open(world: &mut TestFederation, by: u8) -> Reply {
 }
 
 fn services(world: &TestFederation) -> Vec<String> {
-    world.state.services().iter().map(ToString::to_string).collect()
+    world.state.services().map(ToString::to_string).collect()
 }
 
 #[test]

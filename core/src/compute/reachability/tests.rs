@@ -111,7 +111,7 @@ impl TopologyCase {
         let inbound_port = of.inbound_port.filter(|_| self.sidecar);
         let ports =
             [("http", 8080), ("dns", 5353)].map(|(name, port)| (PortName::parse(name).unwrap(), port));
-        let host = Endpoint { inbound_port, ports: ports.into(), ..of };
+        let host = Endpoint { inbound_port, ports: std::sync::Arc::new(ports.into()), ..of };
         let mut world = TestFederation::of(&["east", "west"]);
         world.put("east", vec![profile(network("flat"), vec![])]);
         world.put(

@@ -1,6 +1,7 @@
 //! Tests that import counts match the views.
 
 use super::names;
+use crate::compute::import_relation::{importers_of, imports_from};
 use crate::compute::{ImportCounter, ViewComputation};
 use crate::model::service::{Export, InvalidExportReason};
 use crate::testing::{TestFederation, http, interest, put};
@@ -28,8 +29,13 @@ fn imports_are_counted_as_the_views_have_them() {
         let view = computation.view(id);
         for service in world.state.services() {
             let key = ViewKey::Import(service.clone());
-            assert_eq!(computation.imports(id, &service), view.items.contains_key(&key), "{name}: {service}");
+            assert_eq!(computation.imports(id, service), view.items.contains_key(&key), "{name}: {service}");
         }
+        let importers = world.state.clusters.values().filter(|other| imports_from(&world.state, other, id));
+        assert!(
+            importers.map(|other| other.id).eq(importers_of(&world.state, id).map(|other| other.id)),
+            "{name}"
+        );
         let imports = view.items.keys().filter(|key| matches!(key, ViewKey::Import(_))).count();
         assert_eq!(importable.count(&world.state.clusters[&id]), imports, "{name}");
         imports

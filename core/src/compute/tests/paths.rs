@@ -30,7 +30,7 @@ fn direct(cluster: &str, tier: Tier, n: u8) -> Candidate {
     let path = CandidateRoute::Direct {
         id,
         address,
-        ports,
+        ports: std::sync::Arc::unwrap_or_clone(ports),
         locality,
         spiffe_id,
         inbound_port,
@@ -232,7 +232,7 @@ fn gateway_terminates_only_for_endpoints_without_sidecar() {
     let serving = |n, bare: bool, ports: &[&str]| {
         let mut endpoint = endpoint("west", n);
         endpoint.inbound_port = endpoint.inbound_port.filter(|_| !bare);
-        endpoint.ports = ports.iter().map(|name| (port_name(name), 8080)).collect();
+        endpoint.ports = std::sync::Arc::new(ports.iter().map(|name| (port_name(name), 8080)).collect());
         endpoint
     };
     // Port `a` is served by endpoints with and without a sidecar, port `b` only by those with one, and port `c` only by
@@ -312,7 +312,7 @@ fn a_conflicting_port_goes_only_where_it_is_really_exposed() {
     let mut world = TestFederation::of(&["east", "west", "edge"]);
     let serve = |cluster: &str, ports: &[(&str, u16)]| {
         let mut endpoint = endpoint(cluster, 1);
-        endpoint.ports = ports.iter().map(|(name, _)| (port_name(name), 8080)).collect();
+        endpoint.ports = std::sync::Arc::new(ports.iter().map(|(name, _)| (port_name(name), 8080)).collect());
         let list = ports.iter().map(|(name, number)| port(name, *number)).collect();
         vec![put("shop/cart", export(spec(list))), put_endpoints("shop/cart", vec![endpoint])]
     };
@@ -344,7 +344,7 @@ fn a_conflicting_port_goes_only_where_it_is_really_exposed() {
 /// A cluster's export and endpoint with a single port of the given name.
 fn naming(cluster: &str, called: &str) -> (Export, Endpoint) {
     let mut endpoint = endpoint(cluster, 1);
-    endpoint.ports = [(port_name(called), 8080)].into();
+    endpoint.ports = std::sync::Arc::new([(port_name(called), 8080)].into());
     (export(spec(vec![port(called, 80)])), endpoint)
 }
 
@@ -405,7 +405,8 @@ fn headless_name_does_not_depend_on_ports() {
     ];
     for (what, oldest, own, serves, expected) in table {
         let mut host = endpoint("west", 1);
-        host.ports = serves.map(|called| (port_name(called), 8080)).into_iter().collect();
+        host.ports =
+            std::sync::Arc::new(serves.map(|called| (port_name(called), 8080)).into_iter().collect());
         let mut world = TestFederation::of(&["east", "west"]);
         world.put("east", vec![profile("flat"), put("shop/cart", with(oldest))]);
         world.put("west", vec![profile("flat"), put("shop/cart", with(own))]);
@@ -483,7 +484,7 @@ fn a_cluster_computes_its_own_candidates_as_the_store_does() {
     let mut waiting = endpoint("east", 2);
     waiting.ready = false;
     let mut other = endpoint("east", 3);
-    other.ports = BTreeMap::from([(port_name("other"), 8080)]);
+    other.ports = std::sync::Arc::new(BTreeMap::from([(port_name("other"), 8080)]));
     let endpoints = vec![endpoint("east", 1), waiting, other, draining_endpoint("east", 4)];
     world.put(
         "east",

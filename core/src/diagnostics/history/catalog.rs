@@ -4,13 +4,9 @@ use super::{CommandChanges, HistoryChange, Kind, count, truncated_list};
 use crate::apply::events::ShardEvent;
 use crate::diagnostics::problem::AffectedObject;
 use crate::identity::ClusterId;
-use crate::model::endpoint::Endpoint;
 use crate::model::service::{Export, ExportSpec};
-use crate::name::{ClusterName, EndpointId, ServiceKey};
-use crate::state::{Shard, State};
-use imbl::OrdMap;
-use imbl::ordmap::DiffItem;
-use std::sync::Arc;
+use crate::name::{ClusterName, ServiceKey};
+use crate::state::{EndpointSet, Shard, State};
 
 /// A change to the endpoints of a service in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,7 +68,7 @@ pub(super) fn describe_shard(
         (None, Some(now)) => {
             let what = format!("{cluster} exports {service}{}", export_summary(&now.export));
             described.push(Kind::ExportAdded, subject(), what);
-            described.endpoints.extend(endpoints(service, cluster, &OrdMap::new(), now));
+            described.endpoints.extend(endpoints(service, cluster, &EndpointSet::default(), now));
         }
         (Some(_), None) => {
             described.push(Kind::ExportRemoved, subject(), format!("{cluster} no longer exports {service}"));
@@ -92,25 +88,25 @@ pub(super) fn describe_shard(
 fn endpoints(
     service: &ServiceKey,
     cluster: &ClusterName,
-    then: &OrdMap<EndpointId, Arc<Endpoint>>,
+    then: &EndpointSet,
     now: &Shard,
 ) -> Option<EndpointChange> {
-    let (mut added, mut removed, mut changed) = (0, 0, 0);
-    for difference in then.diff(&now.endpoints) {
-        match difference {
-            DiffItem::Add(..) => added += 1,
-            DiffItem::Remove(..) => removed += 1,
-            DiffItem::Update { .. } => changed += 1,
+    let (mut added, mut changed) = (0, 0);
+    for endpoint in now.endpoints.iter() {
+        match then.get(&endpoint.id) {
+            None => added += 1,
+            Some(before) => changed += u32::from(before != endpoint),
         }
     }
-    let any_ready = |all: &OrdMap<EndpointId, Arc<Endpoint>>| all.values().any(|endpoint| endpoint.ready);
+    let removed = count(then.len()) + added - count(now.endpoints.len());
+    let any_ready = |all: &EndpointSet| all.iter().any(|endpoint| endpoint.ready);
     (added + removed + changed > 0).then(|| EndpointChange {
         service: service.clone(),
         cluster: cluster.clone(),
         added,
         removed,
         changed,
-        ready: count(now.endpoints.values().filter(|endpoint| endpoint.ready).count()),
+        ready: count(now.endpoints.iter().filter(|endpoint| endpoint.ready).count()),
         all: count(now.endpoints.len()),
         availability_changed: any_ready(then) != any_ready(&now.endpoints),
     })

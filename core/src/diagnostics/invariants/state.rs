@@ -11,6 +11,7 @@ pub(super) const STATE_INVARIANTS: &[fn(&State) -> Vec<InvariantViolation>] = &[
     interests_are_indexed,
     exports_are_indexed,
     export_sizes_are_tallied,
+    services_are_indexed,
     shards_belong_to_members,
     exports_are_granted,
     lanes_join_members,
@@ -55,6 +56,15 @@ fn export_sizes_are_tallied(state: &State) -> Vec<InvariantViolation> {
     let mut notes = check_index(built.iter().eq(&state.tallies), "tallies");
     notes.extend(check_index(weight == state.exports_bytes, "exports_weight"));
     notes
+}
+
+fn services_are_indexed(state: &State) -> Vec<InvariantViolation> {
+    let mut built = State::empty();
+    for ((service, id), shard) in &state.shards {
+        built.set_shard(service, *id, Some(shard.clone()));
+    }
+    let is_counted = state.service_index.count == state.services().count();
+    check_index(is_counted && built.service_index == state.service_index, "service_index")
 }
 
 fn check_index(holds: bool, index: &str) -> Vec<InvariantViolation> {
@@ -135,12 +145,12 @@ fn endpoints_are_of_their_clusters(state: &State) -> Vec<InvariantViolation> {
     let mut notes = Vec::new();
     for ((service, id), shard) in &state.shards {
         let Some(cluster) = state.clusters.get(id) else { continue };
-        for (key, endpoint) in &shard.endpoints {
+        for endpoint in shard.endpoints.iter() {
             let own = endpoint.spiffe_id.as_ref().is_none_or(|id| *id.trust_domain() == cluster.trust_domain);
-            if *key != endpoint.id || !own {
+            if !own {
                 notes.push(error(
                     service,
-                    format!("endpoint {key} does not belong to cluster {}", cluster.name),
+                    format!("endpoint {} does not belong to cluster {}", endpoint.id, cluster.name),
                 ));
             }
         }

@@ -31,11 +31,12 @@ fn cluster(state: &mut State, id: u64, change: impl FnOnce(&mut Cluster)) {
 
 #[test]
 fn a_broken_state_is_noticed() {
-    let broken: [CorruptionCase<'_, State>; 12] = [
+    let broken: [CorruptionCase<'_, State>; 13] = [
         ("index by_name", &|s| s.by_name.clear()),
         ("index by_trust_domain", &|s| s.by_trust_domain.clear()),
         ("index exported", &|s| s.exported.clear()),
         ("index tallies", &|s| s.tallies.clear()),
+        ("index service_index", &|s| s.service_index.count += 1),
         ("index exports_weight", &|s| s.exports_bytes += 1),
         ("shop/cart", &|s| cluster(s, 1, |c| c.exports.namespaces.clear())),
         ("cluster east", &|s| {
@@ -47,7 +48,7 @@ fn a_broken_state_is_noticed() {
         ("cluster east", &|s| cluster(s, 1, |c| c.bundle = Some(Arc::new(bundle("west", 1))))),
         ("shop/cart", &|s| {
             let shard = Arc::make_mut(s.shards.get_mut(&(key("shop/cart"), ClusterId(2))).unwrap());
-            shard.endpoints.insert(crate::testing::endpoint_id(1), Arc::new(endpoint("east", 1)));
+            shard.endpoints = shard.endpoints.with(&[endpoint("east", 1)]);
         }),
         ("shop/cart", &|s| s.meta.limits.endpoints = 0),
     ];

@@ -5,10 +5,9 @@ use super::{InvariantViolation, error};
 use crate::compute::effective_locality;
 use crate::compute::report::{DecisionSubject, RejectionReason, SelectionOutcome, ViewExplanation};
 use crate::identity::SpiffeId;
-use crate::model::endpoint::Endpoint;
 use crate::model::service::{Protocol, ServiceType, Tier};
 use crate::name::{ClusterName, EndpointId, NetworkName, PortName, ServiceKey};
-use crate::state::{Cluster, LaneVerdict, Shard, State};
+use crate::state::{Cluster, LaneVerdict, Shard, State, StoredEndpoint};
 use crate::view::{Candidate, CandidateRoute, Import, MILLI_WEIGHT, Peer, Standing, View, ViewItem};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,8 +101,8 @@ fn every_target_has_one_decision(input: &ViewCheckInput<'_>) -> Vec<InvariantVio
         }
         let expected: Vec<String> =
             cluster.gateways.iter().map(|gateway| gateway.address.to_string()).collect();
-        let whole =
-            endpoints.into_iter().eq(shard.endpoints.keys()) && gateways.into_iter().eq(expected.iter());
+        let whole = endpoints.into_iter().eq(shard.endpoints.iter().map(|endpoint| &endpoint.id))
+            && gateways.into_iter().eq(expected.iter());
         if !whole {
             notes.push(error(
                 service,
@@ -275,10 +274,11 @@ fn count_endpoints_behind_gateways(
     let tcp = import.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     let carried: BTreeSet<&PortName> =
         tcp.filter_map(|port| exporter_port_name(import, shard, &port.name)).collect();
-    let network = |endpoint: &Endpoint| endpoint.network.clone().unwrap_or_else(|| cluster.network.clone());
-    let carries = |endpoint: &Endpoint| endpoint.ports.keys().any(|port| carried.contains(port));
-    let routable = |endpoint: &&Endpoint| !(shard.strict && endpoint.stray);
-    let endpoints = || shard.endpoints.values().map(|endpoint| &**endpoint).filter(routable);
+    let network =
+        |endpoint: &StoredEndpoint| endpoint.network.clone().unwrap_or_else(|| cluster.network.clone());
+    let carries = |endpoint: &StoredEndpoint| endpoint.ports.keys().any(|port| carried.contains(port));
+    let routable = |endpoint: &&StoredEndpoint| !(shard.strict && endpoint.stray);
+    let endpoints = || shard.endpoints.iter().filter(routable);
     let live: BTreeSet<NetworkName> = endpoints().filter(|e| e.ready && carries(e)).map(network).collect();
     let mut count = 0;
     for endpoint in endpoints().filter(|endpoint| endpoint.ports.contains_key(port)) {

@@ -5,9 +5,8 @@ use crate::compute::ViewComputation;
 use crate::compute::liveness::{self, Liveness};
 use crate::diagnostics::summary::{ClusterHealthSummary, ProxySummary};
 use crate::identity::ClusterId;
-use crate::model::endpoint::Endpoint;
 use crate::name::{ClusterName, ServiceKey};
-use crate::state::{Cluster, LaneVerdict, Lease, Shard};
+use crate::state::{Cluster, LaneVerdict, Lease, Shard, StoredEndpoint};
 use crate::time::Millis;
 use crate::view::Standing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,10 +120,10 @@ impl<'a> DiagnosisContext<'a> {
         &self,
         service: &ServiceKey,
         cluster: &ClusterName,
-    ) -> impl Iterator<Item = &'a Endpoint> + use<'a> {
+    ) -> impl Iterator<Item = &'a StoredEndpoint> + use<'a> {
         let state = self.facts.state;
         let shard = state.cluster_named(cluster).and_then(|cluster| state.shard(service, cluster.id));
-        shard.into_iter().flat_map(|shard| shard.endpoints.values().map(|endpoint| &**endpoint))
+        shard.into_iter().flat_map(|shard| shard.endpoints.iter())
     }
 
     /// The services that only this cluster can currently serve.
@@ -160,5 +159,5 @@ fn is_live(cluster: &Cluster) -> bool {
 
 /// Whether an export has an endpoint that accepts connections.
 pub(super) fn is_served(shard: &Shard) -> bool {
-    shard.export.spec.is_ok() && shard.endpoints.values().any(|endpoint| endpoint.ready || endpoint.draining)
+    shard.export.spec.is_ok() && shard.endpoints.iter().any(|endpoint| endpoint.ready || endpoint.draining)
 }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One export of a service.
 type ExportRef<'a> = (&'a ServiceKey, ClusterId, &'a Shard);
 
-/// The invalid exports, services without endpoints and differing exports that one scan of all exports found.
+/// The invalid exports, services without endpoints and differing exports.
 pub(super) struct ExportSurvey<'a> {
     /// Exports without an exportable Service.
     invalid: BTreeMap<(&'a ServiceKey, ClusterId), InvalidExportReason>,
@@ -33,11 +33,11 @@ impl<'a> ExportSurvey<'a> {
             without_endpoints: BTreeMap::new(),
             differing: Vec::new(),
         };
-        let shards = context.facts.state.shards.iter();
-        let exports: Vec<ExportRef<'a>> =
-            shards.map(|((service, id), shard)| (service, *id, &**shard)).collect();
-        for exports in exports.chunk_by(|one, other| one.0 == other.0) {
-            survey.add(context, exports);
+        let state = context.facts.state;
+        for service in state.service_index.irregular() {
+            let exports: Vec<ExportRef<'a>> =
+                state.shards_of(service).map(|(id, shard)| (service, id, &**shard)).collect();
+            survey.add(context, &exports);
         }
         survey
     }
@@ -179,10 +179,12 @@ pub fn misspelling(state: &State, service: &ServiceKey) -> Option<String> {
     if state.shards_of(service).next().is_some() {
         return None;
     }
-    let ((export, id), _) = state.shards.iter().find(|((export, _), shard)| {
+    let irregular = state.service_index.irregular().into_iter();
+    let mut exports = irregular.flat_map(|export| state.shards_of(export).map(move |shard| (export, shard)));
+    let (export, (id, _)) = exports.find(|(export, (_, shard))| {
         shard.export.spec.as_ref().is_err_and(|reason| may_be_typo_of((export, *reason), service))
     })?;
-    let cluster = &state.clusters.get(id)?.name;
+    let cluster = &state.clusters.get(&id)?.name;
     Some(format!(
         "{cluster} exports {export}, but it has no Service of that name: if {service} is meant, correct the ServiceExport"
     ))

@@ -132,7 +132,7 @@ fn problem(
 /// The addresses of a service's ready endpoints that belong to no pod.
 fn stray_addresses(context: &DiagnosisContext<'_>, service: &ServiceKey) -> String {
     let shards = context.facts.state.shards_of(service).filter(|(_, shard)| shard.strict);
-    let endpoints = shards.flat_map(|(_, shard)| shard.endpoints.values());
+    let endpoints = shards.flat_map(|(_, shard)| shard.endpoints.iter());
     list(endpoints.filter(|endpoint| endpoint.ready && endpoint.stray).map(|endpoint| endpoint.address))
 }
 

@@ -6,7 +6,7 @@ use crate::identity::SpiffeId;
 use crate::model::endpoint::{Endpoint, Locality};
 use crate::model::service::Export;
 use crate::name::{ClusterName, EndpointId, ServiceAccount, ServiceKey};
-use crate::state::{Cluster, Shard, State};
+use crate::state::{Cluster, Shard, State, StoredEndpoint};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -125,12 +125,11 @@ fn not_ready(
     shard: &Shard,
     which: &AddressSelector,
 ) -> Result<Vec<CatalogChange>, WhatIfError> {
-    let existing = shard.endpoints.values().map(|endpoint| endpoint.address.to_string()).collect();
+    let existing = shard.endpoints.iter().map(|endpoint| endpoint.address.to_string()).collect();
     check_addresses_exist(cluster, "endpoint", which, &existing)?;
-    let meant = |endpoint: &&Arc<Endpoint>| which.has(&endpoint.address.to_string());
-    let unready =
-        |endpoint: &Arc<Endpoint>| Endpoint { ready: false, draining: false, ..(**endpoint).clone() };
-    let endpoints: Vec<Endpoint> = shard.endpoints.values().filter(meant).map(unready).collect();
+    let meant = |endpoint: &&StoredEndpoint| which.has(&endpoint.address.to_string());
+    let unready = |endpoint: &StoredEndpoint| Endpoint { ready: false, draining: false, ..endpoint.into() };
+    let endpoints: Vec<Endpoint> = shard.endpoints.iter().filter(meant).map(unready).collect();
     let chunks = endpoints
         .chunks(MAX_ENDPOINTS_PER_CHANGE)
         .map(|chunk| CatalogChange::PutEndpoints { service: service.clone(), endpoints: chunk.to_vec() });
@@ -144,7 +143,7 @@ fn assumed_endpoint(cluster: &Cluster, service: &ServiceKey, export: &Export) ->
     Endpoint {
         id: EndpointId::parse("e-aaaaaaaaaaaaa").expect("the literal is a valid endpoint id"),
         address: Ipv4Addr::new(192, 0, 2, 1).into(),
-        ports: ports.map(|port| (port.name.clone(), port.port)).collect(),
+        ports: Arc::new(ports.map(|port| (port.name.clone(), port.port)).collect()),
         ready: true,
         draining: false,
         locality: Locality::default(),

@@ -132,7 +132,7 @@ fn unknown_targets_are_rejected() {
 fn all(state: &State, what_if: &WhatIfState) -> BTreeSet<(String, ServiceKey)> {
     let (now, then) = (ViewComputation::new(state), what_if.computation());
     let services: BTreeSet<ServiceKey> =
-        state.services().union(&what_if.state().services()).cloned().collect();
+        state.services().chain(what_if.state().services()).cloned().collect();
     let importers = what_if.state().clusters.values().filter(|cluster| !what_if.down.contains(&cluster.id));
     let mut all = BTreeSet::new();
     for importer in importers {

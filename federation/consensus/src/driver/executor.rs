@@ -7,8 +7,8 @@ use crate::fault_injection::InjectedFault;
 use crate::inbox::ProposeReply;
 use crate::node::{CommittedEntry, NodeEffect, NodeInput, Proposal, RequestOutcome, RequestToken};
 use crate::replica::{AppliedRound, ReplicaShared};
-use crate::state_machine::{FatalReplicaError, StateMachine};
-use crate::store::image::RestartImageStore;
+use crate::state_machine::{AppliedCommand, FatalReplicaError, StateMachine};
+use crate::store::image::{AbandonReason, MAX_IMAGE_RECORDS, RestartImageStore};
 use crate::store::log::LogPosition;
 use crate::store::snapshot::{SnapshotError, SnapshotFileHeader};
 use crate::transport::RaftTransport;
@@ -31,6 +31,8 @@ pub(crate) struct EffectExecutor<M: StateMachine> {
     machine: M,
     applied: SnapshotMetadata,
     image: Box<dyn RestartImageStore>,
+    /// Whether the state has outgrown the restart image. It stays set until the next start.
+    has_outgrown_image: bool,
     transport: Arc<dyn RaftTransport>,
     shared: Arc<ReplicaShared<M>>,
     snapshots: Arc<dyn SnapshotStore>,
@@ -69,6 +71,7 @@ impl<M: StateMachine> EffectExecutor<M> {
         } = parts;
         let (waiters, next_token) = (HashMap::new(), 0);
         EffectExecutor {
+            has_outgrown_image: false,
             machine,
             applied,
             image,
@@ -83,6 +86,10 @@ impl<M: StateMachine> EffectExecutor<M> {
         }
     }
 
+    pub(super) fn state_records(&self) -> u64 {
+        self.machine.record_count()
+    }
+
     /// Registers a caller that waits for a raft request's result. Returns the token that identifies the request.
     pub(super) fn register_waiter(&mut self, waiter: PendingRequest<M::Reply>) -> RequestToken {
         self.next_token += 1;
@@ -93,7 +100,7 @@ impl<M: StateMachine> EffectExecutor<M> {
     /// Handles a full disk: discards the restart image (the on-disk copy of the applied state), which can be rebuilt, and
     /// answers all waiting callers with an unknown outcome.
     pub(super) fn release_disk_space(&mut self) {
-        self.image.abandon();
+        self.image.abandon(AbandonReason::DiskFull);
         let waiters = std::mem::take(&mut self.waiters);
         waiters.into_values().for_each(|waiter| respond(waiter, RequestOutcome::Unknown));
     }
@@ -140,9 +147,16 @@ impl<M: StateMachine> EffectExecutor<M> {
         let mut dirty = Vec::new();
         let mut replies = Vec::with_capacity(committed.len());
         let mut waiting = Vec::new();
+        let keeps_image = self.keeps_image();
         for CommittedEntry { index, term, command, token } in committed {
             let Some(command) = command else { continue };
-            let applied = self.machine.apply(index, term, &command)?;
+            let applied = match keeps_image {
+                true => self.machine.apply(index, term, &command)?,
+                false => AppliedCommand {
+                    reply: self.machine.apply_without_records(index, term, &command)?,
+                    dirty: Vec::new(),
+                },
+            };
             dirty.extend(applied.dirty);
             if let Some(token) = token {
                 waiting.push((token, index, applied.reply.clone()));
@@ -158,7 +172,21 @@ impl<M: StateMachine> EffectExecutor<M> {
                 let _ = caller.send(Ok((index, reply)));
             }
         }
-        self.image.apply(dirty, &self.applied, self.machine.min_version()).map_err(FatalReplicaError::new)
+        if keeps_image {
+            self.image
+                .apply(dirty, &self.applied, self.machine.min_version())
+                .map_err(FatalReplicaError::new)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the restart image is to be updated. Abandons it when the state has outgrown it.
+    fn keeps_image(&mut self) -> bool {
+        if !self.has_outgrown_image && self.machine.record_count() > MAX_IMAGE_RECORDS {
+            self.has_outgrown_image = true;
+            self.image.abandon(AbandonReason::LargeState);
+        }
+        !self.has_outgrown_image
     }
 
     fn publish(&self, first: u64, replies: Vec<(u64, M::Reply)>, reset: bool) {
@@ -175,10 +203,10 @@ impl<M: StateMachine> EffectExecutor<M> {
         tracing::info!(index = at.index, term = at.term, "installing a snapshot");
         self.machine = restore(self.snapshots.as_ref(), at, self.version)?;
         self.applied = metadata;
-        let needs = self.machine.min_version();
-        self.image
-            .replace(&mut self.machine.records(), &self.applied, needs)
-            .map_err(FatalReplicaError::new)?;
+        if self.keeps_image() {
+            let (mut records, needs) = (self.machine.records(), self.machine.min_version());
+            self.image.replace(&mut records, &self.applied, needs).map_err(FatalReplicaError::new)?;
+        }
         self.publish(at.index, Vec::new(), true);
         Ok(())
     }

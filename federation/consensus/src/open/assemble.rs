@@ -59,6 +59,7 @@ impl<M: StateMachine, L: RaftLog> ReplicaParts<M, L> {
             inbox,
             state: ArcSwap::from_pointee((applied.index, machine.clone())),
             applied: watch::Sender::new(applied.index),
+            stored_commit: self.log.hard_state().commit,
             rounds: broadcast::Sender::new(APPLIED_ROUNDS_CAPACITY),
             status: watch::Sender::new(RaftStatus::new(id)),
             stopped: watch::Sender::new(None),

@@ -4,7 +4,7 @@
 use super::{OpenReplicaError, ReplicaConfig, StorageLayout, io_error};
 use crate::driver::{FileSnapshotStore, restore};
 use crate::state_machine::StateMachine;
-use crate::store::image::{self, RestartImageError, RestartImageStore, SledRestartImage};
+use crate::store::image::{self, MAX_IMAGE_RECORDS, RestartImageError, RestartImageStore, SledRestartImage};
 use crate::store::log::wal::Wal;
 use crate::store::log::{LogPosition, RaftLog};
 use crate::store::snapshot::{self, SnapshotFileName};
@@ -27,7 +27,7 @@ pub struct LoadedStorage<M> {
     pub machine: M,
     /// The last entry that the state machine has applied.
     pub applied: SnapshotMetadata,
-    /// The restart image; `None` if the disk has no space for it.
+    /// The restart image; `None` if the disk has no space for it, or the state is too large.
     pub(super) image: Option<SledRestartImage>,
     pub(super) snapshot: Option<SnapshotMetadata>,
 }
@@ -56,6 +56,7 @@ pub fn load<M: StateMachine>(
         (machine, applied, image)
     } else {
         let (machine, applied) = from_snapshots::<M>(&snapshots, &files, &log, config.version)?;
+        let image = image.filter(|_| machine.record_count() <= MAX_IMAGE_RECORDS);
         let image = rebuild_image(image, &state, &machine, &applied)?;
         (machine, applied, image)
     };
@@ -73,8 +74,7 @@ fn rebuild_image<M: StateMachine>(
     applied: &SnapshotMetadata,
 ) -> Result<Option<SledRestartImage>, RestartImageError> {
     let Some(mut image) = image else {
-        // Delete the restart image that could not be opened: the raft log may need its disk space, and the state is already
-        // loaded.
+        // Delete what is left of the restart image: the raft log may need its disk space, and the state is already loaded.
         image::delete(path);
         return Ok(None);
     };

@@ -5,6 +5,7 @@
 //! older than the log's start or unreadable, it is moved aside and rebuilt. If it is ahead of the log's end, the log lost
 //! acknowledged entries and the server does not start. At runtime a background thread writes the image asynchronously. A
 //! server continues without an image that it cannot write, and discards the image first when the disk is full.
+//! A state of more than [`MAX_IMAGE_RECORDS`] has no image.
 
 use crate::state_machine::KeyValueRecord;
 use crate::store::durable;
@@ -23,6 +24,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 pub(crate) mod write_behind;
+
+/// The largest state that has a restart image. A larger one starts from a snapshot: keeping its image would cost more memory and
+/// CPU time than it saves.
+pub(crate) const MAX_IMAGE_RECORDS: u64 = 20_000;
 
 const HEADER_KEY: &[u8] = b"a";
 const RECORD_KEY_PREFIX: &[u8] = b"r";
@@ -47,6 +52,15 @@ const DISCARDED_EXTENSION: &str = "given-up";
 
 /// Changed key-value records of the state. A value of `None` deletes the key.
 pub type DirtyRecords = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
+/// Why a running server abandons its restart image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AbandonReason {
+    /// The log needs the disk space.
+    DiskFull,
+    /// The state has outgrown the image.
+    LargeState,
+}
 
 /// An error of the restart image.
 #[derive(Debug, thiserror::Error)]
@@ -114,8 +128,8 @@ pub trait RestartImageStore: Send + 'static {
         applied: &SnapshotMetadata,
         min_version: u32,
     ) -> Result<(), RestartImageError>;
-    /// Abandons the restart image to free its disk space. The server continues without it.
-    fn abandon(&mut self) {}
+    /// Abandons the restart image. The server continues without it.
+    fn abandon(&mut self, _reason: AbandonReason) {}
     /// Deletes the restart image. It is rebuilt at the next start.
     fn discard(self)
     where

@@ -430,7 +430,7 @@ pub(super) fn endpoints(key: &ServiceKey, n: u8) -> CatalogChange {
     let endpoint = Endpoint {
         id: EndpointId::parse("e-abcdefghij234").unwrap(),
         address: std::net::Ipv4Addr::new(10, 0, 0, n).into(),
-        ports: BTreeMap::from([(PortName::parse("http").unwrap(), 8080)]),
+        ports: BTreeMap::from([(PortName::parse("http").unwrap(), 8080)]).into(),
         ready: true,
         draining: false,
         locality: Default::default(),

@@ -36,6 +36,9 @@ async fn lists_are_filtered_and_paginated() {
     assert_eq!(services(&bench, "?name=pay").await, all(&["bank/pay", "shop/pay"]));
     assert_eq!(services(&bench, "?namespace=shop,bank&cluster=east").await, all(&["bank/pay", "shop/cart"]));
     assert_eq!(services(&bench, "?cluster=north").await, all(&[]));
+    assert_eq!(services(&bench, "?search=P/C").await, all(&["shop/cart"]));
+    assert_eq!(services(&bench, "?search=wes").await, all(&["shop/cart", "shop/pay"]));
+    assert_eq!(services(&bench, "?degraded=true").await, all(&[]));
 
     let (first, next) = services(&bench, "?limit=2").await;
     assert_eq!(first, all(&["bank/pay", "shop/cart"]).0);

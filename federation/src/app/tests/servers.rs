@@ -90,7 +90,7 @@ async fn every_acknowledged_write_survives_a_leader_that_hands_over() {
     bench.replica(follower).read_index(Instant::now() + TEST_TIMEOUT).await.unwrap();
     let state = bench.replica(follower).state();
     let shard = state.1.state.shard(&cart(), east.id).unwrap().clone();
-    assert_eq!(shard.endpoints.values().next().unwrap().address.to_string(), "10.0.0.40");
+    assert_eq!(shard.endpoints.iter().next().unwrap().address.to_string(), "10.0.0.40");
     bench.restart(leader, home).await;
     eventually("the restarted server has caught up", || async {
         let state = bench.replica(leader).state();

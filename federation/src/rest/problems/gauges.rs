@@ -1,7 +1,7 @@
 //! Computes the values of the federation-wide gauges.
 
 use crate::metrics::FederationHealthSample;
-use crate::rest::service::conflicts_and_ready_count;
+use crate::rest::service::{conflicts_and_ready_count, degraded};
 use crate::summaries::CollectedObservations;
 use sealane_core::compute::ViewComputation;
 use sealane_core::diagnostics::problem::Problem;
@@ -22,13 +22,13 @@ impl FederationHealthSample {
         }
         let (mut conflicts, mut without_endpoints) = (BTreeMap::new(), BTreeMap::new());
         let computation = ViewComputation::new(state);
-        for service in state.services() {
-            let (disagreements, ready) = conflicts_and_ready_count(&computation, &service);
+        for service in degraded(&computation) {
+            let (disagreements, ready) = conflicts_and_ready_count(&computation, service);
             if disagreements > 0 {
                 conflicts.insert(service.clone(), i64::try_from(disagreements).unwrap_or(i64::MAX));
             }
             if ready == 0 {
-                without_endpoints.insert(service, 1);
+                without_endpoints.insert(service.clone(), 1);
             }
         }
         // A server that sent its health report counts as reachable, even if the rest of its reply (the agent summaries)

@@ -93,7 +93,7 @@ fn unready(state: &State, service: &ServiceKey, importer: &Cluster) -> BTreeMap<
     let counts = state.shards_of(service).filter_map(|(id, shard)| {
         let admits = shard.export.importers.as_ref().is_none_or(|names| names.contains(&importer.name));
         let name = state.clusters.get(&id).filter(|_| admits)?.name.to_string();
-        Some((name, shard.endpoints.values().map(|endpoint| u32::from(!endpoint.ready)).sum()))
+        Some((name, shard.endpoints.iter().map(|endpoint| u32::from(!endpoint.ready)).sum()))
     });
     counts.collect()
 }

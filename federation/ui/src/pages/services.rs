@@ -1,6 +1,6 @@
 //! The services page: all services, unhealthy ones first.
 
-use crate::api_client::{PageApiClient, PageError};
+use crate::api_client::{MAX_LISTED_SERVICES, PageApiClient, PageError};
 use crate::components::{
     HealthLevel, cluster, comma_separated, count, query, service, status_badge, trimmed_param,
 };
@@ -9,6 +9,7 @@ use axum::extract::Query;
 use maud::{Markup, html};
 use sealane_api::{Problem, Problems, Service, Services};
 use serde::Deserialize;
+use std::sync::Arc;
 
 /// The number of services per page.
 const PER_PAGE: usize = 200;
@@ -29,10 +30,49 @@ pub(crate) async fn page(
     client: PageApiClient,
     Query(params): Query<ServicesPageParams>,
 ) -> Result<HtmlPage, PageError> {
-    let (services, problems) = tokio::try_join!(client.services(), client.fetch::<Problems>("problems"))?;
+    let (first, problems) = tokio::try_join!(client.services(), client.fetch::<Problems>("problems"))?;
+    let services = match first.next {
+        Some(_) => filtered(&client, &params, &problems.problems).await?.unwrap_or(first),
+        None => first,
+    };
     let (freshness, content) =
         (Some(services.freshness.clone()), render(&services, &problems.problems, &params));
     Ok(HtmlPage { title: "Services".to_owned(), section: NavSection::Services, freshness, content })
+}
+
+/// Lets the status API apply the page's filters, for a federation with too many services to load. `None` without a filter.
+async fn filtered(
+    client: &PageApiClient,
+    params: &ServicesPageParams,
+    problems: &[Problem],
+) -> Result<Option<Arc<Services>>, PageError> {
+    let search = Some(trimmed_param(params.q.as_ref())).filter(|text| !text.is_empty());
+    let degraded = (trimmed_param(params.show.as_ref()) == "trouble").then_some("true");
+    if search.or(degraded).is_none() {
+        return Ok(None);
+    }
+    let limit = MAX_LISTED_SERVICES.to_string();
+    let filters = query([("limit", Some(limit.as_str())), ("search", search), ("degraded", degraded)]);
+    let mut found: Services = client.fetch(&format!("services{filters}")).await?;
+    // A service may have a problem although its exports are fine.
+    let subjects =
+        problems.iter().map(|problem| &problem.subject).filter(|subject| subject.kind == "service");
+    let keys = subjects.filter_map(|subject| subject.name.split_once('/')).take(PER_PAGE);
+    let (namespaces, names): (Vec<&str>, Vec<&str>) = keys.unzip();
+    if degraded.is_some() && !names.is_empty() {
+        let (namespaces, names) = (namespaces.join(","), names.join(","));
+        let filters = query([
+            ("limit", Some(limit.as_str())),
+            ("namespace", Some(&namespaces)),
+            ("name", Some(&names)),
+        ]);
+        found.services.extend(client.fetch::<Services>(&format!("services{filters}")).await?.services);
+        found
+            .services
+            .sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
+        found.services.dedup_by(|one, other| (&one.namespace, &one.name) == (&other.namespace, &other.name));
+    }
+    Ok(Some(Arc::new(found)))
 }
 
 /// Returns a service's health level and status label. A problem's code is the label, unless the exports are as bad.
@@ -76,6 +116,9 @@ pub(crate) fn render(services: &Services, problems: &[Problem], params: &Service
             label { "Name or exporting cluster " input type="search" name="q" value=(trimmed_param(params.q.as_ref())); }
             label { input type="checkbox" name="show" value="trouble" checked[only_trouble]; " only with trouble" }
             button { "Filter" }
+        }
+        @if services.next.is_some() {
+            p { "Only the first " (MAX_LISTED_SERVICES) " services are listed. Use the filter to find the others." }
         }
         .wide {
             table {

@@ -17,7 +17,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// The port name of every simulated service.
-const PORT: &str = "http";
+pub(crate) const PORT: &str = "http";
 
 /// The full catalog of a cluster: its network, the namespaces that it imports, and exports with one endpoint each.
 ///
@@ -53,7 +53,7 @@ pub(crate) fn endpoint(service: &ServiceKey, value: u8) -> Result<CatalogChange>
     let endpoint = Endpoint {
         id: EndpointId::parse("e-abcdefghij234")?,
         address: Ipv4Addr::new(10, 0, 0, value).into(),
-        ports: BTreeMap::from([(PortName::parse(PORT)?, 8080)]),
+        ports: BTreeMap::from([(PortName::parse(PORT)?, 8080)]).into(),
         ready: true,
         draining: false,
         locality: Default::default(),
@@ -73,7 +73,8 @@ fn bundle(member: &SimulatedMember) -> Result<Bundle> {
     Ok(Bundle { trust_domain: member.trust_domain.clone(), sequence: 1, refresh_hint_s: 300, roots })
 }
 
-fn spec() -> Result<ExportSpec> {
+/// The export of every simulated service.
+pub(crate) fn spec() -> Result<ExportSpec> {
     let http = Port { name: PortName::parse(PORT)?, protocol: Protocol::Tcp, port: 80, app_protocol: None };
     Ok(ExportSpec {
         service_type: ServiceType::ClusterSetIp,

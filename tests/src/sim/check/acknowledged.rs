@@ -30,7 +30,8 @@ impl AcknowledgedNeverLost {
 fn catalog_of(state: &State, agent: &crate::sim::client::SimAgent) -> DesiredCatalog {
     let own = state.shards.iter().filter(|((_, cluster), _)| *cluster == agent.cluster);
     own.map(|((service, _), shard)| {
-        let endpoints = shard.endpoints.iter().map(|(id, endpoint)| (id.clone(), (**endpoint).clone()));
+        let endpoints =
+            shard.endpoints.iter().map(|endpoint| (endpoint.id.clone(), Endpoint::from(endpoint)));
         (service.clone(), (shard.export.created, endpoints.collect()))
     })
     .collect()

@@ -55,7 +55,7 @@ fn endpoint(id: &str) -> Result<Endpoint> {
     Ok(Endpoint {
         id: EndpointId::parse("e-abcdefghij234")?,
         address: std::net::Ipv4Addr::new(127, 1, 1, 1).into(),
-        ports: BTreeMap::from([(PortName::parse("http")?, 8080)]),
+        ports: BTreeMap::from([(PortName::parse("http")?, 8080)]).into(),
         ready: true,
         draining: false,
         locality: Default::default(),

@@ -99,7 +99,7 @@ fn routes_travel_only_after_the_version_is_raised_and_servers_can_go_back_until_
             ])
             .await?;
         let refusal = String::from_utf8_lossy(&output.stderr);
-        ensure!(!output.status.success() && refusal.contains("needs version 7"), "{refusal}");
+        ensure!(!output.status.success() && refusal.contains("needs version 8"), "{refusal}");
         Ok(())
     });
 }

@@ -86,6 +86,11 @@ impl StateMachine for KvMachine {
     fn min_version(&self) -> u32 {
         1
     }
+
+    /// The value of the key `records`, so that a test can pretend a large state.
+    fn record_count(&self) -> u64 {
+        self.get("records").map_or(0, |count| count.parse().unwrap())
+    }
 }
 
 #[derive(Default)]

@@ -63,6 +63,25 @@ async fn missing_restart_image_is_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn large_state_has_no_restart_image_and_few_snapshots() {
+    let mut cluster = written(1, 5).await;
+    let (leader, image) = (cluster.leader().await, cluster.dir(ONE).join("state"));
+    let snapshot = leader.status().borrow().snapshot;
+    leader.propose(cluster::set("records", "1000000")).await.unwrap();
+    for n in 0..200 {
+        leader.propose(cluster::set("later", &n.to_string())).await.unwrap();
+    }
+    assert_eq!(leader.status().borrow().snapshot, snapshot);
+    let before = leader.state().1.clone();
+    cluster.stop(ONE).await;
+    assert!(!image.join("db").exists());
+    cluster.restart(ONE).await;
+    let again = &cluster.replicas[&ONE];
+    again.replayed().await;
+    assert_eq!(again.state().1, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn damaged_restart_image_is_moved_aside_and_rebuilt() {
     let mut cluster = written(1, 200).await;
     let before = cluster.leader().await.state().1.clone();

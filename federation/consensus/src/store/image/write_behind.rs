@@ -6,7 +6,7 @@
 //! Invariant: no image failure stops the server. An image that cannot be written, or whose space the log needs, is discarded
 //! and rebuilt at the next start.
 
-use super::{DirtyRecords, RestartImageError, RestartImageStore, close};
+use super::{AbandonReason, DirtyRecords, RestartImageError, RestartImageStore, close};
 use crate::state_machine::KeyValueRecord;
 use raft::eraftpb::SnapshotMetadata;
 use std::collections::BTreeMap;
@@ -30,6 +30,8 @@ struct PendingImageWrites {
     bytes: usize,
     /// Whether the restart image was abandoned, so that nothing more is written to it.
     abandoned: bool,
+    /// The reason of an abandonment that the writer has yet to carry out.
+    abandon_reason: Option<AbandonReason>,
     ended: bool,
 }
 
@@ -82,8 +84,13 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
                 return self.discard(&error.to_string());
             }
         }
-        if lock(&self.pending).abandoned {
-            self.discard("the log needs the disk space");
+        let reason = lock(&self.pending).abandon_reason;
+        match reason {
+            Some(AbandonReason::DiskFull) => self.discard("the log needs the disk space"),
+            Some(AbandonReason::LargeState) if self.delete() => {
+                tracing::info!("deleted the restart image: a state of this size starts from a snapshot");
+            }
+            _ => {}
         }
     }
 
@@ -102,16 +109,20 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
 
     /// Discards the restart image. The server continues without it, and rebuilds it at its next start.
     fn discard(&self, why: &str) {
-        let store = lock(&self.store).take();
-        *lock(&self.pending) = PendingImageWrites { abandoned: true, ..PendingImageWrites::default() };
-        self.wakeup.notify_one();
-        if let Some(store) = store {
+        if self.delete() {
             tracing::warn!(
                 why,
                 "discarded the restart image: the server goes on without it, and rebuilds it at its next start"
             );
-            store.discard();
         }
+    }
+
+    /// Deletes the restart image. Returns whether there was one.
+    fn delete(&self) -> bool {
+        let store = lock(&self.store).take();
+        *lock(&self.pending) = PendingImageWrites { abandoned: true, ..PendingImageWrites::default() };
+        self.wakeup.notify_one();
+        store.map(S::discard).is_some()
     }
 
     fn write(&self) -> Result<(), RestartImageError> {
@@ -187,8 +198,9 @@ impl<S: RestartImageStore> RestartImageStore for WriteBehindImage<S> {
         Ok(())
     }
 
-    fn abandon(&mut self) {
-        lock(&self.shared.pending).abandoned = true;
+    fn abandon(&mut self, reason: AbandonReason) {
+        let mut pending = lock(&self.shared.pending);
+        (pending.abandoned, pending.abandon_reason) = (true, Some(reason));
         self.shared.wakeup.notify_one();
     }
 }
@@ -343,7 +355,7 @@ mod tests {
     #[test]
     fn image_is_discarded_when_its_space_is_needed() {
         let (mut image, batches, discarded) = watched(false);
-        image.abandon();
+        image.abandon(AbandonReason::DiskFull);
         image.writer.take().unwrap().join().unwrap();
         assert!(*lock(&discarded));
         goes_on_without(image, &batches);
