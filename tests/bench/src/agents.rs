@@ -8,7 +8,7 @@ pub(crate) mod catalog;
 pub(crate) mod cost;
 pub(crate) mod member;
 pub(crate) mod session;
-mod view_watch;
+pub(crate) mod view_watch;
 
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};

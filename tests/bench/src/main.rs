@@ -6,6 +6,7 @@
 mod agents;
 mod datapath;
 mod failover;
+mod fleet;
 mod growth;
 mod host;
 mod kubernetes;
@@ -48,6 +49,8 @@ enum BenchCommand {
     Propagation(propagation::PropagationArgs),
     /// Measure the server cost of an endpoint flap with many connected agents.
     Agents(agents::AgentsBenchArgs),
+    /// Measure a whole fleet: memory, propagation, reads, failover and restarts with up to ten million endpoints.
+    Fleet(fleet::FleetArgs),
     /// Measure the cost of a cluster with 100, 1,000 and 10,000 services: startup, one change, memory and each CLI command.
     Growth(growth::GrowthArgs),
     /// Measure the latency of every list and page with 500 clusters and 1,000 services, and the cost of 100 open browsers.
@@ -99,6 +102,7 @@ async fn measure(what: BenchCommand) -> Result<report::BenchReport> {
         BenchCommand::Size(args) => kubernetes::size::run(args).await,
         BenchCommand::Withdrawal(args) => withdrawal::run(args).await,
         BenchCommand::Agents(args) => agents::run(args).await,
+        BenchCommand::Fleet(args) => fleet::run(args).await,
         BenchCommand::Growth(args) => growth::run(args).await,
         BenchCommand::Pages(args) => pages::run(args).await,
         BenchCommand::Datapath(args) => datapath::run(args).await,

@@ -10,7 +10,6 @@ mod fleet;
 use crate::agents::{binary, cost};
 use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
-use crate::usage;
 use anyhow::{Context, Result, ensure};
 use browser::SimulatedBrowsers;
 use fleet::ClusterFleet;
@@ -135,7 +134,7 @@ pub(crate) async fn run(args: PagesArgs) -> Result<BenchReport> {
 }
 
 /// An HTTPS client with the administrator's certificate.
-fn client(federation: &LocalFederation) -> Result<HttpsClient> {
+pub(crate) fn client(federation: &LocalFederation) -> Result<HttpsClient> {
     let tls = AdminContext::load(&federation.context)?.tls(&[ALPN_HTTP1]);
     Ok(HttpsClient {
         tls,
@@ -154,28 +153,19 @@ async fn measure_usage(
     seconds: u32,
     changes: bool,
 ) -> Result<ServerUsage> {
-    let (before, loaded, began) = (server_cpu_time(&fleet.federation)?, browsers.pages(), Instant::now());
+    let (before, loaded, began) = (cost::cpu(&fleet.federation)?, browsers.pages(), Instant::now());
     for second in 1..=seconds {
         if changes {
             fleet.change().await?;
         }
         sleep((Duration::from_secs(1) * second).saturating_sub(began.elapsed())).await;
     }
-    let (cpu, took) = (server_cpu_time(&fleet.federation)?.saturating_sub(before), began.elapsed());
+    let (cpu, took) = (cost::cpu(&fleet.federation)?.saturating_sub(before), began.elapsed());
     fleet.check_watches()?;
     browsers.check_open()?;
     let resident = cost::resident(&fleet.federation)?.into_iter().max().unwrap_or(0);
     let pages = browsers.pages() - loaded;
     Ok(ServerUsage { what, browsers: browsers.count(), cpu, took, resident, pages })
-}
-
-/// The CPU time of all servers.
-fn server_cpu_time(federation: &LocalFederation) -> Result<Duration> {
-    let each = federation
-        .servers
-        .iter()
-        .map(|server| usage::cpu(server.process.as_ref().context("a server does not run")?.id()));
-    each.sum()
 }
 
 impl PathTimings {

@@ -53,6 +53,14 @@ pub(crate) fn own_memory(process: u32) -> Result<u64> {
     memory_field(&format!("/proc/{process}/status"), "RssAnon:")
 }
 
+/// The highest resident memory that a process has had, in bytes.
+///
+/// # Errors
+/// Fails if the process is gone.
+pub(crate) fn peak_memory(process: u32) -> Result<u64> {
+    memory_field(&format!("/proc/{process}/status"), "VmHWM:")
+}
+
 /// The proportional set size (PSS) of a process, in bytes: a shared page counts in equal parts against its users.
 ///
 /// # Errors

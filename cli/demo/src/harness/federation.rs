@@ -191,14 +191,21 @@ impl LocalFederation {
     /// # Errors
     /// Fails if the server does not become ready.
     pub async fn start(&mut self, at: usize) -> Result<()> {
+        self.spawn(at)?.ready().await
+    }
+
+    /// Starts a stopped server without waiting.
+    ///
+    /// # Errors
+    /// Fails if the program cannot be executed.
+    pub fn spawn(&mut self, at: usize) -> Result<&mut ChildProcess> {
         let launcher = self.launcher();
         let server = &mut self.servers[at];
         let mut arguments = os_args(&["federation", "run", "--dir"]);
         arguments.push(server.directory.clone().into());
         arguments.extend([OsString::from("--metrics-listen"), server.metrics.to_string().into()]);
         arguments.extend(self.options.iter().map(OsString::from));
-        let process = server.process.insert(launcher.start(&server.name, &arguments)?);
-        process.ready().await
+        Ok(server.process.insert(launcher.start(&server.name, &arguments)?))
     }
 
     /// Kills one server with SIGKILL.

@@ -67,3 +67,12 @@ pub(crate) fn resident(federation: &LocalFederation) -> Result<Vec<u64>> {
     let of = |s: &LocalServer| s.process.as_ref().context("a server does not run")?.resident();
     federation.servers.iter().map(of).collect()
 }
+
+/// The CPU time of all servers.
+pub(crate) fn cpu(federation: &LocalFederation) -> Result<Duration> {
+    let each = federation
+        .servers
+        .iter()
+        .map(|server| usage::cpu(server.process.as_ref().context("a server does not run")?.id()));
+    each.sum()
+}

@@ -116,7 +116,7 @@ fn value(import: &Import) -> Option<u8> {
 
 /// Acknowledges an applied revision. Like the real agent, drops the acknowledgement if the queue is full: a later one
 /// supersedes it.
-fn acknowledge(
+pub(crate) fn acknowledge(
     requests: &mpsc::Sender<pb::WatchRequest>,
     revision: Option<sealane_proto::types::v1::Revision>,
 ) {

@@ -1,0 +1,78 @@
+//! Measures three real servers at the design point: 500 clusters that each export 1,000 services of 20 endpoints.
+//!
+//! The agents are simulated in this process, and speak the real protocol. Endpoints keep changing through all phases.
+
+mod agent;
+mod exporter;
+mod importer;
+mod run;
+mod topology;
+mod tracker;
+
+use crate::agents::binary;
+use crate::report::{BenchReport, ReportTable};
+use anyhow::{Result, ensure};
+use run::FleetRun;
+use sealane_demo::harness::LocalLab;
+use topology::Topology;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FleetArgs {
+    /// The numbers of clusters to measure. 500 need about 12 GiB of memory and 15 GiB in the temporary directory.
+    #[arg(long, value_delimiter = ',', default_values_t = [50, 500])]
+    clusters: Vec<usize>,
+    /// The services that each cluster exports.
+    #[arg(long, default_value_t = 1_000)]
+    services: usize,
+    /// The endpoints of each service.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u8).range(1..=100))]
+    endpoints: u8,
+    /// The services that each cluster imports from others.
+    #[arg(long, default_value_t = 200)]
+    imports: usize,
+    /// Let each cluster also import its own services, as it does unless its import grant excludes them.
+    #[arg(long)]
+    own_imports: bool,
+    /// The endpoint changes a second, of all clusters together.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    rate: u32,
+    /// How long to measure the steady state, in seconds.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=500))]
+    seconds: u64,
+}
+
+pub(crate) async fn run(args: FleetArgs) -> Result<BenchReport> {
+    let FleetArgs { services, endpoints, imports, own_imports, rate, .. } = args;
+    let topology = |clusters: &usize| Topology {
+        clusters: *clusters,
+        services,
+        endpoints: endpoints.into(),
+        imports,
+        own_imports,
+    };
+    let topologies: Vec<Topology> = args.clusters.iter().map(topology).collect();
+    ensure!(
+        topologies.iter().all(Topology::is_valid),
+        "use at least 20 imports and 10 clusters, one cluster for every 10 imports, and more than 10 services for every 50 imports"
+    );
+    let mut table = ReportTable::new("By the number of clusters:", &["what"]);
+    for topology in topologies {
+        eprintln!("{} clusters, {} endpoints", topology.clusters, topology.total_endpoints());
+        let lab = LocalLab::new(binary()?, &std::env::temp_dir(), "warn,sealane_federation=info")?;
+        let figures = FleetRun::measure(lab, topology, &args).await?.figures;
+        table.columns.push(topology.clusters.to_string());
+        for (row, (name, value)) in figures.into_iter().enumerate() {
+            match table.rows.get_mut(row) {
+                Some(row) => row.push(value),
+                None => table.rows.push(vec![name, value]),
+            }
+        }
+    }
+    let mut report = BenchReport::new("A whole fleet");
+    report.tables.push(table);
+    report.notes.push(format!(
+        "Each cluster exports {services} services of {endpoints} endpoints, and imports {imports}{}. {rate} endpoints change a second.",
+        if own_imports { " and its own" } else { "" }
+    ));
+    Ok(report)
+}
