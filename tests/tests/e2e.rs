@@ -77,6 +77,8 @@ mod routes;
 mod routing;
 #[path = "e2e/sessions.rs"]
 mod sessions;
+#[path = "e2e/soak.rs"]
+mod soak;
 #[path = "e2e/store.rs"]
 mod store;
 #[path = "e2e/traffic.rs"]

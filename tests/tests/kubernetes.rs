@@ -59,6 +59,8 @@ mod port_forward;
 mod power;
 #[path = "kubernetes/pressure.rs"]
 mod pressure;
+#[path = "kubernetes/procedures.rs"]
+mod procedures;
 #[path = "kubernetes/rbac.rs"]
 mod rbac;
 #[path = "kubernetes/recording.rs"]

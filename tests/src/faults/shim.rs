@@ -9,13 +9,13 @@ use std::process::Command;
 /// The skip reason for tests that need a preload library.
 pub const NO_COMPILER: &str = "there is no C compiler (cc, gcc or clang) for the library that it preloads";
 
-/// Compiles the preload library `name` into the lab's directory. Returns `None` if there is no C compiler.
+/// Compiles the preload library `name` into a directory. Returns `None` if there is no C compiler.
 ///
 /// # Errors
 /// Fails if compilation fails.
-pub fn build(lab: &LocalLab, name: &str) -> Result<Option<PathBuf>> {
+pub fn build(directory: &Path, name: &str) -> Result<Option<PathBuf>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("shim").join(name).with_extension("c");
-    let library = lab.path().join(name).with_extension("so");
+    let library = directory.join(name).with_extension("so");
     for compiler in ["cc", "gcc", "clang"] {
         let mut command = Command::new(compiler);
         command.args(["-std=gnu11", "-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o"]);
@@ -38,7 +38,7 @@ pub fn build(lab: &LocalLab, name: &str) -> Result<Option<PathBuf>> {
 /// # Panics
 /// Panics if the test fails.
 pub fn in_lab_with(name: &str, test: &str, body: impl AsyncFnOnce(&LocalLab, &Path) -> Result<()>) {
-    crate::in_lab(async |lab| match build(lab, name)? {
+    crate::in_lab(async |lab| match build(lab.path(), name)? {
         Some(library) => body(lab, &library).await,
         None => {
             crate::skip(test, NO_COMPILER);

@@ -62,7 +62,11 @@ impl FailureFixture {
 
     /// Starts the fixture. Returns `None` if the fault injection libraries cannot be compiled.
     pub(super) async fn new(lab: &LocalLab) -> Result<Option<Self>> {
-        let libraries = (shim::build(lab, "clock")?, shim::build(lab, "full")?, shim::build(lab, "route")?);
+        let libraries = (
+            shim::build(lab.path(), "clock")?,
+            shim::build(lab.path(), "full")?,
+            shim::build(lab.path(), "route")?,
+        );
         let (Some(clock), Some(disk), Some(route)) = libraries else { return Ok(None) };
         let ahead = self::clock(&clock, "SEALANE_CLOCK_AHEAD", 3600);
         let full = lab.path().join("full");
