@@ -5,6 +5,11 @@ use sealane::args::Args;
 use sealane_runtime::error_text::report_fatal_error;
 use std::process::ExitCode;
 
+/// glibc's allocator takes up to a third of a server's CPU, and musl's has one lock for all threads. Transparent huge pages are
+/// off, because they raise the memory of a small process.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     // Nearly every command holds a private key. Clearing the dumpable flag disables core dumps, and keeps other processes of
     // the same user from reading the key by ptrace or through /proc/PID.
