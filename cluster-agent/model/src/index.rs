@@ -23,6 +23,7 @@ mod parse_error;
 mod pod;
 mod pod_cidrs;
 mod pod_mesh;
+mod pod_table;
 pub mod policy;
 mod raw;
 mod reverse_index;
@@ -48,6 +49,8 @@ pub use node::NodeInfo;
 pub use node_mode::{NodeProxyInstallation, PodNodeState, WorkerCondition};
 pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PodInfo, SidecarBypass};
 pub use pod_mesh::PodMeshSettings;
+pub use pod_table::PodTable;
+pub(crate) use pod_table::share_if_equal;
 pub use policy::{IndexedPolicy, PolicyKey};
 pub use raw::{
     ContainerStatus, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus,
@@ -293,7 +296,7 @@ pub struct ClusterIndex {
     /// The cluster's EndpointSlices, by key.
     pub slices: BTreeMap<SliceKey, SliceInfo>,
     /// The cluster's Pods, by key.
-    pub pods: BTreeMap<PodKey, PodInfo>,
+    pub pods: PodTable,
     /// The cluster's Nodes, by name.
     pub nodes: BTreeMap<String, NodeInfo>,
     /// The cluster's Namespaces, by name.
@@ -502,15 +505,15 @@ impl ClusterIndex {
         let is_relabelled = self.pods.get(&key).is_some_and(|existing| existing.labels != pod.labels);
         touched.policies = is_relabelled && !self.policies.is_empty();
         touched.merge(self.forget_pod(&key));
-        for ip in pod.ips.iter().filter(|_| !pod.host_network) {
+        let (ips, host_network) = (pod.ips.clone(), pod.host_network);
+        let key = self.pods.insert(key, pod);
+        for ip in ips.iter().filter(|_| !host_network) {
             // A sorted list, because an address has one pod as a rule, and a set would allocate room for eleven.
             let pods = self.pods_at.entry(*ip).or_insert_with(|| Vec::with_capacity(1));
             if let Err(at) = pods.binary_search(&key) {
                 pods.insert(at, key.clone());
             }
         }
-        let ips = pod.ips.clone();
-        self.pods.insert(key.clone(), pod);
         self.update_owners(&ips);
         touched.merge(self.affected_by_pod(&key));
         touched
@@ -585,9 +588,7 @@ impl ClusterIndex {
     /// Finds a pod by namespace and UID.
     #[must_use]
     pub fn pod_by_uid(&self, namespace: &Namespace, uid: &PodUid) -> Option<(&PodKey, &PodInfo)> {
-        let first = PodKey { namespace: namespace.clone(), name: String::new() };
-        let mut pods = self.pods.range(first..).take_while(|(key, _)| key.namespace == *namespace);
-        pods.find(|(_, pod)| pod.uid.as_deref() == Some(uid.as_str()))
+        self.pods.in_namespace(namespace).find(|(_, pod)| pod.uid.as_deref() == Some(uid.as_str()))
     }
 
     /// The pod behind an endpoint: the one it references, or else the one at its address. Terminated pods are not in the

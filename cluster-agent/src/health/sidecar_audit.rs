@@ -81,7 +81,7 @@ impl SidecarAudit {
 
         let previous = std::mem::take(&mut self.disconnected);
         let mut overdue = Vec::new();
-        for (key, pod) in &index.pods {
+        for (key, pod) in index.pods.iter() {
             if let Some(kind) = disconnection_kind(index, key, pod)
                 && !connected.contains(&key.to_string())
             {

@@ -42,7 +42,7 @@ pub(super) struct NodeAssignments {
 impl NodeAssignments {
     pub(super) fn of(index: &ClusterIndex) -> Self {
         let mut all = NodeAssignments::default();
-        for (key, pod) in &index.pods {
+        for (key, pod) in index.pods.iter() {
             let Some(uid) = &pod.uid else { continue };
             if key.namespace.as_str() == NODE_PROXY
                 && pod.injection == PodInjectionState::Exempt

@@ -19,7 +19,9 @@ fn index(label: &str, pods: &[(&str, &str, Value)]) -> ClusterIndex {
         (pod["metadata"]["namespace"], pod["metadata"]["name"], pod["metadata"]["uid"]) =
             (json!(namespace), json!(name), json!(name));
         (pod["spec"]["nodeName"], pod["status"]["podIP"]) = (json!(node), json!("10.1.0.7"));
-        index.pods.extend(PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut Vec::new()).unwrap());
+        let (key, pod) =
+            PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut Vec::new()).unwrap().unwrap();
+        index.pods.insert(key, pod);
     }
     index
 }

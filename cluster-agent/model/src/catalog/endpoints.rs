@@ -2,7 +2,7 @@
 
 use super::{ExportDiagnostics, LocalCluster};
 use crate::index::policy::PolicyRules;
-use crate::index::{ClusterIndex, NodeInfo, PodInfo, SliceEndpoint, SliceInfo, SliceKey};
+use crate::index::{ClusterIndex, NodeInfo, PodInfo, SliceEndpoint, SliceInfo, SliceKey, share_if_equal};
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{Endpoint, Locality, is_host_local};
 use sealane_core::model::service::{ExportSpec, IpFamily, Protocol, ServiceType};
@@ -40,6 +40,7 @@ pub(super) fn join(
     diagnostics: &mut ExportDiagnostics,
 ) -> BTreeMap<EndpointId, ExportBackend> {
     let mut backends: BTreeMap<EndpointId, ExportBackend> = BTreeMap::new();
+    let mut last_identity = None;
     for (slice_key, slice) in index.slices_of(key) {
         let ports = Arc::new(target_ports(slice, spec));
         if ports.is_empty() && !slice.endpoints.is_empty() {
@@ -77,6 +78,8 @@ pub(super) fn join(
             }
             let seed = endpoint_id_seed(slice_key, slice, slice_endpoint, pod);
             let mut endpoint = endpoint(index, own, slice_endpoint, pod, endpoint_id(&seed), ports.clone());
+            share_if_equal(&mut endpoint.spiffe_id, &last_identity);
+            last_identity.clone_from(&endpoint.spiffe_id);
             // Do not publish the sidecar port of a pod from another namespace than the service: only the owner of a pod's
             // namespace decides who may call it through its sidecar.
             if pod.is_some_and(|(pod, _)| pod.namespace != key.namespace) {

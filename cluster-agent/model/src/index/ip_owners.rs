@@ -40,8 +40,7 @@ impl ClusterIndex {
     /// Whether the workload has a pod in this cluster that is not on the host network.
     #[must_use]
     pub fn has_workload(&self, workload: &WorkloadIdentity) -> bool {
-        let first = PodKey { namespace: workload.namespace.clone(), name: String::new() };
-        let mut pods = self.pods.range(first..).take_while(|(key, _)| key.namespace == workload.namespace);
+        let mut pods = self.pods.in_namespace(&workload.namespace);
         pods.any(|(_, pod)| !pod.host_network && pod.account.as_ref() == Some(&workload.account))
     }
 

@@ -1,10 +1,9 @@
 //! Finds the local destinations and pod configurations that an index change may affect.
 
 use super::{
-    AffectedKeys, ClusterIndex, IndexChange, IndexedObject, IndexedObjectKey, NamespacePart, PodInfo,
-    SliceInfo,
+    AffectedKeys, ClusterIndex, IndexChange, IndexedObject, IndexedObjectKey, NamespacePart, SliceInfo,
 };
-use sealane_core::name::{Namespace, PodKey, ServiceKey};
+use sealane_core::name::{PodKey, ServiceKey};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -101,17 +100,17 @@ impl ClusterIndex {
                 self.mark_selectorless_services(key, changes);
             }
             IndexedObjectKey::Namespace(name) => {
-                self.pods_in(name).for_each(|(key, _)| self.mark_pod_and_services(key, changes));
+                self.pods.in_namespace(name).for_each(|(key, _)| self.mark_pod_and_services(key, changes));
             }
             IndexedObjectKey::Node(name) => {
                 let pods = self.pods.iter().filter(|(_, pod)| pod.node.as_ref() == Some(name));
                 changes.pods.extend(pods.map(|(key, _)| key.clone()));
             }
             IndexedObjectKey::Policy(key) if self.is_system(key.namespace.as_str()) => {
-                changes.pods.extend(self.pods.keys().cloned());
+                changes.pods.extend(self.pods.iter().map(|(key, _)| key.clone()));
             }
             IndexedObjectKey::Policy(key) => {
-                changes.pods.extend(self.pods_in(&key.namespace).map(|(key, _)| key.clone()));
+                changes.pods.extend(self.pods.in_namespace(&key.namespace).map(|(key, _)| key.clone()));
             }
             IndexedObjectKey::Export(_)
             | IndexedObjectKey::Route(_)
@@ -119,11 +118,6 @@ impl ClusterIndex {
             | IndexedObjectKey::ForeignMesh(_)
             | IndexedObjectKey::ForeignService(_) => {}
         }
-    }
-
-    fn pods_in<'a>(&'a self, namespace: &'a Namespace) -> impl Iterator<Item = (&'a PodKey, &'a PodInfo)> {
-        let first = PodKey { namespace: namespace.clone(), name: String::new() };
-        self.pods.range(first..).take_while(move |(key, _)| key.namespace == *namespace)
     }
 
     fn mark_pod(&self, key: &PodKey, changes: &mut MeshChanges) {

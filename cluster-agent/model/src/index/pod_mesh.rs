@@ -5,6 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::labels::{INJECTED_MESH, MESH_LABEL, MeshMode, UnknownMeshMode};
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
+use std::sync::Arc;
 
 /// The maximum number of excluded inbound ports that are stored for one pod.
 const MAX_EXCLUDED_PORTS: usize = 256;
@@ -19,7 +20,7 @@ pub struct PodMeshSettings {
     /// The ports that callers dial directly, sorted. Empty for a pod without a sidecar.
     pub excluded_inbound_ports: Box<[u16]>,
     /// What node mode needs to know.
-    pub node: Box<PodNodeState>,
+    pub node: Arc<PodNodeState>,
 }
 
 impl Default for PodMeshSettings {
@@ -28,7 +29,7 @@ impl Default for PodMeshSettings {
             requested: Ok(None),
             injected: false,
             excluded_inbound_ports: Box::default(),
-            node: Box::default(),
+            node: Arc::default(),
         }
     }
 }
@@ -48,7 +49,7 @@ impl PodMeshSettings {
             requested,
             injected: annotation(INJECTED_MESH) == Some("sidecar"),
             excluded_inbound_ports: excluded_ports(excluded, field_errors),
-            node: Box::new(node),
+            node: Arc::new(node),
         }
     }
 

@@ -128,12 +128,12 @@ impl WatchedKind {
 
     /// The index key of an object of this kind; `None` for an invalid name.
     pub(super) fn key(self, name: &ObjectName) -> Option<IndexedObjectKey> {
-        let namespace = || Namespace::parse(&name.namespace).ok();
-        let service =
-            || Some(ServiceKey { namespace: namespace()?, name: ServiceName::parse(&name.name).ok()? });
-        let own = || String::from(&*name.name);
+        let (namespace, name) = name.parts();
+        let namespace = || Namespace::parse(namespace).ok();
+        let service = || Some(ServiceKey { namespace: namespace()?, name: ServiceName::parse(name).ok()? });
+        let own = || name.to_owned();
         Some(match self {
-            WatchedKind::Namespace => IndexedObjectKey::Namespace(Namespace::parse(&name.name).ok()?),
+            WatchedKind::Namespace => IndexedObjectKey::Namespace(Namespace::parse(name).ok()?),
             WatchedKind::Node => IndexedObjectKey::Node(own()),
             WatchedKind::Export => IndexedObjectKey::Export(service()?),
             WatchedKind::Service => IndexedObjectKey::Service(service()?),
@@ -152,18 +152,25 @@ impl WatchedKind {
     }
 }
 
-/// An object's name within its kind. The namespace is empty for cluster-scoped objects.
+/// An object's name within its kind: `NAMESPACE/NAME`, or `NAME` for a cluster-scoped object. One string, because the source
+/// keeps one for each pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ObjectName {
-    pub(super) namespace: Box<str>,
-    pub(super) name: Box<str>,
+pub(super) struct ObjectName(Box<str>);
+
+impl ObjectName {
+    /// The namespace is empty for a cluster-scoped object.
+    pub(super) fn new(namespace: &str, name: &str) -> Self {
+        ObjectName(if namespace.is_empty() { name.into() } else { [namespace, name].join("/").into() })
+    }
+
+    /// The namespace and the name. The API server allows no slash in either.
+    fn parts(&self) -> (&str, &str) {
+        self.0.split_once('/').unwrap_or(("", &self.0))
+    }
 }
 
 impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.namespace.is_empty() {
-            write!(f, "{}/", self.namespace)?;
-        }
-        f.write_str(&self.name)
+        f.write_str(&self.0)
     }
 }

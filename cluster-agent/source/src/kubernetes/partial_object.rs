@@ -51,8 +51,7 @@ pub(super) struct SlimMetadata {
 
 impl SlimMetadata {
     pub(super) fn object_name(&self) -> ObjectName {
-        let namespace = self.namespace.as_deref().unwrap_or_default();
-        ObjectName { namespace: namespace.into(), name: self.name.as_str().into() }
+        ObjectName::new(self.namespace.as_deref().unwrap_or_default(), &self.name)
     }
 
     fn service(&self, name: &str) -> Option<ServiceKey> {
@@ -319,7 +318,8 @@ mod tests {
             started: Millis(1_000),
             notes: vec![],
         };
-        expected.mesh.node.unsupported = Some("the pod uses the network of its node (hostNetwork)");
+        std::sync::Arc::make_mut(&mut expected.mesh.node).unsupported =
+            Some("the pod uses the network of its node (hostNetwork)");
         assert_eq!(part::<SlimPod>(pod("Running")), Ok(Some(IndexedObject::Pod(key, expected))));
         for ended in ["Succeeded", "Failed"] {
             assert_eq!(part::<SlimPod>(pod(ended)), Ok(None));

@@ -526,7 +526,7 @@ async fn only_gateways_get_delegated_certificates_which_cannot_renew() {
 #[tokio::test]
 async fn a_certificate_that_was_issued_to_a_pod_is_renewed_while_that_pod_exists() {
     let agent = ConfigServiceFixture::start().await;
-    let mut cart = agent.index.read().unwrap().pods[&pod("cart-0")].clone();
+    let mut cart = agent.index.read().unwrap().pods.get(&pod("cart-0")).unwrap().clone();
     cart.uid = Some("u-1".to_owned());
     agent.index.write().unwrap().apply(IndexChange::Put(IndexedObject::Pod(pod("cart-1"), cart)));
     let (key, uid) = (PrivateKey::generate().unwrap(), PodUid::parse("u-1").unwrap());

@@ -2,6 +2,7 @@
 
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The maximum number of labels stored per pod. A pod with more has none stored, so that pod authors cannot exhaust the
 /// agent's memory.
@@ -11,7 +12,7 @@ const MAX_POD_LABELS: usize = 128;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PodLabels {
     /// Sorted by key. A map would take 500 bytes more for each pod.
-    known: Box<[(Box<str>, Box<str>)]>,
+    known: Arc<[(Box<str>, Box<str>)]>,
     /// Whether the pod has too many labels to store. Then every selector matches, so a pod cannot escape a policy by adding
     /// labels.
     too_many: bool,
@@ -20,7 +21,7 @@ pub struct PodLabels {
 impl From<BTreeMap<String, String>> for PodLabels {
     fn from(labels: BTreeMap<String, String>) -> Self {
         match labels.len() > MAX_POD_LABELS {
-            true => PodLabels { known: Box::default(), too_many: true },
+            true => PodLabels { known: Arc::default(), too_many: true },
             false => PodLabels {
                 known: labels.into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
                 too_many: false,

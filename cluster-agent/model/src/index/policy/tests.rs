@@ -44,7 +44,8 @@ fn index() -> ClusterIndex {
 /// The policies that restrict the callers of a pod in `shop`, or of an endpoint without a pod.
 fn applying(index: &ClusterIndex, name: Option<&str>) -> Vec<String> {
     let namespace = Namespace::parse("shop").unwrap();
-    let pod = name.map(|name| &index.pods[&PodKey { namespace: namespace.clone(), name: name.to_owned() }]);
+    let pod = name
+        .map(|name| index.pods.get(&PodKey { namespace: namespace.clone(), name: name.to_owned() }).unwrap());
     index.access_to(&namespace, pod).iter().map(|access| access.name.clone()).collect()
 }
 
@@ -219,7 +220,7 @@ fn most_specific_policy_sets_mtls_mode() {
     let mut index = index();
     let said = |index: &ClusterIndex| {
         let namespace = Namespace::parse("shop").unwrap();
-        let pod = &index.pods[&PodKey { namespace: namespace.clone(), name: "cart".to_owned() }];
+        let pod = index.pods.get(&PodKey { namespace: namespace.clone(), name: "cart".to_owned() }).unwrap();
         index.mtls_of(&namespace, pod).map(|(key, mtls)| (key.to_string(), mtls))
     };
     assert_eq!(said(&index), None);

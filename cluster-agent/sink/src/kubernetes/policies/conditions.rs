@@ -93,7 +93,7 @@ fn gaps<'a>(
         return all;
     }
     let mut policy_sets = BTreeSet::new();
-    for (key, pod) in &index.pods {
+    for (key, pod) in index.pods.iter() {
         let is_uncaptured = !uncaptured.is_empty() && uncaptured.contains(&key.to_string());
         let is_strict =
             index.mtls_of(&key.namespace, pod).is_some_and(|(_, mtls)| mtls == PodMtlsMode::Strict);

@@ -3,7 +3,7 @@ use sealane_agent_model::index::{IndexedObjectKey, NamespacePart};
 use sealane_core::name::Namespace;
 
 fn name(name: &str) -> ObjectName {
-    ObjectName { namespace: "".into(), name: name.into() }
+    ObjectName::new("", name)
 }
 
 fn part(name: &str) -> IndexedObject {

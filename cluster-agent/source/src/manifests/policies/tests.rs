@@ -86,7 +86,7 @@ impl PolicyManifestFixture {
             problems: vec![],
         };
         agent.restart();
-        assert_eq!((agent.index.pods.len(), &agent.problems), (PODS.len(), &vec![]));
+        assert_eq!((agent.index.pods.iter().count(), &agent.problems), (PODS.len(), &vec![]));
         agent
     }
 
@@ -121,7 +121,7 @@ impl PolicyManifestFixture {
     /// The test calls that a proxy would allow under the current AccessPolicies and mTLS modes.
     fn admitted(&self) -> BTreeSet<TestCall> {
         let mut admitted = BTreeSet::new();
-        for (key, pod) in &self.index.pods {
+        for (key, pod) in self.index.pods.iter() {
             if self.index.mtls_of(&key.namespace, pod).is_none_or(|(_, mtls)| mtls != PodMtlsMode::Strict) {
                 admitted.insert((key.name.clone(), None));
             }
