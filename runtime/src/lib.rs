@@ -18,6 +18,7 @@ mod guarded_stream;
 mod happy_eyeballs;
 pub mod hedge;
 pub mod https;
+pub mod incremental_sync;
 pub mod key_file;
 pub mod monotonic_clock;
 pub mod native_roots;

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use hyper::body::Bytes;
 use sealane_federation::backup::BACKUP_MAGIC;
 use sealane_runtime::file::parent;
+use sealane_runtime::incremental_sync::IncrementalSync;
 use sealane_trust::clock;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
@@ -20,7 +21,7 @@ pub(super) enum BackupWriter {
     /// Writes to standard output. The exit code tells the reader whether the backup is complete.
     Stdout,
     /// Writes to a temporary file next to the destination file, and renames it when the backup is complete.
-    File(NamedTempFile, PathBuf),
+    File(IncrementalSync<NamedTempFile>, PathBuf),
     /// Uploads to a bucket, under this object name.
     Bucket(BucketFolder, Box<BucketUpload>, String),
 }
@@ -71,7 +72,7 @@ impl BackupWriter {
                 let folder = parent(&path);
                 let file = NamedTempFile::new_in(folder);
                 let file = file.with_context(|| format!("cannot write to {}", folder.display()))?;
-                Ok(BackupWriter::File(file, path))
+                Ok(BackupWriter::File(IncrementalSync::new(file), path))
             }
             BackupLocation::Bucket(bucket) => {
                 let folder = BucketFolder::of(bucket, by_metadata)?;
@@ -108,7 +109,7 @@ impl BackupWriter {
                 io::stdout().lock().flush().context("cannot write to standard output")?;
                 Ok(("-".to_owned(), Vec::new()))
             }
-            BackupWriter::File(file, path) => {
+            BackupWriter::File(IncrementalSync { file, .. }, path) => {
                 let failed = || format!("cannot write {}", path.display());
                 file.as_file().sync_all().with_context(failed)?;
                 file.persist(&path).with_context(failed)?;

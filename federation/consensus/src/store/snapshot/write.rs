@@ -7,6 +7,7 @@ use crate::store::log::LogPosition;
 use crate::store::record_stream::{CHUNK_BYTES, RecordStreamEncoder};
 use prost::Message as _;
 use sealane_core::identity::{FederationId, ServerId};
+use sealane_runtime::incremental_sync::IncrementalSync;
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ pub(crate) struct SnapshotWriter {
     dir: PathBuf,
     tmp: PathBuf,
     position: LogPosition,
-    file: RecordStreamEncoder<BufWriter<File>>,
+    file: RecordStreamEncoder<BufWriter<IncrementalSync<File>>>,
     finished: bool,
 }
 
@@ -27,7 +28,7 @@ impl SnapshotWriter {
         let position = header.position();
         let tmp = path_of(dir, position).with_extension("tmp");
         let file = File::create(&tmp).map_err(io_error("create", &tmp))?;
-        let file = BufWriter::with_capacity(CHUNK_BYTES, file);
+        let file = BufWriter::with_capacity(CHUNK_BYTES, IncrementalSync::new(file));
         let file = RecordStreamEncoder::begin(file, SNAPSHOT_MAGIC, &header.to_wire().encode_to_vec());
         let file = file.map_err(|error| {
             // Remove the temporary file here, because the `SnapshotWriter` that would remove it on drop does not exist yet.
@@ -46,7 +47,7 @@ impl SnapshotWriter {
     pub(crate) fn finish(mut self) -> Result<PathBuf, SnapshotError> {
         self.file.end_records().map_err(io_error("write", &self.tmp))?;
         self.file.finish().map_err(io_error("write", &self.tmp))?;
-        self.file.out().get_ref().sync_all().map_err(io_error("sync", &self.tmp))?;
+        self.file.out().get_ref().file.sync_all().map_err(io_error("sync", &self.tmp))?;
         // Verify before the rename, so that every named snapshot is readable.
         verify(&self.tmp)?;
         let path = path_of(&self.dir, self.position);
@@ -69,7 +70,7 @@ impl Drop for SnapshotWriter {
 pub(crate) struct IncomingSnapshot {
     dir: PathBuf,
     tmp: PathBuf,
-    file: File,
+    out: IncrementalSync<File>,
     left: u64,
     expected: LogPosition,
     finished: bool,
@@ -84,8 +85,8 @@ impl IncomingSnapshot {
         size: u64,
     ) -> Result<Self, SnapshotError> {
         let tmp = dir.join(format!("from-{from}.tmp"));
-        let file = File::create(&tmp).map_err(io_error("create", &tmp))?;
-        Ok(IncomingSnapshot { dir: dir.to_owned(), tmp, file, left: size, expected, finished: false })
+        let out = IncrementalSync::new(File::create(&tmp).map_err(io_error("create", &tmp))?);
+        Ok(IncomingSnapshot { dir: dir.to_owned(), tmp, out, left: size, expected, finished: false })
     }
 
     /// Appends the next received bytes to the snapshot file. Fails if they exceed the announced size.
@@ -96,7 +97,7 @@ impl IncomingSnapshot {
             return Err(SnapshotError::Damaged { path: self.tmp.clone(), why });
         }
         self.left -= len;
-        self.file.write_all(bytes).map_err(io_error("write", &self.tmp))
+        self.out.write_all(bytes).map_err(io_error("write", &self.tmp))
     }
 
     /// Syncs and verifies the file, and gives it its final name.
@@ -108,7 +109,7 @@ impl IncomingSnapshot {
         if self.left > 0 {
             return Err(damaged("it is shorter than announced"));
         }
-        self.file.sync_all().map_err(io_error("sync", &self.tmp))?;
+        self.out.file.sync_all().map_err(io_error("sync", &self.tmp))?;
         let header = verify(&self.tmp)?;
         if header.federation != federation {
             return Err(damaged("it belongs to another federation"));
