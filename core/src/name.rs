@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// An invalid name, with the input and the violated rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -276,6 +276,9 @@ pub struct ServiceKey {
     pub name: ServiceName,
 }
 
+/// The smallest valid name: an RFC 1123 label begins with a digit or a letter.
+static SMALLEST_NAME: LazyLock<Arc<str>> = LazyLock::new(|| "0".into());
+
 impl ServiceKey {
     /// Parses `namespace/name`.
     ///
@@ -291,14 +294,13 @@ impl ServiceKey {
     /// The smallest key in a namespace: the lower bound for a range scan.
     #[must_use]
     pub fn first_of(namespace: &Namespace) -> Self {
-        // "0" is the smallest valid name, because an RFC 1123 label begins with a digit or a letter.
-        ServiceKey { namespace: namespace.clone(), name: ServiceName("0".into()) }
+        ServiceKey { namespace: namespace.clone(), name: ServiceName(SMALLEST_NAME.clone()) }
     }
 
     /// The smallest key of all: the lower bound for a scan of every service.
     #[must_use]
     pub fn first() -> Self {
-        ServiceKey { namespace: Namespace("0".into()), name: ServiceName("0".into()) }
+        ServiceKey { namespace: Namespace(SMALLEST_NAME.clone()), name: ServiceName(SMALLEST_NAME.clone()) }
     }
 }
 

@@ -136,6 +136,17 @@ impl EndpointSet {
         self.endpoints.is_empty()
     }
 
+    /// The ready endpoints, by ID.
+    pub fn ready(&self) -> impl Iterator<Item = &StoredEndpoint> {
+        self.iter().filter(|endpoint| endpoint.ready)
+    }
+
+    /// Whether an endpoint is ready.
+    #[must_use]
+    pub fn has_ready(&self) -> bool {
+        self.ready().next().is_some()
+    }
+
     /// Looks up an endpoint.
     #[must_use]
     pub fn get(&self, id: &EndpointId) -> Option<&StoredEndpoint> {

@@ -53,8 +53,7 @@ impl State {
         };
         let shards = [before.as_deref(), after.as_deref()];
         self.update_tally(cluster, shards);
-        let is_unready =
-            |shard: &Shard| shard.export.spec.is_err() || !shard.endpoints.iter().any(|e| e.ready);
+        let is_unready = |shard: &Shard| shard.export.spec.is_err() || !shard.endpoints.has_ready();
         update_set(&mut self.service_index.unready, key, shards, is_unready);
         let key = (cluster, service.clone());
         update_set(&mut self.service_index.routed, key.clone(), shards, |shard| {

@@ -229,7 +229,7 @@ pub(crate) fn conflicts_and_ready_count(
 fn ready(computation: &ViewComputation<'_>, cluster: &Cluster, shard: &Shard) -> usize {
     match computation.standing(cluster.id) {
         view::Standing::Withdrawn => 0,
-        view::Standing::Live | view::Standing::Suspect => shard.endpoints.iter().filter(|e| e.ready).count(),
+        view::Standing::Live | view::Standing::Suspect => shard.endpoints.ready().count(),
     }
 }
 

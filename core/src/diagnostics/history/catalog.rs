@@ -106,7 +106,7 @@ fn endpoints(
         added,
         removed,
         changed,
-        ready: count(now.endpoints.iter().filter(|endpoint| endpoint.ready).count()),
+        ready: count(now.endpoints.ready().count()),
         all: count(now.endpoints.len()),
         availability_changed: any_ready(then) != any_ready(&now.endpoints),
     })

@@ -87,7 +87,7 @@ fn has_other_endpoints(
         if !context.is_usable(id) || shard.export.spec.is_err() {
             continue;
         }
-        for endpoint in shard.endpoints.iter().filter(|endpoint| endpoint.ready) {
+        for endpoint in shard.endpoints.ready() {
             if own != Some(id) || failing.is_empty() || is_alike(endpoint.address) {
                 ready.insert((id, endpoint.address));
             }

@@ -94,7 +94,7 @@ fn imports(state: &State, what_if: &WhatIfState) -> BTreeMap<ServiceKey, BTreeSe
 /// The number of clusters that would still have a ready endpoint of a service.
 fn serving(what_if: &WhatIfState, service: &ServiceKey) -> usize {
     let shards = what_if.state.shards_of(service).filter(|(id, _)| !what_if.down.contains(id));
-    shards.filter(|(_, shard)| shard.endpoints.iter().any(|endpoint| endpoint.ready)).count()
+    shards.filter(|(_, shard)| shard.endpoints.has_ready()).count()
 }
 
 fn shift(
