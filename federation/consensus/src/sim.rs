@@ -7,7 +7,7 @@ pub use crate::driver::{SnapshotRecords, SnapshotStore};
 pub use crate::fault_injection::InjectedFault;
 pub use crate::node::NodeConfig;
 pub use crate::open::{ImageLogFit, check_image_fit};
-pub use crate::store::image::{DirtyRecords, RestartImageError, RestartImageStore};
+pub use crate::store::image::{RestartImageError, RestartImageStore};
 pub use crate::store::log::{LogBatch, LogPosition, RaftLog, RaftLogError};
 pub use crate::store::snapshot::{SnapshotError, SnapshotFileHeader, retention};
 

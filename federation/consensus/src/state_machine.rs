@@ -2,6 +2,7 @@
 
 use sealane_core::time::Millis;
 use std::fmt;
+use std::sync::Arc;
 
 /// A key and its value, as stored in the restart image and in snapshots.
 pub type KeyValueRecord = (Vec<u8>, Vec<u8>);
@@ -22,16 +23,6 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
         term: u64,
         command: &[u8],
     ) -> Result<AppliedCommand<Self::Reply>, FatalReplicaError>;
-
-    /// Like `apply`, for a replica without a restart image: it need not encode the changed records.
-    fn apply_without_records(
-        &mut self,
-        index: u64,
-        term: u64,
-        command: &[u8],
-    ) -> Result<Self::Reply, FatalReplicaError> {
-        Ok(self.apply(index, term, command)?.reply)
-    }
 
     /// The lowest version of the command set that can apply this command, as far as its bytes can be decoded.
     fn required_version(_command: &[u8]) -> u32 {
@@ -65,12 +56,46 @@ pub trait StateMachine: Clone + Send + Sync + 'static {
 }
 
 /// The result of applying one command.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct AppliedCommand<R> {
     /// The reply to the command's proposer.
     pub reply: R,
-    /// The key-value records that the command changed. A value of `None` deletes the key.
-    pub dirty: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The records that the command changed.
+    pub dirty: DirtyRecords,
+}
+
+/// Changed key-value records of the state. A value of `None` deletes the key.
+pub type DirtyRecords = Vec<(Vec<u8>, Option<LazyValue>)>;
+
+/// A record's value that is encoded on demand. Most values of a hot record are replaced before they are written.
+#[derive(Clone)]
+pub struct LazyValue(Arc<dyn Fn() -> Vec<u8> + Send + Sync>);
+
+impl LazyValue {
+    /// The value that `encode` returns.
+    pub fn new(encode: impl Fn() -> Vec<u8> + Send + Sync + 'static) -> Self {
+        LazyValue(Arc::new(encode))
+    }
+
+    /// Encodes the value.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        (self.0)()
+    }
+}
+
+#[cfg(test)]
+impl From<&str> for LazyValue {
+    fn from(text: &str) -> Self {
+        let bytes = text.as_bytes().to_vec();
+        LazyValue::new(move || bytes.clone())
+    }
+}
+
+impl fmt::Debug for LazyValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LazyValue")
+    }
 }
 
 /// Why a replica must stop: the cause and the fix.

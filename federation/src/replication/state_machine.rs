@@ -8,13 +8,13 @@ use crate::replication::change_queue::NoteQueue;
 use sealane_core::apply::events::StateEvents;
 use sealane_core::command::{Action, AdminAction, Command};
 use sealane_core::reply::Reply;
-use sealane_core::state::{self, RecordKey, State};
+use sealane_core::state::{self, State};
 use sealane_core::time::{Millis, Revision};
 use sealane_federation_consensus::state_machine::{
-    AppliedCommand, FatalReplicaError, KeyValueRecord, StateMachine,
+    AppliedCommand, FatalReplicaError, KeyValueRecord, LazyValue, StateMachine,
 };
 use sealane_proto::{Wire, record_key};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -101,31 +101,6 @@ impl FederationMachine {
         FederationMachine { state, journal: Arc::new(journal), notes }
     }
 
-    /// Applies a command. Returns its reply, and the keys of the records that it changed.
-    fn apply_entry(
-        &mut self,
-        index: u64,
-        command: &[u8],
-    ) -> Result<(Reply, BTreeSet<RecordKey>), FatalReplicaError> {
-        let command = Command::decode(command).map_err(|e| {
-            FatalReplicaError::with_advice(
-                format_args!("entry {index} of the log cannot be read: {e}"),
-                UNREADABLE_ENTRY_ADVICE,
-            )
-        })?;
-        let before = self.state.clone();
-        // A panic while applying a command recurs on every server, so report it as an apply failure, not a raft failure.
-        let applied = catch_unwind(AssertUnwindSafe(|| self.state.apply(index, &command)));
-        let applied = applied.map_err(|_| {
-            let what = "cannot be applied because of a bug in Sealane: please report it";
-            FatalReplicaError::with_advice(format_args!("entry {index} of the log {what}"), SKIP_ENTRY_ADVICE)
-        })?;
-        let applied = applied.map_err(FatalReplicaError::new)?;
-        self.notes.note(&before, &command, &self.state, &applied.events);
-        self.journal.push(index, applied.events);
-        Ok((applied.reply, applied.dirty))
-    }
-
     /// The revision of the state.
     #[must_use]
     pub fn revision(&self) -> Revision {
@@ -194,18 +169,25 @@ impl StateMachine for FederationMachine {
         _term: u64,
         command: &[u8],
     ) -> Result<AppliedCommand<Reply>, FatalReplicaError> {
-        let (reply, dirty) = self.apply_entry(index, command)?;
-        let dirty = dirty.iter().map(|k| (record_key::encode(k), self.state.record(k).map(|r| r.encode())));
-        Ok(AppliedCommand { reply, dirty: dirty.collect() })
-    }
-
-    fn apply_without_records(
-        &mut self,
-        index: u64,
-        _term: u64,
-        command: &[u8],
-    ) -> Result<Reply, FatalReplicaError> {
-        Ok(self.apply_entry(index, command)?.0)
+        let command = Command::decode(command).map_err(|e| {
+            FatalReplicaError::with_advice(
+                format_args!("entry {index} of the log cannot be read: {e}"),
+                UNREADABLE_ENTRY_ADVICE,
+            )
+        })?;
+        let before = self.state.clone();
+        // A panic while applying a command recurs on every server, so report it as an apply failure, not a raft failure.
+        let applied = catch_unwind(AssertUnwindSafe(|| self.state.apply(index, &command)));
+        let applied = applied.map_err(|_| {
+            let what = "cannot be applied because of a bug in Sealane: please report it";
+            FatalReplicaError::with_advice(format_args!("entry {index} of the log {what}"), SKIP_ENTRY_ADVICE)
+        })?;
+        let applied = applied.map_err(FatalReplicaError::new)?;
+        self.notes.note(&before, &command, &self.state, &applied.events);
+        self.journal.push(index, applied.events);
+        let value = |key| self.state.record(key).map(|record| LazyValue::new(move || record.encode()));
+        let dirty = applied.dirty.iter().map(|key| (record_key::encode(key), value(key)));
+        Ok(AppliedCommand { reply: applied.reply, dirty: dirty.collect() })
     }
 
     fn required_version(command: &[u8]) -> u32 {
@@ -321,7 +303,7 @@ mod tests {
         let mut copy: std::collections::BTreeMap<_, _> = machine.records().collect();
         for (key, value) in machine.apply(2, 1, &server(1)).unwrap().dirty {
             match value {
-                Some(value) => copy.insert(key, value),
+                Some(value) => copy.insert(key, value.encode()),
                 None => copy.remove(&key),
             };
         }

@@ -7,7 +7,7 @@ use sealane_core::reply::Reply;
 use sealane_core::state::State;
 use sealane_federation::replication::state_machine::FederationMachine;
 use sealane_federation_consensus::state_machine::{
-    AppliedCommand, FatalReplicaError, KeyValueRecord, StateMachine,
+    AppliedCommand, FatalReplicaError, KeyValueRecord, LazyValue, StateMachine,
 };
 use sealane_proto::Wire;
 use std::cell::RefCell;
@@ -146,7 +146,7 @@ impl StateMachine for ObservedMachine {
         let applied = self.machine.apply(index, term, command)?;
         let Some(tracker) = &mut self.tracker else { return Ok(applied) };
         for (key, value) in &applied.dirty {
-            tracker.set(key, value.as_deref());
+            tracker.set(key, value.as_ref().map(LazyValue::encode).as_deref());
         }
         let op = Command::decode(command).map(|c| ClientOp::of(&c.action)).map_err(FatalReplicaError::new)?;
         let effect = applied.dirty.iter().any(|(key, _)| key != META_RECORD_KEY);

@@ -7,7 +7,7 @@ use crate::fault_injection::InjectedFault;
 use crate::inbox::ProposeReply;
 use crate::node::{CommittedEntry, NodeEffect, NodeInput, Proposal, RequestOutcome, RequestToken};
 use crate::replica::{AppliedRound, ReplicaShared};
-use crate::state_machine::{AppliedCommand, FatalReplicaError, StateMachine};
+use crate::state_machine::{FatalReplicaError, StateMachine};
 use crate::store::image::{AbandonReason, MAX_IMAGE_RECORDS, RestartImageStore};
 use crate::store::log::LogPosition;
 use crate::store::snapshot::{SnapshotError, SnapshotFileHeader};
@@ -147,16 +147,9 @@ impl<M: StateMachine> EffectExecutor<M> {
         let mut dirty = Vec::new();
         let mut replies = Vec::with_capacity(committed.len());
         let mut waiting = Vec::new();
-        let keeps_image = self.keeps_image();
         for CommittedEntry { index, term, command, token } in committed {
             let Some(command) = command else { continue };
-            let applied = match keeps_image {
-                true => self.machine.apply(index, term, &command)?,
-                false => AppliedCommand {
-                    reply: self.machine.apply_without_records(index, term, &command)?,
-                    dirty: Vec::new(),
-                },
-            };
+            let applied = self.machine.apply(index, term, &command)?;
             dirty.extend(applied.dirty);
             if let Some(token) = token {
                 waiting.push((token, index, applied.reply.clone()));
@@ -172,7 +165,7 @@ impl<M: StateMachine> EffectExecutor<M> {
                 let _ = caller.send(Ok((index, reply)));
             }
         }
-        if keeps_image {
+        if self.keeps_image() {
             self.image
                 .apply(dirty, &self.applied, self.machine.min_version())
                 .map_err(FatalReplicaError::new)?;

@@ -7,7 +7,7 @@
 //! server continues without an image that it cannot write, and discards the image first when the disk is full.
 //! A state of more than [`MAX_IMAGE_RECORDS`] has no image.
 
-use crate::state_machine::KeyValueRecord;
+use crate::state_machine::{DirtyRecords, KeyValueRecord};
 use crate::store::durable;
 use crate::wire::{self, RaftWireError};
 use prost::Message as _;
@@ -49,9 +49,6 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The extension that a discarded restart image is renamed to before it is deleted.
 const DISCARDED_EXTENSION: &str = "given-up";
-
-/// Changed key-value records of the state. A value of `None` deletes the key.
-pub type DirtyRecords = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 /// Why a running server abandons its restart image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -236,7 +233,7 @@ impl RestartImageStore for SledRestartImage {
             let mut batch = sled::Batch::default();
             for (key, value) in dirty {
                 match value {
-                    Some(value) => batch.insert(record_key(&key), value),
+                    Some(value) => batch.insert(record_key(&key), value.encode()),
                     None => batch.remove(record_key(&key)),
                 }
             }
@@ -354,7 +351,7 @@ mod tests {
         let path = dir.path().join("state");
         let mut image = SledRestartImage::open(&path).unwrap();
         assert_eq!(image.load(1).unwrap(), None);
-        let set = |k: &str, v: Option<&str>| (k.as_bytes().to_vec(), v.map(|v| v.as_bytes().to_vec()));
+        let set = |k: &str, v: Option<&str>| (k.as_bytes().to_vec(), v.map(Into::into));
         image.apply(vec![set("a", Some("1")), set("b", Some("2"))], &at(5), 1).unwrap();
         image.apply(vec![set("a", None)], &at(6), 1).unwrap();
         drop(image);
@@ -367,7 +364,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         let mut image = SledRestartImage::open(&path).unwrap();
-        image.apply(vec![(b"a".to_vec(), Some(b"1".to_vec()))], &at(5), 1).unwrap();
+        image.apply(vec![(b"a".to_vec(), Some("1".into()))], &at(5), 1).unwrap();
         let holder = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(300));
             drop(image);
@@ -413,7 +410,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         let mut image = SledRestartImage::open(&path).unwrap();
-        image.apply(vec![(b"a".to_vec(), Some(b"1".to_vec()))], &at(5), 1).unwrap();
+        image.apply(vec![(b"a".to_vec(), Some("1".into()))], &at(5), 1).unwrap();
         image.discard();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         std::fs::create_dir(path.with_extension(DISCARDED_EXTENSION)).unwrap();

@@ -4,8 +4,8 @@
 use super::SimDisk;
 use crate::sim::random::SimRng;
 use raft::eraftpb::SnapshotMetadata;
-use sealane_federation_consensus::sim::{DirtyRecords, RestartImageError, RestartImageStore};
-use sealane_federation_consensus::state_machine::KeyValueRecord;
+use sealane_federation_consensus::sim::{RestartImageError, RestartImageStore};
+use sealane_federation_consensus::state_machine::{DirtyRecords, KeyValueRecord};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug, Clone, Default)]
@@ -37,7 +37,7 @@ impl SimImageContent {
             ImageWrite::Batch(dirty, applied) => {
                 for (key, value) in dirty {
                     match value {
-                        Some(value) => self.records.insert(key, value),
+                        Some(value) => self.records.insert(key, value.encode()),
                         None => self.records.remove(&key),
                     };
                 }

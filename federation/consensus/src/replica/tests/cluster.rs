@@ -64,7 +64,7 @@ impl StateMachine for KvMachine {
         match (words.next(), words.next(), words.next()) {
             (Some("set"), Some(key), Some(value)) => {
                 let reply = Arc::make_mut(&mut self.0).insert(key.to_owned(), value.to_owned());
-                let dirty = vec![(key.as_bytes().to_vec(), Some(value.as_bytes().to_vec()))];
+                let dirty = vec![(key.as_bytes().to_vec(), Some(value.into()))];
                 Ok(AppliedCommand { reply, dirty })
             }
             _ => Err(FatalReplicaError::new(format!("unknown command {command:?}"))),

@@ -6,8 +6,8 @@
 //! Invariant: no image failure stops the server. An image that cannot be written, or whose space the log needs, is discarded
 //! and rebuilt at the next start.
 
-use super::{AbandonReason, DirtyRecords, RestartImageError, RestartImageStore, close};
-use crate::state_machine::KeyValueRecord;
+use super::{AbandonReason, RestartImageError, RestartImageStore, close};
+use crate::state_machine::{DirtyRecords, KeyValueRecord, LazyValue};
 use raft::eraftpb::SnapshotMetadata;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -17,27 +17,41 @@ use std::time::Duration;
 /// How long changes are batched before they are written to the restart image. The raft log keeps far more entries than
 /// arrive in this time.
 const WRITE_BATCH_DELAY: Duration = Duration::from_secs(1);
-/// Pending bytes that trigger an early write.
-const MAX_PENDING_BYTES: usize = 8 << 20;
+/// The number of pending records that triggers an early write.
+const MAX_PENDING_RECORDS: usize = 2_048;
+
+/// Whether the restart image is still written.
+#[derive(Debug, Default, Clone, Copy)]
+enum ImageStatus {
+    #[default]
+    Active,
+    /// The writer has yet to delete the image.
+    Abandoned(AbandonReason),
+    Deleted,
+}
 
 /// The changes that are waiting to be written to the restart image.
 #[derive(Debug, Default)]
 struct PendingImageWrites {
-    records: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    records: BTreeMap<Vec<u8>, Option<LazyValue>>,
     /// The last applied log position and the required command set version, to be written to the restart image with the
     /// pending records. `None` if nothing is pending.
     head: Option<(SnapshotMetadata, u32)>,
-    bytes: usize,
-    /// Whether the restart image was abandoned, so that nothing more is written to it.
-    abandoned: bool,
-    /// The reason of an abandonment that the writer has yet to carry out.
-    abandon_reason: Option<AbandonReason>,
+    status: ImageStatus,
     ended: bool,
 }
 
 impl PendingImageWrites {
+    fn is_active(&self) -> bool {
+        matches!(self.status, ImageStatus::Active)
+    }
+
     fn is_over(&self) -> bool {
-        self.abandoned || self.ended
+        !self.is_active() || self.ended
+    }
+
+    fn is_full(&self) -> bool {
+        self.records.len() >= MAX_PENDING_RECORDS
     }
 }
 
@@ -67,8 +81,8 @@ impl<S: RestartImageStore> WriteBehindImage<S> {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub(crate) fn start(store: Option<S>) -> std::io::Result<Self> {
-        let pending =
-            Mutex::new(PendingImageWrites { abandoned: store.is_none(), ..PendingImageWrites::default() });
+        let status = if store.is_some() { ImageStatus::Active } else { ImageStatus::Deleted };
+        let pending = Mutex::new(PendingImageWrites { status, ..PendingImageWrites::default() });
         let shared =
             Arc::new(ImageWriterShared { store: Mutex::new(store), pending, wakeup: Condvar::new() });
         let of = shared.clone();
@@ -84,10 +98,10 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
                 return self.discard(&error.to_string());
             }
         }
-        let reason = lock(&self.pending).abandon_reason;
-        match reason {
-            Some(AbandonReason::DiskFull) => self.discard("the log needs the disk space"),
-            Some(AbandonReason::LargeState) if self.delete() => {
+        let status = lock(&self.pending).status;
+        match status {
+            ImageStatus::Abandoned(AbandonReason::DiskFull) => self.discard("the log needs the disk space"),
+            ImageStatus::Abandoned(AbandonReason::LargeState) if self.delete() => {
                 tracing::info!("deleted the restart image: a state of this size starts from a snapshot");
             }
             _ => {}
@@ -100,11 +114,10 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
         let pending = lock(&self.pending);
         let nothing = |pending: &mut PendingImageWrites| pending.head.is_none() && !pending.is_over();
         let pending = self.wakeup.wait_while(pending, nothing).unwrap_or_else(PoisonError::into_inner);
-        let early =
-            |pending: &mut PendingImageWrites| pending.bytes < MAX_PENDING_BYTES && !pending.is_over();
+        let early = |pending: &mut PendingImageWrites| !pending.is_full() && !pending.is_over();
         let waited = self.wakeup.wait_timeout_while(pending, WRITE_BATCH_DELAY, early);
         let (pending, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        !pending.abandoned && (pending.head.is_some() || !pending.ended)
+        pending.is_active() && (pending.head.is_some() || !pending.ended)
     }
 
     /// Discards the restart image. The server continues without it, and rebuilds it at its next start.
@@ -120,7 +133,8 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
     /// Deletes the restart image. Returns whether there was one.
     fn delete(&self) -> bool {
         let store = lock(&self.store).take();
-        *lock(&self.pending) = PendingImageWrites { abandoned: true, ..PendingImageWrites::default() };
+        *lock(&self.pending) =
+            PendingImageWrites { status: ImageStatus::Deleted, ..PendingImageWrites::default() };
         self.wakeup.notify_one();
         store.map(S::discard).is_some()
     }
@@ -130,7 +144,6 @@ impl<S: RestartImageStore> ImageWriterShared<S> {
         let Some(store) = store.as_mut() else { return Ok(()) };
         let (records, head) = {
             let mut pending = lock(&self.pending);
-            pending.bytes = 0;
             (std::mem::take(&mut pending.records), pending.head.take())
         };
         match head {
@@ -149,16 +162,13 @@ impl<S: RestartImageStore> RestartImageStore for WriteBehindImage<S> {
         min_version: u32,
     ) -> Result<(), RestartImageError> {
         let mut pending = lock(&self.shared.pending);
-        if pending.abandoned {
+        if !pending.is_active() {
             return Ok(());
         }
         let first = pending.head.is_none();
-        for (key, value) in dirty {
-            pending.bytes += key.len() + value.as_ref().map_or(0, Vec::len);
-            pending.records.insert(key, value);
-        }
+        pending.records.extend(dirty);
         pending.head = Some((applied.clone(), min_version));
-        if first || pending.bytes >= MAX_PENDING_BYTES {
+        if first || pending.is_full() {
             self.shared.wakeup.notify_one();
         }
         Ok(())
@@ -185,7 +195,7 @@ impl<S: RestartImageStore> RestartImageStore for WriteBehindImage<S> {
         let Some(image) = store.as_mut() else { return Ok(()) };
         {
             let mut pending = lock(&self.shared.pending);
-            if pending.abandoned {
+            if !pending.is_active() {
                 return Ok(());
             }
             *pending = PendingImageWrites::default();
@@ -199,8 +209,7 @@ impl<S: RestartImageStore> RestartImageStore for WriteBehindImage<S> {
     }
 
     fn abandon(&mut self, reason: AbandonReason) {
-        let mut pending = lock(&self.shared.pending);
-        (pending.abandoned, pending.abandon_reason) = (true, Some(reason));
+        lock(&self.shared.pending).status = ImageStatus::Abandoned(reason);
         self.shared.wakeup.notify_one();
     }
 }
@@ -233,8 +242,13 @@ mod tests {
         (key.into(), value.into())
     }
 
-    fn set(key: &str, value: &str) -> (Vec<u8>, Option<Vec<u8>>) {
+    fn set(key: &str, value: &str) -> (Vec<u8>, Option<LazyValue>) {
         (key.into(), Some(value.into()))
+    }
+
+    /// Enough records to be written without the batching delay.
+    fn full_batch() -> DirtyRecords {
+        (0..MAX_PENDING_RECORDS).map(|key| set(&key.to_string(), "1")).collect()
     }
 
     /// A store that records its batches, and can be set to fail.
@@ -311,9 +325,9 @@ mod tests {
         image.replace(&mut [record("a", "2")].into_iter(), &at(2), 1).unwrap();
         // Wait until the first batch is due. It is empty by then, because the restart image was replaced.
         std::thread::sleep(WRITE_BATCH_DELAY + Duration::from_millis(200));
-        image.apply(vec![(vec![0; MAX_PENDING_BYTES], None)], &at(3), 1).unwrap();
+        image.apply(full_batch(), &at(3), 1).unwrap();
         let until = std::time::Instant::now() + Duration::from_secs(10);
-        while lock(&batches).last() != Some(&(3, 1)) {
+        while lock(&batches).last() != Some(&(3, MAX_PENDING_RECORDS)) {
             assert!(std::time::Instant::now() < until, "{:?}", lock(&batches));
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -341,8 +355,7 @@ mod tests {
     #[test]
     fn unwritable_image_is_discarded() {
         let (mut image, batches, discarded) = watched(true);
-        // Exceed `MAX_PENDING_BYTES`, so that the batch is written without the batching delay.
-        image.apply(vec![(vec![0; MAX_PENDING_BYTES], None)], &at(1), 1).unwrap();
+        image.apply(full_batch(), &at(1), 1).unwrap();
         image.writer.take().unwrap().join().unwrap();
         assert!(*lock(&discarded));
         goes_on_without(image, &batches);
