@@ -1,20 +1,24 @@
 //! Tests of issuing and revoking the certificates of administrators and readers.
 
 use super::harness::{TEST_TIMEOUT, TestServers, admin_key, eventually, get_request};
+use crate::rpc::AdminService;
 use http_body_util::BodyExt;
 use sealane_api::ApiError;
 use sealane_core::state::{UserId, UserRole};
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::admin_client::AdminClient;
+use sealane_proto::federation::v1::admin_server::Admin;
+use sealane_runtime::acceptor::PeerIdentity;
 use sealane_trust::csr::Csr;
 use sealane_trust::issue::Validity;
 use sealane_trust::key::PrivateKey;
 use sealane_trust::tls::TlsIdentity;
+use sealane_trust::verify::{CertificateUsage, ExpiryPolicy, VerifiedSvid, verify_chain};
 use sealane_trust::{CertificateDer, clock};
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 fn user(role: UserRole, name: &str) -> UserId {
     UserId { role, name: name.parse().unwrap() }
@@ -102,6 +106,73 @@ async fn a_revocation_ends_requests_and_open_streams_on_every_server() {
     assert_eq!((read_status(&bench, 1, &bob).await, read_status(&bench, 1, &new_bob).await), (403, 200));
     let revenge = revoke(&bench, &bob, UserRole::Admin, "root").await.unwrap_err();
     assert!(revenge.message().starts_with("this certificate of administrator bob was revoked"), "{revenge}");
+    bench.stop().await;
+}
+
+/// Calls a gRPC handler with this client certificate, and returns the status code. Retries while it is `Unavailable`.
+async fn call_with_retry<M: Clone, R, F: Future<Output = Result<R, Status>>>(
+    svid: &VerifiedSvid,
+    message: M,
+    handler: impl Fn(Request<M>) -> F,
+) -> Code {
+    eventually("the server is available", || {
+        let mut request = Request::new(message.clone());
+        request.extensions_mut().insert(PeerIdentity::Verified(svid.clone()));
+        let reply = handler(request);
+        async move {
+            let code = reply.await.err().map_or(Code::Ok, |status| status.code());
+            (code != Code::Unavailable).then_some(code)
+        }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lagging_server_rejects_a_revoked_certificate_after_its_name_is_added_again() {
+    let mut bench = TestServers::new().await;
+    let (second, lagging) = (bench.add_server().await, bench.add_server().await);
+    bench.member(1, "east").await;
+    let old_bob = unrecorded(&bench, UserRole::Admin, "bob");
+    bench.servers.remove(&lagging).unwrap().stop().await;
+    revoke(&bench, &bench.admin, UserRole::Admin, "bob").await.unwrap();
+    create(&bench, &bench.admin, UserRole::Admin, "bob").await.unwrap();
+    for server in [second, 1] {
+        bench.servers.remove(&server).unwrap().stop().await;
+    }
+    let directory = bench.dir.path().to_owned();
+    bench.restart(lagging, directory.join(lagging.to_string())).await;
+
+    // Call the handlers directly, so that they start before the server can catch up.
+    let serving = bench.servers[&lagging].serving.clone();
+    let (usage, expiry) = (CertificateUsage::Client, ExpiryPolicy::Strict);
+    let svid = verify_chain(&serving.pki.bundle, &old_bob.chain(), clock::now(), usage, expiry).unwrap();
+    let service = AdminService::new(serving);
+    let remove = pb::RemoveClusterRequest { key: admin_key(), name: "east".to_owned() };
+    let end = pb::EndAdmissionRequest { key: admin_key(), name: "north".to_owned() };
+    let discovery =
+        pb::add_cluster_request::Discovery { url: "https://west.test".to_owned(), authorities: Vec::new() };
+    let add = pb::AddClusterRequest {
+        key: admin_key(),
+        name: "west".to_owned(),
+        subject: "system:serviceaccount:sealane-system:sealane-agent".to_owned(),
+        issuer: Some(pb::add_cluster_request::Issuer::Discovery(discovery)),
+        ..Default::default()
+    };
+    let scope = Some(pb::create_token_request::Scope::Server(pb::ServerScope {}));
+    let token = pb::CreateTokenRequest { key: admin_key(), secret_hash: vec![7; 32], ttl_s: 600, scope };
+    let writes = futures::future::join4(
+        call_with_retry(&svid, remove, |request| service.remove_cluster(request)),
+        call_with_retry(&svid, end, |request| service.end_admission(request)),
+        call_with_retry(&svid, add, |request| service.add_cluster(request)),
+        call_with_retry(&svid, token, |request| service.create_token(request)),
+    );
+    let restart_majority = async {
+        for server in [1, second] {
+            bench.restart(server, directory.join(server.to_string())).await;
+        }
+    };
+    let (codes, ()) = futures::future::join(writes, restart_majority).await;
+    assert_eq!(<[Code; 4]>::from(codes), [Code::PermissionDenied; 4]);
     bench.stop().await;
 }
 
