@@ -1,4 +1,7 @@
 //! The gRPC service for administrators.
+//!
+//! Invariant: every write is authenticated with `AdminService::authenticate_after_catch_up`. A command names its
+//! administrator but not the certificate, so the log accepts a revoked certificate's command once the name is added again.
 
 mod add_cluster;
 mod raise_version;
@@ -8,12 +11,13 @@ mod users;
 use super::{invalid, refused, unexpected};
 use crate::context::ServerContext;
 use crate::metrics::RpcKind;
+use crate::replication::writer::WriteError;
 use sealane_core::command::{self, Action, AdminAction};
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::reply::{RefusalCode, Reply};
 use sealane_core::state::{TokenScope, UserRole};
-use sealane_federation_consensus::error::MembershipChangeError;
+use sealane_federation_consensus::error::{MembershipChangeError, ReadIndexError};
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::Wire;
 use sealane_proto::convert::field;
@@ -28,6 +32,8 @@ use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+/// How long a server may take to catch up with the leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a membership change.
 pub(super) const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait before a quorum check, so that raft has reset its record of active peers. It is three election timeouts,
@@ -48,6 +54,26 @@ impl AdminService {
     #[must_use]
     pub fn new(serving: ServerContext) -> Self {
         AdminService { serving }
+    }
+
+    /// Authenticates an administrator against all committed revocations, which a lagging server may lack. Afterwards this
+    /// server's state has every write that was acknowledged before the request.
+    async fn authenticate_after_catch_up<T>(&self, request: &Request<T>) -> Result<ServiceAccount, Status> {
+        // Authenticate first too, so that other callers cannot make this server ask the leader.
+        self.serving.admin(request)?;
+        let caught_up = self.serving.replica.read_index(Instant::now() + CATCH_UP_TIMEOUT).await;
+        caught_up.map_err(|error| self.catch_up_error_status(&error))?;
+        self.serving.admin(request)
+    }
+
+    /// Names the cause of a failed catch-up, if it is a full disk or a missing leader.
+    fn catch_up_error_status(&self, error: &ReadIndexError) -> Status {
+        let raft = self.serving.replica.status().borrow().clone();
+        match error {
+            ReadIndexError::Expired if raft.disk_full.is_some() => WriteError::Full.into(),
+            ReadIndexError::Expired if raft.leader.is_none() => WriteError::NoLeader.into(),
+            _ => Status::unavailable(error.to_string()),
+        }
     }
 
     async fn command(
@@ -77,7 +103,7 @@ impl AdminService {
         &self,
         request: Request<pb::RemoveClusterRequest>,
     ) -> Result<pb::RemoveClusterReply, Status> {
-        let admin = self.serving.admin(&request)?;
+        let admin = self.authenticate_after_catch_up(&request).await?;
         let request = request.into_inner();
         let name: ClusterName = field::name(&request.name, "name").map_err(|e| invalid(&e))?;
         let action = AdminAction::RemoveCluster { name: name.clone() };
@@ -239,7 +265,7 @@ impl Admin for AdminService {
         &self,
         request: Request<pb::RemoveServerRequest>,
     ) -> Result<Response<pb::RemoveServerReply>, Status> {
-        let admin = self.serving.admin(&request)?;
+        let admin = self.authenticate_after_catch_up(&request).await?;
         let pb::RemoveServerRequest { key, id } = request.into_inner();
         match self.serving.leader_client()? {
             None => self.serving.remove_server(admin, ServerId(id)).await?,
@@ -255,11 +281,8 @@ impl Admin for AdminService {
         &self,
         request: Request<pb::RaiseVersionRequest>,
     ) -> Result<Response<pb::RaiseVersionReply>, Status> {
-        let admin = self.serving.admin(&request)?;
-        let version = self.serving.raise_version(admin.clone()).await;
-        let version = version.inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))?;
-        tracing::info!(%admin, version, "raised the command version");
-        Ok(Response::new(pb::RaiseVersionReply { version }))
+        let done = self.handle_raise_version(request).await;
+        done.map(Response::new).inspect_err(|_| self.serving.metrics.error(RpcKind::Admin))
     }
 
     async fn create_reader(
@@ -298,7 +321,7 @@ impl Admin for AdminService {
         &self,
         request: Request<pb::ConfirmLapsesRequest>,
     ) -> Result<Response<pb::ConfirmLapsesReply>, Status> {
-        let admin = self.serving.admin(&request)?;
+        let admin = self.authenticate_after_catch_up(&request).await?;
         tracing::info!(%admin, "an administrator confirmed that the silent clusters are down");
         let lapsed = match self.serving.leader_client()? {
             None => self.serving.confirm_lapses()?,

@@ -17,7 +17,7 @@ impl AdminService {
         &self,
         request: Request<pb::AddClusterRequest>,
     ) -> Result<pb::AddClusterReply, Status> {
-        let admin = self.serving.admin(&request)?;
+        let admin = self.authenticate_after_catch_up(&request).await?;
         let request = request.into_inner();
         let key = request.key.clone();
         let add = parse_add_cluster(request)?;
@@ -47,7 +47,7 @@ impl AdminService {
         &self,
         request: Request<pb::EndAdmissionRequest>,
     ) -> Result<pb::EndAdmissionReply, Status> {
-        let admin = self.serving.admin(&request)?;
+        let admin = self.authenticate_after_catch_up(&request).await?;
         let request = request.into_inner();
         let name: ClusterName = field::name(&request.name, "name").map_err(|e| invalid(&e))?;
         let action = AdminAction::EndAdmission { name: name.clone() };

@@ -1,25 +1,48 @@
 //! Raises the federation's command version once every server supports the next one.
 
+use super::AdminService;
 use crate::context::ServerContext;
 use crate::rpc::{refused, unexpected};
 use sealane_core::command::{Action, COMMAND_VERSION};
 use sealane_core::identity::{Principal, ServerId};
-use sealane_core::name::ServiceAccount;
 use sealane_core::reply::Reply;
+use sealane_proto::federation::v1 as pb;
 use sealane_proto::servers::v1 as peers;
 use sealane_proto::servers::v1::servers_client::ServersClient;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 /// Timeout for asking a server for its command version.
 const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl ServerContext {
+impl AdminService {
     /// Raises the federation's command version to the one that this server supports, if every other server supports it too.
-    /// Returns the resulting version.
-    pub(super) async fn raise_version(&self, admin: ServiceAccount) -> Result<u32, Status> {
+    pub(super) async fn handle_raise_version(
+        &self,
+        request: Request<pb::RaiseVersionRequest>,
+    ) -> Result<pb::RaiseVersionReply, Status> {
+        self.serving.admin(&request)?;
+        // Ask the servers before the catch-up, so that the error names a server that is down even without a leader.
+        self.serving.check_peer_command_versions().await?;
+        let admin = self.authenticate_after_catch_up(&request).await?;
+        let version = COMMAND_VERSION;
+        let principal = Some(Principal::Admin(admin.clone()));
+        match self.serving.writer.write(principal, Action::RaiseVersion { version }).await?.reply {
+            Reply::Done => {
+                tracing::info!(%admin, version, "raised the command version");
+                Ok(pb::RaiseVersionReply { version })
+            }
+            Reply::Refused(refusal) => Err(refused(&refusal)),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+impl ServerContext {
+    /// Checks that every other server supports this server's command version.
+    async fn check_peer_command_versions(&self) -> Result<(), Status> {
         let status = self.replica.status().borrow().clone();
         let recorded = self.replica.state().1.state.servers.keys().copied().collect::<BTreeSet<_>>();
         let others =
@@ -33,12 +56,7 @@ impl ServerContext {
                 )));
             }
         }
-        let action = Action::RaiseVersion { version: COMMAND_VERSION };
-        match self.writer.write(Some(Principal::Admin(admin)), action).await?.reply {
-            Reply::Done => Ok(COMMAND_VERSION),
-            Reply::Refused(refusal) => Err(refused(&refusal)),
-            _ => Err(unexpected()),
-        }
+        Ok(())
     }
 
     async fn fetch_command_version(&self, server: ServerId) -> Result<u32, Status> {

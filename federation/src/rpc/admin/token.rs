@@ -10,20 +10,17 @@ use sealane_core::state::{Cluster, NamespaceGrant, TokenScope};
 use sealane_proto::convert::field;
 use sealane_proto::federation::v1 as pb;
 use std::time::Duration;
-use tokio::time::Instant;
 use tonic::{Request, Status};
 
 /// Maximum TTL of a join token.
 const MAX_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Timeout for a linearizable read.
-const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl AdminService {
     pub(super) async fn handle_create_token(
         &self,
         request: Request<pb::CreateTokenRequest>,
     ) -> Result<pb::CreateTokenReply, Status> {
-        let admin = self.serving.admin(&request)?;
+        let admin = self.authenticate_after_catch_up(&request).await?;
         let request = request.into_inner();
         let ttl = Duration::from_secs(request.ttl_s);
         if ttl.is_zero() || ttl > MAX_TTL {
@@ -31,7 +28,7 @@ impl AdminService {
         }
         let hash = field::hash(&request.secret_hash, "secret_hash").map_err(|e| invalid(&e))?;
         let hash = self.serving.pki.lineage.token_key(hash);
-        let scope = self.scope(request.scope).await?;
+        let scope = self.scope(request.scope)?;
         // Start the join token's TTL at the replicated state's time if that is later than the clock: expiry is checked
         // against the state's time, which may be ahead of every server's clock.
         let now = self.serving.writer.clock().now().max(self.serving.state().meta.now);
@@ -55,16 +52,14 @@ impl AdminService {
         })
     }
 
-    async fn scope(&self, stated: Option<pb::create_token_request::Scope>) -> Result<TokenScope, Status> {
+    /// Call this after the catch-up: a lagging server may not know yet that the cluster is a member.
+    fn scope(&self, stated: Option<pb::create_token_request::Scope>) -> Result<TokenScope, Status> {
         use pb::create_token_request::Scope;
         let stated = match stated.ok_or_else(|| Status::invalid_argument("scope: is missing"))? {
             Scope::Server(_) => return Ok(TokenScope::Server { id: ServerId(0) }),
             Scope::Cluster(stated) => stated,
         };
         let name: ClusterName = field::name(&stated.name, "cluster.name").map_err(|e| invalid(&e))?;
-        // Do a linearizable read first: a lagging server may not know yet that the cluster is a member.
-        let read = self.serving.replica.read_index(Instant::now() + READ_INDEX_TIMEOUT).await;
-        read.map_err(|e| Status::unavailable(e.to_string()))?;
         let machine = self.serving.replica.state();
         match machine.1.state.cluster_named(&name) {
             Some(member) => readmission_scope(member, &stated),

@@ -16,15 +16,12 @@ use sealane_trust::clock;
 use sealane_trust::csr::Csr;
 use sealane_trust::issue::Validity;
 use std::time::Duration;
-use tokio::time::Instant;
 use tonic::{Request, Status};
 
 /// The minimum TTL of a user's certificate.
 const MIN_USER_TTL: Duration = Duration::from_secs(60);
 /// The maximum TTL of a reader's certificate that is issued while the log cannot be written. `sealane ui` asks for this.
 const MAX_UNRECORDED_TTL: Duration = Duration::from_secs(24 * 3600);
-/// How long a server may take to catch up with the leader.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether this server can write to the log now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,15 +132,6 @@ impl AdminService {
         let index = self.user_command(admin.clone(), &key, action).await?;
         tracing::info!(%admin, %user, "revoked a user");
         Ok(pb::RevokeUserReply { revision: Some(self.serving.writer.revision(index).to_wire()) })
-    }
-
-    /// Authenticates an administrator against all committed revocations, which a lagging server may lack.
-    async fn authenticate_after_catch_up<T>(&self, request: &Request<T>) -> Result<ServiceAccount, Status> {
-        // Authenticate first too, so that other callers cannot make this server ask the leader.
-        self.serving.admin(request)?;
-        let caught_up = self.serving.replica.read_index(Instant::now() + CATCH_UP_TIMEOUT).await;
-        caught_up.map_err(|error| Status::unavailable(error.to_string()))?;
-        self.serving.admin(request)
     }
 
     /// Runs an admin command that returns no data, and returns its log index.
