@@ -18,7 +18,7 @@ use kube::Client;
 use sealane_client::credentials::{Context as AdminContext, ServerAddress};
 use sealane_client::rest::StatusClient;
 use sealane_runtime::error_text::error_chain;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
@@ -56,7 +56,7 @@ pub async fn attend(args: AttendArgs) -> Result<()> {
             _ = terminate.recv() => return Ok(()),
             () = sleep(RECONCILE_INTERVAL) => {}
         }
-        let Some((context, version)) = context_if_leader(&args, &me).await else { continue };
+        let Some((context, version)) = context_if_leader(&args.admin, &me).await else { continue };
         match reconcile(&args, &client, &mut admissions, (&context, version)).await {
             Ok(()) => last_error = None,
             Err(error) => {
@@ -72,8 +72,8 @@ pub async fn attend(args: AttendArgs) -> Result<()> {
 
 /// The administrator's context and the active raft command format version, if this pod's server is the leader. A server that
 /// does not respond counts as not leading.
-async fn context_if_leader(args: &AttendArgs, me: &ServerPod) -> Option<(AdminContext, u32)> {
-    let context = AdminContext::load(&args.admin).ok()?.without_proxy();
+async fn context_if_leader(directory: &Path, me: &ServerPod) -> Option<(AdminContext, u32)> {
+    let context = AdminContext::load(directory).ok()?.without_proxy();
     let here = ServerAddress { grpc: me.address.clone(), status: me.status_address.clone() };
     let status = StatusClient::new(context.clone()).at(here).status().await.ok()?;
     (status.freshness.leader == Some(status.server)).then_some((context, status.command_version))

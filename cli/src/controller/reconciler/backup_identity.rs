@@ -113,16 +113,24 @@ async fn issue_identity(admin: &AdminContext, context: Vec<u8>) -> Result<Secret
 mod tests {
     use super::*;
     use crate::commands::users::revoke::{self, RevokeUserArgs};
+    use crate::controller::ServerPod;
+    use crate::controller::reconciler::context_if_leader;
     use sealane_client::output::OutputFormat;
-    use sealane_core::identity::Principal;
+    use sealane_core::identity::{Principal, ServerId};
     use sealane_federation::app::{self, RunningServer, ServerDirectory, ServerListeners};
     use sealane_federation::args::{AdvertisedAddresses, InitArgs};
     use sealane_federation::identity::root_lineage::RootKey;
     use std::path::Path;
+    use std::time::Duration;
     use tokio::net::TcpListener;
+    use tokio::time::{sleep, timeout};
 
-    /// Starts a federation of one server, and returns it with its administrator's context.
-    async fn start_server(directory: &Path) -> (RunningServer, AdminContext) {
+    fn generate_root() -> RootKey {
+        RootKey::generate(&"sealane.local".parse().unwrap()).unwrap()
+    }
+
+    /// Starts a federation of one server under this root, and returns it with its administrator's context.
+    async fn start_server(directory: &Path, root: &RootKey) -> (RunningServer, AdminContext) {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listeners = ServerListeners { grpc: bind().await, status: bind().await, metrics: bind().await };
         let [address, status_address] =
@@ -133,6 +141,8 @@ mod tests {
         app::init(InitArgs { dir: dir.clone(), addresses, trust_domain, admin_out: admin_out.clone() })
             .await
             .unwrap();
+        let server_pki = pki::ServerPki::create_under_root(&dir, root, ServerId(1)).unwrap();
+        server_pki.write_admin(&admin_out, &"root".parse().unwrap(), 0).unwrap();
         let server = app::start(ServerDirectory::load(&dir).unwrap(), listeners).await.unwrap();
         (server, AdminContext::load(&admin_out).unwrap().without_proxy())
     }
@@ -140,7 +150,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn identity_is_read_only_and_renewed_at_half_life_for_another_federation_or_if_revoked() {
         let directory = tempfile::tempdir().unwrap();
-        let (server, admin) = start_server(directory.path()).await;
+        let (server, admin) = start_server(directory.path(), &generate_root()).await;
         let (context, root, now) = (b"context".to_vec(), admin.roots(), clock::now());
         let data = issue_identity(&admin, context.clone()).await.unwrap();
         let names: Vec<&str> = data.keys().map(String::as_str).collect();
@@ -151,7 +161,7 @@ mod tests {
             !is_current(&data, &context, root, None, now.plus(46 * 86_400_000)),
             "half of its life is over"
         );
-        let other = RootKey::generate(admin.trust_domain()).unwrap();
+        let other = generate_root();
         assert!(!is_current(&data, &context, other.lineage().chain(), None, now));
         assert!(!is_current(&SecretData::new(), &context, root, None, now));
 
@@ -170,5 +180,35 @@ mod tests {
         let replaced = issue_identity(&admin, context.clone()).await.unwrap();
         assert_eq!((is_accepted(&data).await, is_accepted(&replaced).await), (false, true));
         server.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn new_identity_is_current_while_another_server_has_the_previous_root() {
+        let [old_dir, new_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let old_root = generate_root();
+        let new_root = old_root.rotate(clock::now()).unwrap();
+        // Two federations stand in for two servers of one, because the admin API checks only the certificates.
+        let (old_server, old_admin) = start_server(old_dir.path(), &old_root).await;
+        let (new_server, new_admin) = start_server(new_dir.path(), &new_root).await;
+        let admin_dir = new_dir.path().join("admin");
+        let servers = [old_admin.servers(), new_admin.servers()].concat();
+        AdminContext::write_file(&admin_dir, new_admin.federation(), new_admin.trust_domain(), servers)
+            .unwrap();
+        let ServerAddress { grpc, status } = new_admin.servers()[0].clone();
+        let me = ServerPod { pod: "server-1".to_owned(), address: grpc, status_address: status };
+        let elected = async {
+            loop {
+                match context_if_leader(&admin_dir, &me).await {
+                    Some((admin, _)) => break admin,
+                    None => sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        let admin = timeout(Duration::from_secs(20), elected).await.unwrap();
+
+        let data = issue_identity(&admin, b"context".to_vec()).await.unwrap();
+        assert!(is_current(&data, b"context", admin.roots(), None, clock::now()));
+        old_server.stop().await;
+        new_server.stop().await;
     }
 }
