@@ -72,10 +72,13 @@ pub async fn attend(args: AttendArgs) -> Result<()> {
 
 /// The administrator's context and the active raft command format version, if this pod's server is the leader. A server that
 /// does not respond counts as not leading.
+///
+/// The context lists only this pod's server. During a rollout of a new root, another server may sign under other roots than
+/// the context has, and the backup identity would be reissued in every round.
 async fn context_if_leader(directory: &Path, me: &ServerPod) -> Option<(AdminContext, u32)> {
-    let context = AdminContext::load(directory).ok()?.without_proxy();
-    let here = ServerAddress { grpc: me.address.clone(), status: me.status_address.clone() };
-    let status = StatusClient::new(context.clone()).at(here).status().await.ok()?;
+    let mut context = AdminContext::load(directory).ok()?.without_proxy();
+    context.replace_servers(ServerAddress { grpc: me.address.clone(), status: me.status_address.clone() });
+    let status = StatusClient::new(context.clone()).status().await.ok()?;
     (status.freshness.leader == Some(status.server)).then_some((context, status.command_version))
 }
 

@@ -33,7 +33,8 @@ const ROOTS_FILE: &str = "roots.pem";
 
 type SecretData = BTreeMap<String, ByteString>;
 
-/// Writes a new identity if the current one is missing, past half-life, revoked, or from another federation.
+/// Writes a new identity if the current one is missing, past half-life, revoked, or from another federation. `admin`
+/// must list only this pod's server, which is the leader.
 pub(super) async fn renew_if_needed(
     at: &ServerPodArgs,
     client: &Client,
@@ -62,9 +63,10 @@ pub(super) async fn renew_if_needed(
     Ok(())
 }
 
-/// The servers' record of the reader that makes backups.
+/// The leader's record of the reader that makes backups. It needs no read index: a stale record delays the renewal by one
+/// round, or causes one extra renewal.
 async fn fetch_record(admin: &AdminContext) -> Result<Option<UserRecord>> {
-    let users = list::fetch(admin, true).await.context("cannot list the readers")?.records;
+    let users = list::fetch(admin, false).await.context("cannot list the readers")?.records;
     Ok(users
         .into_iter()
         .find(|user| user.id.role == UserRole::Reader && user.id.name.as_str() == BACKUP_READER))
