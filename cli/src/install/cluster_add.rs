@@ -289,6 +289,11 @@ fn format_values(added: &JoinValues, dry_run: bool) -> String {
 mod tests {
     use super::*;
     use clap::Parser;
+    use sealane_client::credentials::ServerAddress;
+    use sealane_core::identity::ServerId;
+    use sealane_federation::identity::pki::ServerPki;
+    use sealane_federation::identity::root_lineage::RootKey;
+    use sealane_trust::clock;
 
     #[derive(Debug, Parser)]
     struct Line {
@@ -368,5 +373,32 @@ mod tests {
             "servers": ["[fd00::1]:7443", "b:7443"],
         });
         assert_eq!(parsed, serde_json::json!({ "join": join }));
+    }
+
+    #[test]
+    fn join_values_pin_the_newest_root_of_the_context() {
+        let (federation, domain) = (FederationId([7; 16]), TrustDomain::parse("fed.test").unwrap());
+        let hash = |root: &RootKey| RootHash::of(root.lineage().current());
+        let pin = |context_root: &RootKey, server_root: &RootKey| {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path();
+            let pki = ServerPki::create_under_root(path, context_root, ServerId(1)).unwrap();
+            pki.write_admin(path, &"root".parse().unwrap(), 0).unwrap();
+            let server = ServerAddress { grpc: "a:7443".to_owned(), status: "a:7444".to_owned() };
+            AdminContext::write_file(path, &federation.to_string(), &domain, vec![server]).unwrap();
+            let reply = AddClusterReply {
+                federation: federation.0.to_vec(),
+                root_hash: hash(server_root).0.to_vec(),
+                ..Default::default()
+            };
+            let values = join_values(&AdminContext::load(path).unwrap(), &"east".parse().unwrap(), reply);
+            values.ok().map(|values| values.root)
+        };
+        let previous = RootKey::generate(&domain).unwrap();
+        let current = previous.rotate(clock::now()).unwrap();
+        // During a rotation, the server's reply names the previous root.
+        assert_eq!(pin(&current, &previous), Some(hash(&current).to_string()));
+        assert_eq!(pin(&previous, &previous), Some(hash(&previous).to_string()));
+        assert_eq!(pin(&current, &RootKey::generate(&domain).unwrap()), None);
     }
 }
