@@ -152,7 +152,7 @@ async fn preview_from_status(context: &AdminContext, args: &AddArgs) -> Result<J
     let trust_domain =
         requested.or(existing).unwrap_or_else(|| format!("{cluster}.{}", context.trust_domain()));
     let servers = client.servers().await?.servers.into_iter().filter_map(|server| server.address).collect();
-    let root = RootHash::of(context.roots().first().context("roots.pem is empty")?).to_string();
+    let root = root_pin(context)?;
     Ok(JoinValues { cluster, federation: context.federation().to_owned(), root, servers, trust_domain })
 }
 
@@ -246,11 +246,11 @@ fn read(path: &Path, max_size: usize) -> Result<Vec<u8>> {
 /// Converts the servers' reply into the agent's join settings, and rejects a root or federation that the administrator's
 /// context does not trust.
 fn join_values(context: &AdminContext, name: &ClusterName, reply: AddClusterReply) -> Result<JoinValues> {
-    let root = RootHash(
+    let server_root = RootHash(
         reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?,
     );
     ensure!(
-        context.roots().iter().any(|known| RootHash::of(known) == root),
+        context.roots().iter().any(|known| RootHash::of(known) == server_root),
         "the server's root certificate is not in the context's roots.pem: the context belongs to another federation"
     );
     let federation = FederationId(
@@ -264,10 +264,16 @@ fn join_values(context: &AdminContext, name: &ClusterName, reply: AddClusterRepl
     Ok(JoinValues {
         cluster: name.to_string(),
         federation: federation.to_string(),
-        root: root.to_string(),
+        root: root_pin(context)?,
         servers: reply.servers,
         trust_domain: reply.trust_domain,
     })
+}
+
+/// The hash for `join.root`: that of the context's newest root. During a rotation the servers' reply names the previous root,
+/// which every context knows, but that pin stops working when the root is retired.
+fn root_pin(context: &AdminContext) -> Result<String> {
+    Ok(RootHash::of(context.roots().first().context("roots.pem is empty")?).to_string())
 }
 
 /// Formats the settings as values for the chart.
