@@ -1,14 +1,18 @@
-//! Tests HTML escaping on every page, and the map with few and many clusters.
+//! Tests HTML escaping on every page, the map with few and many clusters, and the list of too many services.
 
-use super::api_client::parse_response;
+use super::api_client::{MAX_LISTED_SERVICES, parse_response};
 use super::pages::{cluster, graph, history, overview, problems, service, services, trust, what_if};
 use super::*;
+use axum::Json;
+use axum::body::{Body, to_bytes};
+use axum::http::Uri;
 use maud::Markup;
 use sealane_api::{Clusters, OneCluster, OneService, Problems, Servers, Services, Traffic, Trust};
 use sealane_core::time::Millis;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use tower::ServiceExt;
 
 const NOW: Millis = Millis(1_795_261_234_567);
 const AT: &str = "2026-11-21T11:40:34Z";
@@ -239,4 +243,49 @@ fn backticks_in_messages_are_not_rendered_as_code() {
     let html = problems::render(&problems, &asked(&json!({})), NOW).into_string();
     assert_eq!((html.matches(name).count(), html.matches("<code").count()), (3, 1), "{html}");
     assert!(html.contains("<code class=\"command\">sealane status</code>"), "{html}");
+}
+
+/// A mock of the service list for a federation with more services than a page loads. Only a filter finds those in `zoo`.
+async fn truncated_service_list(uri: Uri) -> Json<Value> {
+    let service = |namespace: &str, name: &str, ready: u32| {
+        json!({"namespace": namespace, "name": name, "type": null, "ports": [], "conflicts": [], "importers": [],
+            "exports": [{"cluster": "east", "valid": true, "reason": null, "observed": 1, "endpoints": 1, "ready": ready,
+                "changed": "1.7"}]})
+    };
+    let limit = format!("limit={MAX_LISTED_SERVICES}");
+    let list = match uri.query().unwrap().strip_prefix(limit.as_str()).unwrap() {
+        "" => json!({"services": [service("bank", "pay", 1)], "continue": "bank/pay"}),
+        "&search=feed" => json!({"services": [service("zoo", "feed", 1)]}),
+        "&degraded=true" => json!({"services": [service("zoo", "gate", 0), service("zoo", "map", 0)]}),
+        filter if filter.starts_with("&namespace=zoo") && filter.contains("&name=feed") => {
+            json!({"services": [service("zoo", "feed", 1), service("zoo", "gate", 0)]})
+        }
+        filter => panic!("unexpected filter {filter}"),
+    };
+    Json(fresh(list))
+}
+
+#[tokio::test]
+async fn services_page_filters_through_the_api_when_the_list_is_truncated() {
+    let problems = ["zoo/feed", "zoo/gate"].map(|name| problem("service", name, ""));
+    let problems = fresh(json!({"problems": problems, "unanswered": []}));
+    let api = Router::new()
+        .route("/api/v1/services", get(truncated_service_list))
+        .route("/api/v1/problems", get(move || std::future::ready(Json(problems.clone()))));
+    let ui = router(Arc::new(|_: &Extensions| Some(Extensions::new())), api);
+    for (query, expected, is_truncated) in [
+        ("", vec!["bank/pay"], true),
+        ("?q=feed", vec!["zoo/feed"], false),
+        // `feed` has only a problem, `map` has only a degraded export, and `gate` has both.
+        ("?show=trouble", vec!["zoo/feed", "zoo/gate", "zoo/map"], false),
+    ] {
+        let request = axum::http::Request::get(format!("/ui/services{query}")).body(Body::empty()).unwrap();
+        let response = ui.clone().oneshot(request).await.unwrap();
+        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        let html = String::from_utf8_lossy(&body);
+        let links = html.split("href=\"/ui/services/").skip(1);
+        let listed: Vec<&str> = links.filter_map(|rest| rest.split('"').next()).collect();
+        assert_eq!(listed, expected, "{query}: {html}");
+        assert_eq!(html.contains("Use the filter to find the others."), is_truncated, "{query}");
+    }
 }
