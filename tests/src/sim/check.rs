@@ -3,6 +3,7 @@
 //! A property only observes events, and reports a violation as a message.
 
 mod acknowledged;
+mod admins;
 mod agreement;
 mod convergence;
 mod effects;
@@ -80,6 +81,7 @@ impl PropertySet {
             Box::new(leaders::OneLeaderATerm::default()),
             Box::new(votes::OneVoteATerm::default()),
             Box::new(soundness::StateIsSound),
+            Box::new(admins::LastAdminRemains),
         ])
     }
 

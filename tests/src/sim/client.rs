@@ -1,8 +1,8 @@
 //! Simulated clients. Each has one request in flight, retries it until it is answered, and remembers what was acknowledged.
 //!
 //! Agents write their catalog in sessions with sequence numbers, and resync in a new session like real ones. The
-//! administrator creates tokens with idempotency keys. The reader reads revisions, which must include all acknowledged
-//! writes.
+//! administrator creates tokens, and adds and revokes users, with idempotency keys. The reader reads revisions, which must
+//! include all acknowledged writes.
 
 use super::genesis;
 use super::machine::ClientOp;
@@ -12,13 +12,15 @@ use sealane_core::command::{Action, AdminAction, CatalogChange, admin_key};
 use sealane_core::identity::{ClusterId, InstanceId, Principal, SessionId};
 use sealane_core::model::endpoint::Endpoint;
 use sealane_core::model::service::{Export, InvalidExportReason};
-use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
-use sealane_core::reply::{CatalogError, Reply};
-use sealane_core::state::Hash;
+use sealane_core::name::{ClusterName, EndpointId, ServiceAccount, ServiceKey};
+use sealane_core::reply::{CatalogError, RefusalCode, Reply};
+use sealane_core::state::{Hash, UserCertificate, UserId, UserRole};
 use sealane_core::time::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SERVICES: [&str; 3] = ["shop/cart", "shop/till", "bank/vault"];
+/// The share of the administrator's commands that add or revoke a user.
+const USER_COMMAND_PERMILLE: u64 = 400;
 
 /// The exports that an agent wants to publish.
 pub(super) type DesiredCatalog = BTreeMap<ServiceKey, (Millis, BTreeMap<EndpointId, Endpoint>)>;
@@ -119,6 +121,49 @@ pub(super) fn all(random: &mut SimRng) -> Vec<SimClient> {
     roles.into_iter().map(new).collect()
 }
 
+fn token_command(random: &mut SimRng, number: u64) -> anyhow::Result<(Principal, AdminAction)> {
+    let hash = [random.bytes16(); 2].concat();
+    let hash: Hash = hash.try_into().ok().context("twice sixteen bytes are a hash")?;
+    let scope = genesis::token_scope(number)?;
+    Ok((genesis::admin()?, AdminAction::CreateToken { hash, scope, expires: genesis::FAR_FUTURE }))
+}
+
+/// Adds or revokes a random user as a random administrator, who may be revoked or may be that user.
+fn user_command(random: &mut SimRng, number: u64) -> anyhow::Result<(Principal, AdminAction)> {
+    let by = ServiceAccount::parse(random.pick(&genesis::REVOCABLE_ADMINS))?;
+    let name = ServiceAccount::parse(random.pick(&genesis::REVOCABLE_ADMINS))?;
+    let role = if random.permille(800) { UserRole::Admin } else { UserRole::Reader };
+    let user = UserId { role, name };
+    let certificate = UserCertificate { generation: u32::try_from(number)?, not_after: genesis::FAR_FUTURE };
+    let action = match random.permille(500) {
+        true => AdminAction::AddUser { user, certificate },
+        false => AdminAction::RevokeUser { user, below: None },
+    };
+    Ok((Principal::Admin(by), action))
+}
+
+/// Whether the request adds or revokes a user, and the reply is valid for it.
+fn is_valid_user_reply(body: &RequestBody, reply: &Reply) -> bool {
+    let RequestBody::Command(Some(by), Action::Admin { action, .. }) = body else { return false };
+    let expected_refusal = match action {
+        // The certificate's generation may be revoked already.
+        AdminAction::AddUser { .. } => Some(RefusalCode::Expired),
+        AdminAction::RevokeUser { user, .. } if UserId::of(by).as_ref() == Some(user) => {
+            Some(RefusalCode::Invalid)
+        }
+        AdminAction::RevokeUser { .. } => None,
+        _ => return false,
+    };
+    match reply {
+        Reply::Done => true,
+        // `Forbidden` means that the acting administrator is revoked.
+        Reply::Refused(refusal) => {
+            refusal.code == RefusalCode::Forbidden || Some(refusal.code) == expected_refusal
+        }
+        _ => false,
+    }
+}
+
 impl SimClient {
     /// Starts a new request.
     pub(super) fn begin(&mut self, now: u64) -> anyhow::Result<()> {
@@ -128,11 +173,11 @@ impl SimClient {
                 let bytes = self.random.bytes16();
                 let unique = bytes.first_chunk().context("sixteen bytes hold ten")?;
                 let key = admin_key(Millis(1_000 + now / 1000), *unique);
-                let hash = [self.random.bytes16(); 2].concat();
-                let hash: Hash = hash.try_into().ok().context("twice sixteen bytes are a hash")?;
-                let scope = genesis::token_scope(self.numbers)?;
-                let action = AdminAction::CreateToken { hash, scope, expires: genesis::FAR_FUTURE };
-                RequestBody::Command(Some(genesis::admin()?), Action::Admin { key, action })
+                let (principal, action) = match self.random.permille(USER_COMMAND_PERMILLE) {
+                    true => user_command(&mut self.random, self.numbers)?,
+                    false => token_command(&mut self.random, self.numbers)?,
+                };
+                RequestBody::Command(Some(principal), Action::Admin { key, action })
             }
             ClientRole::Reader => RequestBody::Read,
         };
@@ -201,6 +246,11 @@ impl ClientRole {
                 {
                     made.insert(*hash);
                 }
+                ClientReaction::Done(index)
+            }
+            (ClientRole::Admin(_), ClientOp::Admin(_), reply)
+                if is_valid_user_reply(&pending.body, reply) =>
+            {
                 ClientReaction::Done(index)
             }
             (_, op, reply) => ClientReaction::Violation(format!("{op:?} is answered {reply:?}")),

@@ -11,6 +11,8 @@ use sealane_core::time::Millis;
 pub(super) const FEDERATION: FederationId = FederationId([7; 16]);
 /// The names of the member clusters.
 pub(super) const CLUSTERS: [&str; 3] = ["east", "west", "edge"];
+/// The administrators who add and revoke each other. The one who creates tokens is not among them.
+pub(super) const REVOCABLE_ADMINS: [&str; 3] = ["bob", "eve", "zoe"];
 /// A time after the end of every simulation run.
 pub(super) const FAR_FUTURE: Millis = Millis(1 << 40);
 
@@ -64,7 +66,7 @@ pub(super) fn state() -> anyhow::Result<State> {
     let mut index = 0;
     let mut run = |principal: Option<Principal>, action: Action| -> anyhow::Result<()> {
         index += 1;
-        let command = Command { min_version: 1, at: Millis(index), principal, action };
+        let command = Command { min_version: action.version(), at: Millis(index), principal, action };
         state.apply(index, &command)?;
         Ok(())
     };

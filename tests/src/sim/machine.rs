@@ -1,10 +1,10 @@
 //! Wraps the state machine for the simulator: records each applied command, and keeps an incremental hash of the state.
 
 use super::trace::{digest, mix};
-use sealane_core::command::{Action, AdminAction, Command};
+use sealane_core::command::{Action, Command};
 use sealane_core::identity::SessionId;
 use sealane_core::reply::Reply;
-use sealane_core::state::State;
+use sealane_core::state::{State, UserRole};
 use sealane_federation::replication::state_machine::FederationMachine;
 use sealane_federation_consensus::state_machine::{
     AppliedCommand, FatalReplicaError, KeyValueRecord, LazyValue, StateMachine,
@@ -28,7 +28,7 @@ pub(super) enum ClientOp {
     Open(SessionId),
     /// An admin command, identified by its idempotency key.
     Admin([u8; 16]),
-    /// A command that is not a catalog write, a session opening or a token creation.
+    /// A command that is not a catalog write, a session opening or an admin command.
     Other,
 }
 
@@ -38,7 +38,7 @@ impl ClientOp {
         match action {
             Action::Catalog { session, sequence, .. } => ClientOp::Write(*session, *sequence),
             Action::OpenSession { session, .. } => ClientOp::Open(*session),
-            Action::Admin { key, action: AdminAction::CreateToken { .. } } => ClientOp::Admin(*key),
+            Action::Admin { key, .. } => ClientOp::Admin(*key),
             _ => ClientOp::Other,
         }
     }
@@ -55,6 +55,8 @@ pub(super) struct JournalEntry {
     pub(super) effect: bool,
     /// The hash of the state after the command.
     pub(super) hash: u64,
+    /// The number of revoked administrators after the command.
+    pub(super) revoked_admins: usize,
     /// The invariant violations that the domain's checker found.
     pub(super) violations: Vec<String>,
 }
@@ -134,6 +136,10 @@ fn check_invariants(state: &State) -> Vec<String> {
     sealane_core::diagnostics::invariants::check(state).iter().map(ToString::to_string).collect()
 }
 
+fn count_revoked_admins(state: &State) -> usize {
+    state.users.values().filter(|user| user.id.role == UserRole::Admin && user.certificate.is_none()).count()
+}
+
 impl StateMachine for ObservedMachine {
     type Reply = Reply;
 
@@ -162,6 +168,7 @@ impl StateMachine for ObservedMachine {
             digest: digest(command),
             effect,
             hash: tracker.sum,
+            revoked_admins: count_revoked_admins(&self.machine.state),
             violations,
         });
         Ok(applied)

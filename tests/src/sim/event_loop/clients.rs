@@ -61,7 +61,8 @@ impl Simulation {
         let Some(server) = self.servers.get_mut(&id) else { return };
         let server_reply = match body {
             RequestBody::Command(principal, action) => {
-                server.propose(ticket, Command { min_version: 1, at, principal, action }.encode())
+                let command = Command { min_version: action.version(), at, principal, action };
+                server.propose(ticket, command.encode())
             }
             RequestBody::Read => {
                 server.read(ticket);
