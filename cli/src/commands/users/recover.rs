@@ -12,10 +12,11 @@ use sealane_client::output::OutputFormat;
 use sealane_core::state::{ROOT_KEY_ADMIN, UserRole};
 use sealane_federation::app::ServerDirectory;
 use sealane_federation::identity::pki::{self, MAX_PEM_FILE_BYTES};
-use sealane_runtime::{file, key_file};
-use sealane_trust::issue::{CertificateAuthority, Validity};
+use sealane_federation::identity::root_lineage::RootKey;
+use sealane_runtime::file;
+use sealane_trust::clock;
+use sealane_trust::issue::Validity;
 use sealane_trust::key::PrivateKey;
-use sealane_trust::{clock, pem};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -52,9 +53,10 @@ pub struct RecoverAdminArgs {
 pub async fn run(args: &RecoverAdminArgs, format: OutputFormat) -> Result<()> {
     let server = ServerDirectory::load(&args.dir)?.identity;
     let validity = Validity::starting(clock::now(), ROOT_KEY_CERT_TTL);
+    let root = load_root(args)?;
     // The leaf expires with its issuer.
     let issuer =
-        load_root(args)?.intermediate(PrivateKey::generate()?, "Sealane root key holder", validity)?;
+        root.authority().intermediate(PrivateKey::generate()?, "Sealane root key holder", validity)?;
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
     pki::write_admin(&issuer, directory.path(), &ROOT_KEY_ADMIN.parse()?)?;
     let address = ServerAddress { grpc: server.address, status: server.status_address };
@@ -65,7 +67,7 @@ pub async fn run(args: &RecoverAdminArgs, format: OutputFormat) -> Result<()> {
     create::run(ServerAccess::Direct(&context), UserRole::Admin, &args.create, format).await
 }
 
-fn load_root(args: &RecoverAdminArgs) -> Result<CertificateAuthority> {
+fn load_root(args: &RecoverAdminArgs) -> Result<RootKey> {
     let default = args.dir.join("pki/root.key");
     ensure!(
         args.root_key.is_some() || default.exists(),
@@ -74,8 +76,8 @@ fn load_root(args: &RecoverAdminArgs) -> Result<CertificateAuthority> {
         default.display()
     );
     let path = args.root_key.as_ref().unwrap_or(&default);
-    let roots = pem::certificates(&file::read(&args.dir.join("pki/root.pem"), MAX_PEM_FILE_BYTES)?)?;
-    CertificateAuthority::new(roots, key_file::read(path)?).with_context(|| {
+    let key = file::read_private(path, MAX_PEM_FILE_BYTES)?;
+    RootKey::new(pki::read_lineage(&args.dir)?, &key).with_context(|| {
         format!("{} is not the root key of the federation in {}", path.display(), args.dir.display())
     })
 }
