@@ -282,7 +282,7 @@ impl Bootstrapper {
         let validity = Validity::starting(clock::now(), pki::ADMIN_CERT_TTL);
         let root = record.root.authority();
         let issuer = root.intermediate(PrivateKey::generate()?, "Sealane administrators", validity)?;
-        pki::write_admin(&issuer, out, &ServiceAccount::parse("kubernetes")?)?;
+        pki::write_admin(&issuer, out, &ServiceAccount::parse("kubernetes")?, 0)?;
         let (federation, trust_domain) = (record.federation.to_string(), root.trust_domain());
         AdminContext::write_file(out, &federation, trust_domain, self.args.at.server_addresses())
     }

@@ -286,7 +286,7 @@ impl ServerPki {
     /// # Errors
     /// Fails if a file cannot be written.
     pub fn write_admin(&self, out: &Path, name: &ServiceAccount, generation: u32) -> Result<(), PkiError> {
-        write_admin_with_generation(&self.issuer, out, name, generation)
+        write_admin(&self.issuer, out, name, generation)
     }
 
     /// Renews an administrator's certificate after half of its lifetime or a change of the roots, in a directory made by
@@ -363,11 +363,7 @@ fn lineage_error(path: &Path) -> impl FnOnce(LineageError) -> PkiError {
 ///
 /// # Errors
 /// Fails if the issuer has expired, or a file cannot be written.
-pub fn write_admin(issuer: &CertificateAuthority, out: &Path, name: &ServiceAccount) -> Result<(), PkiError> {
-    write_admin_with_generation(issuer, out, name, 0)
-}
-
-fn write_admin_with_generation(
+pub fn write_admin(
     issuer: &CertificateAuthority,
     out: &Path,
     name: &ServiceAccount,
@@ -546,7 +542,7 @@ mod tests {
         let pki = ServerPki::create(dir.path(), &domain(), ServerId(1)).unwrap();
         let name = ServiceAccount::parse("kubernetes").unwrap();
         // Issue the administrator's certificate from the root CA, as `sealane kubernetes enter` does.
-        write_admin(pki.root.as_ref().unwrap(), out.path(), &name).unwrap();
+        write_admin(pki.root.as_ref().unwrap(), out.path(), &name, 0).unwrap();
         let read = || {
             let certificates = read_certificates(&out.path().join("identity.pem")).unwrap();
             TlsIdentity::new(certificates, &read_key(&out.path().join("identity.key")).unwrap())

@@ -58,7 +58,7 @@ pub async fn run(args: &RecoverAdminArgs, format: OutputFormat) -> Result<()> {
     let issuer =
         root.authority().intermediate(PrivateKey::generate()?, "Sealane root key holder", validity)?;
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
-    pki::write_admin(&issuer, directory.path(), &ROOT_KEY_ADMIN.parse()?)?;
+    pki::write_admin(&issuer, directory.path(), &ROOT_KEY_ADMIN.parse()?, 0)?;
     let address = ServerAddress { grpc: server.address, status: server.status_address };
     let federation = server.federation.to_string();
     AdminContext::write_file(directory.path(), &federation, &server.trust_domain, vec![address])?;
