@@ -144,19 +144,11 @@ impl RootsOutput {
 /// Fails if the step is refused, or a file or the Secret cannot be read or written.
 pub async fn run(command: FederationRootCommand, format: OutputFormat) -> Result<()> {
     let done = match command {
-        FederationRootCommand::Rotate { at, now: false } => {
-            let restart = "restart the servers one at a time";
-            at.update(|_, key| Ok(key?.rotate(clock::now())?), restart).await?
-        }
-        FederationRootCommand::Rotate { at, now: true } => {
-            let restart =
-                "restart all servers at once, and run `sealane federation-root rejoin` for every agent";
-            at.update(|lineage, _| Ok(lineage.revoke(clock::now())?), restart).await?
-        }
+        FederationRootCommand::Rotate { at, now: false } => at.update(RootStep::Rotate).await?,
+        FederationRootCommand::Rotate { at, now: true } => at.update(RootStep::Revoke).await?,
         FederationRootCommand::Retire { at, force } => {
             let overlap = if force { Duration::ZERO } else { MIN_OVERLAP_PERIOD };
-            let restart = "restart the servers one at a time";
-            at.update(|_, key| Ok(key?.retire(clock::now(), overlap)?), restart).await?
+            at.update(RootStep::Retire { overlap }).await?
         }
         FederationRootCommand::Install { dir, root_key } => {
             let root = read_root_key(&root_key)?;
@@ -181,17 +173,40 @@ pub async fn run(command: FederationRootCommand, format: OutputFormat) -> Result
     })
 }
 
+/// A change of the federation's root.
+#[derive(Debug, Clone, Copy)]
+enum RootStep {
+    Rotate,
+    Revoke,
+    Retire { overlap: Duration },
+}
+
+impl RootStep {
+    fn apply(self, root: &RootKey) -> Result<RootKey> {
+        Ok(match self {
+            RootStep::Rotate => root.rotate(clock::now())?,
+            RootStep::Revoke => root.lineage().revoke(clock::now())?,
+            RootStep::Retire { overlap } => root.retire(clock::now(), overlap)?,
+        })
+    }
+
+    fn restart_instruction(self) -> &'static str {
+        match self {
+            RootStep::Rotate | RootStep::Retire { .. } => "restart the servers one at a time",
+            RootStep::Revoke => {
+                "restart all servers at once, and run `sealane federation-root rejoin` for every agent"
+            }
+        }
+    }
+}
+
 impl RootLocationArgs {
-    /// Stores the result of a step. The step gets the lineage, and the key if it can be read.
-    async fn update(
-        &self,
-        step: impl FnOnce(&RootLineage, Result<RootKey>) -> Result<RootKey>,
-        restart: &str,
-    ) -> Result<RootsOutput> {
+    /// Applies a step to the root, and stores the result.
+    async fn update(&self, step: RootStep) -> Result<RootsOutput> {
+        let restart = step.restart_instruction();
         if let Some(secret) = &self.secret {
             let client = self.cluster.client().await?;
-            let step = |root: RootKey| step(&root.lineage().clone(), Ok(root));
-            let next = update_root(client, &self.namespace, secret, step).await?;
+            let next = update_root(client, &self.namespace, secret, |root| step.apply(&root)).await?;
             return Ok(RootsOutput::of(
                 next.lineage(),
                 format!("copy the Secret {secret} again, then {restart}"),
@@ -202,8 +217,14 @@ impl RootLocationArgs {
         };
         ensure!(!file::exists(out)?, "{} exists: install it, or choose another file", out.display());
         ServerDirectory::load(dir)?;
-        let key = pki::read_root_key(dir).context("run this command on the server that has the root key");
-        let next = step(&pki::read_lineage(dir)?, key)?;
+        let next = match step {
+            // A revocation needs no key, because the key may be lost.
+            RootStep::Revoke => pki::read_lineage(dir)?.revoke(clock::now())?,
+            RootStep::Rotate | RootStep::Retire { .. } => {
+                let root = pki::read_root_key(dir);
+                step.apply(&root.context("run this command on the server that has the root key")?)?
+            }
+        };
         file::write(out, next.to_pem().as_bytes(), FileAccess::Private)?;
         let install = format!("run `sealane federation-root install` with {} on every server", out.display());
         Ok(RootsOutput::of(next.lineage(), format!("{install}, then {restart}")))
