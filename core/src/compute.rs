@@ -33,6 +33,7 @@ use crate::model::service::{FailoverPriority, TrafficPolicy};
 use crate::name::{ClusterName, ServiceKey};
 use crate::state::{Cluster, State};
 use crate::view::{Standing, View, ViewItem, ViewKey};
+use import_relation::importers_of;
 use reachability::{ClientGroup, access};
 use report::{NotImportedReason, ServiceReport, ViewExplanation};
 use std::cell::RefCell;
@@ -71,7 +72,9 @@ impl<'a> ViewComputation<'a> {
     /// The whole view of a cluster. Empty for a non-member.
     #[must_use]
     pub fn view(&self, cluster: ClusterId) -> View {
-        let items = self.keys(cluster).into_iter();
+        let keys = self.keys(cluster);
+        self.cache_relations(cluster, &keys);
+        let items = keys.into_iter();
         View { items: items.filter_map(|key| Some((key.clone(), self.item(cluster, &key)?))).collect() }
     }
 
@@ -164,6 +167,25 @@ impl<'a> ViewComputation<'a> {
         let exports = self.state.services_of(cluster).cloned().map(ViewKey::Export);
         let peers = self.state.by_name.keys().cloned().map(ViewKey::Peer);
         imports.chain(exports).chain(peers).collect()
+    }
+
+    /// Caches that a cluster has no import relation with most others. It is far cheaper than asking about each.
+    fn cache_relations(&self, cluster: ClusterId, keys: &BTreeSet<ViewKey>) {
+        let importers: BTreeSet<ClusterId> =
+            importers_of(self.state, cluster).map(|importer| importer.id).collect();
+        let mut may_export = BTreeSet::new();
+        for key in keys {
+            if let ViewKey::Import(service) = key {
+                may_export.extend(self.state.shards_of(service).map(|(exporter, _)| exporter));
+            }
+        }
+        let mut relations = self.relations.borrow_mut();
+        for other in self.state.clusters.keys() {
+            relations.insert((*other, cluster), importers.contains(other));
+            if !may_export.contains(other) {
+                relations.insert((cluster, *other), false);
+            }
+        }
     }
 
     /// A cluster's standing (live, suspect or withdrawn), cached for this computation.

@@ -2,6 +2,9 @@
 //!
 //! Names are shared strings and cheap to clone, because views and the state hold the same name many times.
 
+mod intern;
+
+use intern::intern;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, LazyLock};
@@ -55,7 +58,7 @@ macro_rules! name {
             /// Fails if the text breaks this name type's rule. The error states the rule.
             pub fn parse(s: &str) -> Result<Self, NameError> {
                 let check: fn(&str) -> bool = $check;
-                if check(s) { Ok($name(s.into())) } else { Err(NameError::new($kind, s, $rule)) }
+                if check(s) { Ok($name(intern(s))) } else { Err(NameError::new($kind, s, $rule)) }
             }
 
             /// The name as text.

@@ -11,7 +11,7 @@ use crate::model::trust_bundle::Bundle;
 use crate::name::{ClusterName, ClusterUid, Namespace, NetworkName, ServiceAccount, ServiceKey, TrustDomain};
 use crate::time::{Millis, Revision};
 use imbl::{OrdMap, OrdSet};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 mod admission;
@@ -242,7 +242,7 @@ pub struct Cluster {
     /// The namespaces that exist in the cluster and that it imports into.
     pub interest: Arc<BTreeSet<Namespace>>,
     /// The cluster's lane reports since its agent started: its health check results for the clusters that it probes.
-    pub lanes: BTreeMap<ClusterId, Lane>,
+    pub lanes: OrdMap<ClusterId, Lane>,
 }
 
 /// The certificate that a cluster's agent holds.

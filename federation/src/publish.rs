@@ -177,12 +177,15 @@ impl ViewPublisher {
         self.lock().apply_update(to, update);
     }
 
-    /// Runs `advance` on a blocking thread.
-    pub async fn advance_async(&self, to: FederationMachine) {
-        if to.revision() <= self.head() {
+    /// Publishes the state that `latest` returns, on a blocking thread.
+    ///
+    /// `latest` is called after the wait for the permit. The journal may no longer tell an older state's changes from later
+    /// ones, and then every view is computed in full.
+    pub async fn advance_async(&self, latest: impl Fn() -> FederationMachine + Send + 'static) {
+        if latest().revision() <= self.head() {
             return;
         }
-        if let Err(error) = self.run_blocking(move |publisher| publisher.advance(to)).await {
+        if let Err(error) = self.run_blocking(move |publisher| publisher.advance(latest())).await {
             tracing::error!(%error, "cannot compute the views of a new state: this is a bug in Sealane, please report it");
         }
     }
@@ -245,18 +248,21 @@ impl ViewPublisher {
         self.join(cluster).ok_or(NotMemberError)
     }
 
-    /// Runs `watch` on a blocking thread.
+    /// Publishes the state that `latest` returns, and runs `watch`, on a blocking thread. So the watched views keep advancing
+    /// while hundreds of agents connect.
     ///
     /// # Errors
     /// Fails if the computation panicked.
     pub async fn watch_async(
         &self,
         cluster: ClusterId,
+        latest: impl Fn() -> FederationMachine + Send + 'static,
     ) -> Result<Result<ViewSubscription, NotMemberError>, JoinError> {
-        match self.join(cluster) {
-            Some(watcher) => Ok(Ok(watcher)),
-            None => self.run_blocking(move |publisher| publisher.watch(cluster)).await,
-        }
+        let watching = self.run_blocking(move |publisher| {
+            publisher.advance(latest());
+            publisher.watch(cluster)
+        });
+        watching.await
     }
 
     /// Adds a watcher to a cluster's view if that view is already computed.
@@ -273,13 +279,21 @@ impl ViewPublisher {
     pub async fn follow(self, replica: Replica<FederationMachine>, stop: CancellationToken) {
         let mut applied = replica.applied();
         loop {
-            self.advance_async(replica.state().1.clone()).await;
+            self.advance_async(latest_state(&replica)).await;
             tokio::select! {
                 () = stop.cancelled() => return,
                 moved = applied.changed() => if moved.is_err() { return },
             }
         }
     }
+}
+
+/// A function that returns the replica's state at the time of the call.
+pub(crate) fn latest_state(
+    replica: &Replica<FederationMachine>,
+) -> impl Fn() -> FederationMachine + Send + use<> {
+    let replica = replica.clone();
+    move || replica.state().1.clone()
 }
 
 /// The changes to apply to the watched clusters' views to bring them up to a newer replicated state.
@@ -337,8 +351,9 @@ impl PublisherState {
     /// Drops the stored views of removed clusters, and those that have had no watchers for too long.
     fn drop_idle_channels(&mut self, to: &FederationMachine) {
         let now = Instant::now();
+        let has_same_members = to.state.by_name.ptr_eq(&self.head.state.by_name);
         self.channels.retain(|cluster, entry| {
-            to.state.clusters.contains_key(cluster)
+            (has_same_members || to.state.clusters.contains_key(cluster))
                 && entry.idle.is_none_or(|since| now.saturating_duration_since(since) <= IDLE_CHANNEL_TTL)
         });
     }

@@ -621,7 +621,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
         probes: Arc::new(location.3),
         bundle: rest.0.map(Arc::new),
         interest: Arc::new(rest.1),
-        lanes: rest.2,
+        lanes: rest.2.into_iter().collect(),
     })
 }
 

@@ -506,7 +506,7 @@ impl ClusterIndex {
         touched.policies = is_relabelled && !self.policies.is_empty();
         touched.merge(self.forget_pod(&key));
         let (ips, host_network) = (pod.ips.clone(), pod.host_network);
-        let key = self.pods.insert(key, pod);
+        self.pods.insert(key.clone(), pod);
         for ip in ips.iter().filter(|_| !host_network) {
             // A sorted list, because an address has one pod as a rule, and a set would allocate room for eleven.
             let pods = self.pods_at.entry(*ip).or_insert_with(|| Vec::with_capacity(1));

@@ -12,7 +12,8 @@ use crate::state::{
     RecordKey, State, TokenConsumption, TokenScope,
 };
 use crate::time::Millis;
-use std::collections::{BTreeMap, BTreeSet};
+use imbl::OrdMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(super) fn join(
@@ -163,7 +164,7 @@ pub(super) fn add_cluster(
         gateways: Arc::default(),
         probes: Arc::default(),
         interest: Arc::new(BTreeSet::new()),
-        lanes: BTreeMap::new(),
+        lanes: OrdMap::new(),
     });
     draft.events.fact(id, ClusterFact::Membership);
     (id, generation)

@@ -226,7 +226,7 @@ impl<'a> ExposedPorts<'a> {
             locality: effective_locality(&endpoint.locality, locality),
             spiffe_id: endpoint.spiffe_id.clone(),
             inbound_port: endpoint.inbound_port,
-            hostname: endpoint.hostname.clone(),
+            hostname: endpoint.hostname.as_deref().cloned(),
             stray: strict && endpoint.stray,
         }
     }
@@ -418,7 +418,8 @@ impl<'a> GatewayBackends<'a> {
         let dashed = |endpoint: &StoredEndpoint| {
             Hostname::parse(&endpoint.address.to_string().replace(['.', ':'], "-")).ok()
         };
-        let name = |endpoint: &StoredEndpoint| endpoint.hostname.clone().or_else(|| dashed(endpoint));
+        let name =
+            |endpoint: &StoredEndpoint| endpoint.hostname.as_deref().cloned().or_else(|| dashed(endpoint));
         self.endpoints.iter().map(|endpoint| (endpoint.id.clone(), name(endpoint))).collect()
     }
 }

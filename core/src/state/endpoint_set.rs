@@ -1,6 +1,6 @@
 //! The endpoints of one shard, stored compactly: they make up most of a server's memory.
 //!
-//! The pods of a Service differ in little more than their ID and address. So an endpoint takes 64 bytes, and points to the
+//! The pods of a Service differ in little more than their ID and address. So an endpoint takes 56 bytes, and points to the
 //! attributes that it shares with the others.
 //!
 //! Invariant: the endpoints are sorted by ID, and equal attributes are stored once.
@@ -41,8 +41,8 @@ pub struct StoredEndpoint {
     pub draining: bool,
     /// See [`Endpoint::stray`].
     pub stray: bool,
-    /// See [`Endpoint::hostname`].
-    pub hostname: Option<Hostname>,
+    /// See [`Endpoint::hostname`]. Few endpoints have one, and this pointer takes half the room.
+    pub hostname: Option<Arc<Hostname>>,
     /// The other fields.
     pub attributes: Arc<EndpointAttributes>,
 }
@@ -96,6 +96,7 @@ impl From<Endpoint> for StoredEndpoint {
             stray,
         } = endpoint;
         let attributes = EndpointAttributes { locality, inbound_port, network, spiffe_id, ports };
+        let hostname = hostname.map(Arc::new);
         StoredEndpoint { id, address, ready, draining, stray, hostname, attributes: Arc::new(attributes) }
     }
 }
@@ -111,7 +112,7 @@ impl From<&StoredEndpoint> for Endpoint {
             locality: stored.locality.clone(),
             spiffe_id: stored.spiffe_id.clone(),
             inbound_port: stored.inbound_port,
-            hostname: stored.hostname.clone(),
+            hostname: stored.hostname.as_deref().cloned(),
             network: stored.network.clone(),
             stray: stored.stray,
         }
@@ -213,7 +214,7 @@ mod tests {
         let [a, b] = &set.groups()[..] else { panic!("{set:?}") };
         assert_eq!((a.len(), b.len()), (1, 2));
         assert!(Arc::ptr_eq(&b[0].attributes, &b[1].attributes) && Arc::ptr_eq(&a[0].ports, &b[0].ports));
-        assert!(size_of::<StoredEndpoint>() <= 64);
+        assert!(size_of::<StoredEndpoint>() <= 56);
     }
 
     #[test]

@@ -370,12 +370,10 @@ async fn renew_admin_loop(pki: Arc<ServerPki>, context: PathBuf) {
 /// Keeps the listeners' certificate revocation check in sync with the membership. The check closes the connections of
 /// removed clusters and servers, and of revoked administrators and readers.
 async fn update_revocations_loop(serving: ServerContext, revocations: Revocations) {
-    // Detect membership changes by comparing the numbers of clusters, servers and tokens, and the next ids to assign. Every
-    // change alters at least one of them, because ids are never reused.
+    // Every change of the members alters one of these, because ids are never reused. Unchanged maps compare by pointer.
     let shape = |s: &State| {
-        let used = s.tokens.values().filter(|t| t.consumed.is_some()).count();
         let next = (s.meta.next_cluster, s.meta.next_server);
-        (s.clusters.len(), s.servers.len(), next, s.tokens.len(), used, s.users.clone())
+        (s.clusters.len(), s.servers.len(), next, s.tokens.clone(), s.users.clone())
     };
     let mut applied = serving.replica.applied();
     let mut previous = None;

@@ -180,8 +180,8 @@ fn waiting_for_a_computation_holds_no_thread() {
     let computing = bench.publisher.lock_encodings();
     let begun = runtime.block_on(async {
         let begin = |n| {
-            let publisher = bench.publisher.clone();
-            tokio::spawn(async move { publisher.watch_async(ClusterId(n)).await })
+            let (publisher, machine) = (bench.publisher.clone(), bench.machine.clone());
+            tokio::spawn(async move { publisher.watch_async(ClusterId(n), move || machine.clone()).await })
         };
         let begun: Vec<_> = (1..=8).map(begin).collect();
         tokio::task::yield_now().await;
@@ -264,4 +264,21 @@ fn resume_from_skipped_revision_is_refused() {
     assert_eq!(watcher.resume(between).unwrap(), Err(ResumeError::Between { asked: between }));
     assert_eq!(watcher.resume(before).unwrap(), Ok(()));
     assert_eq!(watcher.resume(bench.machine.revision()).unwrap(), Ok(()));
+}
+
+#[tokio::test]
+async fn a_waiting_update_publishes_the_state_at_its_turn() {
+    let mut bench = PublisherFixture::new(1);
+    bench.join(2);
+    let latest = Arc::new(Mutex::new(bench.machine.clone()));
+    let permit = bench.publisher.0.compute_permit.clone().lock_owned().await;
+    let (publisher, read) = (bench.publisher.clone(), latest.clone());
+    let waiting =
+        tokio::spawn(async move { publisher.advance_async(move || read.lock().unwrap().clone()).await });
+    tokio::task::yield_now().await;
+    bench.join(3);
+    *latest.lock().unwrap() = bench.machine.clone();
+    drop(permit);
+    waiting.await.unwrap();
+    assert_eq!(bench.publisher.head(), bench.machine.revision());
 }

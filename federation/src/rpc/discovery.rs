@@ -10,7 +10,9 @@ use super::stream_limit::ClusterStreamLimiter;
 use super::{AuthenticatedAgent, importer_coverage, invalid};
 use crate::context::ServerContext;
 use crate::metrics::{RpcKind, ViewMessage};
-use crate::publish::{NotMemberError, ProgressTrigger, PullError, ResumeError, ViewSubscription};
+use crate::publish::{
+    NotMemberError, ProgressTrigger, PullError, ResumeError, ViewSubscription, latest_state,
+};
 use crate::summaries::AgentConnection;
 use futures::StreamExt;
 use sealane_core::time::Revision;
@@ -297,19 +299,18 @@ impl WatchStreamHandler {
     /// Creates the view watcher, after the view publisher has caught up with the state in which the agent's cluster is a
     /// member.
     async fn watcher(&self) -> Result<ViewSubscription, Status> {
-        let index = self.serving.replica.state().0;
-        self.wait_published(index).await;
-        let watching = self.serving.publisher.watch_async(self.agent.id).await;
+        let latest = latest_state(&self.serving.replica);
+        let watching = self.serving.publisher.watch_async(self.agent.id, latest).await;
         watching.map_err(|e| Status::internal(e.to_string()))?.map_err(|gone| self.removed(gone))
     }
 
     /// Waits, with a timeout, until this server has applied a log index and published the views for it.
     async fn wait_published(&self, index: u64) {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        if self.serving.replica.wait_applied(index, deadline).await.is_err() {
-            return;
+        let is_applied = self.serving.replica.wait_applied(index, deadline).await.is_ok();
+        if is_applied && self.serving.publisher.head().index < index {
+            self.serving.publisher.advance_async(latest_state(&self.serving.replica)).await;
         }
-        self.serving.publisher.advance_async(self.serving.replica.state().1.clone()).await;
     }
 
     /// The scope that a resume token must match to resume. It covers the cluster, the server version and the agent's features,

@@ -257,7 +257,7 @@ impl Wire for Cluster {
             gateways: Arc::new(list(m.gateways, "gateways")?),
             probes: Arc::new(list(m.probes, "probes")?),
             interest: Arc::new(names(&m.interest, "interest")?),
-            lanes: map(m.lanes.into_iter().map(lane), "lanes")?,
+            lanes: map(m.lanes.into_iter().map(lane), "lanes")?.into_iter().collect(),
         })
     }
 }

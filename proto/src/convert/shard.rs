@@ -71,7 +71,7 @@ fn read_group(group: wire::EndpointGroup, out: &mut Vec<StoredEndpoint>) -> Resu
             ready: m.ready,
             draining: m.draining,
             stray: m.stray,
-            hostname: optional_name(m.hostname.as_deref(), "others.hostname")?,
+            hostname: optional_name(m.hostname.as_deref(), "others.hostname")?.map(Arc::new),
             attributes: first.attributes.clone(),
         });
     }

@@ -198,7 +198,6 @@ fn pod(namespace: &Namespace, named: ObjectReference) -> Result<Option<PodRef>, 
         return Ok(None);
     };
     let elsewhere = some(named.namespace).map(|text| Namespace::parse(&text)).transpose()?;
-    let elsewhere = elsewhere.filter(|named| named != namespace);
     let key = PodKey { namespace: elsewhere.unwrap_or_else(|| namespace.clone()), name };
     Ok(Some(PodRef { key, uid: some(named.uid) }))
 }

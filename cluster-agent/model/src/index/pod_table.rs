@@ -44,19 +44,14 @@ impl PodTable {
         from.take_while(move |(key, _)| key.namespace == namespace).map(|(key, pod)| (key, &**pod))
     }
 
-    /// Adds or replaces a pod, and returns its key as stored. The replicas of a workload have one name prefix, so the pod
+    /// Adds or replaces a pod. The replicas of a workload have one name prefix, so the pod
     /// shares equal values with its neighbours.
-    pub fn insert(&mut self, mut key: PodKey, mut pod: PodInfo) -> PodKey {
-        for (other_key, other) in
-            self.0.range(&key..).next().into_iter().chain(self.0.range(..&key).next_back())
-        {
-            share_if_equal(&mut key.namespace, &other_key.namespace);
-            share_if_equal(&mut pod.account, &other.account);
+    pub fn insert(&mut self, key: PodKey, mut pod: PodInfo) {
+        for (_, other) in self.0.range(&key..).next().into_iter().chain(self.0.range(..&key).next_back()) {
             share_if_equal(&mut pod.labels, &other.labels);
             share_if_equal(&mut pod.mesh.node, &other.mesh.node);
         }
-        self.0.insert(key.clone(), Box::new(pod));
-        key
+        self.0.insert(key, Box::new(pod));
     }
 
     /// Removes a pod, and returns it.
@@ -83,7 +78,8 @@ mod tests {
             panic!("not a pod")
         };
         Arc::make_mut(&mut pod.mesh.node).has_wait_container = has_wait_container;
-        table.insert(key, pod)
+        table.insert(key.clone(), pod);
+        key
     }
 
     #[test]
