@@ -93,7 +93,7 @@ leave uninstall 'clusterrole' "the lab does not set rbac.coreDNS.create"
 
 # A federation that works.
 run quick-start
-run kubernetes '^target/release'
+run kubernetes '^sealane federation install'
 run moving 'export.yaml|explain'
 run upgrade 'upgrade --check'
 run kind
