@@ -85,7 +85,9 @@ Examples:
 const REJOIN_HELP: &str = "\
 Example:
   sealane token create --cluster west --out west.token
-  sealane federation-root rejoin --dir west/agent --token-file west.token";
+  sealane federation-root rejoin --dir west/agent --token-file west.token
+
+For a cluster that was added with `sealane cluster add`, run that command again instead.";
 
 /// Where the federation's root is read, and where the next one is written.
 #[derive(Debug, Args)]
@@ -194,7 +196,8 @@ impl RootStep {
         match self {
             RootStep::Rotate | RootStep::Retire { .. } => "restart the servers one at a time",
             RootStep::Revoke => {
-                "restart all servers at once, and run `sealane federation-root rejoin` for every agent"
+                "restart all servers at once. Then run `sealane cluster add` again for each cluster that was added with it, \
+                 and `sealane federation-root rejoin` for the others"
             }
         }
     }

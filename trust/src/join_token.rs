@@ -209,6 +209,8 @@ impl Drop for JoinToken {
 /// send their root in the chain for this purpose.
 pub struct PinnedRoot {
     pin: RootHash,
+    /// The roots that the pinned root must replace; `None` for a client that has no roots yet.
+    replaced: Option<Bundle>,
     found: ArcSwapOption<Bundle>,
 }
 
@@ -216,7 +218,14 @@ impl PinnedRoot {
     /// Creates a policy that pins the given root hash.
     #[must_use]
     pub fn new(pin: RootHash) -> Self {
-        PinnedRoot { pin, found: ArcSwapOption::empty() }
+        PinnedRoot { pin, replaced: None, found: ArcSwapOption::empty() }
+    }
+
+    /// Creates a policy that accepts the pinned root only if it is newer than all roots of `replaced`, and the server's
+    /// chain has none of them. The hash authenticates the root's sequence number, so a stolen older key cannot pass.
+    #[must_use]
+    pub fn replacing(pin: RootHash, replaced: Bundle) -> Self {
+        PinnedRoot { pin, replaced: Some(replaced), found: ArcSwapOption::empty() }
     }
 
     /// The bundle of the pinned root, available once a server has been verified.
@@ -230,6 +239,13 @@ impl PinnedRoot {
             return Err(VerifyError::TooLarge);
         }
         let root = chain.iter().find(|c| RootHash::of(c) == self.pin).ok_or(VerifyError::PinNotFound)?;
+        // The first root has no sequence number, and `None` is less than any number.
+        let replaces = |old: &CertificateDer<'static>| {
+            svid::sequence(old) < svid::sequence(root) && chain.iter().all(|c| c.as_ref() != old.as_ref())
+        };
+        if self.replaced.as_ref().is_some_and(|bundle| !bundle.roots().iter().all(replaces)) {
+            return Err(VerifyError::PinNotAReplacement);
+        }
         let parsed = svid::x509(root).map_err(|_| VerifyError::BadPin)?;
         let domain = svid::signing_domain(&parsed).ok_or(VerifyError::BadPin)?;
         Bundle::new(domain, vec![root.clone().into_owned()]).map_err(|_| VerifyError::BadPin)

@@ -119,6 +119,9 @@ pub enum VerifyError {
     /// The pinned certificate is not a trust domain's root. The fault is in the join token.
     #[error("the join token pins a certificate that is not the root of a trust domain")]
     BadPin,
+    /// The pinned root is not newer than the trusted roots, or the peer's chain still has one of them.
+    #[error("the pinned root is not newer than the trusted roots, or its rotation is in progress")]
+    PinNotAReplacement,
     /// The chain is malformed or breaks another rule of path validation.
     #[error("the peer's certificate chain is not valid: {0}")]
     Path(String),

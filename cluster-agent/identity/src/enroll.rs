@@ -181,8 +181,12 @@ fn unauthenticated_client(
     servers: &[String],
 ) -> Result<(EnrollClient<Channel>, Arc<PinnedRoot>), EnrollError> {
     let pinned = Arc::new(PinnedRoot::new(root));
-    let tls = tls::client_config(None, pinned.clone(), &[tls::ALPN_H2]);
-    Ok((EnrollClient::new(channel(servers, tls, &dial_options())?), pinned))
+    Ok((pinned_client(pinned.clone(), servers)?, pinned))
+}
+
+fn pinned_client(pinned: Arc<PinnedRoot>, servers: &[String]) -> Result<EnrollClient<Channel>, EnrollError> {
+    let tls = tls::client_config(None, pinned, &[tls::ALPN_H2]);
+    Ok(EnrollClient::new(channel(servers, tls, &dial_options())?))
 }
 
 /// Validates a join reply and builds the credentials.

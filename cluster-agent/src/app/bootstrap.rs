@@ -5,6 +5,7 @@ use crate::args::RunArgs;
 use crate::status::startup::StartupStatus;
 use anyhow::{Context, bail};
 use sealane_agent_identity::ca::ClusterCa;
+use sealane_agent_identity::enroll::root_change::rejoin_if_pin_is_newer;
 use sealane_agent_identity::enroll::{
     self, EnrollError, JoinCredential, JoinTokenSource, ProjectedTokenConfig, is_stdin,
 };
@@ -81,6 +82,12 @@ impl EnrollmentContext<'_> {
     ) -> anyhow::Result<(AgentCredentials, Option<JoinTokenSource>)> {
         if let Some(stored) = self.stored_credentials().await? {
             self.check(&stored, args, projected.as_ref())?;
+            let stored = match projected {
+                Some(projected) => {
+                    rejoin_if_pin_is_newer(self.key_store, self.state, stored, projected).await?
+                }
+                None => stored,
+            };
             let join_token = self.rejoin_token_source(args, &stored);
             return Ok((stored, join_token));
         }

@@ -59,6 +59,15 @@ async fn roll_out(
     Ok(())
 }
 
+/// Revokes the root of a federation with one server, and restarts the server.
+pub(crate) async fn revoke_root(lab: &LocalLab, federation: &mut LocalFederation) -> Result<()> {
+    let revoked = next_root(lab, federation, &["rotate", "--now"]).await?;
+    install(lab, &federation.servers[0].directory, &revoked).await?;
+    federation.kill_all();
+    federation.start(0).await?;
+    recover_context(lab, federation).await
+}
+
 /// Replaces the administrator's context with one that the first server's root key creates.
 async fn recover_context(lab: &LocalLab, federation: &LocalFederation) -> Result<()> {
     std::fs::remove_dir_all(&federation.context)?;
@@ -117,7 +126,7 @@ fn fails_with<T>(result: Result<T>, reason: &str) -> Result<()> {
     Ok(())
 }
 
-async fn copy_directory(from: &Path, to: &Path) -> Result<()> {
+pub(crate) async fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     let status = tokio::process::Command::new("cp").arg("-a").args([from, to]).status().await?;
     ensure!(status.success(), "cannot copy {}", from.display());
     Ok(())

@@ -81,7 +81,9 @@ fn sealane_arguments(words: &[String]) -> Option<&[String]> {
     let is_own = |word: &String| word.rsplit('/').next() == Some("sealane");
     let at = (0..words.len()).rev().find(|at| {
         is_own(&words[*at])
-            && at.checked_sub(1).is_none_or(|before| ["--", "sealane", "command"].contains(&words[before].as_str()))
+            && at
+                .checked_sub(1)
+                .is_none_or(|before| ["--", "sealane", "command"].contains(&words[before].as_str()))
     })?;
     Some(&words[at + 1..])
 }

@@ -1,5 +1,6 @@
 //! Clusters that wait for a valid join token, and clusters that rejoin after their certificates expired.
 
+use crate::federation_root::{copy_directory, revoke_root};
 use anyhow::{Context as _, Result, ensure};
 use data_encoding::BASE64URL_NOPAD;
 use ring::rand::SystemRandom;
@@ -229,6 +230,72 @@ fn a_cluster_that_was_off_for_forty_days_comes_back_by_its_issuers_token() {
         later.agent.waits_for("the token expired 40 days ago").await?;
         issue(later.now_s)?;
         later.wait_until_rejoined(&process).await
+    });
+}
+
+/// Runs `cluster add west`, and writes a new ServiceAccount token. Returns the agent's join arguments.
+async fn add_west(lab: &LocalLab, federation: &LocalFederation) -> Result<Vec<String>> {
+    let signer = FakeTokenIssuer::new()?;
+    let (jwks, projected) = (lab.path().join("jwks.json"), lab.path().join("projected"));
+    file::write(&jwks, signer.jwks().to_string().as_bytes(), FileAccess::Public)?;
+    let added = federation.sealane(&["-o", "json", "cluster", "add", "west", "--jwks", &text(&jwks)]).await?;
+    let added: Value = serde_json::from_str(&added)?;
+    let now_s = clock::now().0 / 1000;
+    // The unique `jti` makes tokens of the same second differ.
+    let claims = json!({"iss": "west", "sub": "system:serviceaccount:sealane-system:sealane-agent",
+        "aud": [added["federation"]], "iat": now_s, "nbf": now_s, "exp": now_s + 3600, "jti": added["root"]});
+    file::write(&projected, signer.sign(&claims)?.as_bytes(), FileAccess::Private)?;
+    Ok(vec![
+        format!("--join-token-projected={}", text(&projected)),
+        "--join-cluster=west".to_owned(),
+        format!("--join-federation={}", added["federation"].as_str().context("no federation")?),
+        format!("--join-root={}", added["root"].as_str().context("no root")?),
+        format!("--join-server={}", added["servers"][0].as_str().context("no server")?),
+    ])
+}
+
+#[test]
+fn an_added_cluster_follows_a_newer_join_root_and_ignores_an_older_one() {
+    in_lab(async |lab| {
+        let mut federation = LocalFederation::create(lab, &[]).await?;
+        let agent = ManualAgent::of(lab, "west")?;
+        let start = |join_args: &[String]| {
+            agent.start(lab.launcher(), &join_args.iter().map(String::as_str).collect::<Vec<_>>())
+        };
+        let read = |name: &str| std::fs::read_to_string(agent.home.join("agent").join(name));
+        let old_args = add_west(lab, &federation).await?;
+        let mut process = start(&old_args)?;
+        process.ready().await?;
+        process.kill();
+        let (old_roots, ca) = (read("federation.pem")?, read("ca/root.pem")?);
+        let id = federation.client()?.clusters().await?.clusters[0].id;
+        let old_server = lab.path().join("old-server");
+        federation.kill_all();
+        copy_directory(&federation.servers[0].directory, &old_server).await?;
+
+        revoke_root(lab, &mut federation).await?;
+        let process = start(&add_west(lab, &federation).await?)?;
+        wait::until_true("west is back with its id", WAIT_TIMEOUT, async || {
+            let clusters = federation.client()?.clusters().await?.clusters;
+            Ok(clusters.iter().any(|cluster| cluster.id == id && is_synced(cluster)))
+        })
+        .await?;
+        ensure!(!process.log_text().contains("serving the cached view"), "{}", process.log_text());
+        process.kill();
+        let new_roots = read("federation.pem")?;
+        ensure!(new_roots != old_roots && read("ca/root.pem")? == ca);
+
+        // Only a server of the revoked root runs, and the agent has the old pin again.
+        federation.kill_all();
+        federation.servers[0].directory = old_server;
+        federation.start(0).await?;
+        let process = start(&old_args)?;
+        wait::until_true("west refuses the old root", WAIT_TIMEOUT, async || {
+            Ok(process.log_text().contains("keeping the stored roots"))
+        })
+        .await?;
+        ensure!(read("federation.pem")? == new_roots);
+        Ok(())
     });
 }
 

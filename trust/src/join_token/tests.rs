@@ -1,6 +1,7 @@
 use super::*;
 use crate::clock;
 use crate::fixture::{DAY, TestPki, uri};
+use crate::issue::{CertificateAuthority, Validity};
 use crate::svid::SvidError;
 
 fn token() -> JoinToken {
@@ -80,6 +81,30 @@ fn impostor_that_appends_the_pinned_root_is_rejected() {
         Err(VerifyError::UnknownIssuer)
     );
     assert_eq!(policy.bundle(), None);
+}
+
+#[test]
+fn a_pin_replaces_only_older_roots_that_left_the_chain() {
+    let federation = TestPki::generate();
+    let domain = federation.bundle().trust_domain().clone();
+    let numbered = |sequence| {
+        let validity = Validity::starting(clock::now(), std::time::Duration::from_secs(3600));
+        let root = CertificateAuthority::numbered_root(&domain, "root", validity, sequence).unwrap();
+        root.root_certificate().clone()
+    };
+    let (first, second, third) = (federation.root.root_certificate().clone(), numbered(2), numbered(3));
+    let refusal = |chain: &[&CertificateDer<'static>], trusted: &[&CertificateDer<'static>]| {
+        let chain: Vec<_> = chain.iter().copied().cloned().collect();
+        let trusted = Bundle::new(domain.clone(), trusted.iter().copied().cloned().collect()).unwrap();
+        PinnedRoot::replacing(RootHash::of(&chain[0]), trusted).pinned(&chain).err()
+    };
+    assert_eq!(refusal(&[&second], &[&first]), None);
+    assert_eq!(refusal(&[&third], &[&second, &first]), None);
+    let refused = Some(VerifyError::PinNotAReplacement);
+    assert_eq!(refusal(&[&first], &[&second]), refused);
+    assert_eq!(refusal(&[&second], &[&third, &first]), refused);
+    assert_eq!(refusal(&[&numbered(2)], &[&second]), refused);
+    assert_eq!(refusal(&[&second, &first], &[&first]), refused, "a planned rotation needs no join");
 }
 
 #[test]
