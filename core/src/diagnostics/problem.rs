@@ -331,6 +331,8 @@ pub struct ServerHealthReport {
     pub certificate_ttl_ms: u64,
     /// Why the server does not serve the web UI with sign-in although it is configured.
     pub ui_error: Option<String>,
+    /// When the rotation of the federation's root began, if the server knows of one in progress.
+    pub rotating_since: Option<Millis>,
 }
 
 /// What the federation servers know about a cluster's agent outside the replicated state, such as when it was last seen.

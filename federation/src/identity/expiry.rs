@@ -41,8 +41,11 @@ pub(crate) fn warnings(
     let others = others
         .filter_map(|(id, server)| Some(peer_server_warnings(*id, server.health.as_ref()?, now)))
         .flatten();
+    // A server that was not restarted knows of the rotation only from its peers.
+    let reported = servers.values().filter_map(|server| server.health.as_ref()?.rotating_since);
+    let rotating_since = reported.chain(pki.lineage.rotating_since()).max();
     let behind = servers.iter().filter_map(|(id, server)| {
-        previous_root_warning(*id, server.health.as_ref()?.issuer, pki.lineage.rotating_since()?)
+        previous_root_warning(*id, server.health.as_ref()?.issuer, rotating_since?)
     });
     own_warnings(pki, now).into_iter().chain(others).chain(behind).chain(agents).chain(roots).collect()
 }

@@ -40,6 +40,7 @@ pub(super) fn local_health(
         stalled: raft.is_stalled(),
         certificate_ttl_ms: clock::millis(pki.ttl),
         ui_error,
+        rotating_since: pki.lineage.rotating_since(),
     }
 }
 
@@ -55,6 +56,7 @@ pub(super) fn to_wire(health: ServerHealthReport) -> pb::ServerHealth {
         stalled: health.stalled,
         certificate_ttl_ms: health.certificate_ttl_ms,
         pages_closed: health.ui_error.unwrap_or_default(),
+        rotating_since_ms: health.rotating_since.map(|since| since.0),
     }
 }
 
@@ -70,6 +72,7 @@ pub(super) fn from_wire(health: pb::ServerHealth) -> ServerHealthReport {
         stalled: health.stalled,
         certificate_ttl_ms: health.certificate_ttl_ms,
         ui_error: Some(health.pages_closed).filter(|why| !why.is_empty()),
+        rotating_since: health.rotating_since_ms.map(Millis),
     }
 }
 
@@ -155,6 +158,7 @@ mod tests {
             stalled: true,
             certificate_ttl_ms: 5,
             ui_error: Some("no key".to_owned()),
+            rotating_since: Some(Millis(6)),
         };
         assert_eq!(from_wire(to_wire(health.clone())), health);
         let well = ServerHealthReport { disk_full: None, ui_error: None, ..health };

@@ -156,6 +156,11 @@ async fn planned_rotation(lab: &LocalLab, agents: &LocalLab) -> Result<()> {
             .contains("server 2 still signs with the federation's previous root"))
     })
     .await?;
+    wait::until_true("the server with the previous root names itself", WAIT_TIMEOUT, async || {
+        let own = pair.federation.client_of(1)?.status().await?.warnings.join("\n");
+        Ok(own.contains("server 2 still signs with the federation's previous root"))
+    })
+    .await?;
     // The old context still works, and a server joins while the others have different roots.
     pair.federation.join().await?;
     pair.federation.wait_for_voters(3).await?;
