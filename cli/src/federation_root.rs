@@ -154,8 +154,14 @@ pub async fn run(command: FederationRootCommand, format: OutputFormat) -> Result
         }
         FederationRootCommand::Install { dir, root_key } => {
             let root = read_root_key(&root_key)?;
+            let revokes = pki::read_lineage(&dir)
+                .is_ok_and(|own| root.lineage().status_of(own.current()) == Some(RootStatus::Revoked));
             ServerPki::install_root(&dir, &root, ServerDirectory::load(&dir)?.identity.server)?;
-            RootsOutput::of(root.lineage(), "restart this server".to_owned())
+            let next_step = match revokes {
+                true => "install the file on the other servers, then restart all servers at once",
+                false => "restart this server",
+            };
+            RootsOutput::of(root.lineage(), next_step.to_owned())
         }
         FederationRootCommand::Rejoin { dir, token_file } => {
             let agent = rejoin(&dir, &token_file).await?;

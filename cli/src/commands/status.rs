@@ -13,6 +13,7 @@ use sealane_client::problems::ProblemReport;
 use sealane_client::rest::{NO_RESPONSE_HINT, StatusClient};
 use sealane_core::text::one_line;
 use sealane_trust::clock;
+use sealane_trust::verify::VerifyError;
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -100,6 +101,12 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
 /// Adds advice to the error if no server responded.
 fn with_advice(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
+        Some(CommandFailure::Unreachable(tried))
+            if tried.contains(&VerifyError::UnknownIssuer.to_string()) =>
+        {
+            let advice = "If the federation's root was replaced, create a new context";
+            CommandFailure::Unreachable(format!("{tried}. {advice}")).into()
+        }
         Some(CommandFailure::Unreachable(tried)) => {
             CommandFailure::Unreachable(format!("{tried}: {NO_RESPONSE_HINT}")).into()
         }

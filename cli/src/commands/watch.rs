@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use clap::Args;
+use sealane_client::exit::CommandFailure;
 use sealane_client::output;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -28,15 +29,18 @@ impl WatchArgs {
     }
 }
 
-/// Shows the result repeatedly. An error is shown too, and does not end the loop.
+/// Shows the result repeatedly. Errors are shown too.
 ///
 /// # Errors
-/// Fails if standard output cannot be written.
+/// Fails if standard output cannot be written, or the user was revoked.
 async fn repeat(mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
     let is_terminal = io::stdout().is_terminal();
     loop {
         let (result, mut text) = output::capture(show()).await;
         if let Err(error) = result {
+            if matches!(error.downcast_ref(), Some(CommandFailure::Refused(why)) if why.contains("revoked")) {
+                return Err(error);
+            }
             if is_terminal {
                 // Escape control characters in the error, as in all other output.
                 text.push_str(&output::capture(async { output::line(&format!("{error:#}")) }).await.1);

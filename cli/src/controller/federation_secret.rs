@@ -117,7 +117,7 @@ impl RecordStore {
         let secret = with_api_timeout(self.secrets.get_opt(&self.name)).await?;
         let secret = secret.with_context(|| format!("cannot read the Secret {}", self.name))?;
         let secret = secret.with_context(|| {
-            format!("the Secret {} does not exist: install the chart, which creates it empty", self.name)
+            format!("the Secret {} does not exist: the chart sealane-federation creates it in the servers' cluster and namespace", self.name)
         })?;
         let record = parse(secret.data.as_ref()).with_context(|| format!("the Secret {}", self.name))?;
         Ok(RecordSecret { record, secret })

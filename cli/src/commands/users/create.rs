@@ -6,7 +6,7 @@ use clap::Args;
 use sealane_client::admin;
 use sealane_client::credentials::{Context as AdminContext, ServerAddress};
 use sealane_client::output::{self, OutputFormat};
-use sealane_core::name::{ServiceAccount, TrustDomain};
+use sealane_core::name::{NameError, ServiceAccount, TrustDomain};
 use sealane_core::state::UserRole;
 use sealane_core::time::Millis;
 use sealane_federation::identity::root_lineage::trusted_roots;
@@ -26,10 +26,16 @@ use std::time::Duration;
 #[derive(Debug, Clone, Args)]
 pub struct UserIdentityArgs {
     /// The user's name: lower-case letters, digits, `-` and `.`.
+    #[arg(value_parser = parse_user_name)]
     pub name: ServiceAccount,
     /// How long the certificate is valid, from 1m to 90d.
     #[arg(long, value_name = "TIME", default_value = "90d", value_parser = crate::commands::token::parse_positive_duration)]
     pub ttl: Duration,
+}
+
+/// Parses a user name, which follows the rule for ServiceAccount names.
+pub(super) fn parse_user_name(text: &str) -> Result<ServiceAccount, NameError> {
+    ServiceAccount::parse(text).map_err(|error| NameError { kind: "user name", ..error })
 }
 
 /// Arguments of `create`.
@@ -78,7 +84,13 @@ pub async fn run(
     args: &CreateUserArgs,
     format: OutputFormat,
 ) -> Result<()> {
-    let SignedUser { expires, recorded, .. } = write(servers, role, &args.who, &args.out).await?;
+    let existed = args.out.exists();
+    let written = write(servers, role, &args.who, &args.out).await;
+    if written.is_err() && !existed {
+        // Ignore the error: a directory that is not empty stays.
+        let _ = std::fs::remove_dir(&args.out);
+    }
+    let SignedUser { expires, recorded, .. } = written?;
     if !recorded {
         output::print_progress(&format!(
             "warning: the servers did not record this certificate, because they have no leader or need `sealane server \

@@ -66,6 +66,10 @@ pub(crate) async fn fetch(context: &AdminContext, consistent: bool) -> Result<Kn
     })
 }
 
+fn rfc3339_seconds(at: Millis) -> String {
+    clock::rfc3339(Millis(at.0 - at.0 % 1000))
+}
+
 fn rows(known: &KnownUsers, role: UserRole, now: Millis) -> Vec<UserRow> {
     let recorded = known.records.iter().filter(|record| record.id.role == role).map(|record| UserRow {
         name: record.id.name.to_string(),
@@ -74,9 +78,9 @@ fn rows(known: &KnownUsers, role: UserRole, now: Millis) -> Vec<UserRow> {
             Some(certificate) if certificate.not_after < now => "expired",
             Some(_) => "active",
         },
-        expires: record.certificate.map(|certificate| clock::rfc3339(certificate.not_after)),
+        expires: record.certificate.map(|certificate| rfc3339_seconds(certificate.not_after)),
         changed_by: Some(record.changed_by.to_string()),
-        changed: Some(clock::rfc3339(record.changed)),
+        changed: Some(rfc3339_seconds(record.changed)),
     });
     let unrecorded = known.unrecorded.iter().filter(|user| user.role == role).map(|user| UserRow {
         name: user.name.to_string(),

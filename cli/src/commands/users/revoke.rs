@@ -17,6 +17,7 @@ use serde::Serialize;
 #[derive(Debug, Clone, Args)]
 pub struct RevokeUserArgs {
     /// The name to revoke.
+    #[arg(value_parser = super::create::parse_user_name)]
     pub name: ServiceAccount,
     /// Revoke the name although `list` does not show it. Certificates from older versions have no record.
     #[arg(long)]

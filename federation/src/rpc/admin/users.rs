@@ -56,7 +56,9 @@ impl AdminService {
         let ttl = Duration::from_secs(*ttl_s);
         if !(MIN_USER_TTL..=ADMIN_CERT_TTL).contains(&ttl) {
             let days = ADMIN_CERT_TTL.as_secs() / 86_400;
-            return Err(Status::invalid_argument(format!("ttl_s: must be from a minute to {days} days")));
+            return Err(Status::invalid_argument(format!(
+                "the lifetime (--ttl) must be from a minute to {days} days"
+            )));
         }
         let validity = Validity::starting(clock::now(), ttl);
         let state = self.serving.state();
