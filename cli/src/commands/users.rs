@@ -42,7 +42,8 @@ Examples:
   sealane reader create wall --out wall --ttl 7d --federation-context hub
 
 Give the whole directory to the reader over a secure channel. With `--credentials DIR` the reader can run `sealane \
-status`, `sealane ui` and every other command that changes nothing. `sealane reader revoke` ends the access.";
+status`, `sealane ui` and every other command that changes nothing, except `admin list` and `reader list`. \
+`sealane reader revoke` ends the access.";
 
 const LIST_READERS_HELP: &str = "\
 Examples:
