@@ -169,7 +169,7 @@ impl<'a> ViewComputation<'a> {
         imports.chain(exports).chain(peers).collect()
     }
 
-    /// Caches that a cluster has no import relation with most others. It is far cheaper than asking about each.
+    /// Fills the relation cache for one cluster in one pass, which is cheaper than asking about each pair.
     fn cache_relations(&self, cluster: ClusterId, keys: &BTreeSet<ViewKey>) {
         let importers: BTreeSet<ClusterId> =
             importers_of(self.state, cluster).map(|importer| importer.id).collect();

@@ -82,7 +82,11 @@ fn of_pods(
 ) -> Option<Problem> {
     let sum = |of: fn(&PodRequests) -> u64| pods.iter().map(|pod| of(pod)).fold(0, u64::saturating_add);
     let (errors, requests) = (sum(|pod| pod.errors), sum(|pod| pod.requests));
-    let own = error_rate_severity(errors, requests)?;
+    // Proxies eject a failing pod, so its errors are a small share of the service's requests.
+    let is_failing =
+        |pod: &&PodRequests| error_rate_severity(pod.errors, pod.requests) == Some(ProblemSeverity::Error);
+    let own = error_rate_severity(errors, requests)
+        .or(pods.iter().any(is_failing).then_some(ProblemSeverity::Warning))?;
     let failing = pods.iter().filter(|pod| pod.errors > 0);
     let named =
         failing.map(|pod| format!("{} ({} of {})", quote_untrusted(&pod.pod), pod.errors, pod.requests));

@@ -155,6 +155,16 @@ fn a_high_error_rate_names_the_pods() {
 }
 
 #[test]
+fn an_ejected_pod_is_named_although_few_requests_of_its_service_fail() {
+    let mut fixture = with_errors(0, 5);
+    let pods = &mut fixture.summary("west").requests.pods;
+    (pods[0].requests, pods[1].requests) = (5, 295);
+    let problems = fixture.problems();
+    assert_eq!(Vec::from_iter(problems.iter().map(|p| p.severity)), [Warning]);
+    assert!(problems[0].message.ends_with("shop/cart-1 (5 of 5)"), "{problems:?}");
+}
+
+#[test]
 fn a_few_failures_among_many_requests_are_no_problem() {
     let mut fixture = with_errors(4, 0);
     fixture.summary("east").requests.edges[0].1.requests = 100_000;
