@@ -274,7 +274,8 @@ fn an_added_cluster_follows_a_newer_join_root_and_ignores_an_older_one() {
         copy_directory(&federation.servers[0].directory, &old_server).await?;
 
         revoke_root(lab, &mut federation).await?;
-        let process = start(&add_west(lab, &federation).await?)?;
+        let mut process = start(&add_west(lab, &federation).await?)?;
+        process.ready().await?;
         wait::until_true("west is back with its id", WAIT_TIMEOUT, async || {
             let clusters = federation.client()?.clusters().await?.clusters;
             Ok(clusters.iter().any(|cluster| cluster.id == id && is_synced(cluster)))

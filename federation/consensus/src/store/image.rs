@@ -389,7 +389,7 @@ mod tests {
     fn an_image_of_a_raised_version_is_read_by_builds_that_understand_it() {
         let dir = tempfile::tempdir().unwrap();
         let mut image = SledRestartImage::open(&dir.path().join("state")).unwrap();
-        let set = || vec![(b"a".to_vec(), Some(b"1".to_vec()))];
+        let set = || vec![(b"a".to_vec(), Some("1".into()))];
         image.apply(set(), &at(5), 1).unwrap();
         assert_eq!(
             image.db.get(HEADER_KEY).unwrap().unwrap()[..2],
@@ -427,7 +427,7 @@ mod tests {
         let mut image = SledRestartImage::open(&path).unwrap();
         std::fs::remove_dir_all(&path).unwrap();
         // sled stores a large value in a separate file.
-        let large = vec![(b"a".to_vec(), Some(vec![7; 4 << 20]))];
+        let large = vec![(b"a".to_vec(), Some("7".repeat(4 << 20).as_str().into()))];
         image.apply(large, &at(5), 1).unwrap_err();
         image.discard();
         SledRestartImage::open(&path).unwrap().apply(vec![(b"a".to_vec(), None)], &at(6), 1).unwrap();
