@@ -99,7 +99,6 @@ fn endpoints(
         }
     }
     let removed = count(then.len()) + added - count(now.endpoints.len());
-    let any_ready = |all: &EndpointSet| all.iter().any(|endpoint| endpoint.ready);
     (added + removed + changed > 0).then(|| EndpointChange {
         service: service.clone(),
         cluster: cluster.clone(),
@@ -108,7 +107,7 @@ fn endpoints(
         changed,
         ready: count(now.endpoints.ready().count()),
         all: count(now.endpoints.len()),
-        availability_changed: any_ready(then) != any_ready(&now.endpoints),
+        availability_changed: then.has_ready() != now.endpoints.has_ready(),
     })
 }
 
