@@ -25,6 +25,12 @@ impl RootHash {
     pub fn of(certificate: &CertificateDer<'_>) -> Self {
         RootHash(crate::sha256(certificate))
     }
+
+    /// Whether one of `roots` has this hash.
+    #[must_use]
+    pub fn is_in(self, roots: &[CertificateDer<'_>]) -> bool {
+        roots.iter().any(|root| RootHash::of(root) == self)
+    }
 }
 
 impl fmt::Display for RootHash {

@@ -163,7 +163,7 @@ async fn create(context: &AdminContext, args: &CreateTokenArgs) -> Result<Create
 fn apply_reply(context: &AdminContext, token: &mut JoinToken, reply: &CreateTokenReply) -> Result<()> {
     let hash: [u8; 32] =
         reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?;
-    if !context.roots().iter().any(|root| RootHash::of(root).0 == hash) {
+    if !RootHash(hash).is_in(context.roots()) {
         bail!(
             "the server's root certificate is not in the context's roots.pem: the context belongs to another federation"
         );

@@ -250,7 +250,7 @@ fn join_values(context: &AdminContext, name: &ClusterName, reply: AddClusterRepl
         reply.root_hash.as_slice().try_into().context("the server's response has no root certificate")?,
     );
     ensure!(
-        context.roots().iter().any(|known| RootHash::of(known) == server_root),
+        server_root.is_in(context.roots()),
         "the server's root certificate is not in the context's roots.pem: the context belongs to another federation"
     );
     let federation = FederationId(

@@ -88,7 +88,7 @@ impl FederationClient {
     /// Whether this is one of the federation's trusted roots.
     #[must_use]
     pub fn trusts(&self, root: RootHash) -> bool {
-        self.roots().roots().iter().any(|trusted| RootHash::of(trusted) == root)
+        root.is_in(self.roots().roots())
     }
 
     /// Applies a server list from the view stream, unless it is outdated. Malformed addresses are dropped, because one would

@@ -18,7 +18,6 @@ use sealane_runtime::file::{self, FileAccess};
 use sealane_runtime::grpc::{DialOptions, channel};
 use sealane_runtime::key_file;
 use sealane_trust::CertificateDer;
-use sealane_trust::bundle::RootHash;
 use sealane_trust::csr::Csr;
 use sealane_trust::join_token::{JoinToken, PinnedRoot, TokenKind};
 use sealane_trust::key::PrivateKey;
@@ -75,7 +74,7 @@ pub async fn join(args: JoinArgs) -> anyhow::Result<()> {
     };
     let lineage = lineage.context("the federation sent invalid root certificates")?;
     let pki = ServerPki::join(&args.dir, key, chain, &lineage, id)?;
-    if !pki.bundle.roots().iter().any(|root| RootHash::of(root) == token.root_hash) {
+    if !token.root_hash.is_in(pki.bundle.roots()) {
         bail!(
             "the federation's root certificate does not match the one pinned in the join token: do not use this token"
         );

@@ -117,7 +117,7 @@ pub async fn rejoin_if_pin_is_newer(
     projected: ProjectedTokenConfig,
 ) -> Result<AgentCredentials, RejoinError> {
     let (pin, (_, roots)) = (projected.root, load(&stored)?);
-    if roots.roots().iter().any(|root| RootHash::of(root) == pin) {
+    if pin.is_in(roots.roots()) {
         return Ok(stored);
     }
     // The TLS handshake rejects an older root, so the holder of its key never receives the token.
@@ -141,7 +141,7 @@ pub async fn rejoin_if_pin_is_newer(
     };
     forget_former_servers(state)?;
     let saved = key_store.save_credentials(Some(&stored), joined).await.map_err(EnrollError::from)?;
-    if !load(&saved)?.1.roots().iter().any(|root| RootHash::of(root) == pin) {
+    if !pin.is_in(load(&saved)?.1.roots()) {
         return Err(RejoinError::RenewedMeanwhile);
     }
     tracing::info!(%pin, "rejoined under the root of --join-root");
