@@ -158,10 +158,13 @@ pub async fn run(command: FederationRootCommand, format: OutputFormat) -> Result
                 .is_ok_and(|own| root.lineage().status_of(own.current()) == Some(RootStatus::Revoked));
             ServerPki::install_root(&dir, &root, ServerDirectory::load(&dir)?.identity.server)?;
             let next_step = match revokes {
-                true => "install the file on the other servers, then restart all servers at once",
-                false => "restart this server",
+                true => format!(
+                    "install the file on the other servers, then {}",
+                    RootStep::Revoke.restart_instruction()
+                ),
+                false => "restart this server".to_owned(),
             };
-            RootsOutput::of(root.lineage(), next_step.to_owned())
+            RootsOutput::of(root.lineage(), next_step)
         }
         FederationRootCommand::Rejoin { dir, token_file } => {
             let agent = rejoin(&dir, &token_file).await?;
@@ -190,11 +193,12 @@ enum RootStep {
 }
 
 impl RootStep {
-    fn apply(self, root: &RootKey) -> Result<RootKey> {
+    /// Returns the next root. A revocation does not call `read_key`, because the key may be lost.
+    fn apply(self, lineage: &RootLineage, read_key: impl FnOnce() -> Result<RootKey>) -> Result<RootKey> {
         Ok(match self {
-            RootStep::Rotate => root.rotate(clock::now())?,
-            RootStep::Revoke => root.lineage().revoke(clock::now())?,
-            RootStep::Retire { overlap } => root.retire(clock::now(), overlap)?,
+            RootStep::Rotate => read_key()?.rotate(clock::now())?,
+            RootStep::Revoke => lineage.revoke(clock::now())?,
+            RootStep::Retire { overlap } => read_key()?.retire(clock::now(), overlap)?,
         })
     }
 
@@ -215,7 +219,8 @@ impl RootLocationArgs {
         let restart = step.restart_instruction();
         if let Some(secret) = &self.secret {
             let client = self.cluster.client().await?;
-            let next = update_root(client, &self.namespace, secret, |root| step.apply(&root)).await?;
+            let apply = |root: RootKey| step.apply(&root.lineage().clone(), || Ok(root));
+            let next = update_root(client, &self.namespace, secret, apply).await?;
             return Ok(RootsOutput::of(
                 next.lineage(),
                 format!("copy the Secret {secret} again, then {restart}"),
@@ -226,14 +231,9 @@ impl RootLocationArgs {
         };
         ensure!(!file::exists(out)?, "{} exists: install it, or choose another file", out.display());
         ServerDirectory::load(dir)?;
-        let next = match step {
-            // A revocation needs no key, because the key may be lost.
-            RootStep::Revoke => pki::read_lineage(dir)?.revoke(clock::now())?,
-            RootStep::Rotate | RootStep::Retire { .. } => {
-                let root = pki::read_root_key(dir);
-                step.apply(&root.context("run this command on the server that has the root key")?)?
-            }
-        };
+        let read_key =
+            || pki::read_root_key(dir).context("run this command on the server that has the root key");
+        let next = step.apply(&pki::read_lineage(dir)?, read_key)?;
         file::write(out, next.to_pem().as_bytes(), FileAccess::Private)?;
         let install = format!("run `sealane federation-root install` with {} on every server", out.display());
         Ok(RootsOutput::of(next.lineage(), format!("{install}, then {restart}")))

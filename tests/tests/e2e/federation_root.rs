@@ -62,7 +62,8 @@ async fn roll_out(
 /// Revokes the root of a federation with one server, and restarts the server.
 pub(crate) async fn revoke_root(lab: &LocalLab, federation: &mut LocalFederation) -> Result<()> {
     let revoked = next_root(lab, federation, &["rotate", "--now"]).await?;
-    install(lab, &federation.servers[0].directory, &revoked).await?;
+    let output = install(lab, &federation.servers[0].directory, &revoked).await?;
+    ensure!(output.contains("restart all servers at once") && output.contains("rejoin"), "{output}");
     federation.kill_all();
     federation.start(0).await?;
     recover_context(lab, federation).await
