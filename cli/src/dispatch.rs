@@ -198,7 +198,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
     // Refresh the saved server addresses afterwards, because the command may have changed the federation's members.
     if !matches!(
         result.as_ref().map_err(anyhow::Error::downcast_ref),
-        Err(Some(CommandFailure::Unreachable(_)))
+        Err(Some(CommandFailure::Unreachable { .. }))
     ) {
         client.refresh_members().await;
     }

@@ -8,8 +8,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
+use rustls::{CertificateError, ClientConfig};
 use rustls_pki_types::ServerName;
+use sealane_trust::verify::VerifyError;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -47,6 +48,9 @@ pub enum HttpsError {
     /// The response is too large.
     #[error("the response is larger than {0} bytes")]
     TooLarge(usize),
+    /// No trusted root signed the server's certificate.
+    #[error("{}", VerifyError::UnknownIssuer)]
+    UnknownIssuer,
     /// Any other request failure.
     #[error("{0}")]
     Failed(String),
@@ -135,7 +139,15 @@ impl HttpsClient {
         let name = ServerName::try_from(target.host.clone()).map_err(|_| HttpsError::InvalidUrl)?;
         let tls = TlsConnector::from(Arc::clone(&self.tls));
         let handshake = move |stream| tls.connect(name.clone(), stream);
-        crate::happy_eyeballs::connect(&self.egress, target, None, handshake).await.map_err(|e| failed(&e))
+        let connected = crate::happy_eyeballs::connect(&self.egress, target, None, handshake).await;
+        connected.map_err(|error| {
+            match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+                Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                    HttpsError::UnknownIssuer
+                }
+                _ => failed(&error),
+            }
+        })
     }
 
     async fn send_request(
@@ -271,6 +283,9 @@ mod tests {
         assert_eq!(get("/longer-than-sixteen").await, Err(HttpsError::TooLarge(16)));
         assert_eq!(get("/silent").await.unwrap_err().to_string(), "no answer within 1 s");
         assert_eq!(client.get("http://127.0.0.1").await, Err(HttpsError::InvalidUrl));
+        let other_root = Arc::new(TrustDomainPolicy::servers(TestPki::generate().bundle()));
+        let other = HttpsClient { tls: client_config(None, other_root, &[ALPN_HTTP1]), ..client.clone() };
+        assert_eq!(other.get(&server).await, Err(HttpsError::UnknownIssuer));
 
         let (status, mut streaming) = client.open(&format!("{server}/longer-than-sixteen")).await.unwrap();
         let mut body = Vec::new();

@@ -71,7 +71,7 @@ fn failure(context: &AdminContext, status: &Status) -> anyhow::Error {
     let tried = || context.servers().iter().map(|s| s.grpc.as_str()).collect::<Vec<_>>().join(", ");
     match status.code() {
         Code::NotFound => CommandFailure::NotFound(message).into(),
-        Code::Unavailable => CommandFailure::Unreachable(message).into(),
+        Code::Unavailable => CommandFailure::unreachable(message).into(),
         Code::Unimplemented => {
             let message = "the server is too old for this command: upgrade every server, then run `sealane server \
                            raise-version`";

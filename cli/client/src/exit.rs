@@ -16,9 +16,17 @@ pub enum CommandFailure {
     /// The federation refused the request.
     #[error("refused: {0}")]
     Refused(String),
+    /// The status API refused the caller, for example a revoked user.
+    #[error("refused: {0}")]
+    Forbidden(String),
     /// No server responded.
-    #[error("{0}")]
-    Unreachable(String),
+    #[error("{message}")]
+    Unreachable {
+        /// The error of each server.
+        message: String,
+        /// Whether a server presented a certificate of a root that the context does not trust.
+        unknown_issuer: bool,
+    },
     /// The servers are overloaded.
     #[error("the servers are busy, so try again later: {0}")]
     Busy(String),
@@ -27,13 +35,21 @@ pub enum CommandFailure {
     Unhealthy(String),
 }
 
+impl CommandFailure {
+    /// No server responded, and no certificate is known to be the cause.
+    #[must_use]
+    pub fn unreachable(message: String) -> Self {
+        CommandFailure::Unreachable { message, unknown_issuer: false }
+    }
+}
+
 /// The exit code of an error.
 #[must_use]
 pub fn code(error: &anyhow::Error) -> ExitCode {
     match error.downcast_ref::<CommandFailure>() {
         Some(CommandFailure::NotFound(_)) => ExitCode::from(3),
-        Some(CommandFailure::Refused(_)) => ExitCode::from(4),
-        Some(CommandFailure::Unreachable(_)) => ExitCode::from(5),
+        Some(CommandFailure::Refused(_) | CommandFailure::Forbidden(_)) => ExitCode::from(4),
+        Some(CommandFailure::Unreachable { .. }) => ExitCode::from(5),
         Some(CommandFailure::Busy(_)) => ExitCode::from(6),
         Some(CommandFailure::Unhealthy(_)) => ExitCode::from(7),
         None => ExitCode::from(1),

@@ -290,7 +290,7 @@ impl StatusClient {
         order.sort_by_key(|server| Some(&server.status) == leader);
         let consistent_backup =
             first_success(sequential(order.clone(), |server| self.backup_from(server, true))).await;
-        if !matches!(&consistent_backup, Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::Unreachable(_))))
+        if !matches!(&consistent_backup, Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::Unreachable { .. })))
         {
             return consistent_backup.map(|(_, download)| download);
         }
@@ -460,7 +460,7 @@ fn sequential<'a, F: Future>(
 async fn first_success<'a, T>(
     answers: impl Stream<Item = (&'a ServerAddress, Result<T, ServerAttemptError>)>,
 ) -> Result<(&'a ServerAddress, T)> {
-    let (mut tried, mut busy) = (Vec::new(), false);
+    let (mut tried, mut busy, mut unknown_issuer) = (Vec::new(), false, false);
     let mut answers = pin!(answers);
     while let Some((server, answer)) = answers.next().await {
         let error = match answer {
@@ -472,12 +472,16 @@ async fn first_success<'a, T>(
                 error
             }
         };
+        unknown_issuer |= matches!(error.downcast_ref(), Some(HttpsError::UnknownIssuer));
         let (server, error) = (&server.status, format!("{error:#}"));
         tracing::info!(server, error, "a server did not respond");
         tried.push(format!("{server} ({error})"));
     }
-    let tried = tried.join(", ");
-    Err(if busy { CommandFailure::Busy(tried) } else { CommandFailure::Unreachable(tried) }.into())
+    let message = tried.join(", ");
+    Err(match busy {
+        true => CommandFailure::Busy(message).into(),
+        false => CommandFailure::Unreachable { message, unknown_issuer }.into(),
+    })
 }
 
 fn classify_error(status: StatusCode, body: &[u8]) -> ServerAttemptError {
@@ -486,6 +490,7 @@ fn classify_error(status: StatusCode, body: &[u8]) -> ServerAttemptError {
     };
     match error.code {
         ErrorCode::NotFound => ServerAttemptError::Final(CommandFailure::NotFound(error.message).into()),
+        ErrorCode::Forbidden => ServerAttemptError::Final(CommandFailure::Forbidden(error.message).into()),
         ErrorCode::Unavailable => ServerAttemptError::TryNext(anyhow!(error.message)),
         ErrorCode::Busy => ServerAttemptError::Busy(anyhow!(error.message)),
         _ => ServerAttemptError::Final(CommandFailure::Refused(error.message).into()),
@@ -528,8 +533,17 @@ mod tests {
         let (server, answer) = first_success(stream::iter([(&a, next()), (&b, Ok(7))])).await.unwrap();
         assert_eq!((server, answer), (&b, 7));
         let silent = first_success(stream::iter([(&a, next()), (&b, next())])).await.unwrap_err();
-        assert!(matches!(silent.downcast_ref(), Some(CommandFailure::Unreachable(_))), "{silent}");
+        assert!(matches!(
+            silent.downcast_ref(),
+            Some(CommandFailure::Unreachable { unknown_issuer: false, .. })
+        ));
         assert_eq!(silent.to_string(), "a (no leader), b (no leader)");
+        let untrusted = Err(ServerAttemptError::TryNext(HttpsError::UnknownIssuer.into()));
+        let untrusted = first_success(stream::iter([(&a, untrusted), (&b, next())])).await.unwrap_err();
+        assert!(matches!(
+            untrusted.downcast_ref(),
+            Some(CommandFailure::Unreachable { unknown_issuer: true, .. })
+        ));
         let busy = Err(ServerAttemptError::Busy(anyhow!("wait")));
         let busy = first_success(stream::iter([(&a, busy), (&b, next())])).await.unwrap_err();
         assert!(matches!(busy.downcast_ref(), Some(CommandFailure::Busy(_))), "{busy}");

@@ -171,7 +171,7 @@ async fn collect(client: &StatusClient, args: &DiagnoseArgs, deadline: Instant) 
     }
     if diagnosis.answers.is_empty() {
         let why = diagnosis.silent.first().map(|silent| silent.why.clone()).unwrap_or_default();
-        return Err(CommandFailure::Unreachable(why).into());
+        return Err(CommandFailure::unreachable(why).into());
     }
     let mut bytes_left = MAX_LOG_BYTES;
     for server in client.context().servers() {

@@ -76,7 +76,7 @@ pub async fn run(client: &StatusClient, args: &HistoryArgs, format: OutputFormat
                 // Retry only unreachable or busy servers. A rejected query will always be rejected.
                 if !matches!(
                     error.downcast_ref(),
-                    Some(CommandFailure::Unreachable(_) | CommandFailure::Busy(_))
+                    Some(CommandFailure::Unreachable { .. } | CommandFailure::Busy(_))
                 ) {
                     return Err(error);
                 }

@@ -13,7 +13,6 @@ use sealane_client::problems::ProblemReport;
 use sealane_client::rest::{NO_RESPONSE_HINT, StatusClient};
 use sealane_core::text::one_line;
 use sealane_trust::clock;
-use sealane_trust::verify::VerifyError;
 use serde::Serialize;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -95,23 +94,18 @@ pub async fn run(mut client: StatusClient, args: StatusArgs, format: OutputForma
 
 /// Whether the error is transient, so that a retry may succeed: the servers are unreachable or busy.
 pub(super) fn is_transient(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(CommandFailure::Unreachable(_) | CommandFailure::Busy(_)))
+    matches!(error.downcast_ref(), Some(CommandFailure::Unreachable { .. } | CommandFailure::Busy(_)))
 }
 
 /// Adds advice to the error if no server responded.
-fn with_advice(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast_ref() {
-        Some(CommandFailure::Unreachable(tried))
-            if tried.contains(&VerifyError::UnknownIssuer.to_string()) =>
-        {
-            let advice = "If the federation's root was replaced, create a new context";
-            CommandFailure::Unreachable(format!("{tried}. {advice}")).into()
-        }
-        Some(CommandFailure::Unreachable(tried)) => {
-            CommandFailure::Unreachable(format!("{tried}: {NO_RESPONSE_HINT}")).into()
-        }
-        _ => error,
+fn with_advice(mut error: anyhow::Error) -> anyhow::Error {
+    if let Some(CommandFailure::Unreachable { message, unknown_issuer }) = error.downcast_mut() {
+        *message = match *unknown_issuer {
+            true => format!("{message}. If the federation's root was replaced, create a new context"),
+            false => format!("{message}: {NO_RESPONSE_HINT}"),
+        };
     }
+    error
 }
 
 impl StatusOverview {
@@ -303,9 +297,11 @@ mod tests {
 
     #[test]
     fn unreachable_servers_error_has_advice() {
-        let silent = with_advice(CommandFailure::Unreachable("10.0.0.1:7444 (refused)".to_owned()).into());
+        let silent = with_advice(CommandFailure::unreachable("10.0.0.1:7444 (refused)".to_owned()).into());
         assert_eq!(silent.to_string(), format!("10.0.0.1:7444 (refused): {NO_RESPONSE_HINT}"));
         assert!(is_transient(&silent), "it keeps its exit code");
+        let untrusted = CommandFailure::Unreachable { message: "a".to_owned(), unknown_issuer: true };
+        assert!(with_advice(untrusted.into()).to_string().ends_with("create a new context"));
         assert_eq!(with_advice(CommandFailure::Refused("no".to_owned()).into()).to_string(), "refused: no");
     }
 

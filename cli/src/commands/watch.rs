@@ -32,13 +32,13 @@ impl WatchArgs {
 /// Shows the result repeatedly. Errors are shown too.
 ///
 /// # Errors
-/// Fails if standard output cannot be written, or the user was revoked.
+/// Fails if standard output cannot be written, or the servers refuse the user, for example after a revocation.
 async fn repeat(mut show: impl AsyncFnMut() -> Result<()>) -> Result<()> {
     let is_terminal = io::stdout().is_terminal();
     loop {
         let (result, mut text) = output::capture(show()).await;
         if let Err(error) = result {
-            if matches!(error.downcast_ref(), Some(CommandFailure::Refused(why)) if why.contains("revoked")) {
+            if matches!(error.downcast_ref(), Some(CommandFailure::Forbidden(_))) {
                 return Err(error);
             }
             if is_terminal {

@@ -301,7 +301,7 @@ async fn any_server_responds(context: &AdminContext) -> bool {
     let end = Instant::now() + SURVIVOR_PROBE_TIMEOUT;
     loop {
         match client.servers().await {
-            Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::Unreachable(_))) => {}
+            Err(error) if matches!(error.downcast_ref(), Some(CommandFailure::Unreachable { .. })) => {}
             _ => return true,
         }
         if Instant::now() >= end {

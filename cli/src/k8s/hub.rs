@@ -181,7 +181,7 @@ fn failure(error: anyhow::Error, context: &str) -> anyhow::Error {
     match code {
         Some(3) => CommandFailure::NotFound(output.to_owned()).into(),
         Some(4) => CommandFailure::Refused(bare("refused: ")).into(),
-        Some(5) => CommandFailure::Unreachable(output.to_owned()).into(),
+        Some(5) => CommandFailure::unreachable(output.to_owned()).into(),
         Some(6) => CommandFailure::Busy(bare("the servers are busy, so try again later: ")).into(),
         Some(7) => CommandFailure::Unhealthy(output.to_owned()).into(),
         _ => error,

@@ -66,6 +66,7 @@ fn administrators_are_added_listed_revoked_and_recovered() {
         )
         .await?;
         expect(lab, "--credentials=LAB/ann clusters", 4, "reader ann was revoked by ada").await?;
+        expect(lab, "--credentials=LAB/ann status --watch", 4, "reader ann was revoked by ada").await?;
 
         let from_second = recover(&federation, 1, "zoe");
         expect(lab, &from_second, 1, "give a copy with --root-key").await?;
