@@ -30,9 +30,6 @@ const JOIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Why an agent was not moved to the new root.
 #[derive(Debug, thiserror::Error)]
 pub enum RejoinError {
-    /// No agent ever ran with the directory.
-    #[error("{} is not an agent's directory: give the --dir of `sealane agent run`", .0.display())]
-    NoAgent(PathBuf),
     /// The agent's state is unreachable.
     #[error(transparent)]
     Agent(#[from] TokenFileError),
@@ -78,10 +75,7 @@ pub async fn rejoin(state_path: &Path, token_file: &Path) -> Result<RejoinedAgen
         false => JoinTokenSource::File(token_file.to_owned()),
     };
     let token = source.read()?;
-    let (key_store, _) = key_store_of(state_path).await.map_err(|error| match error {
-        TokenFileError::NoAgent(path) => RejoinError::NoAgent(path),
-        error => RejoinError::Agent(error),
-    })?;
+    let (key_store, _) = key_store_of(state_path).await?;
     // On Kubernetes the command runs in the agent's pod. There the operator deletes the pods with their volumes afterwards.
     let stopped = match &key_store {
         AgentKeyStore::Directory(state) => Some((state, state.lock().map_err(RejoinError::Running)?)),

@@ -37,7 +37,7 @@ struct TokenFile<'a> {
 #[derive(Debug, thiserror::Error)]
 pub enum TokenFileError {
     /// No agent has ever run with this state directory.
-    #[error("no agent is running with {path}: start one first with `sealane agent run --dir`", path = .0.display())]
+    #[error("no agent has run with {path}: give the --dir of `sealane agent run`, or start the agent first", path = .0.display())]
     NoAgent(PathBuf),
     /// The output file already exists.
     #[error("{path} already exists: refusing to overwrite it with a token", path = .0.display())]
@@ -264,6 +264,7 @@ mod tests {
             write_workload_token(directory.path(), TokenSubject::Gateway, Duration::from_secs(60), &out)
                 .await;
         assert!(matches!(made, Err(TokenFileError::NoAgent(_))));
+        assert!(made.unwrap_err().to_string().contains("give the --dir"));
         assert!(!out.exists());
     }
 }
