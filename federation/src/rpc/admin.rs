@@ -66,6 +66,13 @@ impl AdminService {
         self.serving.admin(request)
     }
 
+    /// Like `authenticate_after_catch_up`, but fails at once without a leader, instead of waiting for an election.
+    async fn authenticate_with_leader<T>(&self, request: &Request<T>) -> Result<ServiceAccount, Status> {
+        self.serving.admin(request)?;
+        self.serving.leader_client()?;
+        self.authenticate_after_catch_up(request).await
+    }
+
     /// Names the cause of a failed catch-up, if it is a full disk or a missing leader.
     fn catch_up_error_status(&self, error: &ReadIndexError) -> Status {
         let raft = self.serving.replica.status().borrow().clone();
@@ -129,6 +136,7 @@ impl ServerContext {
                 let channel = self.peers.channel(leader).map_err(|e| Status::unavailable(e.to_string()))?;
                 Ok(Some(ServersClient::new(channel)))
             }
+            None if status.disk_full.is_some() => Err(WriteError::Full.into()),
             None => Err(Status::unavailable(
                 "the federation has no leader at the moment. Nothing was changed: try again",
             )),
@@ -265,7 +273,7 @@ impl Admin for AdminService {
         &self,
         request: Request<pb::RemoveServerRequest>,
     ) -> Result<Response<pb::RemoveServerReply>, Status> {
-        let admin = self.authenticate_after_catch_up(&request).await?;
+        let admin = self.authenticate_with_leader(&request).await?;
         let pb::RemoveServerRequest { key, id } = request.into_inner();
         match self.serving.leader_client()? {
             None => self.serving.remove_server(admin, ServerId(id)).await?,
@@ -321,7 +329,7 @@ impl Admin for AdminService {
         &self,
         request: Request<pb::ConfirmLapsesRequest>,
     ) -> Result<Response<pb::ConfirmLapsesReply>, Status> {
-        let admin = self.authenticate_after_catch_up(&request).await?;
+        let admin = self.authenticate_with_leader(&request).await?;
         tracing::info!(%admin, "an administrator confirmed that the silent clusters are down");
         let lapsed = match self.serving.leader_client()? {
             None => self.serving.confirm_lapses()?,

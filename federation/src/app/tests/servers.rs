@@ -229,6 +229,25 @@ async fn a_server_is_removed_through_a_follower_and_does_not_come_back() {
     bench.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn server_removal_and_lease_expiry_fail_at_once_without_a_leader() {
+    let mut bench = TestServers::new().await;
+    let other = bench.add_server().await;
+    bench.servers.remove(&other).unwrap().stop().await;
+    eventually("the leader is lost", || async {
+        bench.replica(1).status().borrow().leader.is_none().then_some(())
+    })
+    .await;
+    let request = pb::RemoveServerRequest { key: vec![5; 16], id: other };
+    let removal = bench.admin(1).remove_server(request).await.unwrap_err();
+    let expiry = bench.admin(1).confirm_lapses(pb::ConfirmLapsesRequest {}).await.unwrap_err();
+    for refused in [removal, expiry] {
+        // A catch-up that times out says "Nothing was written" instead.
+        assert!(refused.message().contains("no leader at the moment. Nothing was changed"), "{refused}");
+    }
+    bench.stop().await;
+}
+
 /// Asserts that the server stops with a reason, instead of reporting ready or campaigning forever.
 async fn learns_of_its_removal(bench: &mut TestServers, gone: u64) {
     let mut removed = bench.servers.remove(&gone).unwrap();
