@@ -1,6 +1,7 @@
 //! `/tap`: the live requests of one service. The server polls the agents, which poll their proxies.
 //!
-//! Invariant: only an administrator can tap, the history records it first, and the polls end when the client leaves.
+//! Invariant: only an administrator can tap, the history records it before the client gets a request, and the polls end
+//! when the client leaves.
 
 use super::ask::refuse_browsers;
 use super::auth::Administrator;
@@ -105,12 +106,6 @@ pub(super) async fn tap(
             format!("it serves {MAX_TAPS} taps at a time"),
         )
     })?;
-    let (subject, message) =
-        (AffectedObject::Service(service.clone(), None), format!("the requests of {service} were tapped"));
-    serving.observe_as(
-        &format!("administrator {by}"),
-        [HistoryChange { kind: Kind::TapStarted, subject, message }],
-    );
     let filter = pb::Tap {
         id: rand::random(),
         service: Some(service.to_wire()),
@@ -124,7 +119,14 @@ pub(super) async fn tap(
         first: false,
     };
     let (sender, lines) = mpsc::channel(1);
-    let mut tap = ActiveTap { serving: serving.clone(), by, service, filter, coverage: BTreeMap::new() };
+    let mut tap = ActiveTap {
+        serving: serving.clone(),
+        by,
+        service,
+        filter,
+        coverage: BTreeMap::new(),
+        is_recorded: false,
+    };
     tokio::spawn(async move {
         let _permit = permit;
         tokio::select! {
@@ -143,6 +145,8 @@ struct ActiveTap {
     service: ServiceKey,
     filter: pb::Tap,
     coverage: BTreeMap<ClusterId, TapCoverage>,
+    /// Whether the history has this tap.
+    is_recorded: bool,
 }
 
 impl ActiveTap {
@@ -190,7 +194,7 @@ impl ActiveTap {
         count(ranked.len().saturating_sub(MAX_CLUSTERS))
     }
 
-    /// Renews the tap in all clusters, and returns their requests.
+    /// Renews the tap in all clusters, and returns their requests. Records the tap when the first agent accepts it.
     async fn poll(&mut self) -> Vec<TapLine> {
         let ask = |(id, coverage): (&ClusterId, &TapCoverage)| {
             let filter = pb::Tap { first: coverage.proxies + coverage.untapped == 0, ..self.filter.clone() };
@@ -198,7 +202,7 @@ impl ActiveTap {
         };
         let mut answers =
             self.serving.summaries.ask_all_replicas(self.coverage.iter().map(ask).collect()).await;
-        let mut events = Vec::new();
+        let (mut events, mut is_accepted) = (Vec::new(), false);
         for (id, coverage) in &mut self.coverage {
             let replicas = match &mut answers {
                 Ok(all) => all.remove(id).unwrap_or_default(),
@@ -208,6 +212,7 @@ impl ActiveTap {
             (coverage.proxies, coverage.untapped, coverage.error) = (0, 0, error);
             for kind in replicas.into_iter().flatten() {
                 let pb::answer::Kind::Tap(seen) = kind else { continue };
+                is_accepted = true;
                 coverage.proxies += seen.proxies.min(u16::MAX.into());
                 coverage.untapped += seen.untapped.min(u16::MAX.into());
                 coverage.dropped = coverage.dropped.saturating_add(seen.dropped);
@@ -215,6 +220,13 @@ impl ActiveTap {
                     seen.events.into_iter().map(|event| (event.at_ms, tapped(&coverage.cluster, event))),
                 );
             }
+        }
+        if is_accepted && !self.is_recorded {
+            self.is_recorded = true;
+            let subject = AffectedObject::Service(self.service.clone(), None);
+            let message = format!("the requests of {} were tapped", self.service);
+            let change = HistoryChange { kind: Kind::TapStarted, subject, message };
+            self.serving.observe_as(&format!("administrator {}", self.by), [change]);
         }
         events.sort_by_key(|(at_ms, _)| *at_ms);
         events.into_iter().map(|(_, request)| TapLine::Request(Box::new(request))).collect()

@@ -213,6 +213,8 @@ async fn check_trace(lab: &LocalLab, endpoint: SocketAddr, receiver: SocketAddr)
             .await?;
     let (is_success, refusal) = mesh.run(lab, &["tap", "shop/cart", "--duration", "9s"]).await?;
     ensure!(!is_success && refusal.contains("--allow-tap"), "taps are on by default: {refusal}");
+    let history = mesh.federation.sealane(&["history", "--service", "shop/cart"]).await?;
+    ensure!(!history.contains("were tapped"), "a refused tap is recorded: {history}");
     ensure!(http::get(mesh.address, "/flaky?token=secret").await?.status == 200, "the retry failed");
     let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
     let attribute = |of: &Value, key: &str| {
