@@ -342,8 +342,10 @@ fn administrator(context: &DiagnosisContext<'_>) -> Option<Problem> {
         since: None,
         affects: "you: the servers will reject your commands".to_owned(),
         message: format!("your own certificate, as {}, {ends}", quote_untrusted(name)),
-        next_step: "copy your context to the machine of a federation server, start that server with `--renew-admin DIR`, and copy \
-                    the context back"
-            .to_owned(),
+        next_step: format!(
+            "run `sealane admin create {} --out NEW-DIR`, and use the new context. Or copy your context to a \
+             server's machine, start that server with `--renew-admin DIR`, and copy it back",
+            quote_untrusted(name)
+        ),
     })
 }

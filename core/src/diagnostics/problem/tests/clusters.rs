@@ -331,8 +331,8 @@ fn administrator_is_warned_before_context_expires() {
         [
             "you: the servers will reject your commands",
             "your own certificate, as ada, expires in 3 days",
-            "copy your context to the machine of a federation server, start that server with `--renew-admin DIR`, and copy the \
-         context back",
+            "run `sealane admin create ada --out NEW-DIR`, and use the new context. Or copy your context to a \
+             server's machine, start that server with `--renew-admin DIR`, and copy it back",
         ],
     );
     assert_eq!(bench.problems(), [expected]);
