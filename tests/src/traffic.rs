@@ -1,9 +1,13 @@
 //! Test applications: a server, and clients that send requests in a loop and count failures.
 //!
 //! Invariant: a connection gets one attempt, and every failure is counted. Its name lookup also gets one attempt, if the
-//! pod's resolver is configured that way. A DNS query gets one attempt too, unless it was sent from a recently used source
-//! port and goes unanswered: conntrack sends such a query to the previous backend, even if that pod has just ended. The
-//! query is then retried from a new port, as resolvers do, and the retry is counted and logged. Failures before the first
+//! pod's resolver is configured that way. A DNS query gets one attempt too, except where the node may have lost it:
+//!
+//! - It was sent from a recently used source port. Conntrack sends it to the previous backend, even if that pod has ended.
+//! - It was refused. When kube-proxy replaces an nftables verdict map, a packet in transit can miss it and be rejected. A
+//!   backend that is gone still causes failures: retries reach it too, and ICMP rate limits turn its refusals into timeouts.
+//!
+//! Such a query is retried from a new port, as resolvers do, and the retry is counted and logged. Failures before the first
 //! success do not count, because names take a moment to propagate.
 
 mod count;
@@ -34,6 +38,8 @@ const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(1500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum response size, in bytes.
 const MAX_RESPONSE_BYTES: usize = 1024;
+/// The description of a DNS query that got an ICMP port unreachable.
+const REFUSAL: &str = "a refusal";
 
 /// Answers every connection with a line, until the process is killed. Ignores SIGTERM, because a terminating application
 /// must keep serving until its clients have the endpoint update.
@@ -108,8 +114,11 @@ async fn resolve_with_retry(
     let Some(lost) = query_dns(socket, server, packet).await? else {
         return Ok(RequestSuccess::FirstAttempt);
     };
-    let Some(ago) = before else { bail!("{lost} to port {port}, which was new") };
-    let first = format!("{lost} to port {port}, used {} ms before", ago.as_millis());
+    let first = match before {
+        Some(ago) => format!("{lost} to port {port}, used {} ms before", ago.as_millis()),
+        None => format!("{lost} to port {port}, which was new"),
+    };
+    ensure!(before.is_some() || lost == REFUSAL, "{first}");
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     ports.record_use(socket.local_addr()?.port());
     match query_dns(socket, server, packet).await? {
@@ -171,11 +180,24 @@ async fn query_dns(socket: UdpSocket, server: SocketAddr, packet: &[u8]) -> Resu
     let length = match timeout(DATAGRAM_TIMEOUT, socket.recv(&mut buffer)).await {
         Err(_) => return Ok(Some("no answer")),
         // `ConnectionRefused` on a UDP socket means an ICMP port unreachable.
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Ok(Some("a refusal")),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Ok(Some(REFUSAL)),
         Ok(received) => received.context("can not receive")?,
     };
     let message = Message::from_vec(&buffer[..length]).context("not to be read")?;
     let code = message.metadata.response_code;
     ensure!(code == ResponseCode::NoError && !message.answers.is_empty(), "{code}, {:?}", message.answers);
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn refused_query_is_retried_once_and_then_fails() {
+        let closed = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap().local_addr().unwrap();
+        let request = TrafficRequest::resolve(closed, "echo.shop.svc.clusterset.local.").unwrap();
+        let error = request.once().await.err().unwrap().to_string();
+        assert!(error.ends_with("which was new; a refusal to the second attempt"), "{error}");
+    }
 }
