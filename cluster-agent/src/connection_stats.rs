@@ -254,7 +254,7 @@ impl SummarySources {
         };
         let Ok(namespace) = Namespace::parse(namespace) else { return true };
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        !index.pods.contains_key(&PodKey { namespace, name: name.to_owned() })
+        !index.pods.contains_key(&PodKey { namespace, name: name.into() })
     }
 
     /// The summary schedule for a newly connected server.

@@ -1,5 +1,6 @@
 //! Identities: ids that are never reused, and the federation's SPIFFE IDs.
 
+use crate::intern::ArcStr;
 use crate::name::{ClusterName, NameError, Namespace, ServiceAccount, TrustDomain};
 use std::fmt;
 use std::str::FromStr;
@@ -100,7 +101,7 @@ const DELEGATED_PATH_PREFIX: &str = "sealane/gateway/";
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpiffeId {
     trust_domain: TrustDomain,
-    path: std::sync::Arc<str>,
+    path: ArcStr,
 }
 
 impl SpiffeId {

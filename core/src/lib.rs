@@ -8,6 +8,7 @@ pub mod command;
 pub mod compute;
 pub mod diagnostics;
 pub mod identity;
+pub mod intern;
 pub mod labels;
 pub mod model;
 pub mod name;

@@ -2,12 +2,9 @@
 //!
 //! Names are shared strings and cheap to clone, because views and the state hold the same name many times.
 
-mod intern;
-
-use intern::intern;
+use crate::intern::{ArcStr, intern};
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Arc, LazyLock};
 
 /// An invalid name, with the input and the violated rule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +46,7 @@ macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $kind:literal, $rule:literal, $check:expr) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub struct $name(Arc<str>);
+        pub struct $name(ArcStr);
 
         impl $name {
             /// Parses the name.
@@ -280,7 +277,7 @@ pub struct ServiceKey {
 }
 
 /// The smallest valid name: an RFC 1123 label begins with a digit or a letter.
-static SMALLEST_NAME: LazyLock<Arc<str>> = LazyLock::new(|| "0".into());
+static SMALLEST_NAME: ArcStr = arcstr::literal!("0");
 
 impl ServiceKey {
     /// Parses `namespace/name`.
@@ -332,7 +329,7 @@ pub struct PodKey {
     /// The pod's namespace.
     pub namespace: Namespace,
     /// The pod's name.
-    pub name: String,
+    pub name: ArcStr,
 }
 
 impl fmt::Display for PodKey {

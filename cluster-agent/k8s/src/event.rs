@@ -63,7 +63,7 @@ pub fn pod_reference(pod: &PodKey, uid: Option<String>) -> ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("Pod".to_owned()),
         namespace: Some(pod.namespace.to_string()),
-        name: Some(pod.name.clone()),
+        name: Some(pod.name.to_string()),
         uid,
         ..ObjectReference::default()
     }

@@ -47,10 +47,9 @@ pub use mesh_changes::MeshChanges;
 pub use namespace::{NamespacePart, NamespaceSelector};
 pub use node::NodeInfo;
 pub use node_mode::{NodeProxyInstallation, PodNodeState, WorkerCondition};
-pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PodInfo, SidecarBypass};
+pub use pod::{INBOUND_CAPTURE, INBOUND_PORT, OPEN_PORTS, PodInfo, PodSettings, SidecarBypass};
 pub use pod_mesh::PodMeshSettings;
 pub use pod_table::PodTable;
-pub(crate) use pod_table::share_if_equal;
 pub use policy::{IndexedPolicy, PolicyKey};
 pub use raw::{
     ContainerStatus, NamespaceObject, NodeObject, NodeSpec, NodeStatus, PodObject, PodSpec, PodStatus,
@@ -71,6 +70,7 @@ use reverse_index::ServiceReverseIndex;
 use sealane_core::name::{Namespace, PodKey, PodUid, ServiceKey};
 use sealane_core::time::Millis;
 use sealane_route::object::ObjectKey;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -310,11 +310,11 @@ pub struct ClusterIndex {
     /// Whether the node proxy is installed.
     pub node_proxy: NodeProxyInstallation,
     system: SystemNamespace,
-    slices_of: BTreeMap<ServiceKey, BTreeSet<SliceKey>>,
+    slices_of: ReverseMap<ServiceKey, SliceKey>,
     /// Pods by IP. An address has several pods only until the agent learns that the old ones ended.
-    pods_at: BTreeMap<IpAddr, Vec<PodKey>>,
+    pods_at: ReverseMap<IpAddr, PodKey>,
     /// Services by cluster IP, sorted. An address has several only in faulty manifests, or until the agent learns of a deletion.
-    services_at: BTreeMap<IpAddr, Vec<ServiceKey>>,
+    services_at: ReverseMap<IpAddr, ServiceKey>,
     announced: AnnouncedPods,
     /// The workload of each pod address.
     pub owners: WorkloadsByAddress,
@@ -435,8 +435,7 @@ impl ClusterIndex {
         }
         self.remove_service(&key);
         for ip in &service.cluster_ips {
-            let keys = self.services_at.entry(*ip).or_insert_with(|| Vec::with_capacity(1));
-            keys.insert(keys.partition_point(|other| *other < key), key.clone());
+            link(&mut self.services_at, *ip, &key);
         }
         if !service.has_selector && !service.cluster_ips.is_empty() {
             self.selectorless.insert(key.clone());
@@ -451,12 +450,7 @@ impl ClusterIndex {
         let Some(old) = self.services.remove(key) else { return false };
         self.selectorless.remove(key);
         for ip in &old.cluster_ips {
-            if let Some(keys) = self.services_at.get_mut(ip) {
-                keys.retain(|other| other != key);
-                if keys.is_empty() {
-                    self.services_at.remove(ip);
-                }
-            }
+            unlink(&mut self.services_at, ip, key);
         }
         true
     }
@@ -467,7 +461,7 @@ impl ClusterIndex {
         }
         let mut touched = self.forget_slice(&key);
         let service = key.service(&slice);
-        self.slices_of.entry(service.clone()).or_default().insert(key.clone());
+        link(&mut self.slices_of, service.clone(), &key);
         self.backing.add(&service, &slice);
         self.slices.insert(key, slice);
         touched.services.insert(service);
@@ -486,12 +480,7 @@ impl ClusterIndex {
         if let Some(old) = self.slices.get(key) {
             let service = key.service(old);
             self.backing.remove(&service, old);
-            if let Some(of) = self.slices_of.get_mut(&service) {
-                of.remove(key);
-                if of.is_empty() {
-                    self.slices_of.remove(&service);
-                }
-            }
+            unlink(&mut self.slices_of, &service, key);
             touched.services.insert(service);
         }
         touched
@@ -508,11 +497,7 @@ impl ClusterIndex {
         let (ips, host_network) = (pod.ips.clone(), pod.host_network);
         self.pods.insert(key.clone(), pod);
         for ip in ips.iter().filter(|_| !host_network) {
-            // A sorted list, because an address has one pod as a rule, and a set would allocate room for eleven.
-            let pods = self.pods_at.entry(*ip).or_insert_with(|| Vec::with_capacity(1));
-            if let Err(at) = pods.binary_search(&key) {
-                pods.insert(at, key.clone());
-            }
+            link(&mut self.pods_at, *ip, &key);
         }
         self.update_owners(&ips);
         touched.merge(self.affected_by_pod(&key));
@@ -522,12 +507,7 @@ impl ClusterIndex {
     fn forget_pod(&mut self, key: &PodKey) -> AffectedKeys {
         let Some(old) = self.pods.remove(key) else { return AffectedKeys::default() };
         for ip in &old.ips {
-            if let Some(pods) = self.pods_at.get_mut(ip) {
-                pods.retain(|pod| pod != key);
-                if pods.is_empty() {
-                    self.pods_at.remove(ip);
-                }
-            }
+            unlink(&mut self.pods_at, ip, key);
         }
         self.update_owners(&old.ips);
         AffectedKeys::default()
@@ -611,6 +591,24 @@ impl ClusterIndex {
         // Several pods may have this IP address until the agent learns that the old ones ended. Prefer a ready pod, then one
         // in `namespace`, then the newest.
         pods.max_by_key(|(key, pod)| (pod.ready, key.namespace == *namespace, pod.started))
+    }
+}
+
+/// Sorted values by key. Most keys have one value, which needs no allocation; a set would allocate room for eleven.
+type ReverseMap<K, V> = BTreeMap<K, SmallVec<[V; 1]>>;
+
+fn link<K: Ord, V: Ord + Clone>(map: &mut ReverseMap<K, V>, key: K, value: &V) {
+    let values = map.entry(key).or_default();
+    if let Err(at) = values.binary_search(value) {
+        values.insert(at, value.clone());
+    }
+}
+
+fn unlink<K: Ord, V: Ord>(map: &mut ReverseMap<K, V>, key: &K, value: &V) {
+    let Some(values) = map.get_mut(key) else { return };
+    values.retain(|other| other != value);
+    if values.is_empty() {
+        map.remove(key);
     }
 }
 

@@ -57,7 +57,7 @@ impl SentRoutes {
             _ if has_gateway_ports => RouteReceiver::Gateway,
             (ProxyConfigRole::Sidecar(Some(pod)), _) => RouteReceiver::Sidecar(pod.clone()),
             (ProxyConfigRole::Sidecar(None), Some(namespace)) => {
-                RouteReceiver::Sidecar(PodKey { namespace, name: String::new() })
+                RouteReceiver::Sidecar(PodKey { namespace, name: "".into() })
             }
             _ => RouteReceiver::Unsupported,
         };

@@ -198,7 +198,7 @@ impl AgentPlatform {
     /// The pod of this process, assuming that it is named like the replica.
     pub(super) fn pod(&self) -> Option<PodKey> {
         let AgentPlatform::Kubernetes { args, .. } = self else { return None };
-        Some(PodKey { namespace: args.namespace.clone(), name: args.replica.clone() })
+        Some(PodKey { namespace: args.namespace.clone(), name: args.replica.as_str().into() })
     }
 
     /// The source of information about which gateways are alive: their Service on Kubernetes, else their connections to this

@@ -176,7 +176,7 @@ fn disconnection_kind(index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> Opti
         PodInjectionState::Injected { .. } => pod.ready.then_some(SidecarFaultKind::Disconnected),
         _ => node_mode::should_have_worker(index, key, pod).then_some(SidecarFaultKind::WorkerDisconnected),
     };
-    let node = || index.nodes.get(pod.node.as_ref()?);
+    let node = || index.nodes.get(pod.node.as_deref()?);
     kind.filter(|_| node().is_none_or(|node| node.unreachable_since.is_none()))
 }
 

@@ -59,7 +59,7 @@ impl NodeAssignments {
             {
                 let (message, condition) =
                     (message(index, key, pod, is_enrolled), state.condition.as_deref().cloned());
-                all.nodes.entry(node.clone()).or_default().push(Assignment {
+                all.nodes.entry(node.to_string()).or_default().push(Assignment {
                     key: key.clone(),
                     message,
                     is_enrolled,
@@ -82,7 +82,7 @@ fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool)
     let numbers = |ports: &[NonZeroU16]| ports.iter().map(|port| port.get().into()).collect();
     EnrolledPod {
         namespace: key.namespace.to_string(),
-        name: key.name.clone(),
+        name: key.name.to_string(),
         uid: pod.uid.clone().unwrap_or_default(),
         addresses: pod.ips.iter().copied().map(field::address_bytes).collect(),
         grant: String::new(),

@@ -207,7 +207,7 @@ impl ConfigService {
             Ok(wire::Role::Sidecar) => {
                 let namespace = Namespace::parse(&hello.pod_namespace)
                     .map_err(|e| Refusal::invalid_argument(e.to_string()))?;
-                ProxyConfigRole::Sidecar(Some(PodKey { namespace, name: hello.pod_name }))
+                ProxyConfigRole::Sidecar(Some(PodKey { namespace, name: hello.pod_name.into() }))
             }
             _ => {
                 return Err(Refusal::invalid_argument(

@@ -110,10 +110,6 @@ pub enum DecisionSubject {
 
 /// Whether an endpoint or gateway is listed in the importer's view, reached through gateways, or rejected.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "most endpoints are selected, and boxing would cost an allocation for each"
-)]
 pub enum SelectionOutcome {
     /// The endpoint or gateway is a candidate: the importer's view lists it as a target for connections.
     Chosen(Candidate),

@@ -6,6 +6,7 @@
 //! Invariant: the endpoints are sorted by ID, and equal attributes are stored once.
 
 use crate::identity::SpiffeId;
+use crate::intern::share_if_equal;
 use crate::model::endpoint::{Endpoint, Locality};
 use crate::name::{EndpointId, Hostname, NetworkName, PortName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,23 +54,6 @@ pub struct EndpointSet {
     endpoints: Arc<[StoredEndpoint]>,
     /// The distinct attributes of the endpoints, sorted.
     attributes: Arc<[Arc<EndpointAttributes>]>,
-}
-
-impl EndpointAttributes {
-    /// A copy that uses the allocations of `other` for the fields that are equal.
-    fn sharing_with(&self, other: &Self) -> Self {
-        fn share<T: Clone + PartialEq>(own: &T, other: &T) -> T {
-            if own == other { other } else { own }.clone()
-        }
-        let region = share(&self.locality.region, &other.locality.region);
-        EndpointAttributes {
-            locality: Locality { region, zone: share(&self.locality.zone, &other.locality.zone) },
-            inbound_port: self.inbound_port,
-            network: share(&self.network, &other.network),
-            spiffe_id: share(&self.spiffe_id, &other.spiffe_id),
-            ports: share(&self.ports, &other.ports),
-        }
-    }
 }
 
 impl Deref for StoredEndpoint {
@@ -190,7 +174,9 @@ impl<E: Into<StoredEndpoint>> FromIterator<E> for EndpointSet {
                 continue;
             }
             if let Some(other) = distinct.first() {
-                *attributes = Arc::new(attributes.sharing_with(other));
+                let own = Arc::make_mut(attributes);
+                share_if_equal(&mut own.spiffe_id, &other.spiffe_id);
+                share_if_equal(&mut own.ports, &other.ports);
             }
             distinct.insert(attributes.clone());
         }

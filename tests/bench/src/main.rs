@@ -22,6 +22,10 @@ mod withdrawal;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
+/// Simulated agents and load generators share the cores with what they measure, so they should take little CPU.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Measures Sealane, and other products for comparison, in the same run on this machine.
 #[derive(Debug, Parser)]
 #[command(

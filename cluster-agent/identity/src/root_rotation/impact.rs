@@ -146,7 +146,7 @@ mod tests {
     }
 
     fn pod(name: &str, is_gateway: bool) -> ProxiedPod {
-        let pod = PodKey { namespace: "shop".parse().unwrap(), name: name.to_owned() };
+        let pod = PodKey { namespace: "shop".parse().unwrap(), name: name.into() };
         ProxiedPod { pod, is_gateway, ips: vec!["10.0.0.1".parse().unwrap()] }
     }
 

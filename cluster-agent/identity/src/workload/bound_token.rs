@@ -110,7 +110,7 @@ impl PodBinding {
             let rule = "must have 1 to 253 characters, only a-z, 0-9, '-' and '.'";
             return Err(NameError { kind: "pod name", input: name.chars().take(80).collect(), rule });
         }
-        let pod = PodKey { namespace: Namespace::parse(namespace)?, name };
+        let pod = PodKey { namespace: Namespace::parse(namespace)?, name: name.into() };
         Ok(PodBinding { pod, uid: PodUid::parse(uid)?, account: ServiceAccount::parse(account)? })
     }
 }

@@ -191,7 +191,7 @@ AttestationError::Refused(
         let binding = self.review(token, claimed, NODE_PROXY_AUDIENCE, from).await?;
         let node = self.synced_index()?.pods.get(&binding.pod).and_then(|pod| pod.node.clone());
         Ok(NodeSupervisor {
-            node: node.ok_or_else(|| Status::unavailable("the supervisor's pod is on no node"))?,
+            node: node.ok_or_else(|| Status::unavailable("the supervisor's pod is on no node"))?.to_string(),
             binding,
         })
     }
@@ -362,19 +362,16 @@ mod tests {
     fn pod(change: impl FnOnce(&mut PodInfo)) -> IndexChange {
         let mut pod = PodInfo {
             uid: Some("u-1".to_owned()),
-            account: Some("cart".parse().unwrap()),
             ips: vec!["10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],
-            host_network: false,
             ready: false,
             node: None,
-            inbound_port: None,
-            bypass: Default::default(),
-            injection: Default::default(),
-            mesh: Default::default(),
-            network: None,
             labels: Default::default(),
             started: sealane_core::time::Millis(0),
-            notes: vec![],
+            settings: sealane_agent_model::index::PodSettings {
+                account: Some("cart".parse().unwrap()),
+                ..Default::default()
+            }
+            .into(),
         };
         change(&mut pod);
         IndexChange::Put(IndexedObject::Pod(key(), pod))

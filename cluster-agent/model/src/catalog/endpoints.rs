@@ -2,8 +2,9 @@
 
 use super::{ExportDiagnostics, LocalCluster};
 use crate::index::policy::PolicyRules;
-use crate::index::{ClusterIndex, NodeInfo, PodInfo, SliceEndpoint, SliceInfo, SliceKey, share_if_equal};
+use crate::index::{ClusterIndex, NodeInfo, PodInfo, SliceEndpoint, SliceInfo, SliceKey};
 use sealane_core::identity::SpiffeId;
+use sealane_core::intern::{ArcStr, share_if_equal};
 use sealane_core::model::endpoint::{Endpoint, Locality, is_host_local};
 use sealane_core::model::service::{ExportSpec, IpFamily, Protocol, ServiceType};
 use sealane_core::name::{EndpointId, NetworkName, PodKey, PortName, ServiceKey, TopologyName};
@@ -19,7 +20,7 @@ pub struct ExportBackend {
     /// The pod behind the endpoint, if any.
     pub pod: Option<PodKey>,
     /// The node name, if known. It is not published.
-    pub node: Option<String>,
+    pub node: Option<ArcStr>,
     /// The access policies that apply.
     pub access: Vec<Arc<PolicyRules>>,
 }
@@ -66,9 +67,9 @@ pub(super) fn join(
                         slice_key.name
                     ));
                 }
-                (_, Some((pod, PodInfo { notes, .. }))) => {
+                (_, Some((pod, info))) => {
                     let notes =
-                        notes.iter().map(|note| format!("Pod {}: {note}", pod_display_name(pod, key)));
+                        info.notes.iter().map(|note| format!("Pod {}: {note}", pod_display_name(pod, key)));
                     // A pod may back several endpoints; report each message about the pod only once.
                     let new_notes: Vec<String> =
                         notes.filter(|note| !diagnostics.errors.contains(note)).collect();
@@ -114,7 +115,7 @@ pub(super) fn truncate_backends(backends: &mut BTreeMap<EndpointId, ExportBacken
 
 /// The pod's name, qualified with its namespace if that differs from the service's.
 fn pod_display_name(pod: &PodKey, service: &ServiceKey) -> String {
-    if pod.namespace == service.namespace { pod.name.clone() } else { pod.to_string() }
+    if pod.namespace == service.namespace { pod.name.to_string() } else { pod.to_string() }
 }
 
 /// Adds a backend. An endpoint that appears in two slices gets the ports of both. Each address of a pod with several in one
@@ -202,13 +203,13 @@ fn node<'a>(
     slice_endpoint: &SliceEndpoint,
     pod: Option<(&PodKey, &PodInfo)>,
 ) -> Option<&'a NodeInfo> {
-    node_name(slice_endpoint, pod).and_then(|name| index.nodes.get(name))
+    node_name(slice_endpoint, pod).and_then(|name| index.nodes.get(name.as_str()))
 }
 
 fn node_name<'a>(
     slice_endpoint: &'a SliceEndpoint,
     pod: Option<(&PodKey, &'a PodInfo)>,
-) -> Option<&'a String> {
+) -> Option<&'a ArcStr> {
     slice_endpoint.node.as_ref().or(pod.and_then(|(_, pod)| pod.node.as_ref()))
 }
 
@@ -216,7 +217,7 @@ fn node_name<'a>(
 #[must_use]
 pub fn locality_of(index: &ClusterIndex, own: &LocalCluster, pod: &PodKey) -> Option<Locality> {
     let node = index.pods.get(pod)?.node.as_ref();
-    Some(locality(own, node.and_then(|node| index.nodes.get(node)), None))
+    Some(locality(own, node.and_then(|node| index.nodes.get(node.as_str())), None))
 }
 
 /// The zones that the cluster's nodes are in.

@@ -83,21 +83,19 @@ pub fn endpoint(address: &str, pod: Option<&str>) -> SliceEndpoint {
 pub fn pod(uid: Option<&str>) -> IndexedObject {
     let pod = PodInfo {
         uid: uid.map(str::to_owned),
-        account: Some(ServiceAccount::parse("cart").unwrap()),
         ips: vec!["10.1.0.1".parse().unwrap()],
-        host_network: false,
         ready: true,
-        node: Some("n1".to_owned()),
-        inbound_port: Some(15008),
-        bypass: Default::default(),
-        injection: Default::default(),
-        mesh: Default::default(),
-        network: None,
+        node: Some("n1".into()),
         labels: Default::default(),
         started: Millis(0),
-        notes: vec![],
+        settings: crate::index::PodSettings {
+            account: Some(ServiceAccount::parse("cart").unwrap()),
+            inbound_port: Some(15008),
+            ..Default::default()
+        }
+        .into(),
     };
-    IndexedObject::Pod(PodKey { namespace: key().namespace, name: "web-0".to_owned() }, pod)
+    IndexedObject::Pod(PodKey { namespace: key().namespace, name: "web-0".into() }, pod)
 }
 
 pub fn export() -> IndexedObject {
@@ -111,5 +109,5 @@ pub(super) fn topology(name: &str) -> Option<TopologyName> {
 }
 
 pub(super) fn pod_key(name: &str) -> PodKey {
-    PodKey { namespace: key().namespace, name: name.to_owned() }
+    PodKey { namespace: key().namespace, name: name.into() }
 }

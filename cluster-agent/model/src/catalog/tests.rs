@@ -156,7 +156,7 @@ fn an_endpoint_keeps_its_id_for_the_life_of_its_pod() {
 /// Builds a pod with its own ServiceAccount at the endpoint's address.
 fn named_pod(name: &str, change: impl Fn(&mut PodInfo)) -> IndexedObject {
     let IndexedObject::Pod(mut at, mut facts) = pod(Some(name)) else { unreachable!() };
-    at.name = name.to_owned();
+    at.name = name.into();
     facts.account = Some(ServiceAccount::parse(name).unwrap());
     change(&mut facts);
     IndexedObject::Pod(at, facts)
@@ -173,7 +173,7 @@ fn endpoint_identity_comes_from_named_pod_or_pod_at_its_address() {
             cluster.put(pod);
         }
         for name in ended {
-            let pod = PodKey { namespace: key().namespace, name: (*name).to_owned() };
+            let pod = PodKey { namespace: key().namespace, name: (*name).into() };
             let touched = cluster.index.apply(IndexChange::Remove(crate::index::IndexedObjectKey::Pod(pod)));
             cluster.catalog.update(&cluster.index, &own(), &touched);
         }
@@ -223,7 +223,7 @@ fn an_endpoint_is_stray_unless_a_pod_states_its_address_or_the_operator_allowed_
     assert!(is_stray(endpoint("127.0.0.1", None), None, &["0.0.0.0/0"]));
     assert!(!is_stray(endpoint("127.0.0.1", None), at("127.0.0.1", false), &[]));
     let Some(IndexedObject::Pod(_, host)) = at("10.1.0.1", true) else { unreachable!() };
-    let theirs = PodKey { namespace: Namespace::parse("kube-system").unwrap(), name: "a".to_owned() };
+    let theirs = PodKey { namespace: Namespace::parse("kube-system").unwrap(), name: "a".into() };
     let naming = PodRef { key: theirs.clone(), uid: None };
     let naming = SliceEndpoint { pod: Some(naming), ..endpoint("10.1.0.1", None) };
     assert!(
@@ -262,12 +262,12 @@ fn pod_in_another_namespace_keeps_its_own_identity() {
     let elsewhere = |name: &str| {
         let IndexedObject::Pod(_, pod) = named_pod(name, |_| {}) else { unreachable!() };
         IndexedObject::Pod(
-            PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".to_owned() },
+            PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".into() },
             pod,
         )
     };
     let here = || named_pod("web-0", |pod| pod.ips = vec![]);
-    let at = PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".to_owned() };
+    let at = PodKey { namespace: Namespace::parse("store").unwrap(), name: "web-0".into() };
     let naming = SliceEndpoint { pod: Some(PodRef { key: at, uid: None }), ..endpoint("10.1.0.1", None) };
     let theirs = [Some("ns/store/sa/theirs".to_owned())];
     assert_eq!(identities(vec![naming.clone()], vec![here(), elsewhere("theirs")]), theirs);
@@ -383,9 +383,10 @@ fn a_pods_network_is_its_annotations_else_its_nodes_else_its_clusters() {
     cluster
         .put(IndexedObject::Node("n1".to_owned(), NodeInfo { network: lan.clone(), ..NodeInfo::default() }));
     assert_eq!(web_endpoint(&cluster).network, lan);
-    let IndexedObject::Pod(at, facts) = pod(Some("6b1f")) else { unreachable!() };
+    let IndexedObject::Pod(at, mut facts) = pod(Some("6b1f")) else { unreachable!() };
     let vpn: Option<NetworkName> = Some("vpn".parse().unwrap());
-    cluster.put(IndexedObject::Pod(at, PodInfo { network: vpn.clone(), ..facts }));
+    facts.network.clone_from(&vpn);
+    cluster.put(IndexedObject::Pod(at, facts));
     assert_eq!(web_endpoint(&cluster).network, vpn);
 }
 

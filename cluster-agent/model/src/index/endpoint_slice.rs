@@ -1,8 +1,11 @@
 //! EndpointSlices, reduced to the fields that the agent keeps in its index.
 
-use super::{FieldError, FieldErrors, collect_valid, name_of, namespace_of, port_number, protocol};
+use super::{
+    FieldError, FieldErrors, collect_valid, name_of, namespace_of, non_empty, port_number, protocol,
+};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::discovery::v1 as discovery_v1;
+use sealane_core::intern::{ArcStr, intern};
 use sealane_core::model::service::{IpFamily, Port, Protocol};
 use sealane_core::name::{
     Hostname, NameError, Namespace, PodKey, PortName, ServiceKey, ServiceName, TopologyName,
@@ -69,7 +72,7 @@ pub struct SliceEndpoint {
     /// The endpoint's hostname.
     pub hostname: Option<Hostname>,
     /// The name of the endpoint's node.
-    pub node: Option<String>,
+    pub node: Option<ArcStr>,
     /// The endpoint's zone.
     pub zone: Option<TopologyName>,
     /// The pod that the endpoint refers to.
@@ -187,7 +190,7 @@ fn endpoint(
     let ready = conditions.ready.unwrap_or(true);
     let terminating = conditions.terminating == Some(true);
     let draining = !ready && conditions.serving == Some(true) && terminating;
-    let node = raw.node_name.filter(|text| !text.is_empty());
+    let node = non_empty(raw.node_name.as_deref()).map(intern);
     Ok(SliceEndpoint { address, ready, draining, terminating, hostname, node, zone, pod })
 }
 
@@ -198,7 +201,7 @@ fn pod(namespace: &Namespace, named: ObjectReference) -> Result<Option<PodRef>, 
         return Ok(None);
     };
     let elsewhere = some(named.namespace).map(|text| Namespace::parse(&text)).transpose()?;
-    let key = PodKey { namespace: elsewhere.unwrap_or_else(|| namespace.clone()), name };
+    let key = PodKey { namespace: elsewhere.unwrap_or_else(|| namespace.clone()), name: name.into() };
     Ok(Some(PodRef { key, uid: some(named.uid) }))
 }
 

@@ -103,7 +103,7 @@ impl ClusterIndex {
                 self.pods.in_namespace(name).for_each(|(key, _)| self.mark_pod_and_services(key, changes));
             }
             IndexedObjectKey::Node(name) => {
-                let pods = self.pods.iter().filter(|(_, pod)| pod.node.as_ref() == Some(name));
+                let pods = self.pods.iter().filter(|(_, pod)| pod.node.as_deref() == Some(name));
                 changes.pods.extend(pods.map(|(key, _)| key.clone()));
             }
             IndexedObjectKey::Policy(key) if self.is_system(key.namespace.as_str()) => {

@@ -20,7 +20,7 @@ impl ClusterIndex {
     /// Since when a pod's node has been marked unreachable.
     #[must_use]
     pub fn unreachable_since(&self, pod: &PodKey) -> Option<Millis> {
-        self.nodes.get(self.pods.get(pod)?.node.as_ref()?)?.unreachable_since
+        self.nodes.get(self.pods.get(pod)?.node.as_deref()?)?.unreachable_since
     }
 
     /// Starts a node outage at `since`, during which the node controller may wrongly mark pods as not ready. Until

@@ -7,12 +7,15 @@ use super::{
 };
 use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_core::intern::{ArcStr, intern};
 use sealane_core::name::PodKey;
 use sealane_core::name::{NetworkName, ServiceAccount};
 use sealane_core::net::ports::SIDECAR_INBOUND_PORT;
 use sealane_core::time::Millis;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 /// The annotation that names the port of a pod's inbound proxy.
 pub const INBOUND_PORT: &str = "sealane.dev/inbound-port";
@@ -52,21 +55,32 @@ impl SidecarBypass {
     }
 }
 
-/// The fields of a pod that the agent uses.
+/// The fields of a pod that the agent uses. It dereferences to its settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodInfo {
     /// The pod's UID. User-written manifests often have none.
     pub uid: Option<String>,
-    /// The pod's ServiceAccount; `None` if the name is too long for an identity.
-    pub account: Option<ServiceAccount>,
     /// The pod's IP addresses.
     pub ips: Vec<IpAddr>,
-    /// Whether the pod uses the host network, so that it shares its addresses with the node and other pods.
-    pub host_network: bool,
     /// Whether the kubelet last reported the pod as ready. Ignores what the node controller wrote.
     pub ready: bool,
     /// The name of the pod's node.
-    pub node: Option<String>,
+    pub node: Option<ArcStr>,
+    /// The pod's labels, which policy selectors match.
+    pub labels: PodLabels,
+    /// The pod's start time, if known. A reused address belongs to the newest pod.
+    pub started: Millis,
+    /// The other fields.
+    pub settings: Arc<PodSettings>,
+}
+
+/// The fields that the replicas of a workload usually have in common. The index stores them once.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PodSettings {
+    /// The pod's ServiceAccount; `None` if the name is too long for an identity.
+    pub account: Option<ServiceAccount>,
+    /// Whether the pod uses the host network, so that it shares its addresses with the node and other pods.
+    pub host_network: bool,
     /// The port of the pod's inbound proxy.
     pub inbound_port: Option<u16>,
     /// The ports that bypass the sidecar, according to its annotations.
@@ -77,12 +91,22 @@ pub struct PodInfo {
     pub mesh: PodMeshSettings,
     /// The pod's network, if the pod is annotated with one.
     pub network: Option<NetworkName>,
-    /// The pod's labels, which policy selectors match.
-    pub labels: PodLabels,
-    /// The pod's start time, if known. A reused address belongs to the newest pod.
-    pub started: Millis,
     /// Messages about the pod's invalid fields, for the owners of the services that it backs.
     pub notes: Vec<String>,
+}
+
+impl Deref for PodInfo {
+    type Target = PodSettings;
+
+    fn deref(&self) -> &PodSettings {
+        &self.settings
+    }
+}
+
+impl DerefMut for PodInfo {
+    fn deref_mut(&mut self) -> &mut PodSettings {
+        Arc::make_mut(&mut self.settings)
+    }
 }
 
 impl PodInfo {
@@ -95,10 +119,8 @@ impl PodInfo {
         object: PodObject,
         field_errors: &mut FieldErrors,
     ) -> Result<Option<(PodKey, Self)>, FieldError> {
-        let key = PodKey {
-            namespace: namespace_of(&object.metadata)?,
-            name: name_of(&object.metadata)?.to_owned(),
-        };
+        let key =
+            PodKey { namespace: namespace_of(&object.metadata)?, name: name_of(&object.metadata)?.into() };
         let status = object.status.unwrap_or_default();
         // Skip terminated pods. This includes evicted pods, whose phase is `Failed`.
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
@@ -146,27 +168,11 @@ impl PodInfo {
         let started = millis(status.start_time.clone().or(object.metadata.creation_timestamp));
         let ips = ips(status, field_errors)?;
         let (uid, node, host_network) =
-            (object.metadata.uid, spec.node_name, spec.host_network == Some(true));
+            (object.metadata.uid, spec.node_name.as_deref().map(intern), spec.host_network == Some(true));
         let labels = object.metadata.labels.unwrap_or_default().into();
-        Ok(Some((
-            key,
-            PodInfo {
-                uid,
-                account,
-                ips,
-                host_network,
-                ready,
-                node,
-                inbound_port,
-                bypass,
-                injection,
-                mesh,
-                network,
-                labels,
-                started,
-                notes,
-            },
-        )))
+        let settings =
+            PodSettings { account, host_network, inbound_port, bypass, injection, mesh, network, notes };
+        Ok(Some((key, PodInfo { uid, ips, ready, node, labels, started, settings: Arc::new(settings) })))
     }
 }
 
@@ -216,6 +222,7 @@ fn ips(status: PodStatus, field_errors: &mut FieldErrors) -> Result<Vec<IpAddr>,
     // Remove duplicates: the pod's first address appears in both `podIP` and `podIPs`.
     let mut seen = BTreeSet::new();
     ips.retain(|ip| seen.insert(*ip));
+    ips.shrink_to_fit();
     Ok(ips)
 }
 
@@ -233,7 +240,7 @@ mod tests {
         let mut field_errors = FieldErrors::new();
         let (_, pod) =
             PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut field_errors).unwrap().unwrap();
-        assert_eq!((pod.account, pod.inbound_port, pod.ips.len()), (None, None, 1));
+        assert_eq!((pod.account.clone(), pod.inbound_port, pod.ips.len()), (None, None, 1));
         assert!(pod.notes[0].contains("at most 63"), "{:?}", pod.notes);
         let slip = json!({ "metadata": { "name": "web-0" }, "spec": { "serviceAccountName": "a b" } });
         assert!(PodInfo::reduce(serde_json::from_value(slip).unwrap(), &mut field_errors).is_err());
@@ -262,9 +269,9 @@ mod tests {
             let mut field_errors = FieldErrors::new();
             let (_, pod) =
                 PodInfo::reduce(serde_json::from_value(pod).unwrap(), &mut field_errors).unwrap().unwrap();
-            let account = pod.account.map(|account| account.to_string());
+            let account = pod.account.as_ref().map(ToString::to_string);
             assert_eq!((account.as_deref(), pod.notes.len()), (Some("web"), field_errors.len()));
-            (pod.inbound_port, pod.network.map(|name| name.to_string()), pod.notes)
+            (pod.inbound_port, pod.network.as_ref().map(ToString::to_string), pod.notes.clone())
         };
         let lan = || Some("lan".to_owned());
         assert_eq!(reduced("15008", "lan"), (Some(15008), lan(), vec![]));

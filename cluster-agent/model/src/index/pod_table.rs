@@ -1,6 +1,7 @@
 //! The cluster's pods by key. They take most of the agent's memory, so replicas share what they have in common.
 
 use super::PodInfo;
+use sealane_core::intern::{ArcStr, share_if_equal};
 use sealane_core::name::{Namespace, PodKey};
 use std::collections::BTreeMap;
 
@@ -40,7 +41,7 @@ impl PodTable {
         namespace: &Namespace,
     ) -> impl Iterator<Item = (&'a PodKey, &'a PodInfo)> + use<'a> {
         let namespace = namespace.clone();
-        let from = self.0.range(PodKey { namespace: namespace.clone(), name: String::new() }..);
+        let from = self.0.range(PodKey { namespace: namespace.clone(), name: ArcStr::new() }..);
         from.take_while(move |(key, _)| key.namespace == namespace).map(|(key, pod)| (key, &**pod))
     }
 
@@ -49,7 +50,7 @@ impl PodTable {
     pub fn insert(&mut self, key: PodKey, mut pod: PodInfo) {
         for (_, other) in self.0.range(&key..).next().into_iter().chain(self.0.range(..&key).next_back()) {
             share_if_equal(&mut pod.labels, &other.labels);
-            share_if_equal(&mut pod.mesh.node, &other.mesh.node);
+            share_if_equal(&mut pod.settings, &other.settings);
         }
         self.0.insert(key, Box::new(pod));
     }
@@ -57,13 +58,6 @@ impl PodTable {
     /// Removes a pod, and returns it.
     pub fn remove(&mut self, key: &PodKey) -> Option<PodInfo> {
         self.0.remove(key).map(|pod| *pod)
-    }
-}
-
-/// Replaces a reference-counted value with an equal one, which frees the former.
-pub(crate) fn share_if_equal<T: PartialEq + Clone>(value: &mut T, other: &T) {
-    if value == other {
-        value.clone_from(other);
     }
 }
 
@@ -87,8 +81,8 @@ mod tests {
         let mut table = PodTable::default();
         let keys = [("web-b", false), ("web-a", false), ("web-c", false), ("web-d", true)]
             .map(|(name, has_wait_container)| insert(&mut table, name, has_wait_container));
-        let [b, a, c, d] = keys.map(|key| table.get(&key).unwrap().mesh.node.clone());
+        let [b, a, c, d] = keys.map(|key| table.get(&key).unwrap().settings.clone());
         assert!(Arc::ptr_eq(&a, &b) && Arc::ptr_eq(&b, &c));
-        assert!(d.has_wait_container && !c.has_wait_container);
+        assert!(d.mesh.node.has_wait_container && !c.mesh.node.has_wait_container);
     }
 }

@@ -1,6 +1,7 @@
 //! A reverse index from pods, addresses and nodes to services, so that a change to one of them needs no scan of all slices.
 
 use super::endpoint_slice::SliceInfo;
+use sealane_core::intern::ArcStr;
 use sealane_core::name::PodKey;
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ pub(super) struct ServiceReverseIndex {
     /// The services of endpoints without a pod reference, by IP address.
     by_address: EndpointCounts<IpAddr>,
     /// The services of endpoints, by node name; the key is `None` for endpoints without a node.
-    by_node: EndpointCounts<Option<String>>,
+    by_node: EndpointCounts<Option<ArcStr>>,
 }
 
 impl ServiceReverseIndex {
@@ -51,7 +52,7 @@ impl ServiceReverseIndex {
 
     /// The services with endpoints on this node.
     pub(super) fn of_node(&self, node: &str) -> impl Iterator<Item = &ServiceKey> {
-        services(&self.by_node, Some(node.to_owned()))
+        services(&self.by_node, Some(node.into()))
     }
 
     /// The services with endpoints that have no node name.

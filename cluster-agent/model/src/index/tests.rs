@@ -15,8 +15,7 @@ pub(super) fn slice(service: &str, address: &str, pod: Option<&str>) -> IndexedO
         hostname: None,
         node: None,
         zone: None,
-        pod: pod
-            .map(|name| PodRef { key: PodKey { namespace: namespace(), name: name.to_owned() }, uid: None }),
+        pod: pod.map(|name| PodRef { key: PodKey { namespace: namespace(), name: name.into() }, uid: None }),
     };
     let port = SlicePort { name: PortName::parse("").unwrap(), protocol: Protocol::Tcp, port: 8080 };
     let slice = SliceInfo {
@@ -31,21 +30,18 @@ pub(super) fn slice(service: &str, address: &str, pod: Option<&str>) -> IndexedO
 pub(super) fn pod(name: &str, ip: &str, node: &str) -> IndexedObject {
     let pod = PodInfo {
         uid: None,
-        account: Some(ServiceAccount::parse("default").unwrap()),
         ips: vec![ip.parse().unwrap()],
-        host_network: false,
         ready: true,
-        node: Some(node.to_owned()),
-        inbound_port: None,
-        bypass: Default::default(),
-        injection: Default::default(),
-        mesh: Default::default(),
-        network: None,
+        node: Some(node.into()),
         labels: Default::default(),
         started: Millis(0),
-        notes: vec![],
+        settings: PodSettings {
+            account: Some(ServiceAccount::parse("default").unwrap()),
+            ..Default::default()
+        }
+        .into(),
     };
-    IndexedObject::Pod(PodKey { namespace: namespace(), name: name.to_owned() }, pod)
+    IndexedObject::Pod(PodKey { namespace: namespace(), name: name.into() }, pod)
 }
 
 pub(super) fn services(names: &[&str]) -> AffectedKeys {
@@ -72,7 +68,7 @@ fn change_reports_affected_services_and_repeat_is_noop() {
     assert_eq!(index.apply(IndexChange::Put(node())), services(&[]));
     let mut placed = slice("c", "10.0.0.4", None);
     if let IndexedObject::Slice(_, slice) = &mut placed {
-        slice.endpoints[0].node = Some("n2".to_owned());
+        slice.endpoints[0].node = Some("n2".into());
     }
     assert_eq!(index.apply(IndexChange::Put(placed)), services(&["c"]));
     assert_eq!(

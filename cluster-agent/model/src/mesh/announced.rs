@@ -36,7 +36,7 @@ pub fn load(path: &Path) -> Result<AnnouncedPods, String> {
     }
     let entry = |pod: StoredPod| {
         let namespace = Namespace::parse(&pod.namespace).map_err(|e| e.to_string())?;
-        Ok((PodKey { namespace, name: pod.name }, pod.uid))
+        Ok((PodKey { namespace, name: pod.name.into() }, pod.uid))
     };
     stored.pods.into_iter().map(entry).collect()
 }
@@ -46,8 +46,11 @@ pub fn load(path: &Path) -> Result<AnnouncedPods, String> {
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn store(path: &Path, pods: AnnouncedPods) -> Result<(), String> {
-    let entry =
-        |(key, uid): (PodKey, _)| StoredPod { namespace: key.namespace.to_string(), name: key.name, uid };
+    let entry = |(key, uid): (PodKey, _)| StoredPod {
+        namespace: key.namespace.to_string(),
+        name: key.name.to_string(),
+        uid,
+    };
     let stored = StoredPods { version: FORMAT_VERSION, pods: pods.into_iter().map(entry).collect() };
     let bytes = serde_json::to_vec(&stored).map_err(|e| e.to_string())?;
     file::write(path, &bytes, FileAccess::Private).map_err(|e| e.to_string())

@@ -39,7 +39,7 @@ impl Caller {
     /// The caller for a pod, meshed or not.
     pub(super) fn new(index: &ClusterIndex, own: &LocalCluster, key: &PodKey, pod: &PodInfo) -> Self {
         let zone = node_zone(index, pod.node.as_deref()).or(own.locality.zone.as_ref()).cloned();
-        Caller { pod: key.clone(), node: pod.node.clone(), zone }
+        Caller { pod: key.clone(), node: pod.node.as_deref().map(str::to_owned), zone }
     }
 
     /// The caller for any sidecar. If the index lacks its pod, it is on no node.
@@ -123,7 +123,7 @@ fn local_pod(index: &ClusterIndex, own: &LocalCluster, address: IpAddr) -> Optio
         });
     Some(wire::LocalPod {
         namespace: key.namespace.to_string(),
-        name: key.name.clone(),
+        name: key.name.to_string(),
         meshed,
         ports: ports.collect(),
     })

@@ -243,7 +243,8 @@ pub(super) fn inbound(
             target.ready |= none_is_ready && backend.endpoint.draining;
             Some(target)
         };
-        let targets = served().filter_map(target).collect();
+        let mut targets: Vec<_> = served().filter_map(target).collect();
+        targets.shrink_to_fit();
         InboundPort { port: port.port, name: port.name.clone(), targets, is_http2: port.is_http2() }
     });
     // Disable multiplexed sessions while no backend is ready: a terminating pod is used only until another is ready, so

@@ -105,7 +105,7 @@ pub fn spec() -> ExportSpec {
 }
 
 pub fn pod(pod: &str) -> PodKey {
-    PodKey { namespace: name("shop"), name: pod.to_owned() }
+    PodKey { namespace: name("shop"), name: pod.into() }
 }
 
 pub fn shard(pods: &[&str]) -> ExportShard {

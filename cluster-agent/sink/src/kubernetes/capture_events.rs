@@ -76,7 +76,7 @@ fn due<'a>(
 
 fn pod(proxy: &ProxyStatus) -> Option<PodKey> {
     let (namespace, name) = proxy.pod.as_deref()?.split_once('/')?;
-    Some(PodKey { namespace: Namespace::parse(namespace).ok()?, name: name.to_owned() })
+    Some(PodKey { namespace: Namespace::parse(namespace).ok()?, name: name.into() })
 }
 
 impl UncapturedEventRecorder {
@@ -133,7 +133,7 @@ mod tests {
             proxy(Some("shop/cart-1"), None),
             proxy(None, Some("replace the pod")),
         ];
-        let pod = PodKey { namespace: Namespace::parse("shop").unwrap(), name: "cart-0".to_owned() };
+        let pod = PodKey { namespace: Namespace::parse("shop").unwrap(), name: "cart-0".into() };
         let expected = ["replace the pod", "look at the network"].map(|spec| (pod.clone(), spec.to_owned()));
         assert_eq!(due(proxies.iter(), &RecordedPodEvents::new()), expected);
         let recorded = expected.map(|spec| (spec, Instant::now()));

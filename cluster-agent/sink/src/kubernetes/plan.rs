@@ -156,7 +156,7 @@ impl ServicePlanner<'_> {
         self.plan_apply(&key, current, body);
         let Some(current) = current else {
             // The ServiceImport does not exist now. Keep its derived Service and slices, so that its address stays.
-            self.desired_objects.extend(observed.objects.keys().cloned());
+            self.desired_objects.extend(observed.iter().map(|(key, _)| key.clone()));
             return self.feedback.import_refusal(self.service);
         };
         let service = self.derived_service(outbound, current, &derived, &readiness);
@@ -178,7 +178,7 @@ impl ServicePlanner<'_> {
     /// watch covers.
     fn unmanaged_conflict(&mut self, key: &ObjectKey) -> Option<String> {
         if let Some(ObjectOwnership::Unmanaged(writers)) =
-            self.observed.objects.get(key).map(|current| &current.owner)
+            self.observed.get(key).map(|current| &current.owner)
         {
             return Some(unmanaged_object_message(key, writers));
         }
@@ -189,10 +189,7 @@ impl ServicePlanner<'_> {
 
     /// The observed derived Service, unless it is missing or another writer created it.
     fn derived(&self, key: &ObjectKey) -> Option<&'_ ObservedObject> {
-        self.observed
-            .objects
-            .get(key)
-            .filter(|current| !matches!(current.owner, ObjectOwnership::Unmanaged(_)))
+        self.observed.get(key).filter(|current| !matches!(current.owner, ObjectOwnership::Unmanaged(_)))
     }
 
     /// Sets the `Ready` condition of an otherwise ready import to false if its writes are rejected, mutated by admission, or
@@ -243,7 +240,7 @@ impl ServicePlanner<'_> {
             return None;
         }
         let observed = self.observed;
-        let current = observed.objects.get(key);
+        let current = observed.get(key);
         if let Some(current) = current
             && !current.addresses.is_empty()
             && derived::matching_addresses(&current.addresses, &readiness.families).is_empty()
@@ -320,7 +317,7 @@ impl ServicePlanner<'_> {
             self.conflict.get_or_insert(message);
             return;
         }
-        let current = observed.objects.get(&key);
+        let current = observed.get(&key);
         // Create no slice if a replica with a newer view of the federation wrote one of this service's slices: that replica
         // also decides which slices exist.
         if current.is_none()
@@ -418,7 +415,7 @@ impl ServicePlanner<'_> {
             current.owner == ObjectOwnership::Managed && !self.is_from_newer_view(current)
         };
         let unwanted = |key: &ObjectKey| key.kind != SinkKind::Export && !self.desired_objects.contains(key);
-        let gone = observed.objects.iter().filter(|(key, current)| unwanted(key) && is_managed(current));
+        let gone = observed.iter().filter(|(key, current)| unwanted(key) && is_managed(current));
         let steps = gone.map(|(key, current)| {
             let (uid, version) = (current.uid.clone(), current.resource_version.clone());
             SinkEffect::Delete {

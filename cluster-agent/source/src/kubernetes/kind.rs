@@ -140,7 +140,7 @@ impl WatchedKind {
             WatchedKind::ForeignMesh => IndexedObjectKey::ForeignMesh(service()?),
             WatchedKind::ForeignService => IndexedObjectKey::ForeignService(service()?),
             WatchedKind::Slice => IndexedObjectKey::Slice(SliceKey { namespace: namespace()?, name: own() }),
-            WatchedKind::Pod => IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name: own() }),
+            WatchedKind::Pod => IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name: own().into() }),
             WatchedKind::Route(kind) => {
                 IndexedObjectKey::Route(ObjectKey { kind, namespace: namespace()?, name: own() })
             }

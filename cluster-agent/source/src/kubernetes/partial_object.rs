@@ -301,22 +301,20 @@ mod tests {
                 "status": {"phase": phase, "startTime": "1970-01-01T00:00:01Z", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]},
             })
         };
-        let key = PodKey { namespace: "shop".parse().unwrap(), name: "cart-0".to_owned() };
+        let key = PodKey { namespace: "shop".parse().unwrap(), name: "cart-0".into() };
         let mut expected = index::PodInfo {
             uid: Some("u-1".to_owned()),
-            account: Some("cart".parse().unwrap()),
             ips: ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().unwrap()).to_vec(),
-            host_network: true,
             ready: false,
-            node: Some("n1".to_owned()),
-            inbound_port: None,
-            bypass: Default::default(),
-            injection: Default::default(),
-            mesh: Default::default(),
-            network: None,
+            node: Some("n1".into()),
             labels: Default::default(),
             started: Millis(1_000),
-            notes: vec![],
+            settings: index::PodSettings {
+                account: Some("cart".parse().unwrap()),
+                host_network: true,
+                ..Default::default()
+            }
+            .into(),
         };
         std::sync::Arc::make_mut(&mut expected.mesh.node).unsupported =
             Some("the pod uses the network of its node (hostNetwork)");

@@ -625,7 +625,7 @@ impl DocumentHeader {
             "ServiceExport" => service().map(IndexedObjectKey::Export),
             "Endpoints" => service().map(IndexedObjectKey::Endpoints),
             "EndpointSlice" => Some(IndexedObjectKey::Slice(SliceKey { namespace: namespace()?, name })),
-            "Pod" => Some(IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name })),
+            "Pod" => Some(IndexedObjectKey::Pod(PodKey { namespace: namespace()?, name: name.into() })),
             "Node" => Some(IndexedObjectKey::Node(name)),
             "Namespace" => Namespace::parse(&name).ok().map(IndexedObjectKey::Namespace),
             kind => Some(IndexedObjectKey::Route(ObjectKey {

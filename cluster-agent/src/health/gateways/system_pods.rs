@@ -70,7 +70,7 @@ impl SystemWorkloads {
             let uid = uid.or_else(|| pod.and_then(|(_, pod)| pod.uid.as_ref()));
             ready.insert(endpoint.address, uid.cloned());
             let node = endpoint.node.as_ref().or_else(|| pod.and_then(|(_, pod)| pod.node.as_ref()));
-            let node = node.and_then(|name| index.nodes.get(name));
+            let node = node.and_then(|name| index.nodes.get(name.as_str()));
             nodes.extend(node.into_iter().flat_map(|node| &node.addresses));
         }
         (ready, nodes)
@@ -136,7 +136,7 @@ mod tests {
         let mut drain = |pods: [Option<&str>; 2]| {
             for (address, said) in addresses.into_iter().zip(pods) {
                 let IndexedObject::Pod(mut pod_key, mut gateway) = pod(None) else { unreachable!() };
-                pod_key.name = format!("gateway-{address}");
+                pod_key.name = format!("gateway-{address}").into();
                 gateway.ips = vec![address.parse().unwrap()];
                 let labels = said.map(|said| (DRAIN_SECONDS_LABEL.to_owned(), said.to_owned()));
                 gateway.labels = labels.into_iter().collect::<BTreeMap<String, String>>().into();

@@ -60,19 +60,16 @@ impl Drop for ConfigServiceFixture {
 fn cart_pod() -> PodInfo {
     PodInfo {
         uid: None,
-        account: Some(name("cart")),
         ips: vec![],
-        host_network: false,
         ready: true,
-        node: Some("n1".to_owned()),
-        inbound_port: None,
-        bypass: Default::default(),
-        injection: Default::default(),
-        mesh: Default::default(),
-        network: None,
+        node: Some("n1".into()),
         labels: Default::default(),
         started: sealane_core::time::Millis(0),
-        notes: vec![],
+        settings: sealane_agent_model::index::PodSettings {
+            account: Some(name("cart")),
+            ..Default::default()
+        }
+        .into(),
     }
 }
 

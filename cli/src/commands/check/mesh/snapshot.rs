@@ -163,11 +163,15 @@ impl ClusterSnapshot {
             if let Err(error) = options {
                 self.invalid_annotations.entry(error).or_default().insert(name.clone());
             }
-            self.worker_nodes.extend(pod.node.clone());
+            self.worker_nodes.extend(pod.node.as_deref().map(str::to_owned));
             self.without_wait_container.extend((!pod.mesh.node.has_wait_container).then(|| name.clone()));
         }
-        self.supervised_nodes
-            .extend(pod.node.clone().filter(|_| key.namespace.as_str() == NODE_PROXY && pod.ready));
+        self.supervised_nodes.extend(
+            pod.node
+                .as_deref()
+                .map(str::to_owned)
+                .filter(|_| key.namespace.as_str() == NODE_PROXY && pod.ready),
+        );
         let mut ports = container_ports(object);
         for port in self.target_ports(&key.namespace, &labels) {
             ports.entry(port).or_default();

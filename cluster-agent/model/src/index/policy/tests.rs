@@ -44,8 +44,8 @@ fn index() -> ClusterIndex {
 /// The policies that restrict the callers of a pod in `shop`, or of an endpoint without a pod.
 fn applying(index: &ClusterIndex, name: Option<&str>) -> Vec<String> {
     let namespace = Namespace::parse("shop").unwrap();
-    let pod = name
-        .map(|name| index.pods.get(&PodKey { namespace: namespace.clone(), name: name.to_owned() }).unwrap());
+    let pod =
+        name.map(|name| index.pods.get(&PodKey { namespace: namespace.clone(), name: name.into() }).unwrap());
     index.access_to(&namespace, pod).iter().map(|access| access.name.clone()).collect()
 }
 
@@ -184,7 +184,7 @@ fn policy_change_affects_matching_services_and_repeat_is_noop() {
     let mut index = index();
     // The pod also backs a service in another namespace.
     let IndexedObject::Slice(_, mut abroad) = slice("front", "10.0.0.2", None) else { unreachable!() };
-    let web = PodKey { namespace: Namespace::parse("shop").unwrap(), name: "web".to_owned() };
+    let web = PodKey { namespace: Namespace::parse("shop").unwrap(), name: "web".into() };
     abroad.endpoints[0].pod = Some(PodRef { key: web, uid: None });
     let key = SliceKey { namespace: Namespace::parse("edge").unwrap(), name: "front-1".to_owned() };
     index.apply(IndexChange::Put(IndexedObject::Slice(key, abroad)));
@@ -220,7 +220,7 @@ fn most_specific_policy_sets_mtls_mode() {
     let mut index = index();
     let said = |index: &ClusterIndex| {
         let namespace = Namespace::parse("shop").unwrap();
-        let pod = index.pods.get(&PodKey { namespace: namespace.clone(), name: "cart".to_owned() }).unwrap();
+        let pod = index.pods.get(&PodKey { namespace: namespace.clone(), name: "cart".into() }).unwrap();
         index.mtls_of(&namespace, pod).map(|(key, mtls)| (key.to_string(), mtls))
     };
     assert_eq!(said(&index), None);

@@ -6,6 +6,7 @@ use sealane_agent_model::gateway_ports::{GatewayPortKey, GatewayPortMap};
 use sealane_core::name::{EndpointId, Namespace, ServiceKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// All Kubernetes objects that the reconciler's watches have seen in the API server, grouped by service.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -19,11 +20,22 @@ pub struct ObservedObjects {
 /// One service's Kubernetes objects, as the reconciler's watches last saw them in the API server.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ServiceObjects {
-    /// The service's observed objects, by key.
-    pub objects: BTreeMap<ObjectKey, ObservedObject>,
+    /// Behind pointers, because a map has room for eleven values and most services have one to three.
+    objects: BTreeMap<ObjectKey, Arc<ObservedObject>>,
 }
 
 impl ServiceObjects {
+    /// The service's observed objects, by key.
+    pub fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &ObservedObject)> {
+        self.objects.iter().map(|(key, seen)| (key, &**seen))
+    }
+
+    /// Looks up one of the service's observed objects.
+    #[must_use]
+    pub fn get(&self, key: &ObjectKey) -> Option<&ObservedObject> {
+        self.objects.get(key).map(Arc::as_ref)
+    }
+
     /// The service's observed ServiceImport.
     #[must_use]
     pub fn import(&self) -> Option<&ObservedObject> {
@@ -38,7 +50,7 @@ impl ServiceObjects {
 
     /// The service's observed objects of one kind.
     pub fn of(&self, kind: SinkKind) -> impl Iterator<Item = (&ObjectKey, &ObservedObject)> {
-        self.objects.iter().filter(move |(key, _)| key.kind == kind)
+        self.iter().filter(move |(key, _)| key.kind == kind)
     }
 
     fn first(&self, kind: SinkKind) -> Option<&ObservedObject> {
@@ -60,7 +72,7 @@ impl ObservedObjects {
 
     /// All observed objects of all services.
     pub fn objects(&self) -> impl Iterator<Item = (&ObjectKey, &ObservedObject)> {
-        self.by_service.values().flat_map(|observed| &observed.objects)
+        self.by_service.values().flat_map(ServiceObjects::iter)
     }
 
     /// The number of objects, excluding ServiceExports.
@@ -107,7 +119,7 @@ impl ObservedObjects {
         self.exports += usize::from(key.kind == SinkKind::Export);
         condition_counts::count(&mut self.condition_counts, &key, &seen, true);
         self.service_of.insert(key.clone(), service.clone());
-        self.by_service.entry(service.clone()).or_default().objects.insert(key, seen);
+        self.by_service.entry(service.clone()).or_default().objects.insert(key, Arc::new(seen));
         touched.insert(service);
         touched
     }
@@ -158,7 +170,7 @@ impl ObservedObjects {
     /// Looks up an observed object by key.
     #[must_use]
     pub fn get(&self, key: &ObjectKey) -> Option<&ObservedObject> {
-        self.by_service.get(self.service_of.get(key)?)?.objects.get(key)
+        self.by_service.get(self.service_of.get(key)?)?.get(key)
     }
 
     /// Removes an object. Returns its service.

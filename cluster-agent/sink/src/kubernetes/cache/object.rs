@@ -171,6 +171,9 @@ impl ObservedObject {
             SinkKind::Slice => endpoints(object),
             SinkKind::Export => Vec::new(),
         };
+        let conditions = texts("/status/conditions").into_iter();
+        let mut conditions: Vec<_> = conditions.filter_map(|c| serde_json::from_value(c).ok()).collect();
+        conditions.shrink_to_fit();
         let main = project_all(kind, object, entries, ObjectPart::Main);
         let shared =
             |part| exclusive_fields(kind, part).is_some_and(|whole| whole.is_shared(object, entries, part));
@@ -197,10 +200,7 @@ impl ObservedObject {
             addresses: addresses.iter().filter_map(|a| a.as_str()?.parse().ok()).collect(),
             gateway_ports: gateway_ports.unwrap_or_default(),
             endpoint: endpoint.and_then(Result::ok),
-            conditions: texts("/status/conditions")
-                .into_iter()
-                .filter_map(|c| serde_json::from_value(c).ok())
-                .collect(),
+            conditions,
             status_writers: status_writers(entries, !texts("/status/conditions").is_empty()),
             writers: writers(entries).filter(|writer| writer != MANAGER_NAME).collect(),
             main: OwnedFieldsDigest::of(kind, ObjectPart::Main, &main),

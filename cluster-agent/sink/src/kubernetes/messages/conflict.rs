@@ -13,7 +13,7 @@ pub(crate) fn contention_event(observed: &ServiceObjects, target: &WriteTarget) 
     let (key, part) = target;
     let kind = if key.kind == SinkKind::Export { SinkKind::Export } else { SinkKind::Import };
     let (about, seen) = observed.of(kind).next().or_else(|| observed.of(SinkKind::Export).next())?;
-    let who = observed.objects.get(key).map_or(&[][..], |seen| seen.other_writers(*part));
+    let who = observed.get(key).map_or(&[][..], |seen| seen.other_writers(*part));
     if *part == ObjectPart::Status && who.is_empty() {
         // No other writer touches the status: it is rewritten only to track the generations that changes to the spec create.
         // So record no Event.

@@ -52,7 +52,8 @@ pub fn direct_backends(
 ) -> Vec<SliceBackend> {
     let import = &outbound.import;
     let shard = sources.common.catalog.shards.get(&import.service);
-    let node = |id: &EndpointId| shard.and_then(|shard| shard.backends.get(id)?.node.clone());
+    let node =
+        |id: &EndpointId| shard.and_then(|shard| shard.backends.get(id)?.node.as_deref().map(str::to_owned));
     let zones = &sources.common.catalog.zones;
     let made = import.candidates.iter().filter_map(|candidate| {
         let (id, backend) = direct_backend(candidate, zones)?;

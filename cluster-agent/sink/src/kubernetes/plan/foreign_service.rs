@@ -17,7 +17,7 @@ impl ServicePlanner<'_> {
         let (Some(family), None) = (readiness.families.first(), self.unmanaged_conflict(&key)) else {
             return;
         };
-        let current = observed.objects.get(&key);
+        let current = observed.get(&key);
         // The address of a hidden import is not taken over.
         let pinned = if current.is_some() { readiness.addresses.as_slice() } else { &[] };
         let owner =

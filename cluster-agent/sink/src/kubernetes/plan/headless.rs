@@ -83,7 +83,7 @@ impl ServicePlanner<'_> {
             self.desired_addresses.extend(&route.gateways);
             self.slice(self.slice_of(import, &route), &owner);
             backends.extend(self.address(&route).map(|address| route.instance.backend(address)));
-            let service = observed.objects.get(&route.service);
+            let service = observed.get(&route.service);
             // Do not use up a Service address before a gateway routes to the endpoint.
             if service.is_none() && route.gateways.is_empty() {
                 continue;

@@ -437,7 +437,7 @@ fn here_too(ready: bool, change: impl FnOnce(&mut Import)) -> DesiredInputs {
     let mut own = shard(&["web-0"]);
     own.backends.values_mut().for_each(|backend| {
         backend.endpoint.ready = ready;
-        backend.node = Some("node-1".to_owned());
+        backend.node = Some("node-1".into());
     });
     let mut web = Import::clone(&import("shop/web", vec![at("west", "10.2.0.1", &[("http", 8080)])]));
     web.clusters.insert(name("east"));
@@ -664,7 +664,7 @@ fn a_node_is_preferred_without_zones_too() {
     web.ip_families = vec![V4];
     web.traffic_distribution = Some("PreferSameNode".to_owned());
     let mut mine = shard(&["web-0"]);
-    mine.backends.values_mut().for_each(|backend| backend.node = Some("node-1".to_owned()));
+    mine.backends.values_mut().for_each(|backend| backend.node = Some("node-1".into()));
     let sources = sources_of(vec![ViewItem::Import(Arc::new(web))], &[("shop/web", mine)]);
     let hints = |node_hints: bool| {
         let mut api = InMemoryApiServer::default();

@@ -43,7 +43,7 @@ impl SinkReconciler {
     ) -> Vec<SinkEffect> {
         let Some(sources) = &self.sources else { return Vec::new() };
         let observed = self.observed.service_objects(service);
-        if observed.objects.values().any(|seen| seen.is_ahead_of(setting.federation, setting.revision)) {
+        if observed.iter().any(|(_, seen)| seen.is_ahead_of(setting.federation, setting.revision)) {
             self.behind.insert(service.clone());
         }
         let feedback = self.feedback.entry(service.clone()).or_default();

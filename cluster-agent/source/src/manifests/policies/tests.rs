@@ -123,7 +123,7 @@ impl PolicyManifestFixture {
         let mut admitted = BTreeSet::new();
         for (key, pod) in self.index.pods.iter() {
             if self.index.mtls_of(&key.namespace, pod).is_none_or(|(_, mtls)| mtls != PodMtlsMode::Strict) {
-                admitted.insert((key.name.clone(), None));
+                admitted.insert((key.name.to_string(), None));
             }
             let mut enforced = self.index.access_to(&key.namespace, Some(pod));
             enforced.retain(|access| access.mode == AccessPolicyMode::Enforce);
@@ -137,7 +137,7 @@ impl PolicyManifestFixture {
                         && (rule.ports.is_empty() || rule.ports.contains(&port))
                 });
                 if enforced.is_empty() || is_named {
-                    admitted.insert((key.name.clone(), Some(caller)));
+                    admitted.insert((key.name.to_string(), Some(caller)));
                 }
             }
         }

@@ -7,22 +7,20 @@ use serde_json::{Value, json};
 pub(crate) fn pod(name: &str, inbound_port: Option<u16>) -> IndexChange {
     let pod = PodInfo {
         uid: None,
-        account: Some(ServiceAccount::parse("default").unwrap()),
         ips: vec![],
-        host_network: false,
         ready: true,
         node: None,
-        inbound_port,
-        bypass: Default::default(),
-        injection: Default::default(),
-        mesh: Default::default(),
-        network: None,
         labels: Default::default(),
         started: Millis(0),
-        notes: vec![],
+        settings: sealane_agent_model::index::PodSettings {
+            account: Some(ServiceAccount::parse("default").unwrap()),
+            inbound_port,
+            ..Default::default()
+        }
+        .into(),
     };
     IndexChange::Put(IndexedObject::Pod(
-        PodKey { namespace: "shop".parse().unwrap(), name: name.to_owned() },
+        PodKey { namespace: "shop".parse().unwrap(), name: name.into() },
         pod,
     ))
 }
@@ -120,10 +118,11 @@ fn policy_is_not_enforced_if_pod_annotation_allows_bypass() {
         (SidecarBypass::Everything, "False", "NotCaptured"),
     ];
     for (bypass, status, reason) in table {
-        let IndexChange::Put(IndexedObject::Pod(key, part)) = pod("a", Some(15008)) else {
+        let IndexChange::Put(IndexedObject::Pod(key, mut part)) = pod("a", Some(15008)) else {
             panic!("it is no pod")
         };
-        let pod = IndexChange::Put(IndexedObject::Pod(key, PodInfo { bypass, ..part }));
+        part.bypass = bypass;
+        let pod = IndexChange::Put(IndexedObject::Pod(key, part));
         let [_, enforced, _] =
             conditions_of(vec![policy(json!({ "mtls": "Strict" })), pod], &BTreeMap::new());
         assert_eq!(enforced, (status, reason.to_owned()));
