@@ -91,6 +91,8 @@ kinds! {
     LeaseExpired = "lease-expired",
     /// An agent with an expired lease sent a heartbeat.
     LeaseRenewed = "lease-renewed",
+    /// An administrator confirmed that the silent clusters are down, so that their leases expire.
+    LeaseExpiryConfirmed = "lease-expiry-confirmed",
     /// A cluster was withdrawn, so other clusters stop calling it.
     ClusterWithdrawn = "cluster-withdrawn",
     /// A withdrawn cluster is in use again.
@@ -129,8 +131,14 @@ kinds! {
 
 impl Kind {
     /// The kinds of history entries that no raft command causes. Each server observes these events on its own.
-    pub const OBSERVED: [Kind; 5] =
-        [Kind::TapStarted, Kind::ServerStarted, Kind::ServerLost, Kind::ServerReturned, Kind::LeaderElected];
+    pub const OBSERVED: [Kind; 6] = [
+        Kind::TapStarted,
+        Kind::LeaseExpiryConfirmed,
+        Kind::ServerStarted,
+        Kind::ServerLost,
+        Kind::ServerReturned,
+        Kind::LeaderElected,
+    ];
 }
 
 impl fmt::Display for Kind {

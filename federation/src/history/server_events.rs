@@ -17,7 +17,7 @@ pub(super) const MAX_CACHED_OBSERVATIONS: usize = 1_000;
 const DEDUP_WINDOW_MS: u64 = 60_000;
 
 impl HistoryLogEntry {
-    /// Whether this entry is an observed server event (a start, loss, election or tap) instead of the result of a command.
+    /// Whether this entry is an observed server event (such as a start, loss, election or tap) instead of the result of a command.
     pub(super) fn is_observed(&self) -> bool {
         Kind::OBSERVED.iter().any(|kind| self.is(*kind))
     }
@@ -60,8 +60,8 @@ fn deduplicate(mut observations: Vec<HistoryLogEntry>) -> Vec<HistoryLogEntry> {
         if entry.is(Kind::LeaderElected) {
             return elections.insert(entry.what.clone());
         }
-        // Only one server sees a tap.
-        if entry.is(Kind::TapStarted) {
+        // Only one server sees what an administrator does.
+        if entry.is(Kind::TapStarted) || entry.is(Kind::LeaseExpiryConfirmed) {
             return true;
         }
         let is_lost = entry.is(Kind::ServerLost);

@@ -13,6 +13,8 @@ use crate::context::ServerContext;
 use crate::metrics::RpcKind;
 use crate::replication::writer::WriteError;
 use sealane_core::command::{self, Action, AdminAction};
+use sealane_core::diagnostics::history::{HistoryChange, Kind as HistoryKind};
+use sealane_core::diagnostics::problem::AffectedObject;
 use sealane_core::identity::{Principal, ServerId};
 use sealane_core::name::{ClusterName, ServiceAccount};
 use sealane_core::reply::{RefusalCode, Reply};
@@ -338,6 +340,12 @@ impl Admin for AdminService {
                 leader.confirm_lapses(request).await?.into_inner().lapsed
             }
         };
+        let change = HistoryChange {
+            kind: HistoryKind::LeaseExpiryConfirmed,
+            subject: AffectedObject::Federation,
+            message: format!("the silent clusters were confirmed as down (leases to expire: {lapsed})"),
+        };
+        self.serving.observe_as(&format!("administrator {admin}"), [change]);
         Ok(Response::new(pb::ConfirmLapsesReply { lapsed }))
     }
 }

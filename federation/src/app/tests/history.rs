@@ -72,12 +72,15 @@ async fn history_names_authors_and_most_complete_server_answers() {
     })
     .await;
     assert_eq!(passed_on, told);
+    bench.admin(later).confirm_lapses(pb::ConfirmLapsesRequest {}).await.unwrap();
     // The response merges the server events that both servers observed: only the first server saw its own start and
     // election, and only the second saw its own start.
     for server in [1, later] {
         eventually("every server tells what all of them saw", || async {
             let all: History = get(&bench, server, "/api/v1/history?since=1h").await;
             let count = |code: &str| all.entries.iter().filter(|entry| entry.code == code).count();
+            let confirmed = all.entries.iter().find(|entry| entry.code == "lease-expiry-confirmed")?;
+            assert!(confirmed.by.starts_with("administrator "), "{confirmed:?}");
             (count("server-started") == 2 && count("leader-elected") > 0).then_some(())
         })
         .await;
