@@ -55,7 +55,7 @@ fn previous_root_warning(id: ServerId, issuer_end: Millis, rotating_since: Milli
     (issuer_end < rotating_since.plus(clock::millis(ISSUER_CERT_TTL))).then(|| {
         format!(
             "server {id} still signs with the federation's previous root: install the new one \
-             (`sealane federation-root install`), and restart the server"
+             (`sealane federation-root install`), and restart the server. On Kubernetes, only restart its pod"
         )
     })
 }

@@ -52,8 +52,8 @@ pub enum LineageError {
     NoRotation,
     /// Certificates of the previous root may be in use.
     #[error(
-        "certificates of the previous root can be in use until {}: wait until then, or add --force if every \
-         agent and context has been renewed",
+        "certificates of the previous root can be in use until {}: wait until then. --force is safe seven \
+         days after the servers restarted, if all contexts were created again and every join.root is updated",
         clock::rfc3339(*.0)
     )]
     TooEarly(Millis),

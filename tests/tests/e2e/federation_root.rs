@@ -176,7 +176,7 @@ async fn planned_rotation(lab: &LocalLab, agents: &LocalLab) -> Result<()> {
     pair.west.start_agent().await?;
     wait_for_roots(&pair, &[rotated.current, old]).await?;
 
-    fails_with(next_root(lab, &pair.federation, &["retire"]).await, "add --force")?;
+    fails_with(next_root(lab, &pair.federation, &["retire"]).await, "--force is safe")?;
     let old_context = lab.path().join("old-admin");
     std::fs::rename(&pair.federation.context, &old_context)?;
     let (old_credentials, out) = (text(&old_context), text(&pair.federation.context));
