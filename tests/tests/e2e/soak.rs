@@ -1,13 +1,14 @@
 //! The soak test: an hour of HTTP and TCP load, while pods, routes and short-lived certificates change and processes are killed.
 //!
 //! A restart would hide a leak. So one process of each kind is never killed, and the faults hit the cluster `edge` and two of
-//! the three servers. `SEALANE_SOAK_MINUTES` sets another duration.
+//! the three servers, one of which is the leader. `SEALANE_SOAK_MINUTES` sets another duration.
 
 #[path = "soak/resources.rs"]
 mod resources;
 
 use anyhow::{Context, Result, ensure};
 use resources::ResourceLog;
+use rustix::process::Signal;
 use sealane_demo::harness::traffic::TrafficGenerator;
 use sealane_demo::harness::{
     LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, canary, wait,
@@ -62,7 +63,9 @@ fn an_hour_of_load_and_faults_leaks_nothing_and_loses_nothing() {
 
 impl Soak {
     async fn start(lab: &LocalLab) -> Result<Self> {
-        let federation = LocalFederation::with_options(lab, 3, &["--certificate-ttl", "1m"]).await?;
+        // With these sizes, the log is compacted every few minutes.
+        let options = ["--certificate-ttl", "1m", "--snapshot-entries", "200", "--segment-bytes", "65536"];
+        let federation = LocalFederation::with_options(lab, 3, &options).await?;
         let site = |name, block| {
             let agent = ["--svid-ttl", "30s"].map(str::to_owned).into();
             LabCluster::enrol(&federation, lab, LabClusterSpec { agent, ..LabClusterSpec::new(name, block) })
@@ -159,6 +162,7 @@ impl Soak {
             other => {
                 drop(paused);
                 let server = usize::from(other - 2);
+                depose_first_server(federation).await?;
                 federation.kill(server);
                 federation.start(server).await
             }
@@ -180,4 +184,20 @@ impl Soak {
         }
         Ok(())
     }
+}
+
+/// If the server that is never killed is the leader, stops it until another is elected.
+async fn depose_first_server(federation: &LocalFederation) -> Result<()> {
+    if federation.leader().await? != 0 {
+        return Ok(());
+    }
+    let (first, id) = (federation.servers[0].process.as_ref(), federation.id_of(0).await?);
+    let first = first.context("the first server does not run")?;
+    first.signal(Signal::STOP)?;
+    let elected = wait::until_true("another server leads", WAIT_TIMEOUT, async || {
+        Ok(federation.client_of(1)?.clusters().await?.freshness.leader.is_some_and(|leader| leader != id))
+    })
+    .await;
+    first.signal(Signal::CONT)?;
+    elected.map(drop)
 }

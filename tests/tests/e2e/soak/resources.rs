@@ -11,9 +11,14 @@ use std::path::Path;
 type Resource = (&'static str, u64);
 const MEMORY: Resource = ("KiB of memory", 2 * 1024);
 const DESCRIPTORS: Resource = ("descriptors", 8);
-const DISK: Resource = ("KiB on disk", 1024);
-/// A server's log, restart image and history are compacted only at sizes that an hour does not reach.
-const SERVER_DISK: Resource = ("KiB on disk", 32 * 1024);
+const DISK: [(&str, Resource); 1] = [("", ("KiB on disk", 1024))];
+/// The parts of a server's directory. The restart image and the history are compacted only at sizes that an hour does not reach.
+const SERVER_DISK: [(&str, Resource); 4] = [
+    ("store/log", ("KiB of log", 256)),
+    ("store/snapshots", ("KiB of snapshots", 256)),
+    ("store/state", ("KiB of restart image", 16 * 1024)),
+    ("history", ("KiB of history", 4 * 1024)),
+];
 
 /// The samples of each component and resource.
 #[derive(Debug, Default)]
@@ -22,32 +27,34 @@ pub(super) struct ResourceLog(BTreeMap<(String, Resource), Vec<u64>>);
 impl ResourceLog {
     pub(super) fn sample(&mut self, world: &DemoEnvironment) -> Result<()> {
         for server in &world.federation.servers {
-            self.add(server.process.as_ref(), &server.directory, SERVER_DISK)?;
+            self.add(server.process.as_ref(), &server.directory, &SERVER_DISK)?;
         }
         for site in world.sites() {
-            self.add(site.agent.as_ref(), &site.state(), DISK)?;
-            self.add(site.gateway.as_ref(), &site.root().join("gateway"), DISK)?;
+            self.add(site.agent.as_ref(), &site.state(), &DISK)?;
+            self.add(site.gateway.as_ref(), &site.root().join("gateway"), &DISK)?;
         }
         let (east, west) = (&world.east, &world.west);
         for pod in
             [east.pod("client")?, east.pod(MESHED_CLIENT)?, west.pod("echo-1")?, west.pod(SEARCH_PODS[0])?]
         {
-            self.add(pod.sidecar.as_ref(), &pod.state, DISK)?;
+            self.add(pod.sidecar.as_ref(), &pod.state, &DISK)?;
         }
         Ok(())
     }
 
-    fn add(&mut self, process: Option<&ChildProcess>, directory: &Path, disk: Resource) -> Result<()> {
+    fn add(
+        &mut self,
+        process: Option<&ChildProcess>,
+        directory: &Path,
+        parts: &[(&str, Resource)],
+    ) -> Result<()> {
         let process = process.context("a process does not run")?;
         // The programs are not dumpable, so only root may list their descriptors. Since Linux 6.2 the size is their number.
         let descriptors = std::fs::metadata(format!("/proc/{}/fd", process.id()))?.len();
         anyhow::ensure!(descriptors > 0, "this kernel does not count descriptors: use Linux 6.2 or newer");
-        let samples = [
-            (MEMORY, anonymous_memory_kib(process)?),
-            (DESCRIPTORS, descriptors),
-            (disk, size(directory) / 1024),
-        ];
-        for (resource, value) in samples {
+        let samples = [(MEMORY, anonymous_memory_kib(process)?), (DESCRIPTORS, descriptors)];
+        let disk = parts.iter().map(|(part, resource)| (*resource, size(&directory.join(part)) / 1024));
+        for (resource, value) in samples.into_iter().chain(disk) {
             self.0.entry((process.name().to_owned(), resource)).or_default().push(value);
         }
         Ok(())
