@@ -31,7 +31,12 @@ fn procedures_of_the_manual_work_in_pods() {
         revoke_root(&environment, &user).await.context("replace a stolen root")?;
         check_export(&environment, 3).await?;
         revoke_administrator(&user).await.context("revoke an administrator")?;
+        let three_servers = server_values(&environment).await?;
         remove_servers(&environment).await.context("remove servers")?;
+        let values = upgrade_servers(&environment, |values| *values = three_servers).await?;
+        wait_for_servers(&environment, &values).await.context("add them again")?;
+        // The last procedure moves the clock, which works only with one server.
+        remove_servers(&environment).await.context("remove them again")?;
         check_export(&environment, 4).await?;
         bring_cluster_back(&environment).await.context("bring a cluster back")?;
         check_export(&environment, 5).await
@@ -166,13 +171,16 @@ async fn remove_servers(environment: &Environment) -> Result<()> {
     for pod in [2, 1] {
         remove_server(environment, &values["servers"]["addresses"][pod]["grpc"]).await?;
     }
-    let values = upgrade_servers(environment, |values| {
+    let fewer = upgrade_servers(environment, |values| {
         values["servers"]["replicas"] = json!(1);
         values["servers"]["addresses"] = json!([values["servers"]["addresses"][0]]);
         values["external"]["nodePorts"] = json!([values["external"]["nodePorts"][0]]);
     })
     .await?;
-    wait_for_servers(environment, &values).await
+    wait_for_servers(environment, &fewer).await?;
+    kubectl(environment, &["delete", "pvc", "state-sealane-federation-2", "state-sealane-federation-1"])
+        .await
+        .map(drop)
 }
 
 async fn bring_cluster_back(environment: &Environment) -> Result<()> {
