@@ -1,4 +1,6 @@
 //! A simulated agent that survives the loss of its server: it reconnects with backoff, and compares digests.
+//!
+//! As in the real agent, the catalog stream and the view stream each have their own connection and backoff.
 
 use super::exporter::CatalogExporter;
 use super::importer::ViewImporter;
@@ -9,6 +11,7 @@ use anyhow::Result;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
+use tonic::transport::Channel;
 
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(5);
@@ -39,28 +42,59 @@ pub(super) async fn run(
 ) -> Result<()> {
     let mut exporter = CatalogExporter::new(&fleet, number, &member, changes)?;
     let mut importer = ViewImporter::new(&fleet, number, &member);
-    let (mut server, mut delay) = (number, MIN_RECONNECT_DELAY);
-    loop {
-        let channel = member.channel(&fleet.servers[server % fleet.servers.len()])?;
-        let ended = tokio::select! {
-            ended = exporter.run(channel.clone()) => ended,
-            ended = importer.run(channel) => ended,
-        };
-        let Err(error) = ended;
-        if !error.is::<tonic::Status>() {
-            return Err(error.context(member.name.clone()));
+    let catalog = async {
+        let mut reconnector = Reconnector::new(&fleet, &member, number);
+        loop {
+            let Err(error) = exporter.run(reconnector.channel()?).await;
+            let was_synced = fleet.tracker().synced_catalogs.remove(&number);
+            reconnector.back_off(error, was_synced).await?;
         }
-        {
-            let mut tracker = fleet.tracker();
-            tracker.synced_views.remove(&number);
-            if tracker.synced_catalogs.remove(&number) {
-                tracker.phase.reconnects += 1;
-                delay = MIN_RECONNECT_DELAY;
-            }
+    };
+    let view = async {
+        // Start at another server in two of three agents, like a random choice.
+        let mut reconnector = Reconnector::new(&fleet, &member, number / fleet.servers.len());
+        loop {
+            let Err(error) = importer.run(reconnector.channel()?).await;
+            let was_synced = fleet.tracker().synced_views.remove(&number);
+            reconnector.back_off(error, was_synced).await?;
+        }
+    };
+    tokio::select! {
+        ended = catalog => ended,
+        ended = view => ended,
+    }
+}
+
+/// The server and the backoff of one stream.
+struct Reconnector<'a> {
+    fleet: &'a FleetContext,
+    member: &'a SimulatedMember,
+    server: usize,
+    delay: Duration,
+}
+
+impl<'a> Reconnector<'a> {
+    fn new(fleet: &'a FleetContext, member: &'a SimulatedMember, server: usize) -> Self {
+        Reconnector { fleet, member, server, delay: MIN_RECONNECT_DELAY }
+    }
+
+    fn channel(&self) -> Result<Channel> {
+        self.member.channel(&self.fleet.servers[self.server % self.fleet.servers.len()])
+    }
+
+    /// Waits, and picks another server. Fails if a reconnect cannot mend the error.
+    async fn back_off(&mut self, error: anyhow::Error, was_synced: bool) -> Result<()> {
+        if !error.is::<tonic::Status>() {
+            return Err(error.context(self.member.name.clone()));
+        }
+        if was_synced {
+            self.fleet.tracker().phase.reconnects += 1;
+            self.delay = MIN_RECONNECT_DELAY;
         }
         let [jitter, step] = sealane_trust::random::<2>()?;
-        tokio::time::sleep(delay.mul_f64(f64::from(jitter) / 255.0)).await;
-        delay = MAX_RECONNECT_DELAY.min(delay * 2);
-        server += 1 + usize::from(step) % (fleet.servers.len() - 1);
+        tokio::time::sleep(self.delay.mul_f64(f64::from(jitter) / 255.0)).await;
+        self.delay = MAX_RECONNECT_DELAY.min(self.delay * 2);
+        self.server += 1 + usize::from(step) % (self.fleet.servers.len() - 1);
+        Ok(())
     }
 }

@@ -209,15 +209,17 @@ impl FleetRun {
 
     async fn kill_leader(&mut self) -> Result<()> {
         let leader = self.leader().await?;
-        self.federation.kill(leader);
+        // `kill` returns when the kernel has freed the server's memory. Until then, the server may still acknowledge writes.
         let killed = Instant::now();
+        self.federation.kill(leader);
+        let exited = Instant::now();
         let first_write = |run: &Self| {
             run.fleet
                 .tracker()
                 .phase
                 .writes
                 .iter()
-                .filter(|write| write.start > killed)
+                .filter(|write| write.start > exited)
                 .map(|write| write.end)
                 .min()
         };

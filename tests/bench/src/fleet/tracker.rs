@@ -29,7 +29,7 @@ pub(super) struct PhaseSamples {
     pub(super) suspect: BTreeSet<String>,
     /// The clusters that some view showed as withdrawn.
     pub(super) withdrawn: BTreeSet<String>,
-    /// How often an agent lost its connection.
+    /// How often an agent lost a stream that was in sync.
     pub(super) reconnects: usize,
 }
 

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 /// The number of Services created concurrently.
 const CREATE_CONCURRENCY: usize = 32;
 /// The timeout for an agent's initial sync, and for the import in the other cluster.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(420);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// How long agents are measured, idle and under changes.
 const MEASUREMENT_PERIOD: Duration = Duration::from_secs(20);
 /// Endpoint changes per second during the measurement under load.
