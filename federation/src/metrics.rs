@@ -89,8 +89,11 @@ struct ViewMessageLabel {
 /// The state of a lease, as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 enum LeaseState {
+    /// The cluster's agent has never connected.
     Never,
+    /// The agent sends heartbeats.
     Live,
+    /// The lease has expired.
     Lapsed,
 }
 
