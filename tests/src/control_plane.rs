@@ -240,6 +240,18 @@ impl ControlPlane {
         self.run(&arguments, Some(manifests)).await.map(|_| ())
     }
 
+    /// Waits until all CRDs are established. It retries, because `kubectl wait` fails on a CRD that has no conditions yet.
+    ///
+    /// # Errors
+    /// Fails after a timeout.
+    pub async fn wait_for_crds(&self) -> Result<()> {
+        let arguments = ["wait", "--for=condition=Established", "crd", "--all"];
+        let established = until("the CRDs are established", crate::WAIT_TIMEOUT, async || {
+            self.run(&arguments, None).await.map(Some)
+        });
+        established.await.map(drop)
+    }
+
     /// The API server's process, for freezing (SIGSTOP) and resuming. `None` after it was killed.
     #[must_use]
     pub fn server(&self) -> Option<&ChildProcess> {

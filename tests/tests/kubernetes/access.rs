@@ -34,9 +34,7 @@ fn a_mistake_in_a_policy_is_refused_or_named() {
         east.plane
             .apply(&std::fs::read_to_string(path("sealane-crds").join("files/accesspolicies.yaml"))?)
             .await?;
-        east.plane
-            .kubectl(&["wait", "--for=condition=Established", "crd/accesspolicies.sealane.dev"])
-            .await?;
+        east.plane.wait_for_crds().await?;
         east.start("a", None)?;
         let file = lab.path().join("policies.json");
         // Write without kubectl's validation, as Helm and most controllers do.
@@ -137,9 +135,7 @@ fn http_rule_admits_nobody_after_a_rollback() {
         let crd =
             |chart: std::path::PathBuf| std::fs::read_to_string(chart.join("files/accesspolicies.yaml"));
         east.plane.apply(&crd(path("sealane-crds"))?).await?;
-        east.plane
-            .kubectl(&["wait", "--for=condition=Established", "crd/accesspolicies.sealane.dev"])
-            .await?;
+        east.plane.wait_for_crds().await?;
         let paths = ["/", "/*", "/.well-known/*", "/shop.Cart/Get"];
         let http = json!({"namespaces": ["web"], "ports": [80], "methods": ["GET"], "paths": paths});
         east.plane.apply(&policy("cart", &json!({"rules": [{"http": http}]})).to_string()).await?;

@@ -143,9 +143,7 @@ impl AgentFixture {
                     "listKind": "ServiceExportList"}},
         });
         self.plane.apply(&crd.to_string()).await?;
-        let name = "crd/serviceexports.multicluster.x-k8s.io";
-        self.plane.kubectl(&["wait", "--for=condition=Established", name]).await?;
-        Ok(())
+        self.plane.wait_for_crds().await
     }
 
     /// Exports `shop/cart`, whose endpoints are in two slices.

@@ -45,7 +45,7 @@ async fn prepare_namespace(plane: &ControlPlane) -> Result<()> {
     });
     plane.apply(&namespace.to_string()).await?;
     plane.apply(&render("sealane-crds", None, &[WITHOUT_JOB])?).await?;
-    plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
+    plane.wait_for_crds().await?;
     plane.apply(&render("sealane-crds", None, &[])?).await?;
     plane.apply(&render("sealane-federation", None, &[])?).await?;
     plane.apply(&render("sealane-cluster", Some("values-gateway"), &[])?).await?;
@@ -122,7 +122,7 @@ fn the_crds_are_what_clients_of_both_versions_expect() {
         // The CRD files can be applied with kubectl alone, without Helm.
         let files = format!("--filename={}", path("sealane-crds").join("files").display());
         plane.kubectl(&["apply", "--server-side", &files]).await?;
-        plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
+        plane.wait_for_crds().await?;
         let import = json!({
             "apiVersion": "multicluster.x-k8s.io/v1alpha1",
             "kind": "ServiceImport",

@@ -103,7 +103,7 @@ async fn istio_accepts_the_printed_objects(federation: &LocalFederation, east: &
             .find(|crd| crd.contains(&format!("  name: {name}\n")))
             .context("no such CRD")?;
         east.plane.apply(crd).await?;
-        east.plane.kubectl(&["wait", "--for=condition=Established", "crd", &name]).await?;
+        east.plane.wait_for_crds().await?;
     }
     east.plane.kubectl(&["create", "namespace", "istio-system"]).await?;
     east.export("cart").await?;

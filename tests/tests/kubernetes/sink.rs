@@ -210,8 +210,7 @@ impl SinkFixture {
 pub(crate) async fn crds(plane: &ControlPlane) -> Result<()> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/sealane-crds/files");
     plane.kubectl(&["apply", "--server-side", "--filename", folder]).await?;
-    plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
-    Ok(())
+    plane.wait_for_crds().await
 }
 
 /// Gets an object from the namespace `shop`.

@@ -144,7 +144,7 @@ fn uninstall_removes_only_managed_objects() {
             plane.kubectl(&["create", "namespace", namespace]).await?;
         }
         plane.apply(&render("sealane-crds", None, &[WITHOUT_JOB])?).await?;
-        plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
+        plane.wait_for_crds().await?;
         plane.apply(&render("sealane-cluster", None, &[RELEASE])?).await?;
         let directory = lab.directory("objects")?;
         write(&plane, &directory, "another", foreign_objects(), &[]).await?;

@@ -37,7 +37,7 @@ impl BenchCluster {
         let plane = ControlPlane::start(lab, Shape::new(name, host)).await?;
         let crds = charts::path("sealane-crds").join("files").to_string_lossy().into_owned();
         plane.kubectl(&["apply", "--server-side", "--filename", &crds]).await?;
-        plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all", "--timeout=30s"]).await?;
+        plane.wait_for_crds().await?;
         for namespace in ["sealane-system", simulated_proxy::NAMESPACE] {
             plane.kubectl(&["create", "namespace", namespace]).await?;
         }

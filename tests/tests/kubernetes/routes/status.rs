@@ -77,7 +77,7 @@ fn routes_get_their_conditions_when_the_crds_appear_later() {
         east.wait_for_import("cart", &["10.1.0.1"]).await?;
 
         east.plane.kubectl(&install_crds.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-        east.plane.kubectl(&["wait", "--for=condition=Established", "crd", "--all"]).await?;
+        east.plane.wait_for_crds().await?;
         let kinds = [("HTTPRoute", "cart"), ("GRPCRoute", "grpc"), ("TCPRoute", "tcp"), ("TLSRoute", "tls")];
         for (kind, parent) in kinds {
             east.plane.apply(&route(kind, parent, "shop")).await?;
