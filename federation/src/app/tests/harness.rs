@@ -113,6 +113,18 @@ impl TestServers {
         bench
     }
 
+    /// Two servers, of which the second has stopped, so that the first has no leader. Also returns the second's id.
+    pub(super) async fn without_leader() -> (Self, u64) {
+        let mut bench = TestServers::new().await;
+        let other = bench.add_server().await;
+        bench.servers.remove(&other).unwrap().stop().await;
+        eventually("the leader is lost", || async {
+            bench.replica(1).status().borrow().leader.is_none().then_some(())
+        })
+        .await;
+        (bench, other)
+    }
+
     /// Adds a server and waits until it is a raft voter.
     pub(super) async fn add_server(&mut self) -> u64 {
         self.add_server_after(Duration::ZERO).await

@@ -231,13 +231,7 @@ async fn a_server_is_removed_through_a_follower_and_does_not_come_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_removal_and_lease_expiry_fail_at_once_without_a_leader() {
-    let mut bench = TestServers::new().await;
-    let other = bench.add_server().await;
-    bench.servers.remove(&other).unwrap().stop().await;
-    eventually("the leader is lost", || async {
-        bench.replica(1).status().borrow().leader.is_none().then_some(())
-    })
-    .await;
+    let (bench, other) = TestServers::without_leader().await;
     let request = pb::RemoveServerRequest { key: vec![5; 16], id: other };
     let removal = bench.admin(1).remove_server(request).await.unwrap_err();
     let expiry = bench.admin(1).confirm_lapses(pb::ConfirmLapsesRequest {}).await.unwrap_err();

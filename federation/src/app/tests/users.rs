@@ -193,13 +193,7 @@ async fn readers_do_not_manage_users() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_leader_only_a_short_lived_reader_is_issued() {
-    let mut bench = TestServers::new().await;
-    let other = bench.add_server().await;
-    bench.servers.remove(&other).unwrap().stop().await;
-    eventually("the leader is lost", || async {
-        bench.replica(1).status().borrow().leader.is_none().then_some(())
-    })
-    .await;
+    let (bench, _) = TestServers::without_leader().await;
     let ui = create(&bench, &bench.admin, UserRole::Reader, "ui").await.unwrap();
     assert_eq!(read_status(&bench, 1, &ui).await, 200);
     let refused = create(&bench, &bench.admin, UserRole::Admin, "bob").await.err().unwrap();
