@@ -8,6 +8,7 @@ use super::topology::Topology;
 use super::tracker::FleetTracker;
 use crate::agents::member::SimulatedMember;
 use anyhow::Result;
+use sealane_runtime::backoff::{Backoff, Jitter};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -70,12 +71,13 @@ struct Reconnector<'a> {
     fleet: &'a FleetContext,
     member: &'a SimulatedMember,
     server: usize,
-    delay: Duration,
+    backoff: Backoff,
 }
 
 impl<'a> Reconnector<'a> {
     fn new(fleet: &'a FleetContext, member: &'a SimulatedMember, server: usize) -> Self {
-        Reconnector { fleet, member, server, delay: MIN_RECONNECT_DELAY }
+        let backoff = Backoff::new(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY).with_jitter(Jitter::Full);
+        Reconnector { fleet, member, server, backoff }
     }
 
     fn channel(&self) -> Result<Channel> {
@@ -89,11 +91,10 @@ impl<'a> Reconnector<'a> {
         }
         if was_synced {
             self.fleet.tracker().phase.reconnects += 1;
-            self.delay = MIN_RECONNECT_DELAY;
+            self.backoff.reset();
         }
-        let [jitter, step] = sealane_trust::random::<2>()?;
-        tokio::time::sleep(self.delay.mul_f64(f64::from(jitter) / 255.0)).await;
-        self.delay = MAX_RECONNECT_DELAY.min(self.delay * 2);
+        tokio::time::sleep(self.backoff.next_delay()).await;
+        let [step] = sealane_trust::random::<1>()?;
         self.server += 1 + usize::from(step) % (self.fleet.servers.len() - 1);
         Ok(())
     }
