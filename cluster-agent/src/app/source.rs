@@ -1,6 +1,6 @@
 //! Turns source events into the cluster's catalog.
 
-use super::node_outage::OutageDetector;
+use super::node_outage::{OutageDetector, OutagePhase};
 use crate::health::gateways::PodInfoPublisher;
 use crate::proxy_api::local_calls::SubscriptionRegistry;
 use sealane_agent_model::catalog::{LocalCatalog, LocalCluster};
@@ -8,6 +8,7 @@ use sealane_agent_model::index::{AffectedKeys, ClusterIndex, MeshChanges};
 use sealane_agent_source::kubernetes::PODS_RESOURCE;
 use sealane_agent_source::{SourceEvent, SourceStatusPublisher};
 use sealane_core::name::PodKey;
+use sealane_core::time::Millis;
 use sealane_trust::clock;
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{mpsc, watch};
@@ -67,12 +68,8 @@ pub(super) async fn run_catalog_builder(
         }
         if ready {
             let silent = pod.as_ref().and_then(|pod| index.unreachable_since(pod));
-            let affected =
-                match outage.observe(api_unreachable, silent.is_some(), tokio::time::Instant::now()) {
-                    Some(true) => index.begin_outage(silent.unwrap_or_else(clock::now)),
-                    Some(false) => log_outage_end(index.end_outage()),
-                    None => AffectedKeys::default(),
-                };
+            let phase = outage.observe(api_unreachable, silent.is_some(), tokio::time::Instant::now());
+            let affected = apply_outage_phase(&mut index, phase, silent);
             index.mark_cluster_ips(&affected.services, &mut mesh_changes);
             touched.merge(affected);
             if !own.on_kubernetes {
@@ -97,13 +94,27 @@ pub(super) async fn run_catalog_builder(
     }
 }
 
-/// Logs how many services still have endpoints on unreachable nodes after an outage.
-fn log_outage_end(affected: AffectedKeys) -> AffectedKeys {
+/// Tells the index which endpoints to keep ready. `own_node_marked` is when the agent's node was marked unreachable.
+fn apply_outage_phase(
+    index: &mut ClusterIndex,
+    phase: Option<OutagePhase>,
+    own_node_marked: Option<Millis>,
+) -> AffectedKeys {
+    match phase {
+        Some(OutagePhase::GracePeriod) => index.retain_all_nodes(own_node_marked.unwrap_or_else(clock::now)),
+        Some(OutagePhase::KubeletRecovery) => index.retain_marked_nodes(),
+        Some(OutagePhase::SliceRecovery) => log_withdrawal(index.retain_recovered_nodes()),
+        None => log_withdrawal(index.end_outage()),
+    }
+}
+
+/// Logs how many services lose endpoints that were kept ready during an outage.
+fn log_withdrawal(affected: AffectedKeys) -> AffectedKeys {
     if !affected.services.is_empty() {
         let services = affected.services.len();
         tracing::warn!(
             services,
-            "some nodes did not recover after an outage: treating their endpoints as not ready"
+            "some nodes or EndpointSlices did not recover after an outage: treating their endpoints as not ready"
         );
     }
     affected
@@ -113,24 +124,30 @@ fn log_outage_end(affected: AffectedKeys) -> AffectedKeys {
 mod tests {
     use super::*;
     use sealane_agent_model::catalog::testing::{endpoint, export, facts, key, own, pod, slice};
-    use sealane_agent_model::index::{IndexChange, IndexedObject, NodeInfo};
+    use sealane_agent_model::index::{IndexChange, IndexedObject, NodeInfo, PodInfo};
     use sealane_core::model::service::ServiceKind;
-    use sealane_core::time::Millis;
     use std::time::Duration;
 
-    /// A test cluster that exports `shop/web`. The service's only pod runs on the agent's node.
+    /// The node of the service's only pod.
+    const POD_NODE: &str = "n1";
+    /// The agent's node, in tests where it differs from [`POD_NODE`].
+    const AGENT_NODE: &str = "n2";
+
+    /// A test cluster that exports `shop/web`.
     struct CatalogFixture {
         source: mpsc::Sender<SourceEvent>,
         catalog: watch::Receiver<Option<Arc<LocalCatalog>>>,
     }
 
     impl CatalogFixture {
-        async fn start() -> Self {
+        async fn start(agent_node: &str) -> Self {
             let (source, events) = mpsc::channel(8);
             let published = watch::Sender::new(None);
             let catalog = published.subscribe();
-            let IndexedObject::Pod(agent, _) = pod(None) else { unreachable!() };
-            let at = (Arc::default(), Some(agent));
+            let IndexedObject::Pod(web, info) = pod(None) else { unreachable!() };
+            let agent = PodKey { name: "agent".into(), ..web };
+            let info = PodInfo { node: Some(agent_node.into()), ips: Vec::new(), ..info };
+            let at = (Arc::default(), Some(agent.clone()));
             let stop = CancellationToken::new();
             let publishers = (
                 SourceStatusPublisher::default(),
@@ -141,8 +158,24 @@ mod tests {
             let parts = [facts(ServiceKind::ClusterIp), export(), pod(None), served(true)];
             let this = CatalogFixture { source, catalog };
             this.send(SourceEvent::Changed(parts.map(IndexChange::Put).to_vec())).await;
+            this.put(IndexedObject::Pod(agent, info)).await;
+            this.put(reachable(POD_NODE)).await;
+            this.put(reachable(agent_node)).await;
             this.send(SourceEvent::Ready).await;
             this
+        }
+
+        /// Starts with the agent on [`AGENT_NODE`], and returns at the end of an API server outage.
+        async fn after_api_outage(seconds: u64) -> Self {
+            let this = Self::start(AGENT_NODE).await;
+            this.api_outage(seconds).await;
+            this
+        }
+
+        async fn api_outage(&self, seconds: u64) {
+            self.send(SourceEvent::EndpointWatchDown(true)).await;
+            advance(seconds).await;
+            self.send(SourceEvent::EndpointWatchDown(false)).await;
         }
 
         async fn send(&self, event: SourceEvent) {
@@ -167,37 +200,106 @@ mod tests {
         slice(vec![endpoint])
     }
 
-    fn node(silent: bool) -> IndexedObject {
-        IndexedObject::Node(
-            "n1".to_owned(),
-            NodeInfo { unreachable_since: silent.then(clock::now), ..NodeInfo::default() },
-        )
+    fn reachable(node: &str) -> IndexedObject {
+        IndexedObject::Node(node.to_owned(), NodeInfo::default())
+    }
+
+    fn unreachable(node: &str) -> IndexedObject {
+        let info = NodeInfo { unreachable_since: Some(clock::now()), ..NodeInfo::default() };
+        IndexedObject::Node(node.to_owned(), info)
+    }
+
+    async fn advance(seconds: u64) {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
 
     #[tokio::test(start_paused = true)]
     async fn unreachable_node_keeps_endpoints_for_grace_period_after_outage() {
-        let fixture = CatalogFixture::start().await;
-        fixture.send(SourceEvent::EndpointWatchDown(true)).await;
         // Both outages end just before a multiple of their grace period, which must not shorten it.
-        tokio::time::sleep(Duration::from_secs(299)).await;
-        fixture.send(SourceEvent::EndpointWatchDown(false)).await;
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        let fixture = CatalogFixture::after_api_outage(299).await;
+        advance(10).await;
         // The endpoint stays ready even if its not-ready event arrives before the node's unreachable event.
         fixture.put(served(false)).await;
         assert!(fixture.is_ready());
-        fixture.put(node(true)).await;
-        tokio::time::sleep(Duration::from_secs(599)).await;
-        assert!(fixture.is_ready(), "the agent is on that node, and lives");
-        fixture.put(node(false)).await;
-        tokio::time::sleep(Duration::from_secs(50)).await;
-        assert!(fixture.is_ready(), "its pods are yet to be heard of");
-        tokio::time::sleep(Duration::from_secs(15)).await;
-        assert!(!fixture.is_ready(), "nobody says any more that it is");
+        fixture.put(unreachable(POD_NODE)).await;
+        fixture.put(unreachable(AGENT_NODE)).await;
+        advance(599).await;
+        assert!(fixture.is_ready(), "the agent's node is marked too, and the agent runs");
+        fixture.put(reachable(AGENT_NODE)).await;
+        advance(59).await;
+        assert!(fixture.is_ready(), "the other node may still report");
+        advance(2).await;
+        assert!(!fixture.is_ready(), "the other node is dead");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn recovered_node_keeps_endpoints_until_slice_controller_had_time_to_retry() {
+        let fixture = CatalogFixture::start(POD_NODE).await;
+        fixture.api_outage(60).await;
+        fixture.put(unreachable(POD_NODE)).await;
+        fixture.put(served(false)).await;
+        fixture.put(reachable(POD_NODE)).await;
+        advance(130).await;
+        assert!(fixture.is_ready(), "the kubelet's watch of pods may be in backoff");
+        advance(1000).await;
+        assert!(fixture.is_ready(), "the EndpointSlice controller may be in backoff");
+        advance(131).await;
+        assert!(!fixture.is_ready(), "the slice counts again after the timeout");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn marked_node_keeps_endpoints_until_its_kubelet_had_time_to_reconnect() {
+        for agent_node_is_marked in [true, false] {
+            let fixture = CatalogFixture::after_api_outage(60).await;
+            fixture.put(unreachable(POD_NODE)).await;
+            if agent_node_is_marked {
+                fixture.put(unreachable(AGENT_NODE)).await;
+                fixture.put(reachable(AGENT_NODE)).await;
+            }
+            fixture.put(served(false)).await;
+            advance(131).await;
+            assert!(fixture.is_ready(), "the kubelet's watch of its node may be in backoff");
+            advance(5).await;
+            assert!(!fixture.is_ready(), "the node is dead");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_slice_update_and_second_outage_keep_endpoints_of_recovered_node() {
+        let fixture = CatalogFixture::after_api_outage(60).await;
+        fixture.put(unreachable(POD_NODE)).await;
+        fixture.put(reachable(POD_NODE)).await;
+        advance(120).await;
+        fixture.put(served(false)).await;
+        assert!(fixture.is_ready(), "the EndpointSlice controller saw the mark late");
+        fixture.api_outage(1).await;
+        assert!(fixture.is_ready());
+        advance(200).await;
+        assert!(fixture.is_ready());
+        fixture.put(unreachable(POD_NODE)).await;
+        assert!(!fixture.is_ready(), "the node died afterwards");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endpoints_are_kept_if_node_watch_missed_the_mark() {
+        let fixture = CatalogFixture::after_api_outage(60).await;
+        fixture.put(served(false)).await;
+        advance(200).await;
+        assert!(fixture.is_ready());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_marked_after_grace_period_loses_endpoints_at_once() {
+        let fixture = CatalogFixture::after_api_outage(60).await;
+        advance(16).await;
+        fixture.put(unreachable(POD_NODE)).await;
+        fixture.put(served(false)).await;
+        assert!(!fixture.is_ready());
     }
 
     #[tokio::test(start_paused = true)]
     async fn endpoints_follow_slices_without_an_outage() {
-        let fixture = CatalogFixture::start().await;
+        let fixture = CatalogFixture::start(POD_NODE).await;
         fixture.put(served(false)).await;
         assert!(!fixture.is_ready());
         fixture.put(served(true)).await;
