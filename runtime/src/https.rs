@@ -266,7 +266,7 @@ mod tests {
             tls: client_config(None, policy, &[ALPN_HTTP1]),
             egress: Egress::default(),
             connect_timeout: Duration::from_secs(10),
-            response_timeout: Duration::from_secs(1),
+            response_timeout: Duration::from_secs(10),
             max_response_bytes: 16,
         };
         (client, format!("https://{address}"))
@@ -281,7 +281,9 @@ mod tests {
         let posted = client.post(&server, Bytes::from("posted")).await;
         assert_eq!(posted, Ok((StatusCode::OK, Bytes::from("posted"))));
         assert_eq!(get("/longer-than-sixteen").await, Err(HttpsError::TooLarge(16)));
-        assert_eq!(get("/silent").await.unwrap_err().to_string(), "no answer within 1 s");
+        let short_timeout = HttpsClient { response_timeout: Duration::from_secs(1), ..client.clone() };
+        let unanswered = short_timeout.get(&format!("{server}/silent")).await;
+        assert_eq!(unanswered.unwrap_err().to_string(), "no answer within 1 s");
         assert_eq!(client.get("http://127.0.0.1").await, Err(HttpsError::InvalidUrl));
         let other_root = Arc::new(TrustDomainPolicy::servers(TestPki::generate().bundle()));
         let other = HttpsClient { tls: client_config(None, other_root, &[ALPN_HTTP1]), ..client.clone() };

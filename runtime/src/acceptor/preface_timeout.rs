@@ -55,7 +55,7 @@ mod tests {
     use crate::guarded_stream::GuardedStream;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn late_preface_fails_the_stream_but_later_idleness_does_not() {
         let within = Duration::from_millis(100);
         for (sent, breaks) in [(0, true), (23, true), (24, false), (30, false)] {

@@ -246,10 +246,13 @@ async fn channel_fails_over_from_unresponsive_server_within_a_lease() {
     let mut channel = channel(&addresses, tls, &DialOptions::default()).unwrap();
     let stream = call(&mut channel, "/endless").await;
     blocked.cancel();
-    let began = std::time::Instant::now();
+    // Nothing passes the relay any more, so only timers decide, and the clock may jump.
+    tokio::time::pause();
+    let began = tokio::time::Instant::now();
     wait_for_abort(stream).await;
-    // Failover takes 4 s, plus slack for a busy machine. A channel with only one address takes 10 s to detect the loss.
+    // Failover takes 4 s. A channel with only one address takes 10 s to detect the loss.
     assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
+    tokio::time::resume();
     assert!(call(&mut channel, "/").await.is_ok(), "and the other one is found");
 }
 
