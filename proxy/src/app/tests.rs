@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::config::items::ConfigItem;
+use crate::role::tests::wait::{eventually, poll_until_ok};
 use crate::role::tests::{LOCALHOST, TestCluster, closed_address, greeting_app, listener, outbound};
 use clap::Parser;
 use sealane_core::diagnostics::summary::{CallFailureReason, ProxyStatsReport};
@@ -300,14 +301,6 @@ async fn get(admin: SocketAddr, path: &str) -> (u16, String) {
     (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
-async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 fn peer_item(cluster: &TestCluster) -> wire::ProxyItem {
     let peer = cluster.peer(true);
     wire::ProxyItem {
@@ -410,11 +403,11 @@ async fn agent_with_older_revision_removes_nothing() {
     assert_eq!(config().await["peers"], first["peers"]);
 
     setup.agent.revision.store(10, Ordering::Relaxed);
-    let end = Instant::now() + Duration::from_secs(20);
-    while config().await["revision"] != "1.10" {
-        assert!(Instant::now() < end, "the newer configuration is not taken: {}", config().await);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    poll_until_ok(async || match config().await {
+        taken if taken["revision"] == "1.10" => Ok(()),
+        other => Err(format!("the newer configuration is not taken: {other}")),
+    })
+    .await;
     assert_eq!(config().await["peers"], serde_json::json!([]));
     drop((background, peers));
 }
@@ -479,11 +472,11 @@ async fn wait_for_token_waits_for_missing_file() {
 
     let (args, admin) = setup.args(&["--wait-for-token"]).await;
     let proxy = tokio::spawn(serve(args, Drain::default()));
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while TcpStream::connect(admin).await.is_err() {
-        assert!(Instant::now() < deadline && !proxy.is_finished(), "it does not wait");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    poll_until_ok(async || {
+        assert!(!proxy.is_finished(), "it does not wait");
+        TcpStream::connect(admin).await.map_err(|error| format!("the admin port is closed: {error}"))
+    })
+    .await;
     assert_eq!((get(admin, "/livez").await.0, get(admin, "/readyz").await.0), (200, 503));
     setup.token("c2VjcmV0");
     let background = proxy.await.unwrap().unwrap();
@@ -664,11 +657,11 @@ async fn a_certificate_that_cannot_be_saved_is_used_all_the_same() {
 #[tokio::test]
 async fn a_certificate_that_expired_while_the_agent_was_away_is_renewed_when_it_is_back() {
     let measured = async |admin: SocketAddr, line: &str| {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while !get(admin, "/metrics").await.1.lines().any(|l| l == line) {
-            assert!(Instant::now() < deadline, "{line}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        poll_until_ok(async || {
+            let is_present = get(admin, "/metrics").await.1.lines().any(|l| l == line);
+            is_present.then_some(()).ok_or_else(|| format!("{line} is missing"))
+        })
+        .await;
     };
     let setup = AppFixture::new(Duration::from_secs(2), |cluster| vec![peer_item(cluster)]).await;
     let (args, admin) = setup.args(&[]).await;

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use wait::{WAIT_TIMEOUT, advance, advance_until, eventually, poll_until_ok, settle, skip, wait_for_silence};
 
 mod access;
 mod capture;
@@ -47,6 +48,7 @@ mod local_calls;
 mod refusals;
 mod requests;
 mod sessions;
+pub(crate) mod wait;
 
 pub(crate) const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 pub(crate) const ENDPOINT: &str = "e-aaaaaaaaaaaaa";
@@ -246,17 +248,18 @@ impl TestProxy {
 
     /// The connection log as JSON, once `ended` connections of this direction have ended.
     pub(crate) async fn connections(&self, direction: &str, ended: usize) -> Vec<serde_json::Value> {
-        let mut found = Vec::new();
-        for _ in 0..500 {
+        poll_until_ok(async || {
             let dump = serde_json::to_value(self.context.connections.dump()).unwrap();
             let of = |c: &&serde_json::Value| c["direction"] == direction && c["result"] != "active";
-            found = dump.as_array().unwrap().iter().filter(of).cloned().collect();
-            if found.len() >= ended {
-                return found;
+            let found: Vec<_> = dump.as_array().unwrap().iter().filter(of).cloned().collect();
+            if found.len() < ended {
+                return Err(format!(
+                    "{ended} ended {direction} connections did not come; there are {found:#?}"
+                ));
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("{ended} ended {direction} connections did not come; there are {found:#?}");
+            Ok(found)
+        })
+        .await
     }
 }
 
@@ -455,10 +458,20 @@ pub(crate) async fn greeting_app(greeting: &'static str) -> SocketAddr {
     address
 }
 
+/// Random bytes from the kernel. In a debug build, `rand` blocks the runtime for seconds to generate a few megabytes.
+fn random(size: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(size);
+    while bytes.len() < size {
+        bytes.extend_from_slice(&sealane_trust::random::<4096>().unwrap());
+    }
+    bytes.truncate(size);
+    bytes
+}
+
 /// Connects and reads to EOF. Returns the error kind on failure.
 pub(crate) async fn read_response(entry: SocketAddr) -> Result<String, std::io::ErrorKind> {
     let mut stream = TcpStream::connect(entry).await.unwrap();
     let mut received = String::new();
-    let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut received)).await;
+    let read = tokio::time::timeout(WAIT_TIMEOUT, stream.read_to_string(&mut received)).await;
     read.expect("an answer in time").map(|_| received).map_err(|e| e.kind())
 }

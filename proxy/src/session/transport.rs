@@ -411,7 +411,7 @@ mod tests {
         assert_eq!(transport.overflow.capacity(), 0);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn large_read_yields_to_stream_tasks() {
         let (near, mut far) = duplex(8 * MAX_BYTES_PER_TURN);
         far.write_all(&vec![7u8; 7 * MAX_BYTES_PER_TURN]).await.unwrap();

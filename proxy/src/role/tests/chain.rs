@@ -30,12 +30,6 @@ async fn a_server_may_speak_first() {
     assert_eq!(read_response(chain.entry).await.as_deref(), Ok("welcome"));
 }
 
-fn random(n: usize) -> Vec<u8> {
-    let mut bytes = vec![0u8; n];
-    rand::Rng::fill(&mut rand::rng(), &mut bytes[..]);
-    bytes
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bulk_in_both_directions_at_once_arrives_exactly() {
     const SIZE: usize = 64 * 1024 * 1024;

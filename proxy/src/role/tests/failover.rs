@@ -3,7 +3,6 @@
 use super::*;
 use crate::balance::address_health::AddressHealth;
 use crate::balance::{EjectionState, EndpointHealth};
-use crate::session::transport::SILENCE_TIMEOUT;
 use crate::tls::client::Dialer;
 use futures::future::join_all;
 use sealane_runtime::egress::DnsCache;
@@ -51,7 +50,7 @@ impl Freezer {
     /// data before the peer accepts them.
     async fn freeze(&self) {
         self.is_frozen.send_replace(true);
-        sleep(SILENCE_TIMEOUT).await;
+        wait_for_silence().await;
     }
 
     fn thaw(&self) {
@@ -143,12 +142,8 @@ async fn applications(count: usize) -> Vec<SocketAddr> {
 async fn is_ejected_until_thawed(health: &EndpointHealth, freezer: &Freezer) {
     assert_eq!(health.state(u64::MAX), EjectionState::Ejected);
     freezer.thaw();
-    let recovered = async {
-        while health.state(u64::MAX) != EjectionState::Healthy {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TEST_TIMEOUT, recovered).await.expect("a probe finds it, without any call");
+    eventually("a probe finds it, without any call", || health.state(u64::MAX) == EjectionState::Healthy)
+        .await;
 }
 
 #[tokio::test]
@@ -295,8 +290,8 @@ async fn a_dial_follows_a_changed_name_and_does_not_need_dns_afterwards() {
     let gateway = NamedGateway::new(&chain, port, vec![vec![loopback(2, port)], vec![working]]);
     gateway.dialer.dns.resolve("gateway.test", port).await.unwrap();
     for _ in 0..2 {
-        // Wait until the next DNS refresh is due.
-        sleep(Duration::from_secs(1)).await;
+        // The next DNS refresh becomes due.
+        skip(Duration::from_secs(1)).await;
         assert_eq!(gateway.dial().await, Some(working));
     }
 }
@@ -341,14 +336,10 @@ async fn a_call_that_its_client_resets_while_it_waits_is_given_up() {
     let mut client = TcpStream::connect(chain.entry).await.unwrap();
     client.write_u8(b'?').await.unwrap();
     let connections = &chain.client.context.connections;
-    while connections.open().is_empty() {
-        sleep(Duration::from_millis(10)).await;
-    }
+    eventually("the call is accepted", || !connections.open().is_empty()).await;
     crate::io::linger::reset_on_drop(&client);
     drop(client);
-    while !connections.open().is_empty() {
-        sleep(Duration::from_millis(10)).await;
-    }
+    eventually("the call is given up", || connections.open().is_empty()).await;
     let recorded = serde_json::to_string(&connections.dump()).unwrap();
     assert!(recorded.contains("the client reset the connection before"), "{recorded}");
 }

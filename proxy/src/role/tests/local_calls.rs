@@ -16,21 +16,12 @@ use sealane_proto::convert::{Wire, field};
 use std::io::ErrorKind;
 use tokio::time::{Instant, timeout};
 
-const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const WEB: &str = "ns/shop/sa/web";
 const CART: &str = "ns/shop/sa/cart";
 /// The calling pod's address.
 const CALLER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 9));
 const CLUSTER_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 77, 0, 1));
 const SERVICE: SocketAddr = SocketAddr::new(CLUSTER_IP, 80);
-
-async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
 
 /// Opens a connection that the proxy treats as captured on its way to `to`.
 async fn connect(context: &Arc<ProxyContext>, to: SocketAddr) -> TcpStream {
@@ -43,7 +34,7 @@ async fn connect(context: &Arc<ProxyContext>, to: SocketAddr) -> TcpStream {
 
 async fn call(context: &Arc<ProxyContext>, to: SocketAddr) -> Result<String, ErrorKind> {
     let (mut stream, mut received) = (connect(context, to).await, String::new());
-    let read = timeout(TEST_TIMEOUT, stream.read_to_string(&mut received)).await;
+    let read = timeout(WAIT_TIMEOUT, stream.read_to_string(&mut received)).await;
     read.expect("a response in time").map(|_| received).map_err(|error| error.kind())
 }
 

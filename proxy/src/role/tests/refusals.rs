@@ -285,12 +285,8 @@ async fn stalled_partial_record_holds_no_gateway_slot() {
         stream.write_all(&more).await.unwrap();
         silent.push(stream);
     }
-    let ended = async {
-        while chain.gateway.context.metrics.active(TrafficDirection::Gateway).get() > 0 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(8), ended).await.expect("the gateway is free of them");
+    let is_free = || chain.gateway.context.metrics.active(TrafficDirection::Gateway).get() == 0;
+    assert!(advance_until(Duration::from_secs(8), is_free).await, "the gateway is free of them");
     drop(silent);
 }
 

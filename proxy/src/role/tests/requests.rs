@@ -23,7 +23,6 @@ mod picking;
 mod policies;
 mod routes;
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const MODES: [MultiplexMode; 2] = [MultiplexMode::Sessions, MultiplexMode::Dedicated];
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
@@ -172,13 +171,11 @@ impl TestMesh {
     /// Waits until the caller's metrics contain `text`.
     async fn expect_metric(&self, text: &str) {
         let metrics = &self.chain.client.context.metrics;
-        let present = async {
-            while !metrics.text().contains(text) {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let result = tokio::time::timeout(WAIT_TIMEOUT, present).await;
-        assert!(result.is_ok(), "{text} is missing in\n{}", metrics.text());
+        poll_until_ok(async || match metrics.text() {
+            all if all.contains(text) => Ok(()),
+            all => Err(format!("{text} is missing in\n{all}")),
+        })
+        .await;
     }
 
     /// Waits until the caller has counted `count` requests with these labels.

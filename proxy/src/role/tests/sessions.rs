@@ -5,7 +5,6 @@ use crate::config::snapshot::tls_name;
 use crate::io::tcp_stream::ClientStream;
 use crate::session::memory_budget::MEMORY_EXCEEDED;
 use crate::session::pool::MAX_SESSIONS_PER_CALLER;
-use crate::session::transport::SILENCE_TIMEOUT;
 use crate::session::{MAX_STREAMS, SESSION_IDLE_TIMEOUT, TUNNEL_PROTOCOL};
 use crate::tls;
 use crate::tls::client::DialError;
@@ -23,8 +22,6 @@ use tokio_util::sync::CancellationToken;
 mod abuse;
 mod migration;
 mod transparency;
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An inbound service with sessions enabled.
 fn session_service(app: SocketAddr, importers: &[&str]) -> ConfigItem {
@@ -48,16 +45,6 @@ fn pooled_sessions(chain: &ProxyChain) -> Vec<serde_json::Value> {
     let outbound = chain.client.context.current.load().outbound.get(&service()).cloned().unwrap();
     let dial = outbound.ports[&80].choices[0].dial.as_ref().unwrap();
     dial.pool.dump().iter().map(|entry| serde_json::to_value(entry).unwrap()).collect()
-}
-
-/// Waits until a condition holds.
-async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(WAIT_TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("{what}"));
 }
 
 #[tokio::test]
@@ -121,9 +108,7 @@ async fn bidirectional_bulk_arrives_intact_in_both_protocols() {
     for item in [session_service(app, &["east"]), inbound(vec![target(ENDPOINT, None, app)], &["east"])] {
         let mut chain = ProxyChain::to(app).await;
         chain.server.apply(vec![item]);
-        let (mut up, mut down) = (vec![0u8; SIZE], vec![0u8; SIZE]);
-        rand::Rng::fill(&mut rand::rng(), &mut up[..]);
-        rand::Rng::fill(&mut rand::rng(), &mut down[..]);
+        let (up, down) = (random(SIZE), random(SIZE));
         let client = tokio::spawn(exchange(TcpStream::connect(chain.entry).await.unwrap(), up.clone()));
         let (server, _) = listener.accept().await.unwrap();
         assert!(exchange(server, down.clone()).await == up);
@@ -137,9 +122,7 @@ async fn data_in_flight_arrives_intact_while_windows_shrink_and_grow() {
     const PEERS: [&str; 2] = ["spiffe://east.test/ns/shop/sa/web", "spiffe://west.test/ns/shop/sa/cart"];
     let (listener, app) = listener().await;
     let chain = chain(app).await;
-    let (mut up, mut down) = (vec![0u8; SIZE], vec![0u8; SIZE]);
-    rand::Rng::fill(&mut rand::rng(), &mut up[..]);
-    rand::Rng::fill(&mut rand::rng(), &mut down[..]);
+    let (up, down) = (random(SIZE), random(SIZE));
     let both = [&chain.client, &chain.server].map(|proxy| Arc::clone(&proxy.context.memory_budget));
     let changing = tokio::spawn(async move {
         for heavy in [2, 0].into_iter().cycle() {
@@ -540,7 +523,7 @@ async fn call_on_a_silent_session_can_still_fail_over() {
     chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, relay, &identities)])]);
     assert_round_trip(chain.entry).await;
     trigger.cancel();
-    tokio::time::sleep(SILENCE_TIMEOUT).await;
+    wait_for_silence().await;
     timeout(WAIT_TIMEOUT, assert_round_trip(chain.entry)).await.expect("an answer by another session");
 }
 

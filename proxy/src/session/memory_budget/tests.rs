@@ -1,4 +1,5 @@
 use super::*;
+use crate::role::tests::wait::eventually;
 use crate::session::REDUCED_WINDOW_SIZE;
 use bytes::Bytes;
 use http::Request;
@@ -64,9 +65,10 @@ async fn fully_read_stream_continues_after_window_shrinks() {
         receive.flow_control().release_capacity(piece.len()).unwrap();
     }
     sized.send(REDUCED_WINDOW_SIZE).await.unwrap();
-    while receive.flow_control().available_capacity() > REDUCED_WINDOW_SIZE as isize {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("the window shrinks", || {
+        receive.flow_control().available_capacity() <= REDUCED_WINDOW_SIZE as isize
+    })
+    .await;
 
     let budget = Arc::<MemoryBudget>::default();
     let holder = BufferAccount {

@@ -33,7 +33,7 @@ async fn call_dedicated(
         dns: sealane_runtime::egress::DnsCache::system(),
     };
     let dialled =
-        dialer.dial(&gateway_address(proxy), &Default::default(), Instant::now() + TEST_TIMEOUT).await;
+        dialer.dial(&gateway_address(proxy), &Default::default(), Instant::now() + WAIT_TIMEOUT).await;
     let (mut stream, mut received) = (dialled.map_err(|error| error.to_string())?.0, String::new());
     stream.read_to_string(&mut received).await.map_err(|error| error.to_string())?;
     Ok(received)
@@ -132,7 +132,7 @@ async fn open_connection_is_revoked_by_a_policy_or_when_the_pod_leaves_the_mesh(
         tokio::spawn(run_revocation(Arc::clone(&pod.proxy.context), Duration::ZERO));
         let (mut client, mut server) = open_call(&mesh, &listener).await;
         // Let several revocation checks run: the Service is not exported, and that must not end the connection.
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        advance(Duration::from_millis(250)).await;
         server.write_u8(2).await.unwrap();
         client.read_u8().await.unwrap();
         if reason == POLICY_REVOKED {
@@ -140,7 +140,7 @@ async fn open_connection_is_revoked_by_a_policy_or_when_the_pod_leaves_the_mesh(
         } else {
             pod.proxy.set_mesh(None);
         }
-        let end = timeout(TEST_TIMEOUT, client.read_u8()).await.unwrap();
+        let end = timeout(WAIT_TIMEOUT, client.read_u8()).await.unwrap();
         assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset);
         assert_eq!(pod.proxy.connections("inbound", 1).await[0]["reason"], reason.why);
     }

@@ -4,6 +4,7 @@ use super::*;
 use crate::config::items::local::LocalItem;
 use crate::config::persist::ConfigStore;
 use crate::config::subscriptions::SUBSCRIPTION_IDLE_TIMEOUT;
+use futures::future::join_all;
 
 #[tokio::test]
 async fn other_destinations_are_forwarded_unchanged() {
@@ -44,7 +45,8 @@ async fn memory_follows_subscriptions() {
 
 #[tokio::test]
 async fn unknown_destination_is_forwarded_or_refused_without_an_answer() {
-    for (refuse_unknown, is_down) in [(false, true), (true, true), (false, false), (true, false)] {
+    let cases = [(false, true), (true, true), (false, false), (true, false)];
+    join_all(cases.map(async |(refuse_unknown, is_down)| {
         let mesh = Mesh::with(|config| config.refuse_unknown = refuse_unknown).await;
         mesh.agent.state().is_silent = true;
         if is_down {
@@ -53,7 +55,8 @@ async fn unknown_destination_is_forwarded_or_refused_without_an_answer() {
         let response = mesh.caller.call(greeting_app("hello").await).await;
         assert_eq!(response.ok().as_deref(), (!refuse_unknown).then_some("hello"));
         assert!(mesh.caller.context.metrics.text().contains("sealane_proxy_unresolved_calls_total 1\n"));
-    }
+    }))
+    .await;
 }
 
 #[tokio::test]

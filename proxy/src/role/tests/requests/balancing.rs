@@ -306,6 +306,11 @@ async fn replaced_pod_behind_a_gateway_gets_no_more_requests() {
         tokio::spawn(crate::inbound::revocation::run_revocation(context, WAIT_TIMEOUT));
         mesh.endpoints = vec![0];
         mesh.configure();
+        // Revocation checks compare with the last configuration that they saw, so they must run before the next change.
+        settle().await;
+        // With a long gateway drain time, only GOAWAY moves the caller, and not the age of its session.
+        mesh.pods[0].proxy.set_gateway_drain(Some(3_600));
+        settle().await;
         let mut client = Client::connect(&mesh, version).await;
         assert_eq!(client.call().await, (200, 0));
         mesh.endpoints = vec![1];

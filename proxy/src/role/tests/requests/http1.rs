@@ -116,7 +116,7 @@ async fn idle_upstream_connection_is_closed() {
 /// Case 1: a connection that the application closed while idle is not reused.
 #[tokio::test]
 async fn connection_closed_while_idle_is_not_reused() {
-    for mode in MODES {
+    join_all(MODES.map(async |mode| {
         let (mesh, mut app) = RawApp::meshed(mode).await;
         let mut client = mesh.connect().await;
         for _ in 0..3 {
@@ -124,7 +124,8 @@ async fn connection_closed_while_idle_is_not_reused() {
             server.half_close().await;
             server.expect_closed().await;
         }
-    }
+    }))
+    .await;
 }
 
 /// Case 1: an idempotent request is retried once if its reused connection dies before a response byte.
@@ -405,7 +406,7 @@ async fn long_poll_and_event_stream_outlast_the_idle_timeout() {
     let mut poll_server = app.expect(GET).await;
     let mut client = mesh.connect().await;
     let mut server = app.exchange(&mut client, GET, CHUNKED_HEAD).await;
-    sleep(Duration::from_millis(1500)).await;
+    advance(Duration::from_millis(1500)).await;
     for event in ["3|one|", "3|two|", "0||"] {
         server.send(event).await;
         client.expect(event).await;

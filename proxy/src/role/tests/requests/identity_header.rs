@@ -220,12 +220,8 @@ async fn large_download_migrates_and_is_counted() {
     for _ in 0..2 {
         let ((), received) = tokio::join!(server.send_bytes(&half), client.read_bytes(half.len()));
         assert!(received == half);
-        let migrated = async {
-            while called.context.metrics.sessions.total_migrated(TrafficDirection::Inbound) == 0 {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        within("the migration", migrated).await;
+        let sessions = &called.context.metrics.sessions;
+        eventually("the download migrates", || sessions.total_migrated(TrafficDirection::Inbound) > 0).await;
     }
     client.half_close().await;
     client.expect_eof().await;

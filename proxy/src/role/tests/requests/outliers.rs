@@ -2,6 +2,7 @@
 
 use super::*;
 use h2::Reason;
+use sealane_runtime::monotonic_clock::now_ms;
 
 fn ejections(mesh: &TestMesh) -> u64 {
     mesh.chain.client.context.metrics.ejections.get()
@@ -42,8 +43,8 @@ async fn concurrent_failures_count_once() {
     for _ in 0..20 {
         streams.push((client.open(grpc_request(), true).await, app.accept().await));
     }
-    // Let the millisecond clock advance past the start of all requests.
-    sleep(Duration::from_millis(10)).await;
+    let last_start = now_ms();
+    eventually("the clock is past the start of all requests", || now_ms() > last_start).await;
     streams.iter_mut().for_each(|(_, (_, respond))| respond.send_reset(Reason::INTERNAL_ERROR));
     mesh.expect_requests(0, "", 20).await;
     assert_eq!(failures(&mesh), 1);

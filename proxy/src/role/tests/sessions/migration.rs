@@ -7,12 +7,6 @@ use tokio::sync::Semaphore;
 
 const MIB: usize = 1024 * 1024;
 
-fn random(size: usize) -> Vec<u8> {
-    let mut bytes = vec![0u8; size];
-    rand::Rng::fill(&mut rand::rng(), &mut bytes[..]);
-    bytes
-}
-
 /// The number of migrated transfers, as counted by the caller and by the called side.
 fn migration_counts(chain: &ProxyChain) -> [u64; 2] {
     let count = |proxy: &TestProxy, direction| proxy.context.metrics.sessions.total_migrated(direction);
@@ -163,6 +157,9 @@ async fn insert_faulty_relay(chain: &mut ProxyChain, fault: MigrationFault) {
                     _ => to,
                 };
                 let mut far = TcpStream::connect(to).await.unwrap();
+                // Nagle's algorithm would delay pings, and the session would pace its streams as on a slow link.
+                near.set_nodelay(true).unwrap();
+                far.set_nodelay(true).unwrap();
                 far.write_all(hello.bytes.rest()).await.unwrap();
                 if is_continued && matches!(fault, MigrationFault::Lost) {
                     far.readable().await.unwrap();

@@ -2,12 +2,14 @@
 //! proxies must free all resources afterwards.
 
 use super::*;
+use crate::io::dead_peer::{SendQueue, send_queue};
 use crate::io::linger::reset_on_drop;
 use crate::io::relay::keepalive::MAX_PINGS;
 use crate::io::tcp_stream::PING_INTERVAL;
 use crate::listen::original_dst::forward_plain;
 use crate::session::MAX_ABORTED_STREAMS;
 use futures::future::join_all;
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::time::sleep;
 
@@ -57,9 +59,7 @@ impl Network {
         transfer(&mut client, &mut server, 1).await;
         if self.via == Via::Moved {
             transfer(&mut client, &mut server, 1100 * 1024).await;
-            while outbound_session_counts(&self.chain.client).1 > 0 {
-                sleep(Duration::from_millis(5)).await;
-            }
+            eventually("the stream migrates", || outbound_session_counts(&self.chain.client).1 == 0).await;
         }
         (client, server)
     }
@@ -139,6 +139,28 @@ async fn compare<T: PartialEq + std::fmt::Debug>(
     assert!(different.is_empty(), "direct: {direct:?}; different (None is a timeout): {different:?}");
 }
 
+/// Like [`compare`] with one round, for a script after which only timers free the connections. Advances the clock once the
+/// script has ended on every path.
+async fn compare_and_advance<T: PartialEq + std::fmt::Debug>(
+    script: impl AsyncFn(TcpStream, TcpStream) -> (T, TcpStream),
+) {
+    let running = std::cell::Cell::new(1 + 2 * PROXIED.len());
+    let counted = async |one, other| {
+        let ended = script(one, other).await;
+        running.set(running.get() - 1);
+        ended
+    };
+    let clock = async {
+        eventually("the script ends on every path", || running.get() == 0).await;
+        advance(TEST_TIMEOUT).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = compare(1, counted) => {}
+        () = clock => {}
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_early_answer_arrives_although_the_upload_fails() {
     compare(3, async |mut uploader, mut terminator| {
@@ -215,7 +237,7 @@ async fn a_half_closed_connection_carries_the_other_direction() {
 
 #[tokio::test]
 async fn a_socket_that_dies_after_its_fin_is_freed_although_its_peer_stays_silent() {
-    compare(1, async |mut dying, mut silent| {
+    compare_and_advance(async |mut dying, mut silent| {
         dying.write_all(ANSWER).await.unwrap();
         dying.shutdown().await.unwrap();
         let outcome = read_all(&mut silent).await;
@@ -227,7 +249,7 @@ async fn a_socket_that_dies_after_its_fin_is_freed_although_its_peer_stays_silen
 
 #[tokio::test]
 async fn a_socket_that_dies_behind_a_full_path_is_freed_although_its_peer_reads_nothing() {
-    compare(1, async |mut dying, stalled| {
+    compare_and_advance(async |mut dying, stalled| {
         fill(&mut dying).await;
         abort(dying);
         ((), stalled)
@@ -238,25 +260,26 @@ async fn a_socket_that_dies_behind_a_full_path_is_freed_although_its_peer_reads_
 #[tokio::test]
 async fn a_late_reader_gets_everything_from_a_socket_that_closed_in_order_and_is_gone() {
     const SIZE: usize = 400_000;
-    let play = async |via| {
+    let write_and_close = async |via| {
         let network = Network::new(via).await;
-        let (mut writer, mut reader) = network.connect().await;
+        let (mut writer, reader) = network.connect().await;
         writer.write_all(&vec![7; SIZE]).await.unwrap();
         writer.shutdown().await.unwrap();
-        while crate::io::dead_peer::send_queue(std::os::fd::AsFd::as_fd(&writer))
-            != crate::io::dead_peer::SendQueue::Empty
-        {
-            sleep(Duration::from_millis(10)).await;
-        }
+        eventually("all data is acknowledged", || send_queue(writer.as_fd()) == SendQueue::Empty).await;
         // Send a reset, as the kernel does for a keepalive probe once it has forgotten a closed socket.
         abort(writer);
-        // Wait longer than a dead peer check plus the timeout for delivering a dead socket's remaining data (the final
-        // flush).
-        sleep(Duration::from_secs(7)).await;
-        assert_eq!(read_all(&mut reader).await, (SIZE, Ok(())), "{via:?}");
-        network.freed().await;
+        (network, reader)
     };
-    timeout(TEST_TIMEOUT, join_all([Via::Tls, Via::Session, Via::Moved].map(play))).await.unwrap();
+    let play = async {
+        let readers = join_all([Via::Tls, Via::Session, Via::Moved].map(write_and_close)).await;
+        // Longer than a dead peer check plus the timeout for delivering a dead socket's remaining data (the final flush).
+        advance(Duration::from_secs(7)).await;
+        for (network, mut reader) in readers {
+            assert_eq!(read_all(&mut reader).await, (SIZE, Ok(())), "{:?}", network.via);
+            network.freed().await;
+        }
+    };
+    timeout(TEST_TIMEOUT, play).await.unwrap();
 }
 
 #[tokio::test]
@@ -315,14 +338,6 @@ async fn load_balancer(to: SocketAddr, reads: Arc<AtomicUsize>) -> SocketAddr {
     address
 }
 
-/// Advances Tokio's clock by `time` without waiting, then sleeps briefly so that socket I/O can complete.
-async fn skip(time: Duration) {
-    tokio::time::pause();
-    tokio::time::advance(time).await;
-    tokio::time::resume();
-    sleep(Duration::from_millis(5)).await;
-}
-
 /// A connection through a load balancer, and the count of that balancer's reads.
 async fn balanced(via: Via) -> (Network, (TcpStream, TcpStream), Arc<AtomicUsize>) {
     let mut network = Network::new(via).await;
@@ -342,7 +357,7 @@ async fn idle_session_sends_pings_through_a_load_balancer() {
         // outstanding.
         transfer(&mut client, &mut server, 1).await;
         transfer(&mut server, &mut client, 1).await;
-        sleep(Duration::from_millis(20)).await;
+        settle().await;
         let before = reads.load(Ordering::Relaxed);
         skip(PING_INTERVAL).await;
         eventually("a ping passes", || reads.load(Ordering::Relaxed) > before).await;
