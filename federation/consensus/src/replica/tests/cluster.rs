@@ -179,7 +179,8 @@ pub(crate) struct ReplicaGroup {
 
 impl ReplicaGroup {
     pub(crate) async fn found(servers: u64) -> Self {
-        Self::with_election_ticks(servers, 10).await
+        // 500 ms, as in the product. With less, a busy machine or a slow disk causes elections that no test expects.
+        Self::with_election_ticks(servers, 25).await
     }
 
     pub(crate) async fn with_election_ticks(servers: u64, election_ticks: usize) -> Self {

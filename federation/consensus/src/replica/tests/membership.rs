@@ -73,6 +73,9 @@ async fn a_learner_that_was_removed_just_before_it_would_vote_stays_out() {
 async fn a_server_that_never_answers_stays_a_learner() {
     let cluster = ReplicaGroup::found(1).await;
     let leader = cluster.leader().await;
+    // Commit the learner first, so that the short deadline covers no write to the disk.
+    leader.add_learner(ServerId(7), deadline(20)).await.unwrap();
+    leader.status().wait_for(|status| status.is_member(ServerId(7))).await.unwrap();
     let late = leader
         .add_server(ServerId(7), tokio::time::Instant::now() + std::time::Duration::from_millis(400))
         .await;
