@@ -1,5 +1,6 @@
 use super::harness::{TEST_TIMEOUT, TestServers, endpoints, eventually, export, subscribe};
 use crate::app::{ServerDirectory, join};
+use crate::lease::LEASE_TTL;
 use crate::metrics::ServerMetrics;
 use crate::replication::writer::CommandWriter;
 use futures::StreamExt;
@@ -118,14 +119,15 @@ async fn write_to_silent_leader_is_retried_at_new_leader() {
     let (address, status_address) = (bench.servers[&by].address, bench.servers[&by].status_address);
     let (address, status_address) = (address.to_string(), status_address.to_string());
     let put = Action::PutServer { id: ServerId(by), address, status_address };
+    let began = Instant::now();
     let mut write =
         tokio::spawn(async move { writer.write(Some(Principal::Server(ServerId(by))), put).await });
     let (_passed_on, _) = listener.accept().await.unwrap();
     let elected = bench.replica(silent).transfer_leader(ServerId(next), Instant::now() + TEST_TIMEOUT);
     elected.await.unwrap();
-    // Wait only half as long as the request timeout. Success then proves that the write was retried at the new leader
-    // without waiting for the unresponsive old one.
-    let written = tokio::time::timeout(Duration::from_secs(2), &mut write).await;
+    // The request to the old leader times out after 4 s. Success before that proves that the write was retried at the new
+    // leader without waiting for the unresponsive old one.
+    let written = tokio::time::timeout_at(began + Duration::from_millis(3_900), &mut write).await;
     assert_eq!(written.expect("it waits for the silent one").unwrap().unwrap().reply, Reply::Done);
     bench.stop().await;
 }
@@ -142,24 +144,32 @@ async fn heartbeats_through_a_follower_keep_a_lease_and_show_in_every_status() {
     let applied = pb::Applied { revision, ..pb::Applied::default() };
     let kind = Some(pb::watch_request::Kind::Applied(applied));
     watching.requests.send(pb::WatchRequest { kind }).await.unwrap();
-    let end = Instant::now() + Duration::from_secs(7);
-    let mut n = 0;
-    while Instant::now() < end {
-        n += 1;
-        session.heartbeat(n).await;
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-    for server in [leader, follower, 6 - leader - follower] {
-        let cluster = eventually("the contact is known everywhere", || async {
-            let (status, body) = bench.get(server, "/api/v1/clusters/east").await;
-            assert_eq!(status, 200);
-            let one: sealane_api::OneCluster = serde_json::from_slice(&body).unwrap();
-            (one.cluster.view.is_some() && one.cluster.last_heard_ms.is_some()).then_some(one.cluster)
-        })
-        .await;
-        assert_eq!(cluster.lease.state, sealane_api::LeaseState::Live, "server {server}");
-        assert!(cluster.last_heard_ms.unwrap() < 4_000, "{:?}", cluster.last_heard_ms);
-        assert_eq!(cluster.view.unwrap().server, follower);
+    // The heartbeats continue during the checks, so that slow checks do not age the last contact.
+    let heartbeats = async {
+        for n in 1.. {
+            session.heartbeat(n).await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    let checks = async {
+        // Without the heartbeats, the lease would lapse in this time.
+        tokio::time::sleep(LEASE_TTL + Duration::from_secs(2)).await;
+        for server in [leader, follower, 6 - leader - follower] {
+            let cluster = eventually("the contact is known everywhere", || async {
+                let (status, body) = bench.get(server, "/api/v1/clusters/east").await;
+                assert_eq!(status, 200);
+                let one: sealane_api::OneCluster = serde_json::from_slice(&body).unwrap();
+                (one.cluster.view.is_some() && one.cluster.last_heard_ms.is_some()).then_some(one.cluster)
+            })
+            .await;
+            assert_eq!(cluster.lease.state, sealane_api::LeaseState::Live, "server {server}");
+            assert!(cluster.last_heard_ms.unwrap() < 4_000, "{:?}", cluster.last_heard_ms);
+            assert_eq!(cluster.view.unwrap().server, follower);
+        }
+    };
+    tokio::select! {
+        () = heartbeats => unreachable!("the heartbeats do not end"),
+        () = checks => {}
     }
     bench.stop().await;
 }

@@ -1,5 +1,9 @@
-use super::harness::{TestServers, TestSession, endpoints, export, interest, subscribe};
+use super::harness::{
+    TEST_TIMEOUT, TestServers, TestSession, endpoints, eventually, export, interest, subscribe,
+};
+use crate::lease::LEASE_TTL;
 use sealane_core::name::ServiceKey;
+use sealane_core::state::Lease;
 use sealane_core::view::CandidateRoute;
 use sealane_proto::Wire;
 use sealane_proto::federation::v1 as pb;
@@ -158,7 +162,7 @@ async fn a_cloned_agent_is_refused_and_named_until_the_holders_stream_ends() {
             Ok(_) => break,
             Err(refused) => assert!(refused.message().starts_with("held"), "{refused}"),
         }
-        assert!(began.elapsed() < crate::lease::LEASE_TTL, "it waited for the lease's end");
+        assert!(began.elapsed() < LEASE_TTL, "it waited for the lease's end");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     bench.stop().await;
@@ -180,9 +184,9 @@ async fn wrong_federation_or_protocol_is_rejected_with_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_lease_lapses_and_a_heartbeat_revives_it() {
-    use sealane_core::state::Lease;
     let bench = TestServers::new().await;
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
+    let began = Instant::now();
     let silent = east.publish(&bench, 1, 1, &[]).await;
     let beating = west.publish(&bench, 1, 2, &[]).await;
     let lease = || bench.replica(1).state().1.state.clusters[&east.id].lease;
@@ -193,12 +197,10 @@ async fn a_silent_lease_lapses_and_a_heartbeat_revives_it() {
         beating.heartbeat(n).await;
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
-    assert!(n >= 40, "not before its TTL");
+    assert!(began.elapsed() >= LEASE_TTL, "not before its TTL: {:?}", began.elapsed());
     silent.heartbeat(1).await;
-    super::harness::eventually("the lease is live again", || async {
-        matches!(lease(), Lease::Live { .. }).then_some(())
-    })
-    .await;
+    eventually("the lease is live again", || async { matches!(lease(), Lease::Live { .. }).then_some(()) })
+        .await;
     let live = bench.replica(1).state().1.state.clusters[&west.id].lease;
     assert!(matches!(live, Lease::Live { .. }), "who beats does not lapse");
     bench.stop().await;
@@ -238,7 +240,7 @@ async fn cluster_learns_which_peers_lack_its_roots() {
     let (east, west) = (bench.member(1, "east").await, bench.member(1, "west").await);
     // Cluster north neither imports from nor exports to the other two clusters.
     let _stranger = bench.member(1, "north").await;
-    let _east = east.publish(&bench, 1, 1, &[]).await;
+    let east_session = east.publish(&bench, 1, 1, &[]).await;
     let watching = east.watch(&bench, 1, subscribe(&bench)).await.unwrap();
     let mut session = west.publish(&bench, 1, 2, &["shop/cart"]).await;
     let published = session.write(2, &[interest(&["shop"])]).await.unwrap().revision;
@@ -259,10 +261,16 @@ async fn cluster_learns_which_peers_lack_its_roots() {
     let applied = pb::Applied { revision: published, ..pb::Applied::default() };
     let kind = Some(pb::watch_request::Kind::Applied(applied));
     watching.requests.send(pb::WatchRequest { kind }).await.unwrap();
-    let end = Instant::now() + Duration::from_secs(4);
+    let end = Instant::now() + TEST_TIMEOUT;
+    let mut beats = 0;
     while !heartbeat(published).await.unwrap().missing.is_empty() {
         assert!(Instant::now() < end, "the acknowledgement does not count");
+        // Keep east's lease, because a cluster whose lease has lapsed is not reported either.
+        beats += 1;
+        east_session.heartbeat(beats).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    let lease = bench.replica(1).state().1.state.clusters[&east.id].lease;
+    assert!(matches!(lease, Lease::Live { .. }), "{lease:?}");
     bench.stop().await;
 }

@@ -137,9 +137,12 @@ async fn broken_stream_makes_sent_commands_unknown_and_reconnects() {
     assert_eq!(sent.await.unwrap(), Err(WriteError::Unknown));
     // Retry, because the forwarder may not have noticed yet that the previous stream ended.
     for _ in 0..100 {
-        let again = write(&forwarder, "again");
-        let opened = timeout(Duration::from_millis(200), streams.recv()).await;
-        let Ok(Some((mut batches, answers))) = opened else { continue };
+        let mut again = write(&forwarder, "again");
+        let (mut batches, answers) = tokio::select! {
+            biased;
+            _ = &mut again => continue,
+            opened = timeout(Duration::from_secs(10), streams.recv()) => opened.expect("in time").unwrap(),
+        };
         let number = take(&mut batches, 1).await[0].number;
         let outcomes = vec![committed(number, 7)];
         answers.send(Ok(pb::ForwardedBatch { outcomes })).await.unwrap();
