@@ -712,7 +712,7 @@ mod tests {
         Client::new(service, "shop")
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn optional_missing_kind_is_skipped_and_retried() {
         let service = tower::service_fn(|_: HttpRequest<Body>| async {
             let body = Body::from(b"404 page not found".to_vec());
@@ -764,7 +764,7 @@ mod tests {
 
     /// The API server has compacted the watch's resource version, and reports 410 either as the response status or as a
     /// watch event.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn kind_is_relisted_after_watch_expiry() {
         let expired = serde_json::json!({
             "kind": "Status", "status": "Failure", "code": 410, "reason": "Expired", "message": "too old resource version: 5",

@@ -273,14 +273,16 @@ async fn file_deleted_or_renamed_and_rewritten_removes_nothing() {
         }
     };
     assert_eq!(next().await, ["+Service shop/web"]);
-    // The pause is long enough for the file system notification to arrive.
-    let pause = Duration::from_millis(100);
+    // Notifications arrive in order, so the event of a later file proves that the agent has seen the file disappear.
+    let write_marker = |name: &str| write(&root, &format!("{name}.yaml"), &[&SERVICE.replace("web", name)]);
     fs::remove_file(&path).unwrap();
-    tokio::time::sleep(pause).await;
+    write_marker("deleted");
+    assert_eq!(next().await, ["+Service shop/deleted"]);
     write(&root, "a.yaml", &[SERVICE, EXPORT]);
     assert_eq!(next().await, ["+ServiceExport shop/web"]);
     fs::rename(&path, root.join("a.yaml~")).unwrap();
-    tokio::time::sleep(pause).await;
+    write_marker("renamed");
+    assert_eq!(next().await, ["+Service shop/renamed"]);
     write(&root, "a.yaml", &[SERVICE, EXPORT, POD]);
     assert_eq!(next().await, ["+Pod shop/web-0"]);
     fs::remove_file(&path).unwrap();
