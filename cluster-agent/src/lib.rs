@@ -15,6 +15,8 @@ mod node_mode;
 pub mod proxy_api;
 pub mod route_queries;
 pub mod status;
+#[cfg(test)]
+mod test_wait;
 pub mod uplink;
 
 pub use app::run;

@@ -256,7 +256,7 @@ fn an_agent_is_not_ready_while_new_pods_get_no_sidecar() {
     assert_eq!(with(Some("no certificate".to_owned())).as_deref(), Some("no certificate"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn simultaneous_changes_wake_once() {
     let (lease, dns) = (watch::Sender::new(None), watch::Sender::new(None));
     let mut parts =

@@ -4,6 +4,7 @@ use super::catalog_session::CatalogWriteAck;
 use super::*;
 use crate::connection_stats::{ProxyStatsCollector, SummarySources};
 use crate::proxy_api::registry::ProxyRegistry;
+use crate::test_wait::{until, within_virtual_time};
 use prost::Message;
 use sealane_agent_identity::enroll;
 use sealane_agent_identity::federation_client::FederationClient;
@@ -303,14 +304,6 @@ impl UplinkFixture {
     }
 }
 
-async fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
-    while !done() {
-        assert!(tokio::time::Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 fn greeting() -> Option<wire::Hello> {
     Some(hello::hello(Some(FEDERATION)))
 }
@@ -394,13 +387,12 @@ async fn agent_fails_over_from_silent_server_before_lease_expires() {
             stream_end.reply(wire::ExportReply { kind: Some(export_reply::Kind::Heartbeat(ack)) }).await;
         }
     }
-    let last = tokio::time::Instant::now();
-    script.export().await;
-    assert_eq!(*script.answers.expiring().borrow(), ["its certificate expires"], "it stays as said last");
     // Subtract one heartbeat interval from the lease TTL: the raft leader may have missed the last heartbeat that a server
     // answered.
-    let left = CLUSTER_LEASE_TTL.saturating_sub(Duration::from_secs(1)).checked_sub(last.elapsed());
-    assert!(left.is_some(), "the lease lapsed: it took {:?}", last.elapsed());
+    let limit = CLUSTER_LEASE_TTL.saturating_sub(Duration::from_secs(1));
+    let reconnected = within_virtual_time(limit, script.export()).await;
+    assert!(reconnected.is_some(), "the lease lapsed");
+    assert_eq!(*script.answers.expiring().borrow(), ["its certificate expires"], "it stays as said last");
 }
 
 #[tokio::test]

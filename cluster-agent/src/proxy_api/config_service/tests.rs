@@ -4,6 +4,7 @@ mod local_calls;
 
 use super::*;
 use crate::connection_stats::SummarySources;
+use crate::test_wait::until;
 use sealane_agent_identity::ca::{ClusterCa, ProxyAuthenticator};
 use sealane_agent_identity::state_dir::{ServingInfo, StateDir};
 use sealane_agent_identity::token_grant::TokenSubject;
@@ -280,9 +281,7 @@ async fn expired_certificate_allows_only_renewal() {
     let (key, id) = (PrivateKey::generate().unwrap(), SpiffeId::gateway(&name("east.fed")));
     let issued = agent.ca.issue(key.public(), id.clone(), Duration::from_secs(1)).unwrap();
     let identity = TlsIdentity::new(issued.chain, &key).unwrap();
-    while !identity.current().is_expired(sealane_trust::clock::now()) {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the certificate expires", || identity.current().is_expired(sealane_trust::clock::now())).await;
     let refused = agent.watch(Some(&identity), wire::Role::Gateway, "").await.err().map(|e| e.code());
     assert_eq!(refused, Some(Code::Unauthenticated));
     let next = PrivateKey::generate().unwrap();
@@ -358,16 +357,9 @@ async fn proxy_connection_stats_appear_in_summary() {
         // The proxy's first stats report is invalid: the agent ignores it and keeps the stream open.
         sender.send(wire::ProxyRequest { kind: Some(Request::Experience(report)) }).await.unwrap();
     }
-    let summed_up = async {
-        loop {
-            let summary = agent.summaries.summary(&CachedView::empty(), true, None);
-            if !summary.traffic.is_empty() {
-                return summary;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let summary = tokio::time::timeout(Duration::from_secs(10), summed_up).await.unwrap();
+    let summarize = || agent.summaries.summary(&CachedView::empty(), true, None);
+    until("the report is in the summary", || !summarize().traffic.is_empty()).await;
+    let summary = summarize();
     assert_eq!(summary.traffic, [cart]);
     let proxy = &summary.proxies[0];
     assert_eq!(
