@@ -40,7 +40,9 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
     let (mut revoked, mut unlimited) = (RevocationTimers::default(), RevocationTimers::default());
     let mut ticks = aligned_timer::interval((grace / 20).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
     let mut changes = context.current.changes();
-    let mut last_checked = (OrdMap::new(), MtlsMode::default(), None);
+    let checked =
+        |snapshot: &ConfigSnapshot| (snapshot.inbound.clone(), snapshot.mtls, snapshot.mesh.clone());
+    let mut last_checked = checked(&context.current.load());
     loop {
         let is_change = tokio::select! {
             _ = ticks.tick() => false,
@@ -57,7 +59,7 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
             continue;
         }
         retire_sessions(&context, &last_checked.0, &snapshot.inbound);
-        last_checked = (snapshot.inbound.clone(), snapshot.mtls, snapshot.mesh.clone());
+        last_checked = checked(&snapshot);
         revoke_denied(&context, &snapshot);
         let opaque = opaque::retire(&context, &snapshot);
         for connection in

@@ -303,13 +303,12 @@ async fn replaced_pod_behind_a_gateway_gets_no_more_requests() {
     for version in VERSIONS {
         let mut mesh = start_mesh(version, Topology::Gateway, &[HEALTHY; 2]).await;
         let context = Arc::clone(&mesh.pods[0].proxy.context);
-        tokio::spawn(crate::inbound::revocation::run_revocation(context, WAIT_TIMEOUT));
         mesh.endpoints = vec![0];
         mesh.configure();
-        // Revocation checks compare with the last configuration that they saw, so they must run before the next change.
-        settle().await;
         // With a long gateway drain time, only GOAWAY moves the caller, and not the age of its session.
         mesh.pods[0].proxy.set_gateway_drain(Some(3_600));
+        // As after a restart, the checks begin with a configuration, and the replacement is the first change that they see.
+        tokio::spawn(crate::inbound::revocation::run_revocation(context, Duration::from_secs(3_600)));
         settle().await;
         let mut client = Client::connect(&mesh, version).await;
         assert_eq!(client.call().await, (200, 0));
