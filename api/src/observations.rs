@@ -1,6 +1,6 @@
 //! The views (imports and their endpoints) that clusters have actually applied, and the failed calls that their proxies saw.
 
-use sealane_core::diagnostics::problem::Code;
+use sealane_diagnostics::problem::Code;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -1,7 +1,7 @@
 //! Problems, as the API, the CLI and the UI show them.
 
 use super::Freshness;
-use sealane_core::diagnostics::problem::Code;
+use sealane_diagnostics::problem::Code;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;

@@ -59,7 +59,7 @@ impl<'a> ViewComputation<'a> {
     }
 
     /// Creates a view computation in which `standings` override whether clusters count as live, suspect or withdrawn.
-    pub(crate) fn with_standings(state: &'a State, standings: BTreeMap<ClusterId, Standing>) -> Self {
+    pub fn with_standings(state: &'a State, standings: BTreeMap<ClusterId, Standing>) -> Self {
         ViewComputation { standings: RefCell::new(standings), ..ViewComputation::new(state) }
     }
 
@@ -131,11 +131,7 @@ impl<'a> ViewComputation<'a> {
 
     /// The clusters that the importer's callers try first for a service, among those that some client can reach. With zone
     /// preference, each caller's zone decides which of these clusters is nearest.
-    pub(crate) fn preferred_clusters(
-        &self,
-        importer: &Cluster,
-        service: &ServiceKey,
-    ) -> BTreeSet<ClusterName> {
+    pub fn preferred_clusters(&self, importer: &Cluster, service: &ServiceKey) -> BTreeSet<ClusterName> {
         let Some(import) = candidates::import(self, importer, service) else { return BTreeSet::new() };
         let environment = candidates::reach_context(self.state, importer, &import);
         let traffic = TrafficPolicy::from_annotations(&import.annotations).unwrap_or_default();

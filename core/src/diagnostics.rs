@@ -1,10 +1,9 @@
-//! Diagnostics: problems, change history, invariant checks, traffic summaries and what-if analysis. None of it affects a view.
+//! The reports of agents and proxies, and the invariant checks. None of it affects a view. The crate `sealane_diagnostics`
+//! draws the conclusions.
 
+pub mod error_prefix;
 pub mod foreign;
-pub mod history;
 pub mod invariants;
-pub mod problem;
 pub mod requests;
 pub mod route_coverage;
 pub mod summary;
-pub mod what_if;

@@ -16,8 +16,8 @@ pub mod net;
 pub mod node_mode;
 pub mod reply;
 pub mod state;
-#[cfg(test)]
-mod testing;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod text;
 pub mod time;
 pub mod view;

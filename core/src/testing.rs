@@ -1,6 +1,7 @@
 //! A small federation for tests, driven by real commands only.
+#![allow(missing_docs, clippy::unwrap_used, clippy::new_without_default)]
 
-pub(crate) mod histories;
+pub mod histories;
 
 use crate::apply::ApplyOutcome;
 use crate::command::{Action, AddCluster, AdminAction, CatalogChange, Command, IssuerTokenProof};
@@ -21,48 +22,48 @@ use crate::time::Millis;
 use crate::view::{Import, Peer, ViewItem, ViewKey};
 use std::collections::BTreeMap;
 
-pub(crate) struct TestFederation {
-    pub(crate) state: State,
-    pub(crate) index: u64,
-    pub(crate) at: u64,
+pub struct TestFederation {
+    pub state: State,
+    pub index: u64,
+    pub at: u64,
     /// All commands applied so far, with their log indexes.
-    pub(crate) log: Vec<(u64, Command)>,
+    pub log: Vec<(u64, Command)>,
     serial: u8,
 }
 
-pub(crate) fn name(s: &str) -> ClusterName {
+pub fn name(s: &str) -> ClusterName {
     ClusterName::parse(s).unwrap()
 }
 
-pub(crate) fn key(s: &str) -> ServiceKey {
+pub fn key(s: &str) -> ServiceKey {
     ServiceKey::parse(s).unwrap()
 }
 
-pub(crate) fn agent(cluster: &str) -> Option<Principal> {
+pub fn agent(cluster: &str) -> Option<Principal> {
     Some(Principal::Agent(name(cluster)))
 }
 
-pub(crate) fn admin() -> Option<Principal> {
+pub fn admin() -> Option<Principal> {
     Some(Principal::Admin(ServiceAccount::parse("ada").unwrap()))
 }
 
-pub(crate) fn domain(cluster: &str) -> TrustDomain {
+pub fn domain(cluster: &str) -> TrustDomain {
     TrustDomain::parse(&format!("{cluster}.fed")).unwrap()
 }
 
-pub(crate) fn session(n: u8) -> SessionId {
+pub fn session(n: u8) -> SessionId {
     SessionId([n; 16])
 }
 
-pub(crate) fn instance(n: u8) -> InstanceId {
+pub fn instance(n: u8) -> InstanceId {
     InstanceId([n; 16])
 }
 
-pub(crate) fn port(name: &str, number: u16) -> Port {
+pub fn port(name: &str, number: u16) -> Port {
     Port { name: PortName::parse(name).unwrap(), protocol: Protocol::Tcp, port: number, app_protocol: None }
 }
 
-pub(crate) fn spec(ports: Vec<Port>) -> ExportSpec {
+pub fn spec(ports: Vec<Port>) -> ExportSpec {
     ExportSpec {
         service_type: ServiceType::ClusterSetIp,
         ports,
@@ -77,16 +78,16 @@ pub(crate) fn spec(ports: Vec<Port>) -> ExportSpec {
     }
 }
 
-pub(crate) fn export(spec: ExportSpec) -> Export {
+pub fn export(spec: ExportSpec) -> Export {
     Export { spec: Ok(spec), importers: None, created: Millis(1) }
 }
 
-pub(crate) fn http() -> Export {
+pub fn http() -> Export {
     export(spec(vec![port("http", 80)]))
 }
 
 /// An object whose spec changes with its summary.
-pub(crate) fn federated(kind: &str, name: &str, summary: &str) -> FederatedObject {
+pub fn federated(kind: &str, name: &str, summary: &str) -> FederatedObject {
     FederatedObject {
         kind: kind.to_owned(),
         name: name.to_owned(),
@@ -97,15 +98,15 @@ pub(crate) fn federated(kind: &str, name: &str, summary: &str) -> FederatedObjec
     }
 }
 
-pub(crate) fn routed(routing: Vec<FederatedObject>) -> Export {
+pub fn routed(routing: Vec<FederatedObject>) -> Export {
     export(ExportSpec { routing, ..spec(vec![port("http", 80)]) })
 }
 
-pub(crate) fn endpoint_id(n: u8) -> EndpointId {
+pub fn endpoint_id(n: u8) -> EndpointId {
     EndpointId::parse(&format!("e-aaaaaaaaaaaa{}", char::from(b'a' + n))).unwrap()
 }
 
-pub(crate) fn endpoint(cluster: &str, n: u8) -> Endpoint {
+pub fn endpoint(cluster: &str, n: u8) -> Endpoint {
     Endpoint {
         id: endpoint_id(n),
         address: [10, 0, 0, n].into(),
@@ -121,11 +122,11 @@ pub(crate) fn endpoint(cluster: &str, n: u8) -> Endpoint {
     }
 }
 
-pub(crate) fn address(n: u8) -> GatewayAddress {
+pub fn address(n: u8) -> GatewayAddress {
     GatewayAddress { host: GatewayHost::Ip([192, 0, 2, n].into()), port: 15443 }
 }
 
-pub(crate) fn gateway(network: &str, n: u8, weight: u32) -> Gateway {
+pub fn gateway(network: &str, n: u8, weight: u32) -> Gateway {
     Gateway {
         address: address(n),
         network: NetworkName::parse(network).unwrap(),
@@ -135,7 +136,7 @@ pub(crate) fn gateway(network: &str, n: u8, weight: u32) -> Gateway {
     }
 }
 
-pub(crate) fn bundle(cluster: &str, sequence: u64) -> Bundle {
+pub fn bundle(cluster: &str, sequence: u64) -> Bundle {
     Bundle {
         trust_domain: domain(cluster),
         sequence,
@@ -144,7 +145,7 @@ pub(crate) fn bundle(cluster: &str, sequence: u64) -> Bundle {
     }
 }
 
-pub(crate) fn scope(cluster: &str) -> TokenScope {
+pub fn scope(cluster: &str) -> TokenScope {
     TokenScope::Cluster {
         name: name(cluster),
         trust_domain: domain(cluster),
@@ -154,7 +155,7 @@ pub(crate) fn scope(cluster: &str) -> TokenScope {
 }
 
 /// An admission that lets a cluster join with tokens of its issuer.
-pub(crate) fn added(cluster: &str) -> AddCluster {
+pub fn added(cluster: &str) -> AddCluster {
     let key = IssuerKey { kid: None, algorithm: SignatureAlgorithm::Es256, key: vec![4; 65] };
     AddCluster {
         name: name(cluster),
@@ -167,19 +168,19 @@ pub(crate) fn added(cluster: &str) -> AddCluster {
     }
 }
 
-pub(crate) fn interest(namespaces: &[&str]) -> CatalogChange {
+pub fn interest(namespaces: &[&str]) -> CatalogChange {
     CatalogChange::PutInterest { namespaces: namespaces.iter().map(|n| n.parse().unwrap()).collect() }
 }
 
-pub(crate) fn put(service: &str, export: Export) -> CatalogChange {
+pub fn put(service: &str, export: Export) -> CatalogChange {
     CatalogChange::PutExport { service: key(service), export }
 }
 
-pub(crate) fn put_endpoints(service: &str, endpoints: Vec<Endpoint>) -> CatalogChange {
+pub fn put_endpoints(service: &str, endpoints: Vec<Endpoint>) -> CatalogChange {
     CatalogChange::PutEndpoints { service: key(service), endpoints }
 }
 
-pub(crate) fn lanes(lanes: &[(&str, LaneVerdict)]) -> CatalogChange {
+pub fn lanes(lanes: &[(&str, LaneVerdict)]) -> CatalogChange {
     CatalogChange::PutLanes {
         lanes: lanes.iter().map(|(to, verdict)| (name(to), *verdict, Some(900))).collect(),
     }
@@ -187,7 +188,7 @@ pub(crate) fn lanes(lanes: &[(&str, LaneVerdict)]) -> CatalogChange {
 
 impl TestFederation {
     /// A new federation without members.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let mut world =
             TestFederation { state: State::empty(), index: 0, at: 1_000, log: Vec::new(), serial: 0 };
         let trust_domain = TrustDomain::parse("fed").unwrap();
@@ -203,7 +204,7 @@ impl TestFederation {
     }
 
     /// A federation of live members, each with the namespace `shop` and a trust bundle.
-    pub(crate) fn of(members: &[&str]) -> Self {
+    pub fn of(members: &[&str]) -> Self {
         let mut world = TestFederation::new();
         for member in members {
             world.member(member);
@@ -211,11 +212,11 @@ impl TestFederation {
         world
     }
 
-    pub(crate) fn command(&self, principal: Option<Principal>, action: Action) -> Command {
+    pub fn command(&self, principal: Option<Principal>, action: Action) -> Command {
         Command { min_version: action.version(), at: Millis(self.at), principal, action }
     }
 
-    pub(crate) fn run(&mut self, principal: Option<Principal>, action: Action) -> ApplyOutcome {
+    pub fn run(&mut self, principal: Option<Principal>, action: Action) -> ApplyOutcome {
         let command = self.command(principal, action);
         self.index += 1;
         self.at += 1;
@@ -229,17 +230,17 @@ impl TestFederation {
     }
 
     /// An idempotency key for an admin command issued now.
-    pub(crate) fn admin_key(&mut self) -> [u8; 16] {
+    pub fn admin_key(&mut self) -> [u8; 16] {
         let unique = [self.fresh(); 10];
         crate::command::admin_key(Millis(self.at), unique)
     }
 
-    pub(crate) fn admin(&mut self, action: AdminAction) -> Reply {
+    pub fn admin(&mut self, action: AdminAction) -> Reply {
         let key = self.admin_key();
         self.run(admin(), Action::Admin { key, action }).reply
     }
 
-    pub(crate) fn token(&mut self, scope: TokenScope) -> Hash {
+    pub fn token(&mut self, scope: TokenScope) -> Hash {
         let hash = [self.fresh(); 32];
         let expires = Millis(self.at + 60_000);
         assert!(matches!(
@@ -251,7 +252,7 @@ impl TestFederation {
 
     /// The claims of a verified token from the cluster's issuer, as a server would attest them. The token is valid for one
     /// minute.
-    pub(crate) fn proof(&self, cluster: &str, token: Hash) -> IssuerTokenProof {
+    pub fn proof(&self, cluster: &str, token: Hash) -> IssuerTokenProof {
         let admission = self.state.admissions.get(&name(cluster)).map_or(0, |a| a.put);
         IssuerTokenProof {
             cluster: name(cluster),
@@ -262,7 +263,7 @@ impl TestFederation {
         }
     }
 
-    pub(crate) fn join(&mut self, cluster: &str) -> ClusterId {
+    pub fn join(&mut self, cluster: &str) -> ClusterId {
         let token = self.token(scope(cluster));
         let action = Action::Join { token, key: [1; 32], not_after: Millis(1 << 40) };
         match self.run(None, action).reply {
@@ -271,11 +272,11 @@ impl TestFederation {
         }
     }
 
-    pub(crate) fn id(&self, cluster: &str) -> ClusterId {
+    pub fn id(&self, cluster: &str) -> ClusterId {
         self.state.cluster_named(&name(cluster)).unwrap().id
     }
 
-    pub(crate) fn open(&mut self, cluster: &str, by: InstanceId) -> Result<(), SessionError> {
+    pub fn open(&mut self, cluster: &str, by: InstanceId) -> Result<(), SessionError> {
         let action = Action::OpenSession {
             cluster: self.id(cluster),
             session: session(self.serial),
@@ -289,7 +290,7 @@ impl TestFederation {
         }
     }
 
-    pub(crate) fn applied(&mut self, cluster: &str, changes: Vec<CatalogChange>) -> ApplyOutcome {
+    pub fn applied(&mut self, cluster: &str, changes: Vec<CatalogChange>) -> ApplyOutcome {
         let member = self.state.cluster_named(&name(cluster)).unwrap();
         let current = member.session.as_ref().unwrap();
         let action = Action::Catalog {
@@ -301,7 +302,7 @@ impl TestFederation {
         self.run(agent(cluster), action)
     }
 
-    pub(crate) fn write(&mut self, cluster: &str, changes: Vec<CatalogChange>) -> CatalogResult {
+    pub fn write(&mut self, cluster: &str, changes: Vec<CatalogChange>) -> CatalogResult {
         match self.applied(cluster, changes).reply {
             Reply::Catalog(Ok(result)) => result,
             other => panic!("{other:?}"),
@@ -309,18 +310,18 @@ impl TestFederation {
     }
 
     /// Writes changes and asserts that none is refused.
-    pub(crate) fn put(&mut self, cluster: &str, changes: Vec<CatalogChange>) {
+    pub fn put(&mut self, cluster: &str, changes: Vec<CatalogChange>) {
         assert_eq!(self.write(cluster, changes), CatalogResult::default());
     }
 
-    pub(crate) fn member(&mut self, cluster: &str) -> ClusterId {
+    pub fn member(&mut self, cluster: &str) -> ClusterId {
         let id = self.join(cluster);
         self.open(cluster, instance(1)).unwrap();
         self.put(cluster, vec![interest(&["shop"]), CatalogChange::PutBundle { bundle: bundle(cluster, 1) }]);
         id
     }
 
-    pub(crate) fn lapse(&mut self, cluster: &str) {
+    pub fn lapse(&mut self, cluster: &str) {
         let member = self.state.cluster_named(&name(cluster)).unwrap();
         let session = member.session.as_ref().unwrap().id;
         let cluster = member.id;
@@ -328,31 +329,31 @@ impl TestFederation {
     }
 
     /// Simulates the end of the catalog stream of the test cluster `east`, which closes its session.
-    pub(crate) fn close(&mut self) {
+    pub fn close(&mut self) {
         let member = self.state.cluster_named(&name("east")).unwrap();
         let (cluster, session) = (member.id, member.session.as_ref().unwrap().id);
         self.run(None, Action::Close { cluster, session });
     }
 
-    pub(crate) fn revive(&mut self, cluster: &str) {
+    pub fn revive(&mut self, cluster: &str) {
         let member = self.state.cluster_named(&name(cluster)).unwrap();
         let session = member.session.as_ref().unwrap().id;
         let cluster = member.id;
         self.run(None, Action::Revive { cluster, session });
     }
 
-    pub(crate) fn remove(&mut self, cluster: &str) -> Reply {
+    pub fn remove(&mut self, cluster: &str) -> Reply {
         self.admin(AdminAction::RemoveCluster { name: name(cluster) })
     }
 
-    pub(crate) fn import(&self, cluster: &str, service: &str) -> Option<Import> {
+    pub fn import(&self, cluster: &str, service: &str) -> Option<Import> {
         match crate::compute::compute_item(&self.state, self.id(cluster), &ViewKey::Import(key(service)))? {
             ViewItem::Import(import) => Some((*import).clone()),
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn peer(&self, cluster: &str, other: &str) -> Option<Peer> {
+    pub fn peer(&self, cluster: &str, other: &str) -> Option<Peer> {
         match crate::compute::compute_item(&self.state, self.id(cluster), &ViewKey::Peer(name(other)))? {
             ViewItem::Peer(peer) => Some((*peer).clone()),
             other => panic!("{other:?}"),

@@ -5,8 +5,8 @@
 //! The remaining space reports AccessPolicy decisions and callers that gateways refused. These are not errors. They use
 //! `access namespace/name: sentence`, possibly several lines per service.
 
-pub use sealane_core::diagnostics::problem::IMPORT_NOT_READY_PREFIX;
-use sealane_core::diagnostics::problem::MANIFEST_ERROR_PREFIX;
+pub use sealane_core::diagnostics::error_prefix::IMPORT_NOT_READY_PREFIX;
+use sealane_core::diagnostics::error_prefix::MANIFEST_ERROR_PREFIX;
 use sealane_core::name::ServiceKey;
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -2,9 +2,9 @@
 
 use crate::output::ago;
 use sealane_api::{Problem, Severity};
-use sealane_core::diagnostics::problem::Code;
 use sealane_core::text::one_line;
 use sealane_core::time::Millis;
+use sealane_diagnostics::problem::Code;
 use sealane_trust::clock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -4,7 +4,8 @@
 use anyhow::Result;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use sealane_client::output::{self, OutputFormat};
-use sealane_core::diagnostics::problem::{Code, DocBlock};
+use sealane_diagnostics::problem::Code;
+use sealane_federation_ui::problem_docs::{DocBlock, documentation};
 use serde::Serialize;
 
 /// The example of `sealane problem --help`.
@@ -42,7 +43,7 @@ impl ProblemExplanation {
         };
         ProblemExplanation {
             code: code.as_str(),
-            parts: code.documentation().into_iter().map(convert).collect(),
+            parts: documentation(code).into_iter().map(convert).collect(),
         }
     }
 }

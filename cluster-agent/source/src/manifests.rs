@@ -41,7 +41,7 @@ pub const MAX_FOLDERS: usize = 20_000;
 pub const MAX_DOCUMENTS: usize = 50_000;
 
 /// The key in [`UnreadableKinds`] for an unreadable directory.
-pub(super) const DIRECTORY: &str = sealane_core::diagnostics::problem::MANIFEST_DIRECTORY_SUBJECT;
+pub(super) const DIRECTORY: &str = sealane_core::diagnostics::error_prefix::MANIFEST_DIRECTORY_SUBJECT;
 
 /// How often everything is rescanned in case a notification was lost.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(60);

@@ -64,7 +64,7 @@ pub fn verdict(state: &State, cluster: ClusterId) -> Liveness {
 
 /// Computes whether a cluster is live, suspect or withdrawn, without collecting the evidence. Consults other clusters'
 /// health check reports only if the cluster's lease expired.
-pub(crate) fn standing(state: &State, cluster: ClusterId) -> Standing {
+pub fn standing(state: &State, cluster: ClusterId) -> Standing {
     match state.clusters.get(&cluster).map(|cluster| cluster.lease) {
         Some(Lease::Live { .. }) => Standing::Live,
         Some(Lease::Lapsed { .. }) => verdict(state, cluster).standing,

@@ -1,6 +1,5 @@
 //! An agent's reports on its cluster's foreign meshes.
 
-use super::problem::ProblemSeverity;
 use crate::name::{ClusterName, ServiceKey};
 
 /// The state of a ForeignMesh, a ForeignService, or an export that admits foreign callers.
@@ -70,15 +69,5 @@ impl ForeignHealth {
     #[must_use]
     pub fn is_usable(self) -> bool {
         self <= ForeignHealth::Degraded
-    }
-
-    /// The severity of the problem, if there is one.
-    #[must_use]
-    pub fn severity(self) -> Option<ProblemSeverity> {
-        match self {
-            ForeignHealth::Ready => None,
-            ForeignHealth::Degraded => Some(ProblemSeverity::Warning),
-            ForeignHealth::Untrusted | ForeignHealth::NotAccepted => Some(ProblemSeverity::Error),
-        }
     }
 }

@@ -15,7 +15,7 @@ use crate::time::Millis;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-pub(crate) const CLUSTERS: [&str; 4] = ["ada", "bob", "cyd", "dee"];
+pub const CLUSTERS: [&str; 4] = ["ada", "bob", "cyd", "dee"];
 const SERVICES: [&str; 3] = ["shop/cart", "shop/till", "bank/vault"];
 const NAMESPACES: [&str; 3] = ["shop", "bank", "void"];
 const NETWORKS: [&str; 2] = ["north", "south"];
@@ -23,7 +23,7 @@ const NETWORKS: [&str; 2] = ["north", "south"];
 /// One step of a generated command sequence. Its numbers index short lists of test clusters and services, so that steps
 /// often affect the same objects.
 #[derive(Debug, Clone)]
-pub(crate) enum HistoryStep {
+pub enum HistoryStep {
     Join(usize),
     Remove(usize),
     /// Joins a cluster with a token of its issuer, or first creates its admission (its permission to join).
@@ -45,7 +45,7 @@ pub(crate) enum HistoryStep {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum CatalogChangeSpec {
+pub enum CatalogChangeSpec {
     Profile { network: usize, zone: bool, probes: u8 },
     Export { service: usize, flavour: u8, importers: Option<u8> },
     Unexport(usize),
@@ -59,7 +59,7 @@ pub(crate) enum CatalogChangeSpec {
     Synced(u8),
 }
 
-pub(crate) fn steps() -> impl Strategy<Value = Vec<HistoryStep>> {
+pub fn steps() -> impl Strategy<Value = Vec<HistoryStep>> {
     let cluster = 0..CLUSTERS.len();
     let step = prop_oneof![
         2 => cluster.clone().prop_map(HistoryStep::Join),
@@ -103,7 +103,7 @@ fn change() -> impl Strategy<Value = CatalogChangeSpec> {
 
 impl TestFederation {
     /// Live members that export to each other, so that random steps start from a populated state.
-    pub(crate) fn busy() -> Self {
+    pub fn busy() -> Self {
         let mut world = TestFederation::of(&CLUSTERS[..3]);
         for (n, cluster) in (0u8..).zip(&CLUSTERS[..3]) {
             let cart = CatalogChangeSpec::Export { service: 0, flavour: 11 - n, importers: None };
@@ -124,7 +124,7 @@ impl TestFederation {
     }
 
     /// Builds the command for one generated test step. `None` if the step does not apply in this state.
-    pub(crate) fn next(&mut self, step: &HistoryStep, last: Option<&Command>) -> Option<Command> {
+    pub fn next(&mut self, step: &HistoryStep, last: Option<&Command>) -> Option<Command> {
         let member = |at: &usize| self.state.cluster_named(&name(CLUSTERS[*at])).cloned();
         let (principal, action) = match step {
             HistoryStep::Wait(ms) => {

@@ -2,7 +2,7 @@
 
 use super::ServerContext;
 use crate::history;
-use sealane_core::diagnostics::history::{HistoryChange, leader_elected, started};
+use sealane_diagnostics::history::{HistoryChange, leader_elected, started};
 
 impl ServerContext {
     /// Records server events that this server observed in the change history.

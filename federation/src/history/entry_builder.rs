@@ -3,11 +3,11 @@
 //! Invariant: every change up to the revision of a [`HistoryWatermark`] is written, or covered by a gap entry.
 
 use crate::replication::change_queue::{CommandNote, DrainedNotes, DroppedNotes};
-use sealane_core::diagnostics::history::{EndpointChange, HistoryChange, SERVERS_AUTHOR, WithdrawnClusters};
 use sealane_core::identity::{ClusterId, ServerId};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::State;
 use sealane_core::time::{Millis, Revision};
+use sealane_diagnostics::history::{EndpointChange, HistoryChange, SERVERS_AUTHOR, WithdrawnClusters};
 use sealane_trust::clock::rfc3339;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

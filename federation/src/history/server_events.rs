@@ -6,8 +6,8 @@
 
 use super::entry_builder::HistoryLogEntry;
 use super::{HistoryPage, HistoryQuery};
-use sealane_core::diagnostics::history::Kind;
 use sealane_core::time::{Millis, Revision};
+use sealane_diagnostics::history::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many recent server events (starts, losses, elections) a server keeps in memory. Older ones are only in its history
@@ -81,9 +81,9 @@ fn deduplicate(mut observations: Vec<HistoryLogEntry>) -> Vec<HistoryLogEntry> {
 mod tests {
     use super::*;
     use crate::history::entry_builder;
-    use sealane_core::diagnostics::history::{HistoryChange, leader_elected, started};
-    use sealane_core::diagnostics::problem::AffectedObject;
     use sealane_core::identity::ServerId;
+    use sealane_diagnostics::history::{HistoryChange, leader_elected, started};
+    use sealane_diagnostics::problem::AffectedObject;
 
     fn seen(second: u64, by: u64, change: HistoryChange) -> HistoryLogEntry {
         entry_builder::entry(Revision::default(), Millis(second * 1_000), &format!("server {by}"), change)

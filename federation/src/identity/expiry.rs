@@ -1,11 +1,11 @@
 //! Warnings about expired or expiring certificates: which one, when, and what to do.
 
 use crate::identity::pki::{ISSUER_CERT_TTL, ServerPki};
-use sealane_core::diagnostics::problem::{CertificateExpiries, ServerHealthReport, ServerObservation};
 use sealane_core::identity::ServerId;
 use sealane_core::name::ClusterName;
 use sealane_core::state::{Cluster, State};
 use sealane_core::time::Millis;
+use sealane_diagnostics::problem::{CertificateExpiries, ServerHealthReport, ServerObservation};
 use sealane_trust::CertificateDer;
 use sealane_trust::clock::{self, rfc3339};
 use sealane_trust::issue::Validity;

@@ -3,9 +3,9 @@
 
 use sealane_core::apply::events::StateEvents;
 use sealane_core::command::Command;
-use sealane_core::diagnostics::history::{CommandChanges, describe_command};
 use sealane_core::state::State;
 use sealane_core::time::{Millis, Revision};
+use sealane_diagnostics::history::{CommandChanges, describe_command};
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -19,13 +19,13 @@ use sealane_core::compute::report::{
     DecisionSubject, ExportReport, NO_NAMESPACE_ADVICE, NotImportedReason, RejectionReason,
     STRAY_ENDPOINT_MESSAGE, SelectionOutcome, ServiceReport, TargetDecision,
 };
-use sealane_core::diagnostics::problem::{is_unheard, misspelling};
 use sealane_core::identity::ClusterId;
 use sealane_core::model::service::{InvalidExportReason, Tier, TrafficPolicy};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::{Cluster, Lease};
 use sealane_core::time::Millis;
 use sealane_core::view::{Candidate, CandidateRoute as Way, Standing, UnreachableReason};
+use sealane_diagnostics::problem::{is_unheard, misspelling};
 use sealane_proto::service_errors;
 use sealane_trust::clock::humanize_seconds;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! `/problems`: the federation's current problems, from the replicated state and the agent summaries and health reports of
 //! all servers.
 //!
-//! [`sealane_core::diagnostics::problem`] decides what is a problem. This module gathers its input and tracks when each
+//! [`sealane_diagnostics::problem`] decides what is a problem. This module gathers its input and tracks when each
 //! problem began.
 
 mod gauges;
@@ -13,12 +13,12 @@ use crate::metrics::FederationHealthSample;
 use crate::summaries::CollectedObservations;
 use crate::summaries::problem_cache::CachedProblems;
 use sealane_api as api;
-use sealane_core::diagnostics::history::ServerHealthTracker;
-use sealane_core::diagnostics::problem::{
-    AffectedObject, CertificateExpiries, DiagnosisInput, Problem, ProblemSeverity, find,
-};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
+use sealane_diagnostics::history::ServerHealthTracker;
+use sealane_diagnostics::problem::{
+    AffectedObject, CertificateExpiries, DiagnosisInput, Problem, ProblemSeverity, find,
+};
 use sealane_trust::clock::{self, rfc3339};
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
@@ -205,8 +205,8 @@ fn subject(subject: &AffectedObject) -> api::ProblemSubject {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::diagnostics::problem::Code;
     use sealane_core::name::ClusterName;
+    use sealane_diagnostics::problem::Code;
 
     #[test]
     fn api_problem_has_code_subject_and_docs_link() {

@@ -120,8 +120,8 @@ fn pairs<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_core::diagnostics::problem::ClusterObservation;
     use sealane_core::identity::ClusterId;
+    use sealane_diagnostics::problem::ClusterObservation;
     use std::sync::Arc;
 
     fn name(text: &str) -> ClusterName {

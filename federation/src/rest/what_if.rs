@@ -15,12 +15,12 @@ use axum::http::Uri;
 use objects::WhatIfObjects;
 use sealane_api as api;
 use sealane_api::CallersMoved;
-use sealane_core::diagnostics::what_if::{
-    AddressSelector, TrafficShift, WhatIfAssumption, WhatIfDiff, WhatIfError, WhatIfState, compare,
-};
 use sealane_core::name::ClusterName;
 use sealane_core::state::State;
 use sealane_core::text::encoding::decode_strict;
+use sealane_diagnostics::what_if::{
+    AddressSelector, TrafficShift, WhatIfAssumption, WhatIfDiff, WhatIfError, WhatIfState, compare,
+};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@ mod first_seen;
 
 use super::CollectedObservations;
 use first_seen::ProblemStartTracker;
-use sealane_core::diagnostics::problem::Problem;
+use sealane_diagnostics::problem::Problem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Caches the latest diagnosis, so that concurrent requests share it.

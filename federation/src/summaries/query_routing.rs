@@ -194,8 +194,8 @@ fn relay_answer(
 mod tests {
     use super::*;
     use futures::stream;
-    use sealane_core::diagnostics::problem::ServerObservation;
     use sealane_core::diagnostics::summary::ProxySummary;
+    use sealane_diagnostics::problem::ServerObservation;
 
     fn with_proxy(pod: &str) -> Arc<ClusterHealthSummary> {
         let proxy = ProxySummary { pod: pod.to_owned(), ..ProxySummary::default() };

@@ -1,8 +1,8 @@
 //! A server's report on its own health.
 
 use crate::identity::pki::ServerPki;
-use sealane_core::diagnostics::problem::ServerHealthReport;
 use sealane_core::time::Millis;
+use sealane_diagnostics::problem::ServerHealthReport;
 use sealane_federation_consensus::status::RaftStatus;
 use sealane_proto::servers::v1 as pb;
 use sealane_trust::clock;

@@ -9,6 +9,7 @@ mod assets;
 mod components;
 mod layout;
 mod pages;
+pub mod problem_docs;
 
 use api_client::{CallerIdentity, PageError, UiState};
 use axum::Router;

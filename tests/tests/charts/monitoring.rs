@@ -2,7 +2,7 @@
 
 use super::{GATEWAY, helm_available};
 use anyhow::{Context, Result, ensure};
-use sealane_core::diagnostics::problem::Code;
+use sealane_diagnostics::problem::Code;
 use sealane_tests::charts::{objects, render};
 use sealane_tests::third_party::prometheus::{CHARTS, alerts, dashboards};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use super::DesiredInputs;
 use crate::catalog::{ExportShard, validity};
 use crate::condition::{Condition, ConditionDraft, with_notes};
-use sealane_core::diagnostics::problem::EXPORT_REFUSED_PREFIX;
+use sealane_core::diagnostics::error_prefix::EXPORT_REFUSED_PREFIX;
 use sealane_core::model::service::{InvalidExportReason, Protocol};
 use sealane_core::name::ServiceKey;
 use sealane_core::reply::RefusalCode;

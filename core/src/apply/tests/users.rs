@@ -3,7 +3,6 @@
 use super::code;
 use crate::apply::users::{MAX_USERS, READER_RETENTION_PERIOD_MS};
 use crate::command::{Action, AdminAction, admin_key};
-use crate::diagnostics::history::describe_command;
 use crate::identity::Principal;
 use crate::reply::{RefusalCode, Reply};
 use crate::state::{RecordKey, State, UserCertificate, UserId, UserRole};
@@ -132,27 +131,4 @@ fn the_table_is_bounded_and_forgets_only_expired_readers() {
     world.at += READER_RETENTION_PERIOD_MS + 1;
     world.issue(&admin("bob"));
     assert_eq!(world.state.users.keys().collect::<Vec<_>>(), [&admin("bob"), &admin("eve")]);
-}
-
-#[test]
-fn the_history_names_who_added_and_revoked_whom() {
-    let (mut world, ann) = (TestFederation::new(), reader("ann"));
-    let lines = [add(&ann, 1), revoke(&ann), revoke(&ann)].map(|action| {
-        assert_eq!(Action::Admin { key: [0; 16], action: action.clone() }.version(), 7);
-        let before = world.state.clone();
-        world.run_as("bob", action);
-        let described =
-            describe_command(&before, &world.log.last().unwrap().1, &world.state, &Default::default());
-        described
-            .changes
-            .iter()
-            .map(|c| format!("{} [{}] {}", described.by, c.kind, c.message))
-            .collect::<Vec<_>>()
-    });
-    let expected = [
-        vec!["bob [credential-issued] a certificate was issued to reader ann"],
-        vec!["bob [credential-revoked] the certificates of reader ann were revoked"],
-        vec![],
-    ];
-    assert_eq!(lines, expected);
 }

@@ -1,12 +1,12 @@
 //! Selects the problems of `sealane status` that fail one importer's calls to one service. Pure.
 
 use sealane_api::{CallSide, Cause, FailureReason, SeenFailure};
-use sealane_core::diagnostics::problem::{
-    AffectedObject, Code, ONGOING_FAILURE_WINDOW_MS, Problem, ProblemSeverity,
-};
 use sealane_core::diagnostics::requests::{RequestCounts, RequestEdge};
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_diagnostics::problem::{
+    AffectedObject, Code, ONGOING_FAILURE_WINDOW_MS, Problem, ProblemSeverity,
+};
 
 /// What is known about one importer's calls to one service.
 pub(super) struct ImportEvidence<'a> {

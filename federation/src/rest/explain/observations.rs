@@ -2,12 +2,12 @@
 //! and the failures that proxies saw. Agents may be silent or wrong.
 
 use sealane_api::{CallSide, Cause, FailureReason, HeldView, SeenFailure};
-use sealane_core::diagnostics::problem::{ClusterObservation, Code, PodCidrOverlap};
 use sealane_core::diagnostics::summary::{CallFailure, CallFailureReason, ConnectionSide};
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::state::{Cluster, Lease, State};
 use sealane_core::time::{Millis, Revision};
+use sealane_diagnostics::problem::{ClusterObservation, Code, PodCidrOverlap};
 use sealane_trust::clock::humanize_seconds;
 use std::collections::BTreeMap;
 

@@ -4,9 +4,9 @@ use crate::metrics::FederationHealthSample;
 use crate::rest::service::{conflicts_and_ready_count, degraded};
 use crate::summaries::CollectedObservations;
 use sealane_core::compute::ViewComputation;
-use sealane_core::diagnostics::problem::Problem;
 use sealane_core::identity::ServerId;
 use sealane_core::state::State;
+use sealane_diagnostics::problem::Problem;
 use std::collections::BTreeMap;
 
 impl FederationHealthSample {

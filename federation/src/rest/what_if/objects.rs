@@ -2,7 +2,6 @@
 //! with more detailed errors.
 
 use sealane_api::agent_routes::RoutingDocument;
-use sealane_core::diagnostics::what_if::WhatIfAssumption;
 use sealane_core::model::service::{
     Export, ExportSpec, InternalTrafficPolicy, IpFamily, Port, Protocol, ServiceFacts, ServiceKind,
     SessionAffinity, TRAFFIC_POLICY_ANNOTATION, TrafficPolicy, export_of,
@@ -10,6 +9,7 @@ use sealane_core::model::service::{
 use sealane_core::name::{ClusterName, Namespace, PortName, ServiceKey, ServiceName};
 use sealane_core::state::State;
 use sealane_core::time::Millis;
+use sealane_diagnostics::what_if::WhatIfAssumption;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -3,8 +3,8 @@
 use super::objects::WhatIfObjects;
 use super::{WhatIfRequest, address_selector};
 use sealane_api::{SupposedCluster, Supposition};
-use sealane_core::diagnostics::what_if::WhatIfAssumption;
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_diagnostics::what_if::WhatIfAssumption;
 use serde_json::Value;
 
 /// Parses YAML or JSON. Top-level Kubernetes objects belong to `cluster`.

@@ -1,7 +1,7 @@
 use super::parse::parse_body;
 use super::{WhatIfObjects, WhatIfRequest};
-use sealane_core::diagnostics::what_if::{AddressSelector, WhatIfAssumption};
 use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_diagnostics::what_if::{AddressSelector, WhatIfAssumption};
 
 fn name(name: &str) -> ClusterName {
     name.parse().unwrap()

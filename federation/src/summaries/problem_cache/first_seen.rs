@@ -1,8 +1,8 @@
 //! Tracks in memory when each problem began and which problem preceded it. Pure: the caller passes the time.
 
-use sealane_core::diagnostics::problem::{AffectedObject, Code, Problem, ProblemSeverity};
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::time::Millis;
+use sealane_diagnostics::problem::{AffectedObject, Code, Problem, ProblemSeverity};
 use sealane_trust::clock;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

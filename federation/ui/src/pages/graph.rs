@@ -11,7 +11,7 @@ use layout::{GraphEdge, GraphNode, NodeKey, ServiceGraph};
 use maud::{Markup, html};
 use sealane_api::Problems;
 use sealane_api::requests::Requests;
-use sealane_core::diagnostics::problem::Code;
+use sealane_diagnostics::problem::Code;
 use serde::Deserialize;
 
 /// The most edges on the page. Those with failures come first, then the busiest.

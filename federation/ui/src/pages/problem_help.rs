@@ -3,16 +3,17 @@
 use crate::api_client::PageError;
 use crate::components::prose;
 use crate::layout::{HtmlPage, NavSection};
+use crate::problem_docs::{DocBlock, documentation};
 use axum::extract::Path;
 use axum::http::StatusCode;
 use maud::{Markup, html};
-use sealane_core::diagnostics::problem::{Code, DocBlock};
+use sealane_diagnostics::problem::Code;
 
 /// Serves `/ui/problems/CODE`.
 pub(crate) async fn page(Path(name): Path<String>) -> Result<HtmlPage, PageError> {
     let missing = || PageError::new(StatusCode::NOT_FOUND, "This server does not know that problem code.");
     let code = Code::from_name(&name).ok_or_else(missing)?;
-    let content = render(&code.documentation());
+    let content = render(&documentation(code));
     Ok(HtmlPage { title: code.to_string(), section: NavSection::Problems, freshness: None, content })
 }
 

@@ -3,7 +3,7 @@
 use crate::components::{HealthLevel, cluster, format_latency, service, status_badge};
 use maud::{Markup, html};
 use sealane_api::requests::{RequestPoint, RequestRow, RequestStats, ServiceRequests};
-use sealane_core::diagnostics::problem::{ProblemSeverity, error_rate_severity};
+use sealane_diagnostics::problem::{ProblemSeverity, error_rate_severity};
 
 const HOUR_MS: f64 = 3_600_000.0;
 /// A line has a gap where two points are further apart.

@@ -3,11 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use sealane_api::Severity;
-use sealane_core::diagnostics::problem::Code;
 use sealane_demo::harness::traffic::TrafficGenerator;
 use sealane_demo::harness::{
     LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, http, wait,
 };
+use sealane_diagnostics::problem::Code;
 use sealane_tests::{WAIT_TIMEOUT, in_lab};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;

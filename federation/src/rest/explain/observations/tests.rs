@@ -2,7 +2,6 @@ use super::{failures, held_view, pod_cidr_causes};
 use crate::replication::state_machine::FederationMachine;
 use sealane_api::{CallSide, Cause, FailureReason};
 use sealane_core::command::{Action, AdminAction, Command, admin_key};
-use sealane_core::diagnostics::problem::ClusterObservation;
 use sealane_core::diagnostics::summary::{
     CallFailure, CallFailureReason, ClusterHealthSummary, ConnectionSide,
 };
@@ -10,6 +9,7 @@ use sealane_core::identity::{ClusterId, FederationId, Principal};
 use sealane_core::name::TrustDomain;
 use sealane_core::state::{CatalogLimits, Cluster, Lease, NamespaceGrant, State, TokenScope};
 use sealane_core::time::{Millis, Revision};
+use sealane_diagnostics::problem::ClusterObservation;
 use sealane_federation_consensus::state_machine::StateMachine;
 use sealane_proto::Wire;
 use std::collections::BTreeMap;

@@ -1,0 +1,356 @@
+//! Problem diagnosis for a federation, shared by `sealane status`, the API, alerts and the UI.
+//!
+//! Invariant: one cause yields one problem. When a cluster is cut off, its services are not reported one by one.
+
+mod applications;
+mod calls;
+mod certificates;
+mod clusters;
+mod context;
+mod detect;
+mod error_rates;
+mod exports;
+mod foreign;
+mod formatting;
+mod gateways;
+mod imports;
+mod manifests;
+mod networks;
+mod root_causes;
+mod servers;
+mod sidecars;
+#[cfg(test)]
+mod tests;
+mod undeclared_http;
+mod unexplained_calls;
+
+pub use calls::ONGOING_FAILURE_WINDOW_MS;
+pub use context::is_unheard;
+pub use detect::find;
+pub use error_rates::error_rate_severity;
+pub use exports::misspelling;
+pub use networks::PodCidrOverlap;
+
+use sealane_core::diagnostics::summary::ClusterHealthSummary;
+use sealane_core::identity::{ClusterId, ServerId};
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::state::State;
+use sealane_core::time::{Millis, Revision};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+/// One diagnosed problem.
+///
+/// Only `next_step` is markup. All other fields are plain text, and the web UI must not interpret them: they quote file
+/// names, field values and remote errors.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// The problem code.
+    pub code: Code,
+    /// Whether the problem is a notice, a warning or an error.
+    pub severity: ProblemSeverity,
+    /// The object that the problem affects, such as a cluster, a service or a pod.
+    pub subject: AffectedObject,
+    /// When the problem began, if known.
+    pub since: Option<Millis>,
+    /// The problem's impact, as a sentence.
+    pub affects: String,
+    /// The fault and its cause, as a sentence that names the component.
+    pub message: String,
+    /// The recommended fix. Commands and identifiers are in backticks. Put only validated names into a command.
+    pub next_step: String,
+}
+
+impl Problem {
+    /// Replaces the backtick placeholders in quoted untrusted text (see [`formatting::quote_untrusted`]). Plain-text fields
+    /// get real backticks. In markup the backticks are escaped, so that quoted text never opens or closes a code span.
+    fn resolve_quoted_backticks(&mut self) {
+        let subject = match &mut self.subject {
+            AffectedObject::Pod(_, name) | AffectedObject::Administrator(name) => Some(name),
+            _ => None,
+        };
+        for plain in [&mut self.message, &mut self.affects].into_iter().chain(subject) {
+            *plain = plain.replace(formatting::QUOTED_BACKTICK, "`");
+        }
+        self.next_step = self.next_step.replace(formatting::QUOTED_BACKTICK, "\\u0060");
+    }
+}
+
+/// The severity of a problem. The worst sorts greatest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ProblemSeverity {
+    /// Nothing fails, but the result may not be what a user expects.
+    Notice,
+    /// Something will fail, or has lost its redundancy.
+    Warning,
+    /// Calls or changes are failing now.
+    Error,
+}
+
+impl ProblemSeverity {
+    /// The severity's name in API responses.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            ProblemSeverity::Notice => "notice",
+            ProblemSeverity::Warning => "warning",
+            ProblemSeverity::Error => "error",
+        }
+    }
+}
+
+/// The object that a problem affects.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AffectedObject {
+    /// The whole federation.
+    Federation,
+    /// The problem affects one federation server.
+    Server(ServerId),
+    /// The problem affects one cluster.
+    Cluster(ClusterName),
+    /// A service, optionally in one cluster.
+    Service(ServiceKey, Option<ClusterName>),
+    /// A pod of a cluster, as `namespace/name`.
+    Pod(ClusterName, String),
+    /// The administrator who made the request.
+    Administrator(String),
+}
+
+impl AffectedObject {
+    /// The subject's kind, name and cluster, as in API responses.
+    #[must_use]
+    pub fn parts(&self) -> (&'static str, String, Option<&ClusterName>) {
+        match self {
+            AffectedObject::Federation => ("federation", String::new(), None),
+            AffectedObject::Server(id) => ("server", id.to_string(), None),
+            AffectedObject::Cluster(name) => ("cluster", name.to_string(), None),
+            AffectedObject::Service(service, cluster) => ("service", service.to_string(), cluster.as_ref()),
+            AffectedObject::Pod(cluster, pod) => ("pod", pod.clone(), Some(cluster)),
+            AffectedObject::Administrator(name) => ("administrator", name.clone(), None),
+        }
+    }
+}
+
+impl fmt::Display for AffectedObject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            AffectedObject::Federation => f.write_str("federation"),
+            AffectedObject::Server(id) => write!(f, "server {id}"),
+            AffectedObject::Cluster(cluster) => write!(f, "cluster {cluster}"),
+            AffectedObject::Service(service, None) => write!(f, "service {service}"),
+            AffectedObject::Service(service, Some(cluster)) => write!(f, "service {service} in {cluster}"),
+            AffectedObject::Pod(cluster, pod) => write!(f, "pod {pod} in {cluster}"),
+            AffectedObject::Administrator(name) => write!(f, "administrator {name}"),
+        }
+    }
+}
+
+macro_rules! codes {
+    ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
+        /// Problem codes. A released code is never renamed or reused. docs/troubleshoot/problems.md has a section
+        /// named after each code.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Code { $($(#[$doc])* $name,)* }
+
+        impl Code {
+            /// All problem codes.
+            pub const ALL: &'static [Code] = &[$(Code::$name,)*];
+
+            /// The stable external name of the problem code.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Code::$name => $text,)* }
+            }
+        }
+    };
+}
+
+codes! {
+    /// There is no leader: a majority of the servers is down or partitioned.
+    NoMajority = "no-majority",
+    /// A server does not respond.
+    ServerUnreachable = "server-unreachable",
+    /// A server's disk is full.
+    ServerDiskFull = "server-disk-full",
+    /// A server's disk has less than 10 % and less than 10 GiB free, or is slow.
+    ServerDiskLow = "server-disk-low",
+    /// A server's clock is more than ten seconds off.
+    ServerClockWrong = "server-clock-wrong",
+    /// A server cannot serve the web UI with sign-in.
+    PagesUnavailable = "pages-unavailable",
+    /// Most clusters stopped sending heartbeats at once, so the fault may be on the servers' side.
+    MostClustersSilent = "most-clusters-silent",
+    /// A cluster is withdrawn: its agent is silent, and other clusters cannot reach it either.
+    ClusterGone = "cluster-gone",
+    /// A cluster's agent sends no heartbeats, and its gateways respond or are not probed.
+    AgentSilent = "agent-silent",
+    /// An agent's clock is more than ten seconds off.
+    AgentClockWrong = "agent-clock-wrong",
+    /// A second agent runs with a cluster's identity, and is refused.
+    AgentDuplicate = "agent-duplicate",
+    /// An agent cannot apply its view, or has an outdated one.
+    ViewOutdated = "view-outdated",
+    /// Clusters in the same network have overlapping pod addresses.
+    PodAddressesOverlap = "pod-addresses-overlap",
+    /// One or more other clusters cannot reach a cluster's gateways.
+    GatewayUnreachable = "gateway-unreachable",
+    /// One of a cluster's gateways is not ready, while others still serve.
+    GatewayDown = "gateway-down",
+    /// A proxy's certificate has expired.
+    ProxyCertificateExpired = "proxy-certificate-expired",
+    /// A proxy is not connected to its agent, or does not apply its configuration.
+    ProxyOutdated = "proxy-outdated",
+    /// A proxy refuses connections, because it has reached a limit.
+    ProxyAtLimit = "proxy-at-limit",
+    /// A proxy stops and returns again and again, and calls fail.
+    ProxyRestarting = "proxy-restarting",
+    /// A pod requests a sidecar but has none.
+    SidecarMissing = "sidecar-missing",
+    /// Connections of a pod bypass its sidecar.
+    SidecarBypassed = "sidecar-bypassed",
+    /// The sidecar of a ready pod is not connected to any replica of the agent.
+    SidecarDisconnected = "sidecar-disconnected",
+    /// A pod in node mode has no working worker.
+    WorkerMissing = "worker-missing",
+    /// Pods in node mode would start before their workers after a reboot.
+    StartsUncaptured = "starts-uncaptured",
+    /// A pod in node mode has an invalid annotation, which has no effect.
+    AnnotationInvalid = "annotation-invalid",
+    /// The sidecar of a ready endpoint accepts no connections.
+    SidecarUnreachable = "sidecar-unreachable",
+    /// Nothing listens at an application's address.
+    ApplicationRefuses = "application-refuses",
+    /// An application accepts no connections, or does not respond.
+    ApplicationHangs = "application-hangs",
+    /// Many of the HTTP or gRPC requests to a service fail.
+    HighErrorRate = "high-error-rate",
+    /// A service has no ready endpoint anywhere.
+    NoEndpoints = "no-endpoints",
+    /// Clusters export a service differently.
+    ExportConflict = "export-conflict",
+    /// An export has no matching Service, or the servers refused it.
+    ExportRefused = "export-refused",
+    /// The agent cannot use a manifest or an object.
+    ManifestInvalid = "manifest-invalid",
+    /// Clients request a service whose namespace does not exist in their cluster.
+    NamespaceMissing = "namespace-missing",
+    /// Clients request a service that their cluster may not import.
+    ImporterNotAllowed = "importer-not-allowed",
+    /// Calls fail because of an AccessPolicy.
+    CallerNotAllowed = "caller-not-allowed",
+    /// Calls fail, and no other problem explains it.
+    CallsFail = "calls-fail",
+    /// Meshed pods send HTTP to a port that declares no protocol.
+    UndeclaredHttp = "undeclared-http",
+    /// A ForeignMesh is not accepted, or its bundle cannot be fetched or used.
+    ForeignMeshFailing = "foreign-mesh-failing",
+    /// A ForeignService is not accepted, or an export names foreign callers that no ForeignMesh has.
+    ForeignServiceFailing = "foreign-service-failing",
+    /// A join token expired before it was used.
+    JoinTokenExpired = "join-token-expired",
+    /// A certificate of a server, an agent or the federation expires soon and is not renewed.
+    CertificateExpiring = "certificate-expiring",
+    /// The requesting administrator's certificate expires soon.
+    AdministratorExpiring = "administrator-expiring",
+}
+
+impl Code {
+    /// Looks up a problem code by name.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Code> {
+        Code::ALL.iter().copied().find(|code| code.as_str() == name)
+    }
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// The input of problem diagnosis.
+#[derive(Debug, Clone)]
+pub struct DiagnosisInput<'a> {
+    /// The federation's replicated state.
+    pub state: &'a State,
+    /// The current time, as agreed by the servers' clocks.
+    pub now: Millis,
+    /// Whether the servers have a raft leader.
+    pub has_leader: bool,
+    /// Since when the servers suspect their own connectivity, because most clusters went silent at once.
+    pub self_suspicion_since: Option<Millis>,
+    /// Each server's own health report, or when it was last seen.
+    pub servers: BTreeMap<ServerId, ServerObservation>,
+    /// The agents' reports on their clusters.
+    pub clusters: BTreeMap<ClusterId, ClusterObservation>,
+    /// The requesting administrator's name and certificate expiry.
+    pub administrator: Option<(String, Millis)>,
+    /// Certificate expiries that are not in the state.
+    pub certificates: CertificateExpiries,
+}
+
+/// Certificate expiries that are not in the state. The caller supplies them, because core parses no certificates.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CertificateExpiries {
+    /// The TTL of agent and server certificates in milliseconds, or 0 if unknown.
+    pub valid_ms: u64,
+    /// The expiry of the federation's root.
+    pub root: Option<Millis>,
+    /// The expiry of each cluster's root, or the latest if it has several.
+    pub clusters: BTreeMap<ClusterId, Millis>,
+}
+
+/// The observed condition of a server.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ServerObservation {
+    /// Milliseconds since the server was last seen. `None` if unknown.
+    pub last_seen_ms: Option<u64>,
+    /// The server's own health report. `None` if it did not respond.
+    pub health: Option<ServerHealthReport>,
+}
+
+/// A server's report on its own health.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ServerHealthReport {
+    /// The server's build version.
+    pub version: String,
+    /// The server's clock offset from the servers' agreed time, positive if ahead. `None` while unknown.
+    pub clock_ms: Option<i64>,
+    /// The free space on the server's disk, in bytes.
+    pub disk_free: u64,
+    /// The disk size in bytes.
+    pub disk_size: u64,
+    /// While the server's disk is full, the write error that blocks the server.
+    pub disk_full: Option<String>,
+    /// The expiry of the server's certificate.
+    pub certificate: Millis,
+    /// The expiry of the server's issuer certificate.
+    pub issuer: Millis,
+    /// Whether the server's raft loop makes no progress.
+    pub stalled: bool,
+    /// The TTL in milliseconds of the certificates that the server issues to agents and itself. They are renewed after half
+    /// the TTL.
+    pub certificate_ttl_ms: u64,
+    /// Why the server does not serve the web UI with sign-in although it is configured.
+    pub ui_error: Option<String>,
+    /// When the rotation of the federation's root began, if the server knows of one in progress.
+    pub rotating_since: Option<Millis>,
+}
+
+/// What the federation servers know about a cluster's agent outside the replicated state, such as when it was last seen.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ClusterObservation {
+    /// Milliseconds since the agent was last seen.
+    pub last_seen_ms: Option<u64>,
+    /// The view revision that the cluster's agent applied.
+    pub applied: Option<Revision>,
+    /// For how many milliseconds the agent has lagged behind the view sent to it. `None` if it is current.
+    pub behind_ms: Option<u64>,
+    /// The agent's errors from applying its view, excluding those of policies. Empty if there were none.
+    pub error: String,
+    /// The agent's clock offset from the servers, positive if ahead.
+    pub clock_ms: Option<i64>,
+    /// The agent's latest summary, with its age in milliseconds.
+    pub summary: Option<(Arc<ClusterHealthSummary>, u64)>,
+}

@@ -1,0 +1,163 @@
+//! Context shared by all problem checks: which clusters are usable, and which services only one cluster serves.
+
+use super::{ClusterObservation, DiagnosisInput};
+use sealane_core::compute::ViewComputation;
+use sealane_core::compute::liveness::{self, Liveness};
+use sealane_core::diagnostics::summary::{ClusterHealthSummary, ProxySummary};
+use sealane_core::identity::ClusterId;
+use sealane_core::name::{ClusterName, ServiceKey};
+use sealane_core::state::{Cluster, LaneVerdict, Lease, Shard, StoredEndpoint};
+use sealane_core::time::Millis;
+use sealane_core::view::Standing;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+/// While the servers suspect their own connectivity (most clusters went silent at once), an agent without a heartbeat for
+/// this long counts as silent.
+const AGENT_SILENCE_TIMEOUT_MS: u64 = 3_000;
+/// Agents' health summaries older than this are ignored as stale. Agents send one about every ten seconds.
+const MAX_SUMMARY_AGE_MS: u64 = 60_000;
+
+/// The diagnosis input, with derived facts that several checks need.
+pub(super) struct DiagnosisContext<'a> {
+    pub(super) facts: &'a DiagnosisInput<'a>,
+    pub(super) computation: ViewComputation<'a>,
+    /// The liveness of each cluster whose lease has expired.
+    lapsed: BTreeMap<ClusterId, Liveness>,
+    /// The clusters whose agents all stopped sending heartbeats at once. The servers therefore keep their leases from
+    /// expiring.
+    pub(super) silent: BTreeSet<ClusterId>,
+    /// The clusters with silent agents that other clusters probe and none can reach.
+    pub(super) cut_off: BTreeSet<ClusterId>,
+}
+
+impl<'a> DiagnosisContext<'a> {
+    pub(super) fn new(facts: &'a DiagnosisInput<'a>) -> Self {
+        let clusters = || facts.state.clusters.values();
+        let lapsed = clusters().filter(|c| matches!(c.lease, Lease::Lapsed { .. }));
+        let lapsed = lapsed.map(|c| (c.id, liveness::verdict(facts.state, c.id))).collect();
+        let unheard =
+            |c: &Cluster| facts.self_suspicion_since.is_some() && is_unheard(c, facts.clusters.get(&c.id));
+        let silent: BTreeSet<ClusterId> = clusters().filter(|c| unheard(c)).map(|c| c.id).collect();
+        let any_lane_is = |id: &ClusterId, verdict: LaneVerdict| {
+            let last_seen = clusters().filter(|c| is_live(c) && !silent.contains(&c.id));
+            last_seen.filter_map(|c| c.lanes.get(id)).any(|lane| lane.verdict == verdict)
+        };
+        let is_cut =
+            |id: &&ClusterId| any_lane_is(id, LaneVerdict::Down) && !any_lane_is(id, LaneVerdict::Up);
+        let cut_off = silent.iter().filter(is_cut).copied().collect();
+        DiagnosisContext { facts, computation: ViewComputation::new(facts.state), lapsed, silent, cut_off }
+    }
+
+    /// Whether a cluster is suspect or withdrawn, with the evidence; `None` unless its lease has expired.
+    pub(super) fn verdict(&self, cluster: ClusterId) -> Option<&Liveness> {
+        self.lapsed.get(&cluster)
+    }
+
+    /// Whether the servers receive heartbeats from a cluster's agent.
+    pub(super) fn is_connected(&self, cluster: &Cluster) -> bool {
+        is_live(cluster) && !self.silent.contains(&cluster.id)
+    }
+
+    /// Whether the servers have heard from a cluster's agent since `time`. If not, the whole cluster may have been down since.
+    pub(super) fn is_heard_since(&self, cluster: ClusterId, time: Millis) -> bool {
+        let last_seen = self.facts.clusters.get(&cluster).and_then(|observation| observation.last_seen_ms);
+        last_seen.is_none_or(|ms| self.ago(ms) >= time)
+    }
+
+    /// The exported services of a cluster that have an endpoint behind this sidecar. `address` is its inbound listener's.
+    pub(super) fn services_behind(&self, cluster: &Cluster, address: &str) -> BTreeSet<&'a ServiceKey> {
+        let Ok(address) = address.parse::<SocketAddr>() else { return BTreeSet::new() };
+        let is_behind = |service: &&ServiceKey| {
+            self.endpoints(service, &cluster.name).any(|endpoint| endpoint.address == address.ip())
+        };
+        self.facts.state.services_of(cluster.id).filter(is_behind).collect()
+    }
+
+    /// Whether calls can go to a cluster: it is neither withdrawn, nor silent and unreachable for all clusters that probe
+    /// it.
+    pub(super) fn is_usable(&self, cluster: ClusterId) -> bool {
+        let withdrawn = self.verdict(cluster).is_some_and(|verdict| verdict.standing == Standing::Withdrawn);
+        !withdrawn && !self.cut_off.contains(&cluster)
+    }
+
+    /// Looks up a cluster by ID.
+    pub(super) fn cluster(&self, id: ClusterId) -> Option<&'a Cluster> {
+        self.facts.state.clusters.get(&id).map(|cluster| &**cluster)
+    }
+
+    /// The clusters with connected agents.
+    pub(super) fn clusters(&self) -> impl Iterator<Item = &'a Cluster> {
+        let clusters = self.facts.state.clusters.values().map(|cluster| &**cluster);
+        clusters.filter(move |cluster| self.is_connected(cluster))
+    }
+
+    /// The clusters with connected agents, with their observations.
+    pub(super) fn observations(&self) -> impl Iterator<Item = (&'a Cluster, &'a ClusterObservation)> {
+        let observation = &self.facts.clusters;
+        self.clusters().filter_map(move |cluster| Some((cluster, observation.get(&cluster.id)?)))
+    }
+
+    /// The recent summaries of connected clusters, with their ages in milliseconds.
+    pub(super) fn summaries(&self) -> impl Iterator<Item = (&'a Cluster, &'a ClusterHealthSummary, u64)> {
+        let summaries = self.observations().filter_map(|(cluster, observation)| {
+            let (summary, age) = observation.summary.as_ref()?;
+            Some((cluster, &**summary, *age))
+        });
+        summaries.filter(|(_, _, age)| *age <= MAX_SUMMARY_AGE_MS)
+    }
+
+    /// The proxies of a cluster that are connected to its agent.
+    pub(super) fn running_proxies(&self, cluster: &ClusterName) -> Vec<&'a ProxySummary> {
+        let own = self.summaries().filter(|(reporter, ..)| reporter.name == *cluster);
+        own.flat_map(|(_, summary, _)| &summary.proxies)
+            .filter(|proxy| proxy.disconnected_ms.is_none())
+            .collect()
+    }
+
+    /// The endpoints that a cluster exports for a service.
+    pub(super) fn endpoints(
+        &self,
+        service: &ServiceKey,
+        cluster: &ClusterName,
+    ) -> impl Iterator<Item = &'a StoredEndpoint> + use<'a> {
+        let state = self.facts.state;
+        let shard = state.cluster_named(cluster).and_then(|cluster| state.shard(service, cluster.id));
+        shard.into_iter().flat_map(|shard| shard.endpoints.iter())
+    }
+
+    /// The services that only this cluster can currently serve.
+    pub(super) fn exclusive_services(&self, cluster: ClusterId) -> Vec<&'a ServiceKey> {
+        let services = self.facts.state.services_of(cluster);
+        services.filter(|service| self.is_sole_exporter(cluster, service)).collect()
+    }
+
+    fn is_sole_exporter(&self, cluster: ClusterId, service: &ServiceKey) -> bool {
+        let state = self.facts.state;
+        let mut shards = state.shards_of(service);
+        state.shard(service, cluster).is_some_and(|shard| is_served(shard))
+            && !shards.any(|(id, shard)| id != cluster && is_served(shard) && self.is_usable(id))
+    }
+
+    /// The time `ms` milliseconds ago.
+    pub(super) fn ago(&self, ms: u64) -> Millis {
+        Millis(self.facts.now.0.saturating_sub(ms))
+    }
+}
+
+/// Whether a cluster's lease is live although its agent sends no heartbeats.
+#[must_use]
+pub fn is_unheard(cluster: &Cluster, observation: Option<&ClusterObservation>) -> bool {
+    let last_seen = observation.and_then(|observation| observation.last_seen_ms);
+    is_live(cluster) && last_seen.is_none_or(|ms| ms > AGENT_SILENCE_TIMEOUT_MS)
+}
+
+/// Whether the cluster's lease is live in the replicated state.
+fn is_live(cluster: &Cluster) -> bool {
+    matches!(cluster.lease, Lease::Live { .. })
+}
+
+/// Whether an export has an endpoint that accepts connections.
+pub(super) fn is_served(shard: &Shard) -> bool {
+    shard.export.spec.is_ok() && shard.endpoints.iter().any(|endpoint| endpoint.ready || endpoint.draining)
+}

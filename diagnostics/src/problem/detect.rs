@@ -1,0 +1,56 @@
+//! Runs all problem checks. Pure.
+//!
+//! Invariant: root causes are checked first and mark the failed calls that they explain, so that later checks skip them.
+//! Expensive checks run only where an agent, a lane or an expired lease points to a problem.
+
+use super::calls::FailureIndex;
+use super::context::DiagnosisContext;
+use super::exports::ExportSurvey;
+use super::{AffectedObject, Code, DiagnosisInput, Problem};
+use super::{
+    applications, certificates, clusters, error_rates, exports, foreign, gateways, imports, manifests,
+    networks, root_causes, servers, sidecars, undeclared_http, unexplained_calls,
+};
+use sealane_core::time::Millis;
+use std::cmp::Reverse;
+
+/// Returns all problems, worst first, then oldest first. One cause yields one problem.
+#[must_use]
+pub fn find(facts: &DiagnosisInput<'_>) -> Vec<Problem> {
+    let context = DiagnosisContext::new(facts);
+    let mut calls = FailureIndex::of(&context);
+    let foreign = foreign::find(&context, &mut calls);
+    let causes = root_causes::find(&context);
+    let mut problems = servers::find(&context);
+    problems.extend(clusters::find(&context, &mut calls));
+    problems.extend(networks::find(&context, &mut calls));
+    problems.extend(gateways::find(&context, &mut calls, &causes));
+    let (unreached, pods) = sidecars::find(&context, &mut calls);
+    problems.extend(unreached);
+    problems.extend(sidecars::find_faults(&context, &pods));
+    problems.extend(certificates::find(&context, &mut calls, &pods));
+    problems.extend(applications::find(&context, &mut calls));
+    let mut survey = ExportSurvey::of(&context);
+    problems.extend(manifests::find(&context, &mut calls, &mut survey));
+    problems.extend(exports::find(&context, &mut calls, survey));
+    problems.extend(imports::find(&context, &mut calls));
+    problems.extend(unexplained_calls::find(&context, &calls));
+    root_causes::absorb(&context, causes, &mut problems);
+    problems.extend(error_rates::find(&context, &calls, &problems));
+    problems.extend(foreign);
+    problems.extend(undeclared_http::find(&context));
+    problems.iter_mut().for_each(Problem::resolve_quoted_backticks);
+    problems.sort_by(|one, other| rank(one, &calls).cmp(&rank(other, &calls)));
+    problems
+}
+
+/// The sort key for problems. At equal severity, federation-wide problems come first, and those whose failures are over come
+/// last. A problem without a start time counts as newest.
+fn rank<'a>(problem: &'a Problem, calls: &FailureIndex<'_>) -> impl Ord + use<'a> {
+    let Problem { severity, subject, code, message, .. } = problem;
+    let since = problem.since.unwrap_or(Millis(u64::MAX));
+    let is_of_a_part = *subject != AffectedObject::Federation;
+    let is_over = matches!(code, Code::ApplicationRefuses | Code::ApplicationHangs)
+        && matches!(subject, AffectedObject::Service(service, _) if calls.are_over(service));
+    (Reverse(*severity), is_of_a_part, is_over, since, subject, code, message)
+}

@@ -1,0 +1,183 @@
+//! Tests of problem diagnosis. Every failure yields one problem that names the component and the cause.
+
+mod arbitrary;
+mod causes;
+mod clusters;
+mod networks;
+mod root_causes;
+mod services;
+mod sidecars;
+mod undeclared_http;
+
+use super::*;
+use sealane_core::command::CatalogChange;
+use sealane_core::diagnostics::error_prefix::*;
+use sealane_core::diagnostics::summary::{
+    CallFailure, CallFailureReason, ConnectionSide, ProxyRole, ProxySummary,
+};
+use sealane_core::state;
+use sealane_core::testing::{TestFederation, endpoint, gateway, http, key, name, put, put_endpoints};
+
+const NOW: Millis = Millis(1_000_000_000);
+const FAR_FUTURE: Millis = Millis(1 << 40);
+
+/// A healthy federation of three servers and three clusters, for tests to break.
+struct DiagnosisFixture {
+    world: TestFederation,
+    has_leader: bool,
+    suspected: Option<Millis>,
+    servers: BTreeMap<ServerId, ServerObservation>,
+    clusters: BTreeMap<ClusterId, ClusterObservation>,
+    administrator: Option<(String, Millis)>,
+    certificates: CertificateExpiries,
+}
+
+impl DiagnosisFixture {
+    /// A fixture in which `west` exports shop/cart through a gateway, and `east` and `north` import it.
+    fn shop() -> Self {
+        let mut world = TestFederation::of(&["east", "west", "north"]);
+        world.put(
+            "west",
+            vec![put("shop/cart", http()), put_endpoints("shop/cart", vec![endpoint("west", 1)])],
+        );
+        world.put("west", vec![CatalogChange::PutGateways { gateways: vec![gateway("west", 1, 1)] }]);
+        for id in (1..=3).map(ServerId) {
+            let (address, status_address) = (format!("10.0.0.{id}:7443"), format!("10.0.0.{id}:7444"));
+            let server = state::ServerRecord { id, address, status_address, capacity: 0 };
+            world.state.servers.insert(id, Arc::new(server));
+        }
+        let health = ServerHealthReport {
+            disk_free: 60,
+            disk_size: 100,
+            certificate: FAR_FUTURE,
+            issuer: FAR_FUTURE,
+            ..ServerHealthReport::default()
+        };
+        let server = ServerObservation { last_seen_ms: Some(200), health: Some(health) };
+        let summary = Some((Arc::default(), 2_000));
+        let seen = ClusterObservation {
+            last_seen_ms: Some(500),
+            clock_ms: Some(3),
+            summary,
+            ..ClusterObservation::default()
+        };
+        DiagnosisFixture {
+            has_leader: true,
+            suspected: None,
+            servers: (1..=3).map(|id| (ServerId(id), server.clone())).collect(),
+            clusters: world.state.clusters.keys().map(|id| (*id, seen.clone())).collect(),
+            administrator: None,
+            certificates: CertificateExpiries::default(),
+            world,
+        }
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        find(&DiagnosisInput {
+            state: &self.world.state,
+            now: NOW,
+            has_leader: self.has_leader,
+            self_suspicion_since: self.suspected,
+            servers: self.servers.clone(),
+            clusters: self.clusters.clone(),
+            administrator: self.administrator.clone(),
+            certificates: self.certificates.clone(),
+        })
+    }
+
+    fn codes(&self) -> Vec<(Code, AffectedObject)> {
+        self.problems().into_iter().map(|problem| (problem.code, problem.subject)).collect()
+    }
+
+    /// The timestamp that the test federation gives its next command.
+    fn next(&self) -> Millis {
+        Millis(self.world.at)
+    }
+
+    fn observation(&mut self, cluster: &str) -> &mut ClusterObservation {
+        let id = self.world.id(cluster);
+        self.clusters.get_mut(&id).unwrap()
+    }
+
+    fn summary(&mut self, cluster: &str) -> &mut ClusterHealthSummary {
+        Arc::make_mut(&mut self.observation(cluster).summary.as_mut().unwrap().0)
+    }
+
+    fn health(&mut self, server: u64) -> &mut ServerHealthReport {
+        self.servers.get_mut(&ServerId(server)).unwrap().health.as_mut().unwrap()
+    }
+
+    /// Marks a server as stopped `ms` milliseconds ago.
+    fn stop(&mut self, server: u64, ms: u64) {
+        self.servers.insert(ServerId(server), ServerObservation { last_seen_ms: Some(ms), health: None });
+    }
+
+    /// Marks a cluster as a Kubernetes cluster.
+    fn on_kubernetes(&mut self, cluster: &str) {
+        let id = self.world.id(cluster);
+        let cluster = self.world.state.clusters.get_mut(&id).unwrap();
+        Arc::make_mut(cluster).uid = Some("0a-1b".parse().unwrap());
+    }
+
+    /// Records failed calls from one cluster to a service of another.
+    fn fail_calls(
+        &mut self,
+        (from, to): (&str, Option<&str>),
+        service: &str,
+        reason: CallFailureReason,
+        count: u64,
+    ) {
+        let failure = failure(service, (ConnectionSide::Calling, to), reason, count);
+        self.summary(from).failures.push(failure);
+    }
+}
+
+/// When the failed calls that the test helper `failure` builds began, if their summary is two seconds old.
+const BEGAN: Millis = Millis(NOW.0 - 32_000);
+
+fn failure(
+    service: &str,
+    (side, cluster): (ConnectionSide, Option<&str>),
+    reason: CallFailureReason,
+    count: u64,
+) -> CallFailure {
+    CallFailure {
+        service: key(service),
+        side,
+        cluster: cluster.map(name),
+        reason,
+        address: String::new(),
+        message: String::new(),
+        count,
+        last_ms: 1_000,
+        first_ms: 30_000,
+    }
+}
+
+fn proxy(role: ProxyRole, pod: &str) -> ProxySummary {
+    ProxySummary { role, pod: pod.to_owned(), not_after: FAR_FUTURE, ..ProxySummary::default() }
+}
+
+fn cluster(cluster: &str) -> AffectedObject {
+    AffectedObject::Cluster(name(cluster))
+}
+
+fn service(service: &str, cluster: Option<&str>) -> AffectedObject {
+    AffectedObject::Service(key(service), cluster.map(name))
+}
+
+/// Builds an expected problem. The texts are `affects`, `message` and `next_step`.
+fn problem(
+    (code, severity): (Code, ProblemSeverity),
+    subject: AffectedObject,
+    since: Option<Millis>,
+    [affects, message, next_step]: [&str; 3],
+) -> Problem {
+    let [affects, message, next_step] = [affects, message, next_step].map(str::to_owned);
+    Problem { code, severity, subject, since, affects, message, next_step }
+}
+
+#[test]
+fn healthy_federation_has_no_problems() {
+    assert_eq!(DiagnosisFixture::shop().problems(), Vec::<Problem>::new());
+}

@@ -1,0 +1,171 @@
+use super::{AddressSelector, TrafficShift, WhatIfAssumption, WhatIfError, WhatIfState, compare};
+use proptest::prelude::*;
+use sealane_core::compute::{RoutingOwnerChange, ViewComputation};
+use sealane_core::name::ServiceKey;
+use sealane_core::state::{LaneVerdict, State};
+use sealane_core::testing::histories::{CLUSTERS, steps};
+use sealane_core::testing::{
+    TestFederation, endpoint, federated, http, key, lanes, name, put, put_endpoints, routed,
+};
+use std::collections::BTreeSet;
+
+fn export(world: &mut TestFederation, cluster: &str, service: &str) {
+    world.put(cluster, vec![put(service, http()), put_endpoints(service, vec![endpoint(cluster, 1)])]);
+}
+
+/// Formats each traffic shift as `importer service before -> after`.
+fn describe_shifts(state: &State, what_if: &WhatIfState) -> Vec<String> {
+    let list = |names: &BTreeSet<_>| names.iter().map(ToString::to_string).collect::<Vec<String>>().join(",");
+    let difference = compare(state, what_if, usize::MAX);
+    assert_eq!(difference.skipped, 0);
+    let one = |shift: &TrafficShift| {
+        let (before, after) = (list(&shift.before), list(&shift.after));
+        format!("{} {} {before} -> {after}", shift.importer, shift.service)
+    };
+    difference.shifts.iter().map(one).collect()
+}
+
+#[test]
+fn the_right_to_send_routes_moves_only_if_the_oldest_export_ends() {
+    let mut world = shop();
+    world.put("east", vec![put("shop/cart", routed(vec![federated("HTTPRoute", "canary", "v1 1")]))]);
+    let moves = |cluster, fact: WhatIfAssumption| {
+        let mut what_if = WhatIfState::new(&world.state);
+        what_if.assume(&name(cluster), &fact).unwrap();
+        let routing =
+            what_if.state().shard(&key("shop/cart"), world.id("east")).map(|s| s.export.routing().len());
+        (compare(&world.state, &what_if, usize::MAX).owner_changes, routing)
+    };
+    let (service, before, after) = (key("shop/cart"), name("east"), name("west"));
+    let moved = RoutingOwnerChange { service, before, after, objects_before: 1, objects_after: 0 };
+    assert_eq!(moves("east", WhatIfAssumption::NotExported(key("shop/cart"))), (vec![moved], None));
+    assert_eq!(moves("west", WhatIfAssumption::NotExported(key("shop/cart"))), (vec![], Some(1)));
+    assert_eq!(moves("east", WhatIfAssumption::Exported(key("shop/cart"), http())), (vec![], Some(1)));
+}
+
+/// A flat network: `east` and `west` export `cart`, only `west` exports `till`, and `north` exports nothing.
+fn shop() -> TestFederation {
+    let mut world = TestFederation::of(&["east", "west", "north"]);
+    for cluster in ["east", "west", "north"] {
+        world.put(
+            cluster,
+            vec![sealane_core::command::CatalogChange::PutProfile {
+                network: "flat".parse().unwrap(),
+                locality: Default::default(),
+                probes: vec![sealane_core::testing::address(1)],
+            }],
+        );
+    }
+    for (cluster, service) in [("east", "shop/cart"), ("west", "shop/cart"), ("west", "shop/till")] {
+        export(&mut world, cluster, service);
+    }
+    world
+}
+
+#[test]
+fn callers_fail_over_and_lose_exclusive_services() {
+    let world = shop();
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.take_down(&[name("west")].into()).unwrap();
+    let expected =
+        ["east shop/till west -> ", "north shop/till west -> ", "north shop/cart east,west -> east"];
+    assert_eq!(describe_shifts(&world.state, &what_if), expected);
+    assert_eq!(compare(&world.state, &what_if, 1).shifts.len(), 1, "what is lost comes first");
+}
+
+#[test]
+fn a_withdrawn_cluster_stays_so_when_its_last_witness_is_gone() {
+    let mut world = shop();
+    world.lapse("west");
+    world.put("east", vec![lanes(&[("west", LaneVerdict::Down)])]);
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.take_down(&[name("east")].into()).unwrap();
+    assert_eq!(describe_shifts(&world.state, &what_if), ["north shop/cart east -> "]);
+}
+
+#[test]
+fn an_export_may_come_or_go() {
+    let world = shop();
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.assume(&name("west"), &WhatIfAssumption::NotExported(key("shop/till"))).unwrap();
+    what_if.assume(&name("east"), &WhatIfAssumption::Exported(key("shop/till"), http())).unwrap();
+    let expected =
+        ["east shop/till west -> east", "north shop/till west -> east", "west shop/till west -> east"];
+    assert_eq!(describe_shifts(&world.state, &what_if), expected);
+    let mut export = http();
+    export.importers = Some([name("east")].into());
+    let mut what_if = WhatIfState::new(&world.state);
+    what_if.assume(&name("west"), &WhatIfAssumption::Exported(key("shop/till"), export)).unwrap();
+    assert_eq!(describe_shifts(&world.state, &what_if), ["north shop/till west -> "]);
+}
+
+#[test]
+fn endpoints_may_fail() {
+    let world = shop();
+    let mut what_if = WhatIfState::new(&world.state);
+    let at = AddressSelector::At(["10.0.0.1".to_owned()].into());
+    what_if.assume(&name("east"), &WhatIfAssumption::EndpointsNotReady(key("shop/cart"), at)).unwrap();
+    assert_eq!(
+        describe_shifts(&world.state, &what_if),
+        ["east shop/cart east -> west", "north shop/cart east,west -> west"]
+    );
+}
+
+#[test]
+fn unknown_targets_are_rejected() {
+    let world = shop();
+    let mut what_if = WhatIfState::new(&world.state);
+    let unknown = what_if.take_down(&[name("south")].into());
+    assert_eq!(unknown, Err(WhatIfError::NoCluster(name("south"))));
+    let at = AddressSelector::At(["10.9.9.9".to_owned()].into());
+    let refused = what_if
+        .assume(&name("east"), &WhatIfAssumption::EndpointsNotReady(key("shop/cart"), at))
+        .unwrap_err();
+    let why = "cluster east has no endpoint at 10.9.9.9; known addresses: 10.0.0.1";
+    assert_eq!(refused.to_string(), why);
+    let refused =
+        what_if.assume(&name("east"), &WhatIfAssumption::NotExported(key("shop/till"))).unwrap_err();
+    assert!(refused.to_string().starts_with("cluster east does not export shop/till"), "{refused}");
+}
+
+/// The traffic shifts of a what-if simulation, found by brute force over every import of every cluster.
+fn all(state: &State, what_if: &WhatIfState) -> BTreeSet<(String, ServiceKey)> {
+    let (now, then) = (ViewComputation::new(state), what_if.computation());
+    let services: BTreeSet<ServiceKey> =
+        state.services().chain(what_if.state().services()).cloned().collect();
+    let importers = what_if.state().clusters.values().filter(|cluster| !what_if.down.contains(&cluster.id));
+    let mut all = BTreeSet::new();
+    for importer in importers {
+        let before = state.clusters.get(&importer.id).unwrap();
+        let moved = services
+            .iter()
+            .filter(|s| now.preferred_clusters(before, s) != then.preferred_clusters(importer, s));
+        all.extend(moved.map(|service| (importer.name.to_string(), service.clone())));
+    }
+    all
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn empty_assumptions_are_a_noop_and_all_changes_are_reported(steps in steps(), down in 0usize..4, gateways in 0usize..4) {
+        let (mut world, mut last) = (TestFederation::busy(), None);
+        for step in &steps {
+            if let Some(command) = world.next(step, last.as_ref()) {
+                world.run(command.principal.clone(), command.action.clone());
+                last = Some(command);
+            }
+        }
+        let state = &world.state;
+        let mut what_if = WhatIfState::new(state);
+        prop_assert_eq!(compare(state, &what_if, usize::MAX), super::WhatIfDiff::default());
+        // Ignore errors: the simulation rejects assumptions about non-members and clusters that never connected.
+        let _ = what_if.assume(&name(CLUSTERS[gateways]), &WhatIfAssumption::GatewaysNotReady(AddressSelector::All));
+        let _ = what_if.take_down(&[name(CLUSTERS[down])].into());
+        let difference = compare(state, &what_if, usize::MAX);
+        let found: BTreeSet<_> =
+            difference.shifts.iter().map(|shift| (shift.importer.to_string(), shift.service.clone())).collect();
+        prop_assert_eq!(found, all(state, &what_if));
+    }
+}
