@@ -18,7 +18,6 @@ jobs:
     env:
       RUSTUP_TOOLCHAIN: "1.95.0"
       CARGO_INCREMENTAL: "0"
-      CARGO_PROFILE_DEV_DEBUG: "0"
       RUST_BACKTRACE: "1"
     steps:
       - uses: actions/checkout@v4

@@ -7,7 +7,7 @@
  *   DIR.disk/d/INODE   the names that an fsync of the directory made durable: lines of "f|d INODE MODE NAME"
  *   DIR.disk/root      the directory's own inode
  *
- * To cut the power, kill the process and replace DIR with the state in DIR.disk (sealane_tests::power). The
+ * To cut the power, kill the process and replace DIR with the state in DIR.disk (sealane_lab::faults::power). The
  * page cache outlives a process, so the next one under this library goes on with the same disk.
  *
  * Invariant: only an explicit sync makes data durable. Content needs fsync or fdatasync of the file; a name (of a

@@ -4,16 +4,14 @@
 
 pub mod golden;
 pub mod packages;
-pub mod readme;
+
+pub use sealane_lab::repository::{CHARTS, chart as path, chart_readme as readme, root, variants};
 
 use crate::tools::HELM;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The names of all Helm charts.
-pub const CHARTS: [&str; 3] = ["sealane-crds", "sealane-federation", "sealane-cluster"];
 /// The namespace in which the charts are installed.
 pub const NAMESPACE: &str = "sealane-system";
 
@@ -22,35 +20,6 @@ pub const NAMESPACE: &str = "sealane-system";
 pub const RELEASE: &str = "cleanup.always=true";
 /// The value with which the chart `sealane-crds` renders the CRDs, and not the Job that installs them.
 pub const WITHOUT_JOB: &str = "job.enabled=false";
-
-/// The root directory of the repository.
-#[must_use]
-pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
-/// A chart's directory.
-#[must_use]
-pub fn path(chart: &str) -> PathBuf {
-    root().join("charts").join(chart)
-}
-
-/// The sorted names of a chart's additional values files, such as `values-ha`.
-///
-/// # Errors
-/// Fails if the directory cannot be read.
-pub fn variants(chart: &str) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in std::fs::read_dir(path(chart)).with_context(|| format!("there is no chart {chart}"))? {
-        let file = PathBuf::from(entry?.file_name());
-        let stem = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        if stem.starts_with("values-") && file.extension().is_some_and(|e| e == "yaml") {
-            names.push(stem);
-        }
-    }
-    names.sort();
-    Ok(names)
-}
 
 /// Runs Helm and returns its output.
 ///

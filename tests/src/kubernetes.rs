@@ -2,9 +2,10 @@
 
 pub mod arguments;
 pub mod kubeconfig;
-pub mod pki;
 pub(crate) mod poll_backoff;
 pub mod readiness;
+
+pub use sealane_lab::pki;
 
 /// Makes Kubernetes' programs collect garbage less often, trading memory for CPU.
 pub const GOGC_ENV: (&str, &str) = ("GOGC", "400");

@@ -13,19 +13,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// The Cargo features that dependencies have in a build of the current workspace. A release is built with them too, or Cargo
-/// would recompile these dependencies and all their dependents, such as rustls and the Kubernetes types.
-const FEATURES: &str = "tokio/test-util,ring/std,jiff/tz-system,jiff/tzdb-zoneinfo";
-
 /// The commit of the first release.
 const FIRST_COMMIT: &str = "0647be0a30983fd1eb7da3088e26aef6baa5c528";
 
-/// Which released version a test needs.
+/// The commit of the second release.
+const SECOND_COMMIT: &str = "82db2d9e0fc17e60d38318c24912d717abd1f1c1";
+
+/// Which released version a test needs. CI builds only the latest, so a test of another belongs in a module `older_releases`,
+/// which the nightly tier runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReleaseChoice {
     /// The first release. It has no multiplexed sessions, writes raft commands in format version 3, and runs its gateway as
     /// a StatefulSet.
     First,
+    /// The second release. It has no routes, no access rules for HTTP, and no list of administrators.
+    Second,
     /// The latest earlier release, whose commit is named in the file `tests/former-commit`.
     Latest,
 }
@@ -75,8 +77,9 @@ fn absent(commit: &str, why: &anyhow::Error) -> String {
 /// Returns the release, building it first if needed.
 ///
 /// # Errors
-/// Fails if the release is [`missing`] or cannot be built, or the cache directory is unknown.
+/// Fails if the release is [`missing`] or cannot be built, the cache directory is unknown, or this tier must not build it.
 pub fn find(release: ReleaseChoice) -> Result<PreviousRelease> {
+    check_tier(release, std::env::var("SEALANE_TIER").ok().as_deref())?;
     let commit = commit(release)?;
     let previous = PreviousRelease::of(&commit)?;
     if !previous.binary.exists() {
@@ -87,11 +90,25 @@ pub fn find(release: ReleaseChoice) -> Result<PreviousRelease> {
     Ok(previous)
 }
 
+/// Refuses an older release in every tier but the nightly one, also if it is already built.
+fn check_tier(release: ReleaseChoice, tier: Option<&str>) -> Result<()> {
+    ensure!(
+        release == ReleaseChoice::Latest || tier.is_none_or(|tier| tier == "nightly"),
+        "only the nightly tier builds the release {release:?}: move this test into a module `older_releases`"
+    );
+    Ok(())
+}
+
 /// The full commit hash of a release.
 fn commit(release: ReleaseChoice) -> Result<String> {
-    if release == ReleaseChoice::First {
-        return Ok(FIRST_COMMIT.to_owned());
+    match release {
+        ReleaseChoice::First => Ok(FIRST_COMMIT.to_owned()),
+        ReleaseChoice::Second => Ok(SECOND_COMMIT.to_owned()),
+        ReleaseChoice::Latest => latest_commit(),
     }
+}
+
+fn latest_commit() -> Result<String> {
     let path = charts::root().join("tests/former-commit");
     let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     let stated = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
@@ -188,16 +205,14 @@ fn copy_profiles(source: &Path) -> Result<()> {
 /// Builds `sealane` with the artifacts of this build's dependencies, which takes a minute or two instead of many.
 ///
 /// Cargo identifies workspace packages by their relative path, so the release's crates and the current ones would overwrite
-/// each other's artifacts. A distinct debug-info setting keeps them apart: it applies only to workspace crates, and no other
-/// build uses that value.
+/// each other's artifacts. A compiler wrapper keeps them apart: Cargo hashes its name into the artifacts of workspace crates.
 fn cargo(source: &Path, target: &Path) -> Result<()> {
     let mut cargo = binary::cargo();
     cargo.current_dir(source);
-    // Name `sealane-trust` too, because Cargo's `--features` applies only to the dependencies of the packages selected with
-    // `-p`.
-    cargo.args(["build", "--locked", "-p", "sealane", "-p", "sealane-trust", "--bin", "sealane"]);
-    cargo.args(["--features", FEATURES]);
-    cargo.env("CARGO_PROFILE_DEV_DEBUG", "line-directives-only").env("CARGO_INCREMENTAL", "0");
+    // Dependencies must get the features that they have in a build of all tests, or Cargo compiles them again. `--examples`
+    // turns on the features of the dev-dependencies, and builds nothing.
+    cargo.args(["build", "--locked", "--workspace", "--examples", "--bin", "sealane"]);
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", "env").env("CARGO_INCREMENTAL", "0");
     // Put the binaries in a separate target directory, but share the intermediate artifacts.
     cargo.env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", binary::build_folder()?);
     let status = cargo.status().context("can not run cargo")?;
@@ -213,6 +228,15 @@ fn log_uncaptured(what: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_nightly_tier_and_a_run_by_name_get_an_older_release() {
+        let allowed = |release| {
+            [Some("integration"), Some("nightly"), None].map(|tier| check_tier(release, tier).is_ok())
+        };
+        assert_eq!(allowed(ReleaseChoice::Latest), [true; 3]);
+        assert_eq!(allowed(ReleaseChoice::Second), [false, true, true]);
+    }
 
     #[test]
     fn missing_commit_is_detected() {

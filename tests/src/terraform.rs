@@ -9,18 +9,12 @@ pub mod provider;
 pub mod rules;
 pub mod runner;
 pub mod schema;
-pub mod tables;
 mod value;
 
-use crate::charts::root;
-use anyhow::{Context, Result};
-use std::path::{Path, PathBuf};
+pub use sealane_lab::repository::{terraform_modules as modules, terraform_tables as tables};
 
-/// The directory of all Terraform modules.
-#[must_use]
-pub fn modules() -> PathBuf {
-    root().join("terraform")
-}
+use anyhow::{Context, Result};
+use std::path::Path;
 
 /// The sorted paths of all modules and examples, relative to the modules directory.
 ///

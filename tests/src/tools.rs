@@ -9,6 +9,7 @@
 mod build;
 
 use anyhow::{Context, Result, ensure};
+use sealane_lab::repository::files;
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 
@@ -322,27 +323,6 @@ fn hash(sources: &Path) -> Result<String> {
 /// The first 12 hexadecimal digits of a hash, for cache names.
 pub(crate) fn short_hash(hash: &[u8]) -> String {
     hash.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Lists the files below a directory that have one of these extensions, in a deterministic order. Skips hidden directories.
-///
-/// # Errors
-/// Fails if a folder cannot be read.
-pub fn files(folder: &Path, extensions: &[&str]) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).with_context(|| format!("there is no {}", folder.display()))? {
-        let entry = entry?;
-        let path = entry.path();
-        if path.is_dir() {
-            if !entry.file_name().to_string_lossy().starts_with('.') {
-                found.extend(files(&path, extensions)?);
-            }
-        } else if path.extension().is_some_and(|own| extensions.iter().any(|wanted| own == *wanted)) {
-            found.push(path);
-        }
-    }
-    found.sort();
-    Ok(found)
 }
 
 /// The version of `module` that a go.mod requires, such as `v1.37.1`.

@@ -87,5 +87,3 @@ mod uninstall;
 mod upgrade;
 #[path = "kubernetes/values.rs"]
 mod values;
-#[path = "kubernetes/version_raise.rs"]
-mod version_raise;

@@ -65,7 +65,7 @@ enum ClustersCommand {
         /// Install only the packages.
         #[arg(long)]
         packages: bool,
-        /// Build only the released versions of Sealane that the upgrade tests need.
+        /// Build only the latest released version of Sealane, which the upgrade tests need.
         #[arg(long, conflicts_with = "packages")]
         released: bool,
     },
@@ -143,10 +143,8 @@ fn run(command: ClustersCommand) -> Result<ExitCode> {
             }
         }
         ClustersCommand::Tools { released: true, .. } => {
-            for release in [ReleaseChoice::First, ReleaseChoice::Latest] {
-                if previous_release::missing(release).is_none() {
-                    previous_release::find(release)?;
-                }
+            if previous_release::missing(ReleaseChoice::Latest).is_none() {
+                previous_release::find(ReleaseChoice::Latest)?;
             }
         }
         ClustersCommand::Tools { packages, .. } => {

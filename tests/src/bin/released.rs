@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
-use sealane_tests::{interfaces, released};
+use sealane_lab::{interfaces, released};
 use std::path::{PathBuf, absolute};
 
 /// Saves the data directories of a released version, to test that later versions can open them.

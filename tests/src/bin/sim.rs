@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use clap::Parser;
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use sealane_tests::sim::{self, InjectedFault, SimCounts, SimOutcome};
+use sealane_sim::{self as sim, InjectedFault, SimCounts, SimOutcome};
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;

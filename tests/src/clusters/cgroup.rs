@@ -54,7 +54,7 @@ impl EnvironmentCgroups {
                 },
             )?;
             enter.push(path.join("cgroup.procs"));
-            if crate::is_shared() {
+            if sealane_lab::is_shared() {
                 hierarchy.raise_cpu_weight(&self.name)?;
             }
         }

@@ -174,7 +174,7 @@ fn file_with_extension(folder: &Path, extension: &str) -> Result<PathBuf> {
 /// Concatenates all JavaScript below a directory. Large types are split over several files.
 fn javascript(folder: &Path) -> Result<String> {
     let mut text = String::new();
-    for path in tools::files(folder, &["js"])? {
+    for path in sealane_lab::repository::files(folder, &["js"])? {
         text += &std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     }
     Ok(text)

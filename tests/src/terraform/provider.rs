@@ -9,7 +9,6 @@ mod platform;
 use super::packages::{PACKAGES, SchemaPackage};
 use super::schema::{AttributeType, NestingMode, SchemaAttribute, SchemaBlock};
 use super::value::{NULL, PathStep};
-use crate::tools;
 use anyhow::{Context, Result};
 use computed::{ComputedStage, fill};
 use platform::Platform;
@@ -108,7 +107,7 @@ type UsedType = (String, String);
 /// The types that the `.tf` files below a directory use.
 fn used(folder: &Path) -> Result<BTreeSet<UsedType>> {
     let mut used = BTreeSet::new();
-    for path in tools::files(folder, &["tf"])? {
+    for path in sealane_lab::repository::files(folder, &["tf"])? {
         let text =
             std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         used.extend(text.lines().filter_map(named));

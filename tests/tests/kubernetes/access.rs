@@ -123,38 +123,44 @@ async fn wait_until_closed(east: &AgentFixture, what: &str, replica: &str, cause
     east.until(what, replica, has_problem).await.map(drop)
 }
 
-#[test]
-fn http_rule_admits_nobody_after_a_rollback() {
-    const TEST_NAME: &str = "http_rule_admits_nobody_after_a_rollback";
-    if let Some(reason) = previous_release::missing(ReleaseChoice::Latest) {
-        return skip(TEST_NAME, &reason);
-    }
-    with_plane(TEST_NAME, async |lab| {
-        let release = tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::Latest)).await??;
-        let mut east = AgentFixture::with_crds(lab).await?;
-        let crd =
-            |chart: std::path::PathBuf| std::fs::read_to_string(chart.join("files/accesspolicies.yaml"));
-        east.plane.apply(&crd(path("sealane-crds"))?).await?;
-        east.plane.wait_for_crds().await?;
-        let paths = ["/", "/*", "/.well-known/*", "/shop.Cart/Get"];
-        let http = json!({"namespaces": ["web"], "ports": [80], "methods": ["GET"], "paths": paths});
-        east.plane.apply(&policy("cart", &json!({"rules": [{"http": http}]})).to_string()).await?;
-        east.start_binary(&release.binary, "a", None)?;
-        wait_until_closed(&east, "the released agent rejects the rule", "a", "http").await?;
+mod older_releases {
+    use super::*;
 
-        east.plane.apply(&crd(release.charts.join("sealane-crds"))?).await?;
-        wait::until_true("the released CRD prunes the whole rule", WAIT_TIMEOUT, async || {
-            let stored = east
-                .plane
-                .kubectl(&["get", "accesspolicy/cart", "--namespace=shop", "--output=json"])
+    #[test]
+    fn http_rule_admits_nobody_after_a_rollback() {
+        const TEST_NAME: &str = "http_rule_admits_nobody_after_a_rollback";
+        if let Some(reason) = previous_release::missing(ReleaseChoice::Second) {
+            return skip(TEST_NAME, &reason);
+        }
+        with_plane(TEST_NAME, async |lab| {
+            let release =
+                tokio::task::spawn_blocking(|| previous_release::find(ReleaseChoice::Second)).await??;
+            let mut east = AgentFixture::with_crds(lab).await?;
+            let crd =
+                |chart: std::path::PathBuf| std::fs::read_to_string(chart.join("files/accesspolicies.yaml"));
+            east.plane.apply(&crd(path("sealane-crds"))?).await?;
+            east.plane.wait_for_crds().await?;
+            let paths = ["/", "/*", "/.well-known/*", "/shop.Cart/Get"];
+            let http = json!({"namespaces": ["web"], "ports": [80], "methods": ["GET"], "paths": paths});
+            east.plane.apply(&policy("cart", &json!({"rules": [{"http": http}]})).to_string()).await?;
+            east.start_binary(&release.binary, "a", None)?;
+            wait_until_closed(&east, "the released agent rejects the rule", "a", "http").await?;
+
+            east.plane.apply(&crd(release.charts.join("sealane-crds"))?).await?;
+            wait::until_true("the released CRD prunes the whole rule", WAIT_TIMEOUT, async || {
+                let stored = east
+                    .plane
+                    .kubectl(&["get", "accesspolicy/cart", "--namespace=shop", "--output=json"])
+                    .await?;
+                Ok(serde_json::from_str::<Value>(&stored)?["spec"]["rules"] == json!([{}]))
+            })
+            .await?;
+            // Pruning sends no watch event, so only a new replica is sure to read the pruned rule.
+            east.start_binary(&release.binary, "b", None)?;
+            wait_until_closed(&east, "the released agent rejects the pruned rule", "b", "names nobody")
                 .await?;
-            Ok(serde_json::from_str::<Value>(&stored)?["spec"]["rules"] == json!([{}]))
-        })
-        .await?;
-        // Pruning sends no watch event, so only a new replica is sure to read the pruned rule.
-        east.start_binary(&release.binary, "b", None)?;
-        wait_until_closed(&east, "the released agent rejects the pruned rule", "b", "names nobody").await?;
-        east.start("c", None)?;
-        wait_until_closed(&east, "this agent rejects the pruned rule", "c", "an older CRD").await
-    });
+            east.start("c", None)?;
+            wait_until_closed(&east, "this agent rejects the pruned rule", "c", "an older CRD").await
+        });
+    }
 }

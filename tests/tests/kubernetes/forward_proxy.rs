@@ -2,9 +2,9 @@
 
 use crate::agent_fixture::{AgentFixture, endpoints};
 use anyhow::ensure;
+use sealane_lab::forward_proxy::TestForwardProxy;
 use sealane_runtime::file::{self, FileAccess};
 use sealane_tests::control_plane::with_plane;
-use sealane_tests::forward_proxy::TestForwardProxy;
 use serde_json::{Value, json};
 
 /// The kubeconfig names the proxy, as for kubectl. All API requests of the agent use it, and nothing else does.

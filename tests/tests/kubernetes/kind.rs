@@ -2,10 +2,11 @@
 //! the configs. The script runs on the test clusters instead, with one of its files replaced.
 
 use anyhow::{Context, Result, ensure};
+use sealane_lab::repository::console;
+use sealane_lab::repository::kind_lab;
 use sealane_tests::charts::root;
 use sealane_tests::clusters::{Product, in_clusters};
-use sealane_tests::third_party::shell;
-use sealane_tests::{binary, kind_lab, skip, tools};
+use sealane_tests::{binary, skip, tools};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -231,14 +232,14 @@ impl KindLabRunner {
         let folder = tempfile::tempdir()?;
         for page in kind_lab::pages()? {
             let name = page.file_stem().context("a page has a name")?.to_string_lossy();
-            for (at, entry) in shell::entries(&std::fs::read_to_string(&page)?).iter().enumerate() {
+            for (at, entry) in console::entries(&std::fs::read_to_string(&page)?).iter().enumerate() {
                 std::fs::write(folder.path().join(format!("{name}.{at:03}.sh")), &entry.text)?;
             }
         }
         let mut command = Command::new(env!("CARGO_BIN_EXE_clusters"));
         command.args(["exec", "--"]).arg(root().join(kind_lab::PAGES_SCRIPT)).arg(folder.path());
         self.output(&mut command, "pages.sh").await?;
-        let left = tools::files(folder.path(), &["sh"])?;
+        let left = sealane_lab::repository::files(folder.path(), &["sh"])?;
         let left = left.iter().map(std::fs::read_to_string).collect::<Result<Vec<_>, _>>()?;
         ensure!(left.is_empty(), "tests/kind/pages.sh does not know these commands:\n{}", left.join("\n"));
         Ok(())

@@ -5,10 +5,10 @@ use crate::first_call::CliUser;
 use crate::lost_volume::status;
 use anyhow::{Context, Result, ensure};
 use sealane_demo::harness::wait::until_true;
+use sealane_lab::faults::shim;
 use sealane_tests::charts::{self, NAMESPACE};
 use sealane_tests::clusters::command::run;
 use sealane_tests::clusters::{Environment, Product, export, in_clusters, two_flat_clusters};
-use sealane_tests::faults::shim;
 use serde_json::{Value, json};
 use std::time::Duration;
 

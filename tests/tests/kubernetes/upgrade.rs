@@ -44,9 +44,21 @@ fn no_request_fails_while_sealane_is_upgraded_and_rolled_back() {
     );
 }
 
-#[test]
-fn no_request_fails_in_an_upgrade_from_the_first_release() {
-    upgrade_and_roll_back("no_request_fails_in_an_upgrade_from_the_first_release", ReleaseChoice::First);
+mod older_releases {
+    use super::{ReleaseChoice, upgrade_and_roll_back};
+
+    #[test]
+    fn no_request_fails_in_an_upgrade_from_the_first_release() {
+        upgrade_and_roll_back("no_request_fails_in_an_upgrade_from_the_first_release", ReleaseChoice::First);
+    }
+
+    #[test]
+    fn no_request_fails_in_an_upgrade_from_the_second_release() {
+        upgrade_and_roll_back(
+            "no_request_fails_in_an_upgrade_from_the_second_release",
+            ReleaseChoice::Second,
+        );
+    }
 }
 
 fn upgrade_and_roll_back(name: &str, release: ReleaseChoice) {

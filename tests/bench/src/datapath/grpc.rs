@@ -5,7 +5,7 @@ use super::load::{
 };
 use crate::quantile::LatencySamples;
 use anyhow::{Context, Result};
-use sealane_tests::third_party::grpc::{EchoClient, EchoServer};
+use sealane_lab::grpc::{EchoClient, EchoServer};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;

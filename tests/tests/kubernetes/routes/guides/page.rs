@@ -1,10 +1,11 @@
 //! Runs the commands of a guide in the test clusters.
 
 use anyhow::{Context, Result, ensure};
+use sealane_lab::repository::console;
+use sealane_tests::binary;
 use sealane_tests::charts::root;
 use sealane_tests::clusters::Environment;
 use sealane_tests::clusters::command::run;
-use sealane_tests::{binary, third_party::shell};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -27,7 +28,7 @@ impl<'a> GuidePage<'a> {
             let (file, content) = block.split_once('\n').context("an empty block")?;
             std::fs::write(folder.path().join(file), content)?;
         }
-        let commands = shell::entries(&text).into_iter().map(|entry| entry.text).collect();
+        let commands = console::entries(&text).into_iter().map(|entry| entry.text).collect();
         Ok(GuidePage { environment, commands, folder })
     }
 

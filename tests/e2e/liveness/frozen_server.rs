@@ -1,0 +1,91 @@
+//! When a server freezes, its agents fail over to another without any disruption.
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
+use sealane_client::rest::is_live;
+use sealane_demo::harness::{LocalFederation, inspect, wait};
+use sealane_lab::faults::shim::in_lab_with;
+use sealane_lab::fixtures::liveness::LivenessFixture;
+use sealane_lab::{LEASE_TTL, WAIT_TIMEOUT};
+use std::time::Instant;
+
+/// The maximum number of times that agents are restarted until some of them connect to a follower. If the exporter's agent
+/// is connected to the leader, only about one attempt in eight succeeds.
+const MAX_RECONNECT_ATTEMPTS: usize = 120;
+
+/// A follower that serves agents' catalog sessions and view streams freezes. No lease lapses, and a cluster that dies then
+/// or later is withdrawn in time.
+#[test]
+fn frozen_server_lapses_no_lease_and_delays_no_withdrawal() {
+    in_lab_with("route", "frozen_server_lapses_no_lease_and_delays_no_withdrawal", async |lab, library| {
+        let trio = &mut LivenessFixture::new(lab, library).await?;
+        let (leader, silent) = leader_and_busy_follower(trio).await?;
+        signal(&trio.federation, silent, Signal::STOP)?;
+        let callers = trio.importers();
+        let nothing_is_withdrawn = trio.nothing_is_withdrawn(leader, &callers);
+        tokio::try_join!(every_lease_lives(&trio.federation, leader), nothing_is_withdrawn)?;
+        trio.west.signal(Signal::STOP)?;
+        let took = trio.is_withdrawn(leader, Instant::now()).await?;
+        println!("withdrawn {took:?} after SIGSTOP, with a server silent for long");
+        trio.west.signal(Signal::CONT)?;
+        signal(&trio.federation, silent, Signal::CONT)?;
+        trio.wait_until_healthy().await?;
+
+        let (leader, silent) = leader_and_busy_follower(trio).await?;
+        signal(&trio.federation, silent, Signal::STOP)?;
+        trio.west.kill_all();
+        let took = trio.is_withdrawn(leader, Instant::now()).await?;
+        println!("withdrawn {took:?} after SIGKILL, together with a server");
+        Ok(())
+    });
+}
+
+fn signal(federation: &LocalFederation, server: usize, signal: Signal) -> Result<()> {
+    federation.servers[server].process.as_ref().context("no process")?.signal(signal)
+}
+
+async fn every_lease_lives(federation: &LocalFederation, server: usize) -> Result<()> {
+    let (client, start) = (federation.client_of(server)?, Instant::now());
+    while start.elapsed() < 3 * LEASE_TTL {
+        let clusters = client.clusters().await?.clusters;
+        ensure!(clusters.iter().all(is_live), "a lease lapsed after {:?}: {clusters:?}", start.elapsed());
+        tokio::time::sleep(wait::POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Finds the leader, and a follower that serves a catalog session and an importing cluster's view stream. Agents pick
+/// servers at random, so the importers' agents are restarted until there is such a follower.
+async fn leader_and_busy_follower(trio: &mut LivenessFixture) -> Result<(usize, usize)> {
+    for choice in 0..MAX_RECONNECT_ATTEMPTS {
+        let leader = trio.federation.leader().await?;
+        let connected = wait::until("every agent has its streams", WAIT_TIMEOUT, async || {
+            let (sessions, views) =
+                (streams(&trio.federation, "Export").await?, streams(&trio.federation, "Watch").await?);
+            let all = [&sessions, &views].iter().all(|of| of.iter().sum::<u64>() == 3);
+            Ok(all.then_some((sessions, views)))
+        });
+        let ((sessions, views), _) = connected.await?;
+        // Require a follower with two view streams: only one cluster imports nothing, so at least one of the streams belongs
+        // to an importer.
+        let busy = (0..3).find(|at| *at != leader && sessions[*at] > 0 && views[*at] > 1);
+        if let Some(busy) = busy {
+            trio.wait_until_healthy().await?;
+            return Ok((leader, busy));
+        }
+        let site = if choice % 2 == 0 { &mut trio.east } else { &mut trio.edge };
+        site.kill_agent();
+        site.start_agent().await?;
+    }
+    anyhow::bail!("no follower had agents in {MAX_RECONNECT_ATTEMPTS} choices")
+}
+
+/// The number of streams of one RPC on each server.
+async fn streams(federation: &LocalFederation, call: &str) -> Result<Vec<u64>> {
+    let mut all = Vec::new();
+    for server in &federation.servers {
+        let labels = [("call", call)];
+        all.push(inspect::metric(server.metrics, "sealane_federation_streams", &labels).await?);
+    }
+    Ok(all)
+}

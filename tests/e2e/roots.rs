@@ -1,0 +1,107 @@
+//! Rotation of a cluster's root certificate under inbound and outbound traffic.
+
+use anyhow::{Context, Result, ensure};
+use sealane_demo::harness::{
+    LabCluster, LabClusterSpec, LocalPodSpec, TrafficGenerator, http, inspect, wait,
+};
+use sealane_lab::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
+use serde_json::Value;
+
+/// The TTL of the proxies' certificates. An agent restart takes less than half of it.
+const CERTIFICATE_TTL: &str = "16s";
+
+fn short(name: &str, block: u8) -> LabClusterSpec {
+    LabClusterSpec {
+        agent: ["--svid-ttl", CERTIFICATE_TTL].map(str::to_owned).to_vec(),
+        ..LabClusterSpec::new(name, block)
+    }
+}
+
+async fn rotate(site: &LabCluster, more: &[&str]) -> Result<String> {
+    let state = site.state();
+    let state = state.to_str().context("the path is no text")?;
+    site.launcher().run(&[&["agent", "rotate-root", "--dir", state][..], more].concat()).await
+}
+
+/// Waits until a cluster's previous root is trusted, or no longer is.
+async fn wait_for_previous_root_trust(site: &LabCluster, expected: bool) -> Result<()> {
+    let what = format!("the former root of {} is trusted: {expected}", site.name());
+    wait::until_true(&what, WAIT_TIMEOUT, async || {
+        let status = inspect::agent(site.agent_admin()).await?;
+        ensure!(status["root"]["former_trusted"] == expected, "{}", status["root"]);
+        Ok(true)
+    })
+    .await?;
+    Ok(())
+}
+
+/// The number of west's roots that the client's proxy trusts, and the bundle's sequence number.
+async fn trusted_roots(pair: &ClusterPair) -> Result<(u64, u64)> {
+    let config: Value = http::get(pair.east.pod("client")?.admin, "/config").await?.json()?;
+    let peers = config["peers"].as_array().context("no peers")?;
+    let west = peers.iter().find(|peer| peer["name"] == "west").context("it does not know west")?;
+    let number = |field: &str| west[field].as_u64().with_context(|| format!("no {field}"));
+    Ok((number("roots")?, number("bundle_sequence")?))
+}
+
+#[test]
+fn root_rotates_under_traffic_and_survives_an_agent_restart() {
+    in_lab(async |lab| {
+        let mut pair = ClusterPair::with(lab, 1, short("east", 1), short("west", 3)).await?;
+        let before = trusted_roots(&pair).await?;
+        let traffic = TrafficGenerator::start(pair.east.pod("client")?.calls("shop/echo:80")?);
+        let (east, west) = tokio::try_join!(rotate(&pair.east, &[]), rotate(&pair.west, &[]))?;
+        for output in [&east, &west] {
+            ensure!(
+                output.starts_with("this cluster has a new root certificate. The previous one"),
+                "{output}"
+            );
+        }
+        pair.west.kill_agent();
+        pair.west.start_agent().await?;
+        wait_for_previous_root_trust(&pair.west, true).await?;
+        let again = rotate(&pair.west, &[]).await?;
+        ensure!(again.starts_with("the root certificate is being rotated already"), "{again}");
+        wait::until_true("east has both roots of west", WAIT_TIMEOUT, async || {
+            Ok(trusted_roots(&pair).await?.0 == 2)
+        })
+        .await?;
+        wait_for_previous_root_trust(&pair.west, false).await?;
+        wait_for_previous_root_trust(&pair.east, false).await?;
+        wait::until_true("east has the new root of west alone", WAIT_TIMEOUT, async || {
+            let now = trusted_roots(&pair).await?;
+            Ok(now.0 == 1 && now.1 > before.1)
+        })
+        .await?;
+        ensure!(call(&pair.east, "echo").await?.name == "west/echo-1");
+        let tally = traffic.stop().await;
+        ensure!(tally.failed == 0 && tally.answered() > 100, "{tally:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn compromised_root_is_dropped_at_once_and_proxies_reenroll() {
+    in_lab(async |lab| {
+        let mut pair = ClusterPair::new(lab, 1).await?;
+        let output = rotate(&pair.west, &["--now"]).await?;
+        for cut_off in [
+            "Every proxy of this cluster is cut off",
+            "the sidecar of Pod shop/echo-1",
+            "the gateway at ",
+            "until they have it (see `root` in the agent's /status): east",
+        ] {
+            ensure!(output.contains(cut_off), "{cut_off} is missing in {output}");
+        }
+        wait::until_true("what the stolen root signed is refused", WAIT_TIMEOUT, async || {
+            Ok(call(&pair.east, "echo").await.is_err())
+        })
+        .await?;
+        pair.west.gateway.take().context("west has no gateway")?.kill();
+        pair.west.start_gateway().await?;
+        let next = LocalPodSpec::server("echo-2", "echo", lab.address(9, 11), 8080, 15_008).of("echo");
+        pair.west.start_pod(next).await?;
+        pair.wait_for_answer("west/echo-2").await?;
+        Ok(())
+    });
+}

@@ -1,0 +1,10 @@
+//! The topologies and scenarios that tests of several tiers share.
+
+pub mod canary;
+pub mod dns;
+pub mod federation_root;
+pub mod http_mesh;
+pub mod liveness;
+pub mod route_commands;
+pub mod telemetry;
+pub mod users;
