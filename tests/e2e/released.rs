@@ -88,7 +88,12 @@ async fn every_part(released: &ReleaseFixture, lab: &LocalLab) -> Result<()> {
     east.resume_pod(released::client(lab)).await?;
     answered(&east).await?;
     // Agents also start from their saved state alone, and restore their imports without the servers.
-    let (then, corrected) = (released.answers()?, released.corrected()?);
+    let (mut then, corrected) = (released.answers()?, released.corrected()?);
+    // Servers do not store which view an agent holds, and the agent of `idle` never starts again to tell them.
+    let idle = then.get_mut("explain shop/echo --from idle");
+    if let Some(current) = idle.and_then(|answer| answer.pointer_mut("/held/current")) {
+        *current = Value::Null;
+    }
     for site in [&mut east, &mut west] {
         lab.directory(&format!("{}/out", site.name()))?;
         site.start_agent().await?;
