@@ -8,7 +8,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Runs `work` while the clock advances by `limit` and then stands still, so that time spent on I/O does not count. Returns
 /// `None` if `work` needs a later timer.
 pub(crate) async fn within_virtual_time<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    const STEP: Duration = Duration::from_millis(10);
+    const CLOCK_STEP: Duration = Duration::from_millis(10);
     tokio::time::pause();
     // A blocking task keeps the paused clock from jumping while tasks wait for I/O. It is also the real-time deadline.
     let (_running, finished) = std::sync::mpsc::channel::<()>();
@@ -16,7 +16,7 @@ pub(crate) async fn within_virtual_time<T>(limit: Duration, work: impl Future<Ou
     let clock = async {
         let end = tokio::time::Instant::now() + limit;
         while tokio::time::Instant::now() < end {
-            tokio::time::advance(STEP).await;
+            tokio::time::advance(CLOCK_STEP).await;
         }
         deadline.await
     };

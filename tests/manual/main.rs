@@ -5,4 +5,5 @@
 mod commands;
 mod links;
 mod reference;
+mod test_index;
 mod units;

@@ -129,7 +129,7 @@ fn as_from_shell(program: impl AsRef<OsStr>) -> Command {
     }
     // `./test` sets `RUSTC_BOOTSTRAP` to get the duration of each test. Remove it, or some build scripts would run again.
     command.env_remove("RUSTC_BOOTSTRAP");
-    // Do not run the linter in this nested build.
+    // The lints are for this workspace. `./test` sets the wrapper again, and a released version is built without it.
     command.env_remove("RUSTC_WORKSPACE_WRAPPER").stdin(Stdio::null());
     command
 }

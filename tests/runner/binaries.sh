@@ -1,0 +1,129 @@
+# shellcheck shell=bash
+# Part of ./test: builds test binaries, assigns their tests to the groups of tests/tiers, and runs them.
+# shellcheck disable=SC2154 # ./test and steps.sh set what, words, known_groups and scratch
+
+mkdir "$scratch/groups"
+: >"$scratch/binaries"
+
+# Every build selects the tests of the manual. They depend on the whole product, so each dependency gets the same features in
+# every build, and is compiled once.
+cargo_options=(--locked -p sealane-manual-tests)
+
+build_programs() { cargo build "${cargo_options[@]}" -p sealane -p sealane-proxy --bins --examples; }
+
+# find_tests SELECTION...: builds these test binaries, and appends a line for each to the file `binaries`: its name, its path and
+# the folder of its package. They are then run without Cargo, which would wait for the lock of a build in the background.
+find_tests() {
+  # shellcheck disable=SC2016 # the runner expands them
+  local runner='target."cfg(all())".runner = ["bash", "-c", "name=${0##*/}; echo \"${name%-*}|$0|$PWD\""]'
+  cargo test "$@" --config "$runner" >>"$scratch/binaries" 2> >(grep -v '^ *Running ' >&2)
+}
+
+# build PACKAGES...: builds and lints all programs and tests of these packages.
+build() { cargo build --locked "$@" --bins --tests --keep-going && find_tests --locked "$@" --tests; }
+
+# targets_with WORD: the test targets that have a function or a module whose name contains WORD, as arguments of Cargo.
+targets_with() {
+  local file folder target
+  grep -rlE "\b(fn|mod) \w*$1" --include='*.rs' --exclude-dir=target --exclude-dir=fuzz --exclude=build.rs . | while read -r file; do
+    folder="$file"
+    until [[ -f "$folder/Cargo.toml" ]]; do folder="${folder%/*}"; done
+    case "${file#"$folder/"}" in
+      tests/*) target="--test $(cut -d/ -f4 <<<"${file%.rs}")" ;;
+      src/bin/*) target="--bin $(basename "$file" .rs)" ;;
+      src/*) target=$([[ -f "$folder/src/lib.rs" ]] && echo --lib || echo --bins) ;;
+      *) target="--test ${folder##*/}" ;;
+    esac
+    echo "-p $(sed -n '0,/^name = /s/^name = "\(.*\)"/\1/p' "$folder/Cargo.toml") $target"
+  done | sort -u
+}
+
+# build_matching: builds the programs, and the test targets that have every part of one of the names.
+build_matching() {
+  local name piece pieces target
+  build_programs || return
+  for name in "${words[@]}"; do
+    [[ "$name" != -* ]] || continue
+    read -ra pieces <<<"${name//::/ }"
+    for piece in "${pieces[@]}"; do targets_with "$piece"; done | sort | uniq -c | sed -n "s/^ *${#pieces[@]} //p"
+  done | sort -u | while read -ra target; do find_tests "${cargo_options[@]}" "${target[@]}" || return; done
+}
+
+# list_tests BINARY ARGUMENT...: the names of the tests that these arguments of libtest select.
+list_tests() { "$1" --list "${@:2}" | sed -n 's/: test$//p'; }
+
+# assign_groups: applies tests/tiers. Writes the tests of each group and binary to the file groups/GROUP.NAME.
+assign_groups() {
+  local groups=() patterns=() used=() group pattern prefix binary names name rule status=0
+  while read -r group pattern _; do
+    [[ -n "$group" && "$group" != '#'* ]] || continue
+    if [[ ! "$group" =~ ^($known_groups)$ ]]; then
+      echo "tests/tiers: no tier runs the group $group"
+      status=1
+    fi
+    groups+=("$group")
+    patterns+=("$pattern")
+  done <tests/tiers
+  while IFS='|' read -r prefix binary _; do
+    names="$(list_tests "$binary")" || return
+    for name in $names; do
+      for rule in "${!patterns[@]}"; do
+        # shellcheck disable=SC2053 # it is a pattern
+        [[ "$prefix::$name" == ${patterns[rule]} ]] || continue
+        used[rule]=1
+        echo "$name" >>"$scratch/groups/${groups[rule]}.$prefix"
+        [[ "${groups[rule]}" == benchmark ]] || break
+      done
+    done
+  done <"$scratch/binaries"
+  # Only a build of all packages has a test for every rule.
+  [[ "$what" =~ ^(integration|nightly|ci|list)$ ]] || return "$status"
+  for rule in "${!patterns[@]}"; do
+    if [[ -z "${used[rule]:-}" ]]; then
+      echo "tests/tiers: ${patterns[rule]} matches no test; if the test was renamed, change the rule"
+      status=1
+    fi
+  done
+  return "$status"
+}
+
+# run_binary NAME BINARY FOLDER ARGUMENT...: runs a test binary as Cargo does, and keeps its output for the summary.
+run_binary() (
+  cd "$3" || return
+  echo "     Running $1 ($2)"
+  # Stable libtest reports durations only with RUSTC_BOOTSTRAP. The conformance tests report their own.
+  command=(env RUSTC_BOOTSTRAP=1 "$2" -Zunstable-options --report-time)
+  if [[ "$1" == conformance ]]; then command=("$2"); fi
+  "${command[@]}" "${@:4}" </dev/null | tee "$(mktemp "$scratch/logs/XXXXXX")" | sed -uE 's/ <[0-9.]+s>$//'
+)
+
+# run_group GROUP: runs the tests of a group. A binary that fails does not stop the others.
+run_group() {
+  local prefix binary folder names status=0
+  while IFS='|' read -r prefix binary folder; do
+    [[ -f "$scratch/groups/$1.$prefix" ]] || continue
+    mapfile -t names <"$scratch/groups/$1.$prefix"
+    # The conformance tests take only one name, so they always run together.
+    if [[ "$1" == conformance ]]; then names=(); else names=(--exact "${names[@]}"); fi
+    run_binary "$prefix" "$binary" "$folder" "${names[@]}" || status=1
+  done <"$scratch/binaries"
+  return "$status"
+}
+
+# run_matching NAME...: runs the tests that these arguments of libtest select, and fails if there is none.
+run_matching() {
+  local prefix binary folder found=0 status=0
+  while IFS='|' read -r prefix binary folder; do
+    [[ -n "$(list_tests "$binary" "$@")" ]] || continue
+    found=1
+    run_binary "$prefix" "$binary" "$folder" "$@" || status=1
+  done <"$scratch/binaries"
+  ((found)) || echo "no test's name contains '$*'; \`./test list\` lists the names"
+  ((found && status == 0))
+}
+
+# run_groups GROUP...: one step for each group, in this order. One that fails does not stop the others.
+run_groups() {
+  local name
+  for name in "$@"; do step "$name" run_group "$name" || true; done
+}

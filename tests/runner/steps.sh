@@ -1,0 +1,107 @@
+# shellcheck shell=bash
+# Part of ./test: runs steps, also in the background, and prints the summary of a run.
+
+started=$SECONDS
+tier_times=()
+scratch="$(mktemp -d)"
+mkdir "$scratch/logs"
+export SEALANE_SKIPPED="$scratch/skipped" # tests that have to skip append a line here
+failures="$scratch/failures"              # and so do steps that fail
+: >"$SEALANE_SKIPPED"
+: >"$failures"
+: >"$scratch/logs/empty"
+behind=() # the process groups of what runs in the background
+trap 'rm -rf "$scratch"; for group in "${behind[@]}"; do kill -- "-$group" 2>/dev/null || true; done' EXIT
+
+# slowest_tests: the ten slowest tests, from the output of libtest and of the conformance tests.
+slowest_tests() {
+  sed -nE -e 's/^test ([^ ]+) .*<([0-9.]+)s>$/\2 \1/p' -e 's/^(passed|FAILED) +([0-9.]+) s  ([^ ]+)$/\2 conformance::\3/p' \
+    "$scratch"/logs/* | LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 10 { printf "%7.1f s  %s\n", $1, $2 }'
+}
+
+# failed_tests: the name of each test that failed. The first five also get the first lines of their panic or error, so that the
+# summary fits into the end of a CI log.
+failed_tests() {
+  awk '
+    function report() {
+      if (name != "") printf "FAILED   %s\n%s", name, (++count <= 5 ? message : "")
+      name = ""
+    }
+    FNR == 1 || /^failures:$/ { report() }
+    /^---- [^ ]+ (stdout )?----$/ { report(); name = $2; message = ""; lines = 0; found = 0; next }
+    name == "" || /^$/ { next }
+    !found && /^(thread .* panicked at |Error: )/ { found = 1; message = ""; lines = 0 }
+    /^([sS]tack backtrace:|note: run with)/ { lines = 4 }
+    lines++ < 4 { message = message "         " substr($0, 1, 300) "\n" }
+    END { report() }
+  ' "$scratch"/logs/*
+}
+
+# finish: prints the summary and exits.
+finish() {
+  local slowest
+  echo
+  slowest="$(slowest_tests)"
+  if [[ -n "$slowest" ]]; then printf 'slowest tests:\n%s\n' "$slowest"; fi
+  sed 's/^/SKIPPED  /' "$SEALANE_SKIPPED"
+  failed_tests
+  sed 's/^/FAILED   /' "$failures"
+  printf '%s\n' "${tier_times[@]}" "total $((SECONDS - started)) s"
+  if [[ -s "$failures" ]]; then exit 1; fi
+  if [[ -s "$SEALANE_SKIPPED" && "${CI:-}" == true ]]; then
+    echo "With CI=true what is skipped is a failure."
+    exit 1
+  fi
+  echo "all passed"
+  exit 0
+}
+
+# skip REASON: reports a check that cannot run on this machine.
+skip() { echo "$1" >>"$SEALANE_SKIPPED"; }
+
+# step NAME COMMAND...: runs it, says how long it took, remembers whether it failed.
+step() {
+  local name="$1" begun=$SECONDS
+  shift
+  echo
+  echo "==== $name: $*"
+  if "$@"; then
+    echo "==== $name: ok, $((SECONDS - begun)) s"
+  else
+    echo "==== $name: FAILED after $((SECONDS - begun)) s"
+    echo "$name: $*" >>"$failures"
+    return 1
+  fi
+}
+
+# meanwhile COMMAND...: runs it in the background. Its lines stay whole between those of others.
+meanwhile() {
+  set -m
+  ({ "$@" || true; } 2>&1 | { grep --line-buffered --text '' || true; }) </dev/null &
+  behind+=($!)
+  set +m
+}
+
+# join: waits for all that runs in the background.
+join() {
+  local group
+  for group in "${behind[@]}"; do
+    wait "$group" || echo "what ran in the background ended early" >>"$failures"
+  done
+  behind=()
+}
+
+# low_priority COMMAND...: for use with `meanwhile`.
+low_priority() {
+  renice -n 10 -p "$BASHPID" >/dev/null || true
+  "$@"
+}
+
+# tier NAME: runs a tier and records its time. The time of the first tier of a run includes the build.
+tier_started=$started
+tier() {
+  export SEALANE_TIER="$1"
+  "$1_tier"
+  tier_times+=("$1 tier $((SECONDS - tier_started)) s")
+  tier_started=$SECONDS
+}
