@@ -19,6 +19,8 @@ pub struct NodeInfo {
     pub network: Option<NetworkName>,
     /// Since when the node controller has had no heartbeat from the node; `None` while the node is reachable.
     pub unreachable_since: Option<Millis>,
+    /// Whether the kubelet reports the node as not ready, for example without a container runtime.
+    pub is_not_ready: bool,
     /// The addresses that other clusters dial: its external IPs if any, else its internal IPs.
     pub addresses: Vec<IpAddr>,
     /// The node's pod CIDRs.
@@ -46,9 +48,11 @@ impl NodeInfo {
         let status = object.status.unwrap_or_default();
         let addresses = external_addresses(&status.addresses.unwrap_or_default());
         let conditions = status.conditions.unwrap_or_default();
-        let unreachable = conditions.into_iter().find(|c| c.type_ == "Ready" && c.status == "Unknown");
-        let unreachable_since = unreachable.map(|c| millis(c.last_transition_time));
-        Ok((name, NodeInfo { region, zone, network, unreachable_since, addresses, pod_cidrs }))
+        let ready = conditions.into_iter().find(|c| c.type_ == "Ready");
+        let is_not_ready = ready.as_ref().is_some_and(|c| c.status == "False");
+        let unreachable_since =
+            ready.filter(|c| c.status == "Unknown").map(|c| millis(c.last_transition_time));
+        Ok((name, NodeInfo { region, zone, network, unreachable_since, is_not_ready, addresses, pod_cidrs }))
     }
 }
 
@@ -91,6 +95,18 @@ mod tests {
             external_addresses(&[name, own, address("ExternalIP", "203.0.113.1")]),
             [ip("203.0.113.1")]
         );
+    }
+
+    #[test]
+    fn ready_condition_tells_a_not_ready_node_from_an_unreachable_one() {
+        let reduced = |status: &str| {
+            let conditions = json!([{ "type": "Ready", "status": status }]);
+            let node = json!({ "metadata": { "name": "n1" }, "status": { "conditions": conditions } });
+            let (_, node) =
+                NodeInfo::reduce(serde_json::from_value(node).unwrap(), &mut FieldErrors::new()).unwrap();
+            (node.is_not_ready, node.unreachable_since.is_some())
+        };
+        assert_eq!(["True", "False", "Unknown"].map(reduced), [(false, false), (true, false), (false, true)]);
     }
 
     #[test]

@@ -92,16 +92,18 @@ impl ClusterIndex {
         self.set_retention(Some(retention))
     }
 
-    /// Like [`ClusterIndex::retain_marked_nodes`], but a node that is unreachable or deleted counts as dead from now on.
+    /// Like [`ClusterIndex::retain_marked_nodes`], but a node that is unreachable, not ready or deleted counts as dead from
+    /// now on.
     pub fn retain_recovered_nodes(&mut self) -> AffectedKeys {
         let mut affected = self.retain_marked_nodes();
-        let is_reachable =
-            |name: &String| self.nodes.get(name).is_some_and(|n| n.unreachable_since.is_none());
+        let has_recovered = |name: &String| {
+            self.nodes.get(name).is_some_and(|n| n.unreachable_since.is_none() && !n.is_not_ready)
+        };
         if let Some(retention) = &self.outage.0
-            && !retention.marked_nodes.iter().all(is_reachable)
+            && !retention.marked_nodes.iter().all(has_recovered)
         {
             let mut retention = retention.clone();
-            retention.marked_nodes.retain(is_reachable);
+            retention.marked_nodes.retain(has_recovered);
             affected.merge(self.set_retention(Some(retention)));
         }
         affected
@@ -234,8 +236,8 @@ mod tests {
 
     #[test]
     fn after_grace_period_only_marked_and_then_only_recovered_nodes_keep_endpoints() {
-        let marked = ["dead", "deleted", "ill", "recovers"];
-        let mut index = index(&["dead", "deleted", "ill", "recovers", "unmarked"]);
+        let marked = ["dead", "deleted", "ill", "not-ready", "recovers"];
+        let mut index = index(&["dead", "deleted", "ill", "not-ready", "recovers", "unmarked"]);
         index.apply(reachable_node("unmarked"));
         index.retain_all_nodes(Millis(100_000));
         for node in marked {
@@ -251,7 +253,9 @@ mod tests {
         index.apply(reachable_node("ill"));
         index.apply(reachable_node("recovers"));
         index.apply(IndexChange::Remove(IndexedObjectKey::Node("deleted".to_owned())));
-        assert_eq!(index.retain_recovered_nodes(), services(&["dead", "deleted"]));
+        let not_ready = NodeInfo { is_not_ready: true, ..NodeInfo::default() };
+        index.apply(IndexChange::Put(IndexedObject::Node("not-ready".to_owned(), not_ready)));
+        assert_eq!(index.retain_recovered_nodes(), services(&["dead", "deleted", "not-ready"]));
         assert_eq!(ready(&index), ["ill", "recovers"]);
         index.apply(pod_with_readiness("ill", false));
         assert_eq!(ready(&index), ["recovers"]);
