@@ -100,7 +100,10 @@ fn check_tier(release: ReleaseChoice, tier: Option<&str>) -> Result<()> {
 }
 
 /// The full commit hash of a release.
-fn commit(release: ReleaseChoice) -> Result<String> {
+///
+/// # Errors
+/// Fails if `tests/former-commit` is unreadable or invalid.
+pub fn commit(release: ReleaseChoice) -> Result<String> {
     match release {
         ReleaseChoice::First => Ok(FIRST_COMMIT.to_owned()),
         ReleaseChoice::Second => Ok(SECOND_COMMIT.to_owned()),

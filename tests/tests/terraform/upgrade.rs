@@ -2,12 +2,12 @@
 
 use super::{FEDERATION_FILE_VAR, for_each_parallel, ready};
 use anyhow::{Context, Result, ensure};
-use sealane_tests::previous_release;
+use sealane_tests::previous_release::{self, ReleaseChoice};
 use sealane_tests::terraform::runner::{TerraformRunner, TerraformWorkspace};
 use serde_json::Value;
 
-/// The commit of the first release that has Terraform modules.
-const RELEASED: &str = "82db2d9e";
+/// The releases to upgrade from: the latest, and the first that has Terraform modules.
+const RELEASES: [ReleaseChoice; 2] = [ReleaseChoice::Latest, ReleaseChoice::Second];
 
 /// The resources that a plan would delete or replace.
 fn planned_deletions(workspace: &TerraformWorkspace, example: &str) -> Result<Vec<String>> {
@@ -28,26 +28,29 @@ fn planned_deletions(workspace: &TerraformWorkspace, example: &str) -> Result<Ve
 #[test]
 fn an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_balancers() -> Result<()> {
     let test = "an_upgrade_of_the_modules_replaces_nothing_and_a_new_class_replaces_the_load_balancers";
-    if let Err(reason) = previous_release::is_known(RELEASED) {
-        sealane_tests::skip(test, &format!("the git history lacks {RELEASED}: {reason:#}"));
+    let commits: Vec<String> = RELEASES.into_iter().map(previous_release::commit).collect::<Result<_>>()?;
+    if let Err(reason) = commits.iter().try_for_each(|commit| previous_release::is_known(commit)) {
+        sealane_tests::skip(test, &format!("the git history lacks one of {commits:?}: {reason:#}"));
         return Ok(());
     }
     if !ready(test) {
         return Ok(());
     }
     let bench = TerraformRunner::new()?;
-    let (released, current) = (bench.workspace_at(RELEASED)?, bench.workspace()?);
-    let two_clusters = "examples/two-clusters";
-    for_each_parallel(&[two_clusters, "examples/three-clouds"], |example| {
-        released.terraform(example, &["init"])?.success()?;
-        released.terraform(example, &["apply", "-auto-approve", FEDERATION_FILE_VAR])?.success()?;
-        let state = format!("{example}/terraform.tfstate");
-        std::fs::copy(released.path(&state), current.path(&state))?;
-        current.terraform(example, &["init"])?.success()?;
-        let deleted = planned_deletions(&current, example)?;
-        ensure!(deleted.is_empty(), "{example}: the upgrade deletes {deleted:?}");
-        Ok(())
-    })?;
+    let (current, two_clusters) = (bench.workspace()?, "examples/two-clusters");
+    for commit in &commits {
+        let released = bench.workspace_at(commit)?;
+        for_each_parallel(&[two_clusters, "examples/three-clouds"], |example| {
+            released.terraform(example, &["init"])?.success()?;
+            released.terraform(example, &["apply", "-auto-approve", FEDERATION_FILE_VAR])?.success()?;
+            let state = format!("{example}/terraform.tfstate");
+            std::fs::copy(released.path(&state), current.path(&state))?;
+            current.terraform(example, &["init"])?.success()?;
+            let deleted = planned_deletions(&current, example)?;
+            ensure!(deleted.is_empty(), "{example}: the upgrade from {commit} deletes {deleted:?}");
+            Ok(())
+        })?;
+    }
 
     // Simulate a change of the load balancer class, as after a move to EKS Auto Mode.
     current.terraform(two_clusters, &["apply", "-auto-approve", FEDERATION_FILE_VAR])?.success()?;
