@@ -7,8 +7,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use sealane_api::LeaseState;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, inspect, wait};
-use sealane_federation::lease::HEARTBEAT_INTERVAL;
-use sealane_lab::{WAIT_TIMEOUT, in_lab};
+use sealane_lab::{HEARTBEAT_INTERVAL, WAIT_TIMEOUT, in_lab};
 use std::time::{Duration, Instant};
 
 /// The leader is killed six times while two clusters export services. Both agents are frozen just before each kill, so that

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Part of ./test: builds test binaries, assigns their tests to the groups of tests/tiers, and runs them.
-# shellcheck disable=SC2154 # ./test and steps.sh set what, words, known_groups and scratch
+# shellcheck disable=SC2154 # ./test and steps.sh set scope, words, known_groups and scratch
 
 mkdir "$scratch/groups"
 : >"$scratch/binaries"
@@ -24,29 +24,49 @@ build() { cargo build --locked "$@" --bins --tests --keep-going && find_tests --
 
 # targets_with WORD: the test targets that have a function or a module whose name contains WORD, as arguments of Cargo.
 targets_with() {
-  local file folder target
-  grep -rlE "\b(fn|mod) \w*$1" --include='*.rs' --exclude-dir=target --exclude-dir=fuzz --exclude=build.rs . | while read -r file; do
+  local file folder top second third target
+  { grep -rlE "\b(fn|mod) \w*$1" --include='*.rs' --exclude-dir=target --exclude-dir=fuzz . || true; } | while read -r file; do
     folder="$file"
     until [[ -f "$folder/Cargo.toml" ]]; do folder="${folder%/*}"; done
-    case "${file#"$folder/"}" in
-      tests/*) target="--test $(cut -d/ -f4 <<<"${file%.rs}")" ;;
-      src/bin/*) target="--bin $(basename "$file" .rs)" ;;
-      src/*) target=$([[ -f "$folder/src/lib.rs" ]] && echo --lib || echo --bins) ;;
-      *) target="--test ${folder##*/}" ;;
+    IFS=/ read -r top second third _ <<<"${file#"$folder/"}"
+    case "$top/$second" in
+      build.rs/) ;;
+      tests/*) echo "$folder --test ${second%.rs}" ;;
+      src/bin) echo "$folder --bin ${third%.rs}" ;;
+      src/*) if [[ -f "$folder/src/lib.rs" ]]; then echo "$folder --lib"; else echo "$folder --bins"; fi ;;
+      *) echo "$folder --test ${folder##*/}" ;;
     esac
+  done | sort -u | while read -r folder target; do
     echo "-p $(sed -n '0,/^name = /s/^name = "\(.*\)"/\1/p' "$folder/Cargo.toml") $target"
-  done | sort -u
+  done
+}
+
+# build_targets: builds the test targets that its input lists.
+build_targets() {
+  local target
+  sort -u | while read -ra target; do find_tests "${cargo_options[@]}" "${target[@]}" || return; done
+}
+
+# build_unit_tests CRATE: builds the unit tests of a crate's library and programs.
+build_unit_tests() {
+  local targets
+  if targets="$(targets_with tests | grep -E "^-p $1 --(lib|bin)")"; then
+    build_targets <<<"$targets"
+  else
+    echo "there is no crate $1 with unit tests; these have some: $(targets_with tests | awk '$3 != "--test" { print $2 }' | uniq | xargs)"
+    return 1
+  fi
 }
 
 # build_matching: builds the programs, and the test targets that have every part of one of the names.
 build_matching() {
-  local name piece pieces target
+  local name piece pieces
   build_programs || return
   for name in "${words[@]}"; do
     [[ "$name" != -* ]] || continue
     read -ra pieces <<<"${name//::/ }"
     for piece in "${pieces[@]}"; do targets_with "$piece"; done | sort | uniq -c | sed -n "s/^ *${#pieces[@]} //p"
-  done | sort -u | while read -ra target; do find_tests "${cargo_options[@]}" "${target[@]}" || return; done
+  done | build_targets
 }
 
 # list_tests BINARY ARGUMENT...: the names of the tests that these arguments of libtest select.
@@ -77,7 +97,7 @@ assign_groups() {
     done
   done <"$scratch/binaries"
   # Only a build of all packages has a test for every rule.
-  [[ "$what" =~ ^(integration|nightly|ci|list)$ ]] || return "$status"
+  [[ "$scope" == workspace ]] || return "$status"
   for rule in "${!patterns[@]}"; do
     if [[ -z "${used[rule]:-}" ]]; then
       echo "tests/tiers: ${patterns[rule]} matches no test; if the test was renamed, change the rule"

@@ -31,7 +31,7 @@ const WRITE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_millis(320);
 /// The timeout for a forwarded write while the leader does not change.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(4);
+pub(crate) const FORWARD_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for in-flight replies from the previous leader after a new one is elected.
 const OLD_LEADER_GRACE_PERIOD: Duration = Duration::from_millis(20);
 

@@ -30,6 +30,9 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time to live of a cluster's lease at the federation servers.
 pub const LEASE_TTL: Duration = Duration::from_secs(5);
 
+/// The time between two heartbeats of an agent.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Write-locked by a test that needs the whole machine, read-locked by all others. Poisoning is ignored, because a failed
 /// test leaves no state behind.
 static MACHINE_LOCK: RwLock<()> = RwLock::new(());

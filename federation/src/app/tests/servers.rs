@@ -2,7 +2,7 @@ use super::harness::{TEST_TIMEOUT, TestServers, endpoints, eventually, export, s
 use crate::app::{ServerDirectory, join};
 use crate::lease::LEASE_TTL;
 use crate::metrics::ServerMetrics;
-use crate::replication::writer::CommandWriter;
+use crate::replication::writer::{CommandWriter, FORWARD_TIMEOUT};
 use futures::StreamExt;
 use sealane_core::command::Action;
 use sealane_core::identity::{Principal, ServerId};
@@ -125,9 +125,9 @@ async fn write_to_silent_leader_is_retried_at_new_leader() {
     let (_passed_on, _) = listener.accept().await.unwrap();
     let elected = bench.replica(silent).transfer_leader(ServerId(next), Instant::now() + TEST_TIMEOUT);
     elected.await.unwrap();
-    // The request to the old leader times out after 4 s. Success before that proves that the write was retried at the new
-    // leader without waiting for the unresponsive old one.
-    let written = tokio::time::timeout_at(began + Duration::from_millis(3_900), &mut write).await;
+    // Success before the request to the old leader times out proves that the write was retried at the new leader without
+    // waiting for the unresponsive old one.
+    let written = tokio::time::timeout_at(began + FORWARD_TIMEOUT * 39 / 40, &mut write).await;
     assert_eq!(written.expect("it waits for the silent one").unwrap().unwrap().reply, Reply::Done);
     bench.stop().await;
 }

@@ -5,15 +5,12 @@ use sealane_core::command::CatalogChange;
 use sealane_core::name::{ClusterName, Namespace};
 use sealane_core::state::LaneVerdict;
 use sealane_demo::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, wait};
+use sealane_lab::HEARTBEAT_INTERVAL;
 use sealane_lab::faults::forge;
 use sealane_lab::uplink::{RawCatalogSession, dial};
 use sealane_tests::WAIT_TIMEOUT;
 use std::collections::BTreeSet;
-use std::time::Duration;
 use tokio::task::JoinHandle;
-
-/// The heartbeat interval of the fake member that sends false probe results.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Joins a fake member that imports the namespace `shop`. While the task runs, it reports `verdict` (up or down) as its
 /// probe result for the cluster `of`.
