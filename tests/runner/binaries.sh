@@ -14,9 +14,10 @@ build_programs() { cargo build "${cargo_options[@]}" -p sealane -p sealane-proxy
 # find_tests SELECTION...: builds these test binaries, and appends a line for each to the file `binaries`: its name, its path and
 # the folder of its package. They are then run without Cargo, which would wait for the lock of a build in the background.
 find_tests() {
+  local target="${CARGO_BUILD_TARGET:-$(rustc --print host-tuple)}"
   # shellcheck disable=SC2016 # the runner expands them
-  local runner='target."cfg(all())".runner = ["bash", "-c", "name=${0##*/}; echo \"${name%-*}|$0|$PWD\""]'
-  cargo test "$@" --config "$runner" >>"$scratch/binaries" 2> >(grep -v '^ *Running ' >&2)
+  local runner='["bash", "-c", "name=${0##*/}; echo \"${name%-*}|$0|$PWD\""]'
+  cargo test "$@" --config "target.$target.runner = $runner" >>"$scratch/binaries" 2> >(grep -v '^ *Running ' >&2)
 }
 
 # build PACKAGES...: builds and lints all programs and tests of these packages.
@@ -72,6 +73,13 @@ build_matching() {
 # list_tests BINARY ARGUMENT...: the names of the tests that these arguments of libtest select.
 list_tests() { "$1" --list "${@:2}" | sed -n 's/: test$//p'; }
 
+# has_tests BINARY ARGUMENT...: whether these arguments of libtest would run a test, and not only ignore some.
+has_tests() {
+  local names
+  names="$(list_tests "$@")"
+  [[ -n "$names" ]] && [[ " ${*:2} " =~ \ --(include-)?ignored\  || "$names" != "$(list_tests "$@" --ignored)" ]]
+}
+
 # assign_groups: applies tests/tiers. Writes the tests of each group and binary to the file groups/GROUP.NAME.
 assign_groups() {
   local groups=() patterns=() used=() group pattern prefix binary names name rule status=0
@@ -92,8 +100,10 @@ assign_groups() {
         [[ "$prefix::$name" == ${patterns[rule]} ]] || continue
         used[rule]=1
         echo "$name" >>"$scratch/groups/${groups[rule]}.$prefix"
-        [[ "${groups[rule]}" == benchmark ]] || break
+        [[ "${groups[rule]}" == benchmark ]] || continue 2
       done
+      echo "tests/tiers: no rule matches $prefix::$name"
+      status=1
     done
   done <"$scratch/binaries"
   # Only a build of all packages has a test for every rule.
@@ -134,11 +144,11 @@ run_group() {
 run_matching() {
   local prefix binary folder found=0 status=0
   while IFS='|' read -r prefix binary folder; do
-    [[ -n "$(list_tests "$binary" "$@")" ]] || continue
+    has_tests "$binary" "$@" || continue
     found=1
     run_binary "$prefix" "$binary" "$folder" "$@" || status=1
   done <"$scratch/binaries"
-  ((found)) || echo "no test's name contains '$*'; \`./test list\` lists the names"
+  ((found)) || echo "'$*' selects no test. \`./test list\` lists the names. An ignored test also needs --ignored."
   ((found && status == 0))
 }
 

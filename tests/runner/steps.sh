@@ -3,7 +3,7 @@
 
 started=$SECONDS
 tier_times=()
-scratch="$(mktemp -d)"
+scratch="$(realpath "$(mktemp -d)")"
 mkdir "$scratch/logs"
 export SEALANE_SKIPPED="$scratch/skipped" # tests that have to skip append a line here
 failures="$scratch/failures"              # and so do steps that fail
