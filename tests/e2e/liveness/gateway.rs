@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use sealane_demo::harness::{LabClusterSpec, TrafficGenerator, http, wait};
+use sealane_demo::harness::{LabClusterSpec, TrafficGenerator, http, inspect, wait};
 use sealane_lab::{ClusterPair, WAIT_TIMEOUT, call, in_lab};
 
 #[test]
@@ -39,6 +39,12 @@ fn the_second_gateway_of_one_pod_takes_over_while_the_servers_are_down() {
         gateway.ready().await?;
         pair.federation.kill_all();
         pair.west.gateway.take().context("west has no gateway")?.kill();
+        // A call that sends early data before the caller has seen the session end cannot be retried.
+        let admin = pair.east.pod("client")?.admin;
+        wait::until_true("the caller's session has ended", WAIT_TIMEOUT, async || {
+            Ok(inspect::metric(admin, "sealane_proxy_sessions_active", &[]).await? == 0)
+        })
+        .await?;
         for _ in 0..20 {
             call(&pair.east, "echo").await?;
         }
