@@ -3,20 +3,18 @@
 use super::member::{SimulatedMember, retry_while_unavailable};
 use anyhow::{Context, Result, bail, ensure};
 use sealane_core::command::CatalogChange;
+use sealane_lab::HEARTBEAT_INTERVAL;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::catalog_client::CatalogClient;
 use sealane_proto::federation::v1::export_reply::Kind as Answer;
 use sealane_proto::federation::v1::export_request::Kind as Request;
 use sealane_proto::{Wire, hello};
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// The heartbeat interval, the same as in the real agent.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The capacity of the request queue: room for one write and a few heartbeats.
 const SEND_QUEUE_CAPACITY: usize = 4;
 

@@ -10,6 +10,7 @@ use sealane_core::identity::SessionId;
 use sealane_core::model::endpoint::Endpoint;
 use sealane_core::name::ServiceKey;
 use sealane_core::state::{Hash, LaneVerdict};
+use sealane_lab::HEARTBEAT_INTERVAL;
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::catalog_client::CatalogClient;
 use sealane_proto::federation::v1::export_reply::Kind as Reply;
@@ -24,8 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// As in the real agent: the time between heartbeats, for opening a session and comparing digests, and for any reply afterwards.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// As in the real agent: the time for opening a session and comparing digests, and for any reply afterwards.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Room for one write and a few heartbeats.
