@@ -48,13 +48,14 @@ build_targets() {
   sort -u | while read -ra target; do find_tests "${cargo_options[@]}" "${target[@]}" || return; done
 }
 
-# build_unit_tests CRATE: builds the unit tests of a crate's library and programs.
+# build_unit_tests CRATE: builds the unit tests of a crate's library and programs, or the tests of the manual.
 build_unit_tests() {
-  local targets
-  if targets="$(targets_with tests | grep -E "^-p $1 --(lib|bin)")"; then
+  local all targets
+  all="$(targets_with tests | grep -E ' --(lib|bin)' && echo '-p sealane-manual-tests --test manual')"
+  if targets="$(grep -F -- "-p $1 " <<<"$all")"; then
     build_targets <<<"$targets"
   else
-    echo "there is no crate $1 with unit tests; these have some: $(targets_with tests | awk '$3 != "--test" { print $2 }' | uniq | xargs)"
+    echo "there is no crate $1 with unit tests; these have some: $(cut -d ' ' -f 2 <<<"$all" | sort -u | xargs)"
     return 1
   fi
 }
@@ -110,7 +111,7 @@ assign_groups() {
   [[ "$scope" == workspace ]] || return "$status"
   for rule in "${!patterns[@]}"; do
     if [[ -z "${used[rule]:-}" ]]; then
-      echo "tests/tiers: ${patterns[rule]} matches no test; if the test was renamed, change the rule"
+      echo "tests/tiers: ${patterns[rule]} matches no test: the test was renamed, or an earlier rule matches it first"
       status=1
     fi
   done
@@ -148,7 +149,7 @@ run_matching() {
     found=1
     run_binary "$prefix" "$binary" "$folder" "$@" || status=1
   done <"$scratch/binaries"
-  ((found)) || echo "'$*' selects no test. \`./test list\` lists the names. An ignored test also needs --ignored."
+  ((found)) || echo "'$*' selects no test. \`./test list\` lists the names in its third column. An ignored test also needs --ignored."
   ((found && status == 0))
 }
 

@@ -48,11 +48,14 @@ finish() {
   sed 's/^/FAILED   /' "$failures"
   printf '%s\n' "${tier_times[@]}" "total $((SECONDS - started)) s"
   if [[ -s "$failures" ]]; then exit 1; fi
-  if [[ -s "$SEALANE_SKIPPED" && "${CI:-}" == true ]]; then
+  if [[ ! -s "$SEALANE_SKIPPED" ]]; then
+    echo "all passed"
+  elif [[ "${CI:-}" == true ]]; then
     echo "With CI=true what is skipped is a failure."
     exit 1
+  else
+    echo "nothing failed, but $(wc -l <"$SEALANE_SKIPPED") SKIPPED"
   fi
-  echo "all passed"
   exit 0
 }
 
