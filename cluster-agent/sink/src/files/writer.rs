@@ -35,7 +35,7 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OutputWr
 pub struct OutputWriter {
     out: PathBuf,
     /// The directory lock.
-    _lock: File,
+    lock: File,
     written: BTreeMap<String, String>,
     foreign: BTreeSet<String>,
     /// The output file paths that still need reconciling: at first all managed files found, later those whose write failed
@@ -53,7 +53,7 @@ impl OutputWriter {
         fs::create_dir_all(out).map_err(failed("make", out))?;
         let mut writer = OutputWriter {
             out: out.to_owned(),
-            _lock: lock(out)?,
+            lock: lock(out)?,
             written: BTreeMap::new(),
             foreign: BTreeSet::new(),
             pending: BTreeSet::new(),
@@ -180,6 +180,13 @@ impl OutputWriter {
     }
 }
 
+impl Drop for OutputWriter {
+    fn drop(&mut self) {
+        // Closing is not enough: between its fork and its exec, a child process has a copy of the descriptor, and so the lock.
+        let _ = self.lock.unlock();
+    }
+}
+
 /// Locks the directory, because two agents would remove each other's files.
 fn lock(out: &Path) -> Result<File, OutputWriteError> {
     let directory = File::open(out).map_err(failed("open", out))?;
@@ -251,6 +258,15 @@ mod tests {
         let desired = output(&[("serviceimports/n.a.yaml", "a: 1\n")]);
         let conflicts = writer.apply(&desired, desired.keys().cloned().collect()).unwrap();
         assert_eq!(conflicts, ["serviceimports/n.a.yaml"]);
+    }
+
+    #[test]
+    fn drop_unlocks_the_directory_while_a_child_process_has_its_descriptor() {
+        let directory = tempfile::tempdir().unwrap();
+        let writer = OutputWriter::open(directory.path()).unwrap();
+        let _inherited = writer.lock.try_clone().unwrap();
+        drop(writer);
+        OutputWriter::open(directory.path()).unwrap();
     }
 
     #[test]
