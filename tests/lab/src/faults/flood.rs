@@ -19,7 +19,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fails if the connection is refused or times out.
 pub async fn connect_from(source: IpAddr, target: SocketAddr) -> Result<TcpStream> {
     let socket = TcpSocket::new_v4().context("no socket")?;
-    socket.set_reuseaddr(true).context("no reuse")?;
+    // No SO_REUSEADDR: with it, Linux first searches a quarter of the ephemeral ports. Once those 7,000 are taken, each bind blocks the
+    // runtime for milliseconds.
     socket.bind(SocketAddr::new(source, 0)).context("can not bind the source")?;
     let connect = tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(target));
     connect.await.context("not accepted in time")?.context("refused")
