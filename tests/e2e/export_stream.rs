@@ -115,10 +115,15 @@ fn agent(site: &LabCluster, signal: Signal) -> Result<()> {
 /// Waits until each cluster that exports continuously has this many more acknowledged exports.
 pub(crate) async fn wait_for_progress(streams: &[ExportStream], by: usize) -> Result<Duration> {
     let before: Vec<usize> = streams.iter().map(|s| s.count()).collect();
-    wait::until_true("every stream goes on", WAIT_TIMEOUT, async || {
-        Ok(streams.iter().zip(&before).all(|(s, before)| s.count() >= before + by))
-    })
-    .await
+    let start = Instant::now();
+    // The timeout is for each export, because sixty of them can take a minute.
+    for more in 1..=by {
+        wait::until_true("every stream goes on", WAIT_TIMEOUT, async || {
+            Ok(streams.iter().zip(&before).all(|(s, before)| s.count() >= before + more))
+        })
+        .await?;
+    }
+    Ok(start.elapsed())
 }
 
 /// Enrolls two clusters.
