@@ -34,8 +34,8 @@ use args::{Args, Role};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_proto::agent::v1 as wire;
-use sealane_runtime::{acceptor, file};
-use std::fs::File;
+use sealane_runtime::acceptor;
+use sealane_runtime::file::{self, FileLock};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -147,7 +147,7 @@ impl ShutdownSignals {
 pub(crate) struct BackgroundTasks {
     tasks: Vec<tokio::task::JoinHandle<()>>,
     /// The lock on the state directory.
-    _directory: Option<File>,
+    _directory: Option<FileLock>,
 }
 
 impl BackgroundTasks {
@@ -483,7 +483,7 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
 }
 
 /// Creates the state directory if needed, and locks it.
-fn lock_state_dir(directory: &Path) -> anyhow::Result<File> {
+fn lock_state_dir(directory: &Path) -> anyhow::Result<FileLock> {
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)

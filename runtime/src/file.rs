@@ -1,4 +1,4 @@
-//! Atomic file writes, and reads of secret files with permission checks.
+//! Atomic file writes, file locks, and reads of secret files with permission checks.
 
 use crate::error_text::describe_io_error;
 use rustix::fs::OFlags;
@@ -116,20 +116,41 @@ fn write_new(path: &Path, bytes: &[u8], access: FileAccess) -> Result<(), FileEr
     file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io_error("write", path))
 }
 
-/// Locks a directory for this process until the returned file is dropped.
+/// An exclusive lock on a file or a directory. Dropping it releases the lock.
+#[derive(Debug)]
+pub struct FileLock(File);
+
+impl FileLock {
+    /// Locks an open file or directory, without waiting.
+    ///
+    /// # Errors
+    /// Fails if it is already locked, or the file system has no locks.
+    pub fn try_acquire(file: File) -> Result<Self, TryLockError> {
+        file.try_lock()?;
+        Ok(FileLock(file))
+    }
+}
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        // Closing is not enough: between its fork and its exec, a child process has a copy of the descriptor, and so the lock.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Locks a directory for this process.
 ///
 /// # Errors
 /// Returns [`FileError::InUse`] if another process holds the lock. Also fails if the file `lock` cannot be created or
 /// locked.
-pub fn lock(directory: &Path) -> Result<File, FileError> {
+pub fn lock(directory: &Path) -> Result<FileLock, FileError> {
     let path = directory.join("lock");
     let file = File::options().create(true).truncate(false).write(true).open(&path);
     let file = file.map_err(io_error("open", &path))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(FileError::InUse(directory.to_owned())),
-        Err(TryLockError::Error(source)) => Err(io_error("lock", &path)(source)),
-    }
+    FileLock::try_acquire(file).map_err(|error| match error {
+        TryLockError::WouldBlock => FileError::InUse(directory.to_owned()),
+        TryLockError::Error(source) => io_error("lock", &path)(source),
+    })
 }
 
 /// Reads a secret file of at most `limit` bytes. A file owned by root may be group-readable, because that is how Kubernetes
@@ -260,6 +281,16 @@ mod tests {
     fn parent_of_a_bare_file_name_is_the_current_directory() {
         let of = |path: &'static str| parent(Path::new(path)).to_str().unwrap();
         assert_eq!([of("a"), of("./a"), of("b/a"), of("/a")], [".", ".", "b", "/"]);
+    }
+
+    #[test]
+    fn drop_unlocks_the_directory_while_a_child_process_has_its_descriptor() {
+        let directory = tempfile::tempdir().unwrap();
+        let held = lock(directory.path()).unwrap();
+        let _inherited = held.0.try_clone().unwrap();
+        assert!(matches!(lock(directory.path()), Err(FileError::InUse(_))));
+        drop(held);
+        lock(directory.path()).unwrap();
     }
 
     #[test]

@@ -5,9 +5,9 @@
 use sealane_core::identity::{ClusterId, FederationId};
 use sealane_core::name::{ClusterName, NameError, TrustDomain};
 use sealane_runtime::error_text::describe_io_error;
-use sealane_runtime::file::{self, FileAccess, FileError};
+use sealane_runtime::file::{self, FileAccess, FileError, FileLock};
 use serde::{Deserialize, Serialize};
-use std::fs::{DirBuilder, File};
+use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -159,11 +159,11 @@ impl StateDir {
         Ok(state)
     }
 
-    /// Locks the directory for as long as the returned file is open.
+    /// Locks the directory for this process.
     ///
     /// # Errors
     /// Fails if another agent holds the lock.
-    pub fn lock(&self) -> Result<File, FileError> {
+    pub fn lock(&self) -> Result<FileLock, FileError> {
         file::lock(&self.0)
     }
 

@@ -55,7 +55,7 @@ pub(crate) struct RaftDriver<M: StateMachine, L: RaftLog> {
     /// An injected fault, which only the simulator sets to prove that it detects the defect.
     pub(crate) fault: Option<InjectedFault>,
     /// The storage directory's lock, if there is one.
-    pub(crate) _lock: Option<std::fs::File>,
+    pub(crate) _lock: Option<sealane_runtime::file::FileLock>,
 }
 
 impl<M: StateMachine, L: RaftLog> RaftDriver<M, L> {

@@ -21,9 +21,9 @@ pub use load::{ImageLogFit, LoadedStorage, check_image_fit, load};
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use sealane_core::identity::{FederationId, ServerId};
 use sealane_runtime::error_text::describe_io_error;
-use sealane_runtime::file::{self, FileError};
+use sealane_runtime::file::{self, FileError, FileLock};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -211,7 +211,7 @@ impl StorageLayout {
     }
 
     /// Locks the directory for this process until the returned file is dropped.
-    pub(crate) fn lock(&self) -> Result<File, OpenReplicaError> {
+    pub(crate) fn lock(&self) -> Result<FileLock, OpenReplicaError> {
         durable::create_dir(&self.dir).map_err(io_error("create", &self.dir))?;
         Ok(file::lock(&self.dir)?)
     }

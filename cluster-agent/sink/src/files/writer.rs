@@ -5,10 +5,10 @@
 use super::diff::{FileAction, diff};
 use super::transitions::ConditionHistory;
 use super::{MANAGED_FILE_HEADER, OUTPUT_FOLDERS, OutputFiles};
-use rustix::fs::{FlockOperation, flock};
 use sealane_runtime::error_text::describe_io_error;
+use sealane_runtime::file::FileLock;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -34,8 +34,7 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OutputWr
 #[derive(Debug)]
 pub struct OutputWriter {
     out: PathBuf,
-    /// The directory lock.
-    lock: File,
+    _lock: FileLock,
     written: BTreeMap<String, String>,
     foreign: BTreeSet<String>,
     /// The output file paths that still need reconciling: at first all managed files found, later those whose write failed
@@ -53,7 +52,7 @@ impl OutputWriter {
         fs::create_dir_all(out).map_err(failed("make", out))?;
         let mut writer = OutputWriter {
             out: out.to_owned(),
-            lock: lock(out)?,
+            _lock: lock(out)?,
             written: BTreeMap::new(),
             foreign: BTreeSet::new(),
             pending: BTreeSet::new(),
@@ -180,26 +179,18 @@ impl OutputWriter {
     }
 }
 
-impl Drop for OutputWriter {
-    fn drop(&mut self) {
-        // Closing is not enough: between its fork and its exec, a child process has a copy of the descriptor, and so the lock.
-        let _ = self.lock.unlock();
-    }
-}
-
 /// Locks the directory, because two agents would remove each other's files.
-fn lock(out: &Path) -> Result<File, OutputWriteError> {
+fn lock(out: &Path) -> Result<FileLock, OutputWriteError> {
     let directory = File::open(out).map_err(failed("open", out))?;
-    flock(&directory, FlockOperation::NonBlockingLockExclusive).map_err(|errno| {
-        let source = match errno {
-            rustix::io::Errno::WOULDBLOCK => {
+    FileLock::try_acquire(directory).map_err(|error| {
+        let source = match error {
+            TryLockError::WouldBlock => {
                 io::Error::other("another agent writes there; give each agent an --out of its own")
             }
-            other => other.into(),
+            TryLockError::Error(source) => source,
         };
         failed("lock", out)(source)
-    })?;
-    Ok(directory)
+    })
 }
 
 /// Replaces a file atomically, through a temporary file and a rename.
@@ -258,15 +249,6 @@ mod tests {
         let desired = output(&[("serviceimports/n.a.yaml", "a: 1\n")]);
         let conflicts = writer.apply(&desired, desired.keys().cloned().collect()).unwrap();
         assert_eq!(conflicts, ["serviceimports/n.a.yaml"]);
-    }
-
-    #[test]
-    fn drop_unlocks_the_directory_while_a_child_process_has_its_descriptor() {
-        let directory = tempfile::tempdir().unwrap();
-        let writer = OutputWriter::open(directory.path()).unwrap();
-        let _inherited = writer.lock.try_clone().unwrap();
-        drop(writer);
-        OutputWriter::open(directory.path()).unwrap();
     }
 
     #[test]

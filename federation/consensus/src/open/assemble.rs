@@ -13,7 +13,7 @@ use crate::transport::{RaftTransport, ReplicaLink};
 use arc_swap::ArcSwap;
 use raft::eraftpb::SnapshotMetadata;
 use sealane_core::identity::{FederationId, ServerId};
-use std::fs::File;
+use sealane_runtime::file::FileLock;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,7 +42,7 @@ pub(crate) struct ReplicaParts<M, L> {
     /// The random seed. It must differ in every run.
     pub(crate) seed: u64,
     pub(crate) fault: Option<InjectedFault>,
-    pub(crate) lock: Option<File>,
+    pub(crate) lock: Option<FileLock>,
     pub(crate) now: Instant,
 }
 
