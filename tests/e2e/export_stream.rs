@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+/// How many exports in a row must fit into one [`WAIT_TIMEOUT`]. Each takes about a second.
+const EXPORTS_PER_TIMEOUT: usize = 20;
+
 /// A background task that keeps exporting new services from one cluster. It records each export once the cluster sees it
 /// accepted.
 pub(crate) struct ExportStream {
@@ -115,15 +118,11 @@ fn agent(site: &LabCluster, signal: Signal) -> Result<()> {
 /// Waits until each cluster that exports continuously has this many more acknowledged exports.
 pub(crate) async fn wait_for_progress(streams: &[ExportStream], by: usize) -> Result<Duration> {
     let before: Vec<usize> = streams.iter().map(|s| s.count()).collect();
-    let start = Instant::now();
-    // The timeout is for each export, because sixty of them can take a minute.
-    for more in 1..=by {
-        wait::until_true("every stream goes on", WAIT_TIMEOUT, async || {
-            Ok(streams.iter().zip(&before).all(|(s, before)| s.count() >= before + more))
-        })
-        .await?;
-    }
-    Ok(start.elapsed())
+    let timeout = WAIT_TIMEOUT * u32::try_from(by.div_ceil(EXPORTS_PER_TIMEOUT))?;
+    wait::until_true("every stream goes on", timeout, async || {
+        Ok(streams.iter().zip(&before).all(|(s, before)| s.count() >= before + by))
+    })
+    .await
 }
 
 /// Enrolls two clusters.
