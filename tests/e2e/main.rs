@@ -31,6 +31,7 @@ mod routes;
 mod routing;
 mod soak;
 mod store;
+mod test_script;
 mod traffic;
 mod upgrade;
 mod user_input;

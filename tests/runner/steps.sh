@@ -11,7 +11,26 @@ failures="$scratch/failures"              # and so do steps that fail
 : >"$failures"
 : >"$scratch/logs/empty"
 behind=() # the process groups of what runs in the background
-trap 'rm -rf "$scratch"; for group in "${behind[@]}"; do kill -- "-$group" 2>/dev/null || true; done' EXIT
+
+# descendants: the processes that this script started in its own process group. The caller may be in that group too.
+descendants() {
+  cat /proc/[0-9]*/stat 2>/dev/null | awk -v script=$$ -v inherited=" $inherited " '
+    function below(top, pid) { for (pid in parent) if (parent[pid] == top && group[pid] == group[script]) { print pid; below(pid) } }
+    !index(inherited, " " $1 " ") { sub(/\(.*\)/, ""); parent[$1] = $3; group[$1] = $4 }
+    END { below(script) }
+  '
+}
+# A reader of the output, as in `./test > >(tee log)`, is a child from the start.
+inherited=
+inherited="$(descendants | xargs || true)"
+
+# clean_up: stops the builds and tests of this run, also if only this script got a signal.
+clean_up() {
+  # shellcheck disable=SC2046 # one argument for each process
+  kill -TERM -- $(descendants) "${behind[@]/#/-}" 2>/dev/null || true
+  rm -rf "$scratch"
+}
+trap clean_up EXIT
 
 # slowest_tests: the ten slowest tests, from the output of libtest and of the conformance tests.
 slowest_tests() {
