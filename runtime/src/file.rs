@@ -312,7 +312,8 @@ mod tests {
     fn non_regular_files_are_rejected_without_blocking() {
         let directory = tempfile::tempdir().unwrap();
         let (pipe, socket) = (directory.path().join("pipe"), directory.path().join("socket"));
-        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        // Start no process: until its exec, it would keep open the listeners that other tests have closed.
+        rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RUSR).unwrap();
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         for path in [pipe.as_path(), &socket, Path::new("/dev/zero"), directory.path()] {
             assert!(matches!(read(path, 8), Err(FileError::NotAFile(_))), "{}", path.display());

@@ -118,8 +118,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_that_does_not_answer_is_named() {
-        // Use a port that was just released, so that nothing listens on it.
-        let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        // The socket reserves the port, and never listens.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let gone = socket.local_addr().unwrap();
         let _ = rustls::crypto::CryptoProvider::clone(&sealane_trust::tls::provider()).install_default();
         let config = Config::new(format!("http://{gone}").parse().unwrap());
         let client =

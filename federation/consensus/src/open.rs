@@ -210,7 +210,7 @@ impl StorageLayout {
         self.dir.join("state")
     }
 
-    /// Locks the directory for this process until the returned file is dropped.
+    /// Locks the directory for this process until the returned lock is dropped.
     pub(crate) fn lock(&self) -> Result<FileLock, OpenReplicaError> {
         durable::create_dir(&self.dir).map_err(io_error("create", &self.dir))?;
         Ok(file::lock(&self.dir)?)

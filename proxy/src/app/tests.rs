@@ -257,7 +257,7 @@ impl AppFixture {
         let roots = sealane_trust::pem::encode_certificates(self.agent.cluster.ca.bundle().roots());
         file::write(&root, roots.as_bytes(), FileAccess::Public).unwrap();
         file::write(&token, b"pod-1", FileAccess::Public).unwrap();
-        let (agent, admin) = (self.address.to_string(), closed_address().await);
+        let (agent, admin) = (self.address.to_string(), closed_address());
         let admin_text = admin.to_string();
         let mut args = vec!["sealane-proxy", "--role", "gateway", "--inbound", "127.0.0.1:0"];
         args.extend(["--admin", &admin_text, "--agent", &agent]);
@@ -425,7 +425,7 @@ async fn agent_address_is_saved_only_after_a_response() {
     eventually("the configuration is saved", || state.join("config.bin").exists()).await;
     drop(background);
 
-    let mistyped = closed_address().await.to_string();
+    let mistyped = closed_address().to_string();
     let (args, _) = setup.args(&["--agent", &mistyped]).await;
     drop(serve(args, Drain::default()).await.unwrap());
     assert_eq!(saved()["agent"], of_token);
@@ -520,7 +520,7 @@ async fn the_sidecar_of_a_pod_restarts_while_no_agent_answers() {
     let setup = AppFixture::new(Duration::from_secs(3600), |cluster| vec![peer_item(cluster)]).await;
     let state = setup.directory.path().join("state");
     let sidecar = async || {
-        let ((of_pod, admin), capture) = (setup.gateway().await, closed_address().await);
+        let ((of_pod, admin), capture) = (setup.gateway().await, closed_address());
         let (role, dir) = (Role::Sidecar, Some(state.clone()));
         (Args { role, dir, capture: Some(capture), ..of_pod }, admin, capture)
     };
@@ -560,7 +560,7 @@ async fn gateway_is_ready_once_all_gateway_ports_are_bound_and_reports_bind_erro
 
 #[tokio::test]
 async fn gateway_gets_delegated_certificate_from_agent() {
-    let gateway_addr = closed_address().await;
+    let gateway_addr = closed_address();
     let import = |_: &TestCluster| vec![with_gateway_port(gateway_addr.port())];
     let setup = AppFixture::of("sealane/gateway", Duration::from_secs(3600), import).await;
     let web = wire::Workload { namespace: "shop".into(), service_account: "web".into() };
@@ -581,7 +581,7 @@ async fn gateway_gets_delegated_certificate_from_agent() {
 #[tokio::test]
 async fn connection_stats_go_only_to_agents_that_support_them() {
     for listens in [true, false] {
-        let gateway_addr = closed_address().await;
+        let gateway_addr = closed_address();
         let import = |_: &TestCluster| vec![with_gateway_port(gateway_addr.port())];
         let setup = AppFixture::of("sealane/gateway", Duration::from_secs(3600), import).await;
         setup.agent.accepts_stats.store(listens, Ordering::Relaxed);

@@ -235,7 +235,7 @@ mod tests {
 
     #[tokio::test]
     async fn authorization_ends_with_export_or_import_but_not_with_a_root() {
-        let app = closed_address().await;
+        let app = closed_address();
         let mut chain = ProxyChain::to(app).await;
         let caller = chain.east.id("ns/shop/sa/web");
         let connections = [

@@ -573,7 +573,7 @@ mod tests {
 
     #[tokio::test]
     async fn session_accepts_streams_while_certificate_and_root_are_valid_and_sessions_enabled() {
-        let mut chain = ProxyChain::to(closed_address().await).await;
+        let mut chain = ProxyChain::to(closed_address()).await;
         let east: ClusterName = "east".parse().unwrap();
         let peer = |chain: &ProxyChain| chain.server.context.current.load().peers.get(&east).cloned();
         let caller = chain.client.context.identity.current();

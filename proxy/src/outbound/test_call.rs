@@ -466,7 +466,7 @@ mod tests {
 
     #[tokio::test]
     async fn trace_ends_at_first_failed_step() {
-        let chain = ProxyChain::to(closed_address().await).await;
+        let chain = ProxyChain::to(closed_address()).await;
         let (names, failed) = steps(&chain.client, &test_request(None)).await;
         assert_eq!(names, ["view", "identity", "place", "connection", "application"]);
         assert!(failed.contains("cannot reach a ready application"), "{failed}");

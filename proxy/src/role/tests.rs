@@ -99,9 +99,12 @@ pub(crate) async fn listener() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-/// An address without a listener.
-pub(crate) async fn closed_address() -> SocketAddr {
-    listener().await.1
+/// An address without a listener. The kernel gives its port to no other test, but the caller can bind it with `SO_REUSEADDR`.
+pub(crate) fn closed_address() -> SocketAddr {
+    let reservation = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    reservation.set_reuseaddr(true).unwrap();
+    reservation.bind(SocketAddr::new(LOCALHOST, 0)).unwrap();
+    reservation.local_addr().unwrap()
 }
 
 /// A cluster with its CA.

@@ -732,7 +732,7 @@ mod tests {
 
     #[tokio::test]
     async fn stream_waits_briefly_for_a_session_that_is_being_opened() {
-        let certificate = ProxyChain::to(closed_address().await).await.client.context.identity.certified();
+        let certificate = ProxyChain::to(closed_address()).await.client.context.identity.certified();
         let (pool_key, rules) = (
             PoolKey { origin: None, certificate },
             PoolRules { max_age: crate::session::MAX_SESSION_AGE, endpoints: None, slot: None },

@@ -163,7 +163,7 @@ mod tests {
 
     #[tokio::test]
     async fn captured_test_connection_passes_and_others_are_ignored() {
-        let (capture_test, from) = (Arc::new(CaptureTest::default()), closed_address().await.port());
+        let (capture_test, from) = (Arc::new(CaptureTest::default()), listener().await.1.port());
         let (captured, service) = listener().await;
         let accepting = Arc::clone(&capture_test);
         let accepted = tokio::spawn(async move {
@@ -183,7 +183,7 @@ mod tests {
     #[tokio::test]
     async fn uncaptured_test_connection_does_not_pass() {
         let (capture_test, from) =
-            (CaptureTest::default(), NonZeroU16::new(closed_address().await.port()).unwrap());
-        assert_eq!(capture_test.attempt(from, closed_address().await).await, Some(false));
+            (CaptureTest::default(), NonZeroU16::new(listener().await.1.port()).unwrap());
+        assert_eq!(capture_test.attempt(from, closed_address()).await, Some(false));
     }
 }

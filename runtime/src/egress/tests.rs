@@ -59,7 +59,10 @@ async fn error_names_an_unreachable_or_unresponsive_proxy() {
     let expected =
         format!("no connection to fed.invalid:7443 through the HTTP proxy http://{address} within 0.5 s");
     assert_eq!((silent.kind(), silent.to_string()), (io::ErrorKind::TimedOut, expected));
-    drop(listener);
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = closed.local_addr().unwrap().to_string();
+    let egress = Egress::always("proxy-url", &address).unwrap();
     let away = egress.connect(&target("fed.invalid"), None).await.unwrap_err().to_string();
     assert!(away.starts_with(&format!("cannot reach the HTTP proxy http://{address}: ")), "{away}");
 }

@@ -204,8 +204,9 @@ async fn servers_that_cannot_be_reached_are_all_named() {
 #[tokio::test]
 async fn the_next_address_is_tried() {
     let served = grpc_server(AcceptorLimits::default()).await;
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-    let addresses = vec![gone, served.addresses[0].clone()];
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let addresses = vec![closed.local_addr().unwrap().to_string(), served.addresses[0].clone()];
     let tls = served.client(Some(&served.federation.identity("agent/west")), &[ALPN_H2]);
     let mut channel = channel(&addresses, tls, &DialOptions::default()).unwrap();
     assert_eq!(header(&call(&mut channel, "/").await, "peer"), "spiffe://fed.example/agent/west");

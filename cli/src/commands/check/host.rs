@@ -226,7 +226,8 @@ mod tests {
         let found = groups(&[address], std::slice::from_ref(&target), false).await;
         assert_eq!(results(found), [CheckOutcome::Failed, CheckOutcome::Passed]);
         hangs_up.join().unwrap();
-        drop(taken);
+        // Closing is not enough while another test's child process has a copy of the descriptor.
+        rustix::net::shutdown(taken, rustix::net::Shutdown::Both).unwrap();
         assert_eq!(
             results(groups(&[address], &[target], false).await),
             [CheckOutcome::Passed, CheckOutcome::Failed]

@@ -127,7 +127,9 @@ mod tests {
             heard = answer(address, ProbeMode::Decisive) => heard,
         };
         assert!(matches!(heard, ProbeResponse::Responded(_)), "{heard:?}");
-        drop(listener);
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = closed.local_addr().unwrap();
         assert!(matches!(answer(address, ProbeMode::Decisive).await, ProbeResponse::Refused(_)));
     }
 

@@ -85,7 +85,7 @@ async fn tcp_probe_succeeds_while_port_listens() {
     let (_application, address) = listener().await;
     let probe = |port: u16| format!(r#"cart/startup={{"tcpSocket": {{"port": {port}}}}}"#);
     assert_eq!(probe_result(&probe(address.port())).await, ok());
-    let dead = closed_address().await;
+    let dead = closed_address();
     let (status, why) = probe_result(&probe(dead.port())).await;
     assert_eq!((status, why.starts_with(&format!("cannot connect to {dead}: "))), (503, true), "{why}");
 }

@@ -241,7 +241,7 @@ async fn chain_with_second_endpoint(application: SocketAddr) -> (ProxyChain, Tes
 
 #[tokio::test]
 async fn dead_application_behind_live_proxy_gets_no_traffic() {
-    let (chain, _) = chain_with_second_endpoint(closed_address().await).await;
+    let (chain, _) = chain_with_second_endpoint(closed_address()).await;
     for _ in 0..30 {
         assert_eq!(read_response(chain.entry).await.as_deref(), Ok("alive"));
     }
@@ -358,7 +358,7 @@ async fn gateway_does_not_terminate_for_caller_that_accepts_only_proxies() {
 
 #[tokio::test]
 async fn dead_application_fails_over_between_proxied_and_unproxied_endpoints() {
-    let (app, dead) = (greeting_app("alive").await, closed_address().await);
+    let (app, dead) = (greeting_app("alive").await, closed_address());
     let mut chain = ProxyChain::to(app).await;
     let mut other = TestProxy::new(&chain.west, "ns/shop/sa/cart");
     other.apply(vec![ConfigItem::Peer(chain.west.peer(true)), ConfigItem::Peer(chain.east.peer(false))]);
@@ -398,7 +398,7 @@ async fn an_endpoint_without_a_proxy_in_our_network_is_reached_through_its_gatew
 
 #[tokio::test]
 async fn probes_verify_gateway_identity() {
-    let mut chain = ProxyChain::to(closed_address().await).await;
+    let mut chain = ProxyChain::to(closed_address()).await;
     let (results, mut probed) = tokio::sync::mpsc::channel(4);
     let at = |address| PeerItem { probes: vec![gateway_address(address)], ..chain.west.peer(false) };
     let good = at(chain.gateway_address);
@@ -464,7 +464,7 @@ async fn peer_that_dies_after_handshake_is_retried_if_no_byte_was_read() {
 
 #[tokio::test]
 async fn idle_connection_is_small() {
-    let chain = ProxyChain::to(closed_address().await).await;
+    let chain = ProxyChain::to(closed_address()).await;
     let (listener, address) = listener().await;
     let stream = TcpStream::connect(address).await.unwrap();
     let (other, from) = listener.accept().await.unwrap();

@@ -32,7 +32,7 @@ async fn both_ends_count_a_connection_and_the_gateway_between_them_does_not() {
 
 #[tokio::test]
 async fn dead_application_is_reported_by_its_proxy_and_as_far_end_by_caller() {
-    let app = closed_address().await;
+    let app = closed_address();
     let chain = ProxyChain::to(app).await;
     assert!(read_response(chain.entry).await.is_err());
     let (west, address) = (Some(name("west")), chain.gateway_address.to_string());
@@ -56,7 +56,7 @@ async fn unreachable_gateway_and_unauthorized_caller_are_reported() {
     assert_eq!(reported_failures(&chain.server)[0].1, CallFailureReason::NotAllowed);
     assert_eq!(reported_failures(&chain.client)[0].1, CallFailureReason::PeerRefused);
 
-    let (gone, accepted) = (closed_address().await, [chain.west.id("ns/shop/sa/cart")]);
+    let (gone, accepted) = (closed_address(), [chain.west.id("ns/shop/sa/cart")]);
     chain.client.apply(vec![outbound(vec![by_gateway("west", Tier::Remote, gone, &accepted)])]);
     assert!(read_response(chain.entry).await.is_err());
     let unreachable = (

@@ -121,7 +121,7 @@ fn via_gateway(chain: &ProxyChain, tier: Tier, gateway: SocketAddr, endpoints: u
 /// Builds a test proxy chain to pods `a`, `b`, ... that run these applications. In front of each sidecar is a `Freezer`, a
 /// relay that can stop responding.
 async fn pods(apps: &[SocketAddr], multiplex_mode: MultiplexMode) -> (ProxyChain, Vec<Freezer>) {
-    let mut chain = ProxyChain::to(closed_address().await).await;
+    let mut chain = ProxyChain::to(closed_address()).await;
     let (mut targets, mut freezers) = (Vec::new(), Vec::new());
     for (letter, app) in (b'a'..).zip(apps) {
         let freezer = Freezer::before(sidecar(&chain, letter, *app, multiplex_mode).await).await;

@@ -65,7 +65,7 @@ pub(super) fn assign_source(gateway: &TestProxy, to: Option<SourceWorkload>) {
 #[tokio::test]
 async fn pod_without_proxy_calls_under_its_delegated_identity() {
     let chain = ProxyChain::to(echo_at_end().await).await;
-    let at = closed_address().await;
+    let at = closed_address();
     let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     assert_round_trip(at).await;
     let out = &gateway.connections("outbound", 1).await[0];
@@ -83,7 +83,7 @@ async fn each_of_many_pods_without_a_proxy_keeps_a_session_of_its_own() {
     let app = greeting_app("hello").await;
     let mut chain = ProxyChain::to(app).await;
     chain.server.apply(vec![with_sessions(inbound(vec![target(ENDPOINT, None, app)], &["east"]))]);
-    let at = closed_address().await;
+    let at = closed_address();
     let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     let pods: Vec<IpAddr> = (10..10 + PODS).map(|last| Ipv4Addr::new(127, 0, 0, last).into()).collect();
     let upserts = pods.iter().map(|pod| (*pod, workload("web"))).collect();
@@ -106,7 +106,7 @@ async fn each_of_many_pods_without_a_proxy_keeps_a_session_of_its_own() {
 #[tokio::test]
 async fn gateway_port_of_one_endpoint_never_fails_over() {
     let chain = ProxyChain::to(greeting_app("hello").await).await;
-    let (there, gone) = (closed_address().await, closed_address().await);
+    let (there, gone) = (closed_address(), closed_address());
     let import = with_gateway_port(cart(&chain), there.port(), Some(ENDPOINT));
     let gateway = gateway(&chain, vec![with_gateway_port(import, gone.port(), Some(OTHER_ENDPOINT))]).await;
     assert_eq!(read_response(there).await.as_deref(), Ok("hello"));
@@ -119,7 +119,7 @@ async fn gateway_port_of_one_endpoint_never_fails_over() {
 #[tokio::test]
 async fn unknown_source_is_rejected_and_agent_port_check_is_ignored() {
     let chain = ProxyChain::to(greeting_app("hello").await).await;
-    let at = closed_address().await;
+    let at = closed_address();
     let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     assign_source(&gateway, None);
     assert_eq!(read_response(at).await.as_deref(), Ok(""));
@@ -139,7 +139,7 @@ async fn unknown_source_is_rejected_and_agent_port_check_is_ignored() {
 #[tokio::test]
 async fn new_pod_is_served_once_its_address_is_known() {
     let chain = ProxyChain::to(greeting_app("hello").await).await;
-    let at = closed_address().await;
+    let at = closed_address();
     let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     gateway.context.current.origins.apply(OriginsUpdate { watched: true, ..OriginsUpdate::default() }, true);
     let (response, ()) = tokio::join!(read_response(at), async {
@@ -156,7 +156,7 @@ async fn new_pod_is_served_once_its_address_is_known() {
 async fn a_connection_ends_when_its_address_belongs_to_another_workload() {
     let (listener, app) = listener().await;
     let chain = ProxyChain::to(app).await;
-    let at = closed_address().await;
+    let at = closed_address();
     let gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     let mut open = TcpStream::connect(at).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();
@@ -175,7 +175,7 @@ async fn a_connection_ends_when_its_address_belongs_to_another_workload() {
 async fn reassigned_gateway_port_routes_to_new_import_and_keeps_open_connections() {
     let (listener, app) = listener().await;
     let chain = ProxyChain::to(app).await;
-    let at = closed_address().await;
+    let at = closed_address();
     let mut gateway = gateway(&chain, vec![with_gateway_port(cart(&chain), at.port(), None)]).await;
     let mut open = TcpStream::connect(at).await.unwrap();
     let (mut server, _) = listener.accept().await.unwrap();

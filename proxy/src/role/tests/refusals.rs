@@ -13,7 +13,7 @@ async fn raw(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn garbage_and_unknown_names_get_an_alert() {
-    let chain = ProxyChain::to(closed_address().await).await;
+    let chain = ProxyChain::to(closed_address()).await;
     let alert = |code: u8| vec![21, 3, 3, 0, 2, 2, code];
     assert_eq!(raw(chain.gateway_address, b"GET / HTTP/1.1\r\n\r\n").await, alert(50));
     let sidecar = chain.server.sidecar().await;
@@ -303,7 +303,7 @@ async fn client_hello_times_out_after_five_seconds() {
 
 #[tokio::test]
 async fn unimported_service_is_refused_with_a_reason() {
-    let chain = ProxyChain::to(closed_address().await).await;
+    let chain = ProxyChain::to(closed_address()).await;
     let mut client = chain.client;
     client.change(Vec::new(), vec![ConfigKey::Outbound(service())]);
     assert!(read_response(chain.entry).await.is_err());
@@ -313,12 +313,12 @@ async fn unimported_service_is_refused_with_a_reason() {
 
 #[tokio::test]
 async fn every_candidate_is_named_when_none_answers() {
-    let chain = ProxyChain::to(closed_address().await).await;
+    let chain = ProxyChain::to(closed_address()).await;
     let mut client = chain.client;
     let id = chain.west.id("ns/shop/sa/cart");
     client.apply(vec![outbound(vec![
-        direct("west", Tier::Remote, ENDPOINT, closed_address().await, Some(id)),
-        direct("edge", Tier::Remote, OTHER_ENDPOINT, closed_address().await, None),
+        direct("west", Tier::Remote, ENDPOINT, closed_address(), Some(id)),
+        direct("edge", Tier::Remote, OTHER_ENDPOINT, closed_address(), None),
     ])]);
     assert!(read_response(chain.entry).await.is_err());
     let reason = client.connections("outbound", 1).await[0]["reason"].as_str().unwrap().to_owned();

@@ -480,11 +480,3 @@ async fn read_body(body: &mut RecvStream) -> Result<(Vec<u8>, Option<HeaderMap>)
     let trailers = within("trailers", body.trailers()).await?;
     Ok((received, trailers))
 }
-
-/// An address that refuses connections. The socket keeps other tests from binding it.
-fn refusing_address() -> (tokio::net::TcpSocket, SocketAddr) {
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind(SocketAddr::new(LOCALHOST, 0)).unwrap();
-    let address = socket.local_addr().unwrap();
-    (socket, address)
-}

@@ -286,7 +286,7 @@ async fn connections_beyond_pool_capacity_are_dedicated() {
 
 #[tokio::test]
 async fn a_caller_opens_another_session_where_the_called_proxy_takes_fewer_streams() {
-    let mut chain = chain(closed_address().await).await;
+    let mut chain = chain(closed_address()).await;
     let (listener, at) = listener().await;
     let own = &chain.server.context.identity;
     let config = sealane_trust::tls::server_config(own, ClientAuth::None, &[tls::ALPN_SESSION]);

@@ -224,7 +224,7 @@ async fn client_gets_the_errors_if_all_pods_fail() {
 /// Case 36: a POST that reached no application goes to another endpoint.
 #[tokio::test]
 async fn undelivered_request_goes_to_another_endpoint() {
-    let (_socket, stopped) = refusing_address();
+    let stopped = closed_address();
     for mode in MODES {
         for (version, topology) in SETUPS {
             let mesh = TestMesh::new(&[stopped, HEALTHY.start(version, 1).await], topology, mode).await;

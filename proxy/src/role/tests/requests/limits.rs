@@ -181,7 +181,7 @@ async fn service_without_endpoints_is_unavailable() {
 /// Case 33: an application that refuses connections gives 503, or UNAVAILABLE.
 #[tokio::test]
 async fn stopped_application_is_unavailable() {
-    let (_socket, app) = refusing_address();
+    let app = closed_address();
     join_all(MODES.map(|mode| async move {
         let mesh = TestMesh::with_mode(app, mode).await;
         expect_error_in_all_protocols(&mesh, 503, "14", "destination_unavailable").await;
@@ -191,7 +191,7 @@ async fn stopped_application_is_unavailable() {
 
 #[tokio::test]
 async fn error_explains_stopped_applications_once() {
-    let (_socket, app) = refusing_address();
+    let app = closed_address();
     let mesh = TestMesh::new(&[app; 3], Topology::Direct, MultiplexMode::Dedicated).await;
     let mut client = mesh.send(GET).await;
     let head = within("a response", client.read_head()).await.unwrap();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 async fn behind_gateways(version: HttpVersion, behaviors: &[Behavior], by_request: bool) -> TestMesh {
     let mut mesh = start_mesh(version, Topology::Gateway, behaviors).await;
     let ConfigItem::Outbound(item) = outbound(mesh.candidates()) else { panic!("an import") };
-    mesh.chain.entry = closed_address().await;
+    mesh.chain.entry = closed_address();
     let import = ConfigItem::Outbound(OutboundItem { by_request, ..item });
     let import = with_gateway_port(import, mesh.chain.entry.port(), None);
     mesh.chain.client = gateway(&mesh.chain, vec![import]).await;

@@ -127,7 +127,7 @@ async fn clusters_get_requests_by_priority_weight_and_health() {
 
 #[tokio::test]
 async fn preferred_cluster_that_refuses_fails_no_request() {
-    let (_socket, refusing) = refusing_address();
+    let refusing = closed_address();
     let (mut mesh, candidates, _pod) = two_clusters(named_app("east").await, refusing).await;
     mesh.set_import(candidates, routing(&[policy("clusters: [{name: west}]")], &[]));
     assert_eq!(mesh.connect().await.count(GET, 20).await, [("east".to_owned(), 20)].into());
