@@ -4,10 +4,9 @@
 //! counted for the agent. Rules with methods or paths, and rate limits, apply to each request.
 
 pub(crate) mod audit;
+pub(crate) mod mtls;
 pub(crate) mod peer;
-pub(crate) mod policy;
 pub(crate) mod rate_limit;
-pub(crate) mod request;
 
 use peer::PeerCluster;
 use sealane_core::identity::SpiffeId;

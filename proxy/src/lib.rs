@@ -16,7 +16,6 @@ mod inbound;
 mod io;
 mod listen;
 mod outbound;
-pub mod preview;
 mod role;
 mod session;
 mod supervisor;

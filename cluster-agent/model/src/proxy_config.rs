@@ -20,7 +20,6 @@ pub use status::{OutdatedProxies, ProxyStatus};
 use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster};
 use crate::foreign::ForeignConfig;
 use crate::gateway_ports::GatewayPortMap;
-use crate::index::policy::PolicyRules;
 use crate::index::service::AFFINITY_TIMEOUT_RANGE_S;
 use crate::label_syntax::is_protocol;
 use crate::lanes::LaneVerdicts;
@@ -35,6 +34,7 @@ use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey, TrustDomain};
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, ViewItem, ViewKey};
+use sealane_route::access::AccessTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -148,7 +148,7 @@ pub struct InboundTarget {
     /// The SPIFFE ID of the endpoint's workload.
     pub spiffe_id: Option<sealane_core::identity::SpiffeId>,
     /// The access policies that apply.
-    pub access: Vec<Arc<PolicyRules>>,
+    pub access: AccessTable,
 }
 
 /// A cluster that proxies verify or probe.

@@ -5,12 +5,12 @@
 //! something changes.
 
 use sealane_agent_model::catalog::{ExportShard, LocalCatalog};
-use sealane_agent_model::index::policy::{AccessPolicyMode, RuleOverlap};
 use sealane_agent_model::index::{ClusterIndex, IndexedPolicy};
 use sealane_agent_model::proxy_config::{OutdatedProxies, ProxyStatus};
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::name::ServiceKey;
 use sealane_core::time::Millis;
+use sealane_route::access::{PolicyMode, RuleOverlap};
 use sealane_runtime::watch_ext;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -175,7 +175,7 @@ fn lines(index: &ClusterIndex, catalog: &LocalCatalog, calls: &RecentDenials) ->
 /// The policies and denied callers of one service.
 struct ServiceAccessSummary<'a> {
     /// The AccessPolicies that apply to any of the service's endpoints, by `namespace/name`.
-    applying: BTreeMap<&'a str, &'a IndexedPolicy>,
+    applying: BTreeMap<String, &'a IndexedPolicy>,
     callers: DeniedCallerMap,
     /// The pods with an enforced rule with methods or paths, whose proxy is too old for it.
     outdated: BTreeSet<String>,
@@ -191,10 +191,10 @@ impl<'a> ServiceAccessSummary<'a> {
             let facts = pod.and_then(|pod| index.pods.get(pod));
             let has_sidecar = backend.endpoint.inbound_port.is_some();
             let outdated_pod = pod.filter(|pod| calls.outdated.serve(pod, has_sidecar));
-            for (_, policy) in index.policies_of(namespace, facts) {
-                applying.insert(policy.access.name.as_str(), policy);
-                let is_enforced = policy.access.mode == AccessPolicyMode::Enforce;
-                let refusing = outdated_pod.filter(|_| is_enforced && policy.access.has_http_rules());
+            for (key, policy) in index.policies_of(namespace, facts) {
+                applying.insert(key, policy);
+                let is_enforced = policy.mode() == Some(PolicyMode::Enforce);
+                let refusing = outdated_pod.filter(|_| is_enforced && policy.has_http_rules());
                 outdated.extend(refusing.map(ToString::to_string));
             }
             if calls.pods.is_empty() {
@@ -205,6 +205,8 @@ impl<'a> ServiceAccessSummary<'a> {
                 callers.entry(caller.clone()).or_default().extend(policies.iter().cloned());
             }
         }
+        let applying: BTreeMap<_, _> =
+            applying.into_iter().map(|(key, policy)| (key.to_string(), policy)).collect();
         // Drop reported denials by AccessPolicies that do not exist or no longer apply to this service.
         callers.retain(|_, policies| {
             policies.retain(|policy| applying.contains_key(policy.as_str()));
@@ -216,7 +218,7 @@ impl<'a> ServiceAccessSummary<'a> {
     /// The lines for the callers that were denied, or would be.
     fn callers(&self) -> Vec<String> {
         let has_http_rules =
-            |name: &String| self.applying.get(name.as_str()).is_some_and(|p| p.access.has_http_rules());
+            |name: &String| self.applying.get(name.as_str()).is_some_and(|p| p.has_http_rules());
         let describe = |entry: (&DeniedCaller, &BTreeSet<String>)| match entry.1.iter().any(has_http_rules) {
             true => describe_requests(entry),
             false => describe_caller(entry),
@@ -239,7 +241,7 @@ impl<'a> ServiceAccessSummary<'a> {
     fn policies(&self) -> Vec<String> {
         let all: TruncatedList =
             self.applying.iter().map(|(name, policy)| format!("{name}{}", policy_suffix(policy))).collect();
-        let rules = || self.applying.values().map(|policy| &*policy.access);
+        let rules = || self.applying.values().filter_map(|policy| policy.access.as_deref());
         let overlap = rules().filter(|rules| rules.has_http_rules()).find_map(|own| match own.overlap(rules()) {
             RuleOverlap::Found { rule, other_policy, other_rule } => Some(format!(
                 "spec.rules[{rule}] of {} does not limit callers that also match spec.rules[{other_rule}] of {other_policy}",
@@ -279,12 +281,12 @@ fn describe_caller((caller, policies): (&DeniedCaller, &BTreeSet<String>)) -> St
 
 /// A remark to show after a policy's name, such as "(audit mode)".
 fn policy_suffix(policy: &IndexedPolicy) -> &'static str {
-    match (policy.errors.is_empty(), policy.access.rules.is_empty(), policy.mtls) {
+    match (policy.errors.is_empty(), policy.mode(), policy.mtls) {
         (false, ..) => " (invalid, so it admits nobody)",
-        (true, true, None) => " (no rules, so it denies no caller)",
-        (true, true, Some(_)) => " (only for plaintext callers)",
-        (true, false, _) if policy.access.mode == AccessPolicyMode::Audit => " (audit mode)",
-        (true, false, _) => "",
+        (true, None, None) => " (no rules, so it denies no caller)",
+        (true, None, Some(_)) => " (only for plaintext callers)",
+        (true, Some(PolicyMode::Audit), _) => " (audit mode)",
+        (true, Some(PolicyMode::Enforce), _) => "",
     }
 }
 

@@ -1,7 +1,9 @@
 //! A peer cluster, with its trust domain and trust bundle.
 
+use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::name::{ClusterName, TrustDomain};
+use sealane_route::access::CallerIdentity;
 use tokio_util::sync::CancellationToken;
 
 /// A cluster or a foreign mesh that this proxy calls, is called by, or probes.
@@ -27,4 +29,11 @@ pub(crate) struct PeerCluster {
     pub(crate) probes: Vec<GatewayAddress>,
     /// Cancelled when the cluster is removed, which terminates its connections.
     pub(crate) removed: CancellationToken,
+}
+
+impl PeerCluster {
+    /// The caller that has this verified identity of the peer's trust domain.
+    pub(crate) fn caller(&self, id: &SpiffeId) -> CallerIdentity {
+        if self.is_foreign { CallerIdentity::foreign(id) } else { CallerIdentity::new(id, &self.name) }
+    }
 }

@@ -8,8 +8,8 @@ mod routing;
 
 use super::items::local::{LocalItem, MeshItem};
 use super::items::{ConfigDelta, ConfigItem, ConfigKey, InboundItem, OutboundItem, PeerItem, TargetItem};
+use crate::authz::mtls::MtlsMode;
 use crate::authz::peer::PeerCluster;
-use crate::authz::policy::MtlsMode;
 use crate::authz::{CallerFilter, PeersByDomain};
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::snapshot::local::{LocalDestination, MeshConfig};

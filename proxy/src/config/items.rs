@@ -2,7 +2,7 @@
 
 pub(crate) mod local;
 
-use crate::authz::policy::{AccessPolicy, AccessRule, MtlsMode, PolicyMode};
+use crate::authz::mtls::MtlsMode;
 use crate::authz::rate_limit::RateLimit;
 use crate::config::snapshot::GatewayPortTarget;
 use crate::config::workload_index::{OriginsUpdate, SourceWorkload};
@@ -18,7 +18,7 @@ use sealane_core::view::Import;
 use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::{WireEnum, field};
-use sealane_route::access::PathPattern;
+use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PathPattern, PolicyMode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ pub(crate) struct TargetItem {
     /// Whether the endpoint accepts new connections.
     pub(crate) ready: bool,
     /// The access policies that apply to the endpoint.
-    pub(crate) access: Vec<Arc<AccessPolicy>>,
+    pub(crate) access: AccessTable,
     /// The rate limit of the endpoint's port.
     pub(crate) rate_limit: Option<Arc<RateLimit>>,
 }
@@ -377,6 +377,10 @@ fn policy(message: wire::AccessPolicy) -> Result<Arc<AccessPolicy>, InvalidMessa
         let wire::AccessRule { identities, clusters, namespaces, ports, methods, paths } = rule;
         let paths = paths.iter().map(|path| PathPattern::parse(path)).collect::<Result<_, _>>();
         let paths = paths.map_err(|error| InvalidMessage::new("access.rules.paths", error.to_string()))?;
+        let ports = ports
+            .into_iter()
+            .map(|port| field::port(port, "access.rules.ports"))
+            .collect::<Result<_, _>>()?;
         Ok(AccessRule { identities, clusters, namespaces, ports, methods, paths })
     };
     Ok(Arc::new(AccessPolicy {

@@ -9,8 +9,8 @@ pub(crate) mod local;
 pub(crate) mod request_balancer;
 pub(crate) mod routing;
 
+use crate::authz::mtls::MtlsMode;
 use crate::authz::peer::PeerCluster;
-use crate::authz::policy::{AccessPolicy, MtlsMode};
 use crate::authz::rate_limit::RateLimit;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::AppProtocol;
@@ -30,6 +30,7 @@ use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
+use sealane_route::access::AccessTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -307,7 +308,7 @@ pub(crate) struct Backend {
     /// Whether the backend accepts new connections.
     pub(crate) ready: bool,
     /// The access policies that apply to the backend.
-    pub(crate) access: Vec<Arc<AccessPolicy>>,
+    pub(crate) access: AccessTable,
     /// The rate limit of the backend's port.
     pub(crate) rate_limit: Option<Arc<RateLimit>>,
     /// The number of open connections from this proxy.

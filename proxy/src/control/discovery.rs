@@ -574,7 +574,7 @@ fn send(requests: &mpsc::Sender<wire::ProxyRequest>, kind: Request) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authz::policy::MtlsMode;
+    use crate::authz::mtls::MtlsMode;
 
     fn delta(index: u64, full: bool) -> wire::ProxyDelta {
         let revision = Some(Revision { generation: 1, index }.to_wire());

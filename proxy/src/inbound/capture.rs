@@ -9,7 +9,7 @@
 //! too, so a sidecar answers them at `--probe-port`, and a worker of the node proxy forwards those that its supervisor confirms.
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
-use crate::authz::policy::MtlsMode;
+use crate::authz::mtls::MtlsMode;
 use crate::context::ProxyContext;
 use crate::inbound::http::HttpHandler;
 use crate::io::linger::reset_on_drop;

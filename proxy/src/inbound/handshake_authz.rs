@@ -3,12 +3,12 @@
 //!
 //! Only connections to backends with policies need an authorizer. All others share their service's TLS configuration.
 
-use crate::authz::policy::{AccessDecision, CallerIdentity, evaluate};
 use crate::config::snapshot::Backend;
 use crate::tls::server::CallerVerifier;
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
+use sealane_route::access::{AccessDecision, CallerIdentity};
 use sealane_trust::tls::PeerPolicy;
 use sealane_trust::verify::{CertificateUsage, VerifiedSvid, VerifyError};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ pub(crate) struct BackendDecisions {
 
 impl BackendDecisions {
     fn of(backends: &[Arc<Backend>], caller: &CallerIdentity) -> Self {
-        let judgements = backends.iter().map(|backend| evaluate(&backend.access, caller, backend.app_port));
+        let judgements = backends.iter().map(|backend| backend.access.decide(caller, backend.app_port));
         BackendDecisions { caller: caller.identity().to_owned(), decisions: judgements.collect() }
     }
 
@@ -60,7 +60,7 @@ impl HandshakeAuthorizer {
     /// Whether at least one backend allows this verified identity.
     pub(crate) fn allows(&self, id: &SpiffeId) -> bool {
         let Some(cluster) = self.verifier.cluster_of(id) else { return false };
-        let caller = CallerIdentity::of_peer(id, cluster);
+        let caller = cluster.caller(id);
         self.decisions
             .get_or_init(|| BackendDecisions::of(&self.backends, &caller))
             .denying_policies()

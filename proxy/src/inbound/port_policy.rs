@@ -1,10 +1,9 @@
 //! Finds the access policies and the rate limit of an application's port: a pure function of the configuration.
 
-use crate::authz::policy::{AccessPolicy, PolicyMode};
 use crate::authz::rate_limit::RateLimit;
-use crate::authz::request::request_mode;
 use crate::config::snapshot::{Backend, ConfigSnapshot};
 use sealane_core::name::ServiceKey;
+use sealane_route::access::{AccessTable, PolicyMode};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -31,16 +30,16 @@ impl PolicyScope {
 }
 
 /// What applies to the requests to one port.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct PortPolicy<'a> {
     /// The policies that select the pod.
-    pub(super) access: &'a [Arc<AccessPolicy>],
+    pub(super) access: AccessTable,
     pub(super) rate_limit: Option<&'a Arc<RateLimit>>,
 }
 
 impl<'a> PortPolicy<'a> {
     pub(super) fn of(backend: &'a Backend) -> Self {
-        PortPolicy { access: &backend.access, rate_limit: backend.rate_limit.as_ref() }
+        PortPolicy { access: backend.access.clone(), rate_limit: backend.rate_limit.as_ref() }
     }
 
     /// Looks a port up; `None` if the configuration does not have it, which does not mean that its policies are gone.
@@ -62,7 +61,7 @@ impl<'a> PortPolicy<'a> {
                 .into_iter()
                 .flat_map(|port| port.ports.values().flatten());
             let rate_limit = backends.filter(has_port).find_map(|backend| backend.rate_limit.as_ref());
-            Some(PortPolicy { access: &mesh.access, rate_limit })
+            Some(PortPolicy { access: mesh.access.clone(), rate_limit })
         };
         match scope {
             PolicyScope::Local => local(),
@@ -87,11 +86,11 @@ impl<'a> PortPolicy<'a> {
 
     /// Whether the proxy must parse the requests to this port.
     pub(super) fn needs_http(&self, port: u16) -> bool {
-        self.rate_limit.is_some() || request_mode(self.access, port).is_some()
+        self.rate_limit.is_some() || self.access.request_mode(port).is_some()
     }
 
     /// Whether the proxy must also refuse what it cannot parse. An audit policy refuses nothing.
     pub(super) fn accepts_only_http(&self, port: u16) -> bool {
-        self.rate_limit.is_some() || request_mode(self.access, port) == Some(PolicyMode::Enforce)
+        self.rate_limit.is_some() || self.access.request_mode(port) == Some(PolicyMode::Enforce)
     }
 }

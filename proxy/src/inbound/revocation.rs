@@ -10,7 +10,7 @@ mod opaque;
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::imports;
-use crate::authz::policy::{AccessDecision, AccessPolicy, CallerIdentity, MtlsMode, evaluate};
+use crate::authz::mtls::MtlsMode;
 use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
 use crate::telemetry::connections::{
@@ -20,6 +20,7 @@ use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ServiceKey;
+use sealane_route::access::{AccessDecision, AccessTable};
 use sealane_runtime::aligned_timer;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,8 +104,8 @@ fn retire_sessions(context: &ProxyContext, before: &InboundServices, now: &Inbou
 }
 
 /// The policies for local calls.
-fn pod_policies(snapshot: &ConfigSnapshot) -> &[Arc<AccessPolicy>] {
-    snapshot.mesh.as_ref().map_or(&[], |mesh| &mesh.access)
+fn pod_policies(snapshot: &ConfigSnapshot) -> AccessTable {
+    snapshot.mesh.as_ref().map(|mesh| mesh.access.clone()).unwrap_or_default()
 }
 
 /// Terminates the connections that access policies deny.
@@ -145,9 +146,9 @@ fn denying_policies(
     }
     let (application, id) = (connection.application?, connection.peer.as_ref()?);
     let policies =
-        if connection.is_local { pod_policies(snapshot) } else { &guarded.get(&application)?.access };
-    let caller = CallerIdentity::of_peer(id, snapshot.peer_of(id)?);
-    match evaluate(policies, &caller, application.port()) {
+        if connection.is_local { &pod_policies(snapshot) } else { &guarded.get(&application)?.access };
+    let caller = snapshot.peer_of(id)?.caller(id);
+    match policies.decide(&caller, application.port()) {
         AccessDecision::Denied(policies) => Some(policies),
         AccessDecision::Allowed | AccessDecision::Audited(_) => None,
     }

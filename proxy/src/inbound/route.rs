@@ -163,7 +163,7 @@ mod tests {
             app_port: 8080,
             inbound_port: None,
             ready,
-            access: Vec::new(),
+            access: Default::default(),
             rate_limit: None,
             load: Arc::default(),
             health: Arc::default(),

@@ -273,7 +273,7 @@ pub(crate) fn target(endpoint: &str, inbound: Option<SocketAddr>, app: SocketAdd
         app_port: app.port(),
         inbound_port: inbound.map(|a| a.port()),
         ready: true,
-        access: Vec::new(),
+        access: Default::default(),
         rate_limit: None,
     }
 }

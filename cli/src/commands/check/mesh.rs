@@ -35,10 +35,10 @@ pub(super) async fn groups(
     mode: Option<CheckedMode>,
 ) -> Result<Vec<CheckGroup>> {
     let client = access.client().await.context("--mesh needs a Kubernetes cluster")?;
-    evaluate(&read::snapshot(&client, namespace, mode).await?)
+    Ok(evaluate(&read::snapshot(&client, namespace, mode).await?))
 }
 
-fn evaluate(cluster: &ClusterSnapshot) -> Result<Vec<CheckGroup>> {
+fn evaluate(cluster: &ClusterSnapshot) -> Vec<CheckGroup> {
     let group = |name, mut checks: Vec<CheckResult>, passed: &str| {
         if checks.is_empty() {
             checks.push(CheckResult::passed(passed));
@@ -54,7 +54,7 @@ fn evaluate(cluster: &ClusterSnapshot) -> Result<Vec<CheckGroup>> {
         group("pods", check_pods(cluster), "the namespace has no pods"),
         group(
             "access policies",
-            access::check(cluster)?,
+            access::check(cluster),
             "no AccessPolicy would refuse a workload of this cluster",
         ),
         group("network policies", network_policy::check(cluster), &no_conflict),
@@ -64,7 +64,7 @@ fn evaluate(cluster: &ClusterSnapshot) -> Result<Vec<CheckGroup>> {
             "no TCP port lacks a declared protocol",
         ),
     ]);
-    Ok(groups)
+    groups
 }
 
 fn check_webhook(webhook: Webhook) -> CheckResult {

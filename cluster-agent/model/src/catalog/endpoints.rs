@@ -1,13 +1,13 @@
 //! The endpoints of a service: its slices joined with pods and nodes.
 
 use super::{ExportDiagnostics, LocalCluster};
-use crate::index::policy::PolicyRules;
 use crate::index::{ClusterIndex, NodeInfo, PodInfo, SliceEndpoint, SliceInfo, SliceKey};
 use sealane_core::identity::SpiffeId;
 use sealane_core::intern::{ArcStr, share_if_equal};
 use sealane_core::model::endpoint::{Endpoint, Locality, is_host_local};
 use sealane_core::model::service::{ExportSpec, IpFamily, Protocol, ServiceType};
 use sealane_core::name::{EndpointId, NetworkName, PodKey, PortName, ServiceKey, TopologyName};
+use sealane_route::access::AccessTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct ExportBackend {
     /// The node name, if known. It is not published.
     pub node: Option<ArcStr>,
     /// The access policies that apply.
-    pub access: Vec<Arc<PolicyRules>>,
+    pub access: AccessTable,
 }
 
 /// Derives an endpoint ID by hashing `seed`, a string that identifies the endpoint's pod or address.

@@ -441,7 +441,7 @@ fn an_endpoint_has_the_policies_of_its_pod_as_they_are() {
     };
     let clusters = |cluster: &CatalogTestCluster| -> Vec<Vec<String>> {
         let backends = cluster.catalog.shards[&key()].backends.values();
-        backends.flat_map(|b| &b.access).map(|access| access.rules[0].clusters.clone()).collect()
+        backends.flat_map(|b| b.access.policies()).map(|access| access.rules[0].clusters.clone()).collect()
     };
     for name in ["west", "north"] {
         assert!(cluster.put(policy(serde_json::json!({ "rules": [{ "clusters": [name] }] }))));

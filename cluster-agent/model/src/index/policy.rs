@@ -3,18 +3,17 @@
 //! Invariant: an invalid policy admits no caller and rejects plaintext.
 
 mod header;
-mod overlap;
 mod raw;
 mod rule;
 mod selector;
 
 pub use header::header_errors;
-pub use overlap::RuleOverlap;
 pub use raw::AccessPolicyObject;
 pub use selector::{PodLabels, PodSelector};
 
 use super::{AffectedKeys, ClusterIndex, FieldError, PodInfo};
 use sealane_core::name::{Namespace, ServiceKey};
+use sealane_route::access::{AccessPolicy, AccessTable, PolicyMode};
 use std::fmt;
 use std::sync::Arc;
 
@@ -44,15 +43,6 @@ impl fmt::Display for PolicyKey {
     }
 }
 
-/// How a policy treats a caller that matches no rule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AccessPolicyMode {
-    /// Deny the caller.
-    Enforce,
-    /// Allow and report the caller.
-    Audit,
-}
-
 /// How plaintext callers are treated. Ordered from least to most strict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PodMtlsMode {
@@ -64,63 +54,13 @@ pub enum PodMtlsMode {
     Strict,
 }
 
-/// One rule of an AccessPolicy. A call matches if it matches one entry of each list; an empty list matches all.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct AllowRule {
-    /// The allowed callers' SPIFFE IDs, in which `*` matches any sequence of characters.
-    pub identities: Vec<String>,
-    /// The callers' clusters.
-    pub clusters: Vec<String>,
-    /// The callers' namespaces.
-    pub namespaces: Vec<String>,
-    /// Ports of the called pod.
-    pub ports: Vec<u16>,
-    /// The methods of HTTP requests.
-    pub methods: Vec<String>,
-    /// The paths of HTTP requests: exact, or a prefix that ends with `/*`.
-    pub paths: Vec<String>,
-}
-
-impl AllowRule {
-    /// The rule that matches no caller: the paths of real SPIFFE IDs begin with `ns/` or `sealane/gateway/`.
-    #[must_use]
-    pub fn deny_all() -> Self {
-        AllowRule { identities: vec!["spiffe://nobody/nobody".to_owned()], ..AllowRule::default() }
-    }
-
-    /// Whether the rule names methods or paths.
-    #[must_use]
-    pub fn is_http(&self) -> bool {
-        !self.methods.is_empty() || !self.paths.is_empty()
-    }
-}
-
-/// The part of a policy that is sent to proxies.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PolicyRules {
-    /// The policy's name, as `namespace/name`.
-    pub name: String,
-    /// How callers that match no rule are treated.
-    pub mode: AccessPolicyMode,
-    /// The rules that allow callers. Without rules, all callers are allowed.
-    pub rules: Vec<AllowRule>,
-}
-
-impl PolicyRules {
-    /// Whether a rule names methods or paths.
-    #[must_use]
-    pub fn has_http_rules(&self) -> bool {
-        self.rules.iter().any(AllowRule::is_http)
-    }
-}
-
 /// The fields of an AccessPolicy that the agent uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexedPolicy {
     /// Selects the pods that the policy applies to, in its namespace or in the whole cluster.
     pub selector: PodSelector,
-    /// The rules that allow callers of the selected pods.
-    pub access: Arc<PolicyRules>,
+    /// The rules that allow callers of the selected pods; `None` if the policy restricts no caller.
+    pub access: Option<Arc<AccessPolicy>>,
     /// The mTLS mode, if the policy sets one.
     pub mtls: Option<PodMtlsMode>,
     /// Validation errors, for the policy's author.
@@ -134,7 +74,19 @@ impl IndexedPolicy {
     /// looks the same.
     #[must_use]
     pub fn is_noop(&self) -> bool {
-        self.access.rules.is_empty() && self.mtls.is_none()
+        self.access.is_none() && self.mtls.is_none()
+    }
+
+    /// The mode of the policy's rules; `None` if it restricts no caller.
+    #[must_use]
+    pub fn mode(&self) -> Option<PolicyMode> {
+        self.access.as_ref().map(|access| access.mode)
+    }
+
+    /// Whether a rule names methods or paths.
+    #[must_use]
+    pub fn has_http_rules(&self) -> bool {
+        self.access.as_deref().is_some_and(AccessPolicy::has_http_rules)
     }
 
     /// The error for a policy field that had a value in `previous` and is now empty. An empty value is valid in a new
@@ -198,11 +150,11 @@ impl ClusterIndex {
         self.policies.range(first..).take_while(move |(key, _)| key.namespace == *namespace)
     }
 
-    /// The rules of each policy that restricts a pod's callers.
+    /// The policies that restrict a pod's callers.
     #[must_use]
-    pub fn access_to(&self, namespace: &Namespace, pod: Option<&PodInfo>) -> Vec<Arc<PolicyRules>> {
+    pub fn access_to(&self, namespace: &Namespace, pod: Option<&PodInfo>) -> AccessTable {
         let policies = self.policies_of(namespace, pod).into_iter();
-        policies.filter(|(_, p)| !p.access.rules.is_empty()).map(|(_, p)| p.access.clone()).collect()
+        policies.filter_map(|(_, policy)| policy.access.clone()).collect()
     }
 
     /// A pod's mTLS mode and the AccessPolicy that sets it. An invalid policy wins first, because its error may hide its

@@ -40,7 +40,7 @@ pub(super) fn config_of(
     });
     wire::MeshConfig {
         addresses: pod.ips.iter().map(|ip| field::address_bytes(*ip)).collect(),
-        access: index.access_to(&key.namespace, Some(pod)).iter().map(|rules| authz::policy(rules)).collect(),
+        access: authz::policies(&index.access_to(&key.namespace, Some(pod))),
         ports: ports.collect(),
         lookup_ranges: index.lookup_ranges().iter().map(ToString::to_string).collect(),
         refuse_unknown,

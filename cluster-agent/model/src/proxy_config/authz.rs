@@ -4,11 +4,12 @@
 //! importers, and so does a proxy that is too old for a rule with methods or paths. An audit-mode policy never denies a call, whatever the proxy supports.
 
 use super::{InboundService, InboundTarget};
-use crate::index::policy::{AccessPolicyMode, AllowRule, PodMtlsMode, PolicyRules};
+use crate::index::policy::PodMtlsMode;
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::convert::field;
+use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PolicyMode};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -19,20 +20,20 @@ const MAX_REPORTED_CALLERS: usize = 64;
 const MAX_REPORTED_NAME_LEN: usize = 640;
 
 /// The deduplicated AccessPolicies that apply to a service's backends, which refer to them by index.
-pub(super) struct ServicePolicyTable<'a>(Vec<&'a PolicyRules>);
+pub(super) struct ServicePolicyTable<'a>(Vec<&'a AccessPolicy>);
 
 impl<'a> ServicePolicyTable<'a> {
     pub(super) fn of(inbound: &'a InboundService) -> Self {
         let targets = inbound.ports.iter().flat_map(|port| &port.targets);
-        let all: BTreeSet<&PolicyRules> =
-            targets.flat_map(|target| &target.access).map(AsRef::as_ref).collect();
+        let all: BTreeSet<&AccessPolicy> =
+            targets.flat_map(|target| target.access.policies()).map(AsRef::as_ref).collect();
         ServicePolicyTable(all.into_iter().collect())
     }
 
     /// The indices, in the service's policy table, of the AccessPolicies that apply to the backend `target`.
     pub(super) fn indices(&self, target: &InboundTarget) -> Vec<u32> {
-        let position = |access: &PolicyRules| self.0.binary_search(&access).ok();
-        let positions = target.access.iter().filter_map(|access| position(access));
+        let position = |access: &AccessPolicy| self.0.binary_search(&access).ok();
+        let positions = target.access.policies().iter().filter_map(|access| position(access));
         positions.filter_map(|position| u32::try_from(position).ok()).collect()
     }
 
@@ -41,12 +42,15 @@ impl<'a> ServicePolicyTable<'a> {
     }
 }
 
-/// The wire form of a policy's rules.
-#[must_use]
-pub fn policy(access: &PolicyRules) -> wire::AccessPolicy {
+/// The wire form of a pod's policies.
+pub(crate) fn policies(access: &AccessTable) -> Vec<wire::AccessPolicy> {
+    access.policies().iter().map(|access| policy(access)).collect()
+}
+
+fn policy(access: &AccessPolicy) -> wire::AccessPolicy {
     let mode = match access.mode {
-        AccessPolicyMode::Enforce => wire::AccessMode::Enforce,
-        AccessPolicyMode::Audit => wire::AccessMode::Audit,
+        PolicyMode::Enforce => wire::AccessMode::Enforce,
+        PolicyMode::Audit => wire::AccessMode::Audit,
     };
     wire::AccessPolicy {
         name: access.name.clone(),
@@ -55,9 +59,10 @@ pub fn policy(access: &PolicyRules) -> wire::AccessPolicy {
     }
 }
 
-fn rule(rule: &AllowRule) -> wire::AccessRule {
-    let AllowRule { identities, clusters, namespaces, ports, methods, paths } = rule.clone();
+fn rule(rule: &AccessRule) -> wire::AccessRule {
+    let AccessRule { identities, clusters, namespaces, ports, methods, paths } = rule.clone();
     let ports = ports.into_iter().map(u32::from).collect();
+    let paths = paths.iter().map(ToString::to_string).collect();
     wire::AccessRule { identities, clusters, namespaces, ports, methods, paths }
 }
 
@@ -83,7 +88,7 @@ fn deny_all_if_http(policies: &mut [wire::AccessPolicy]) -> bool {
     let mut rules = policies.iter().filter(|policy| is_enforced(policy)).flat_map(|policy| &policy.rules);
     let has_http = rules.any(|rule| !rule.methods.is_empty() || !rule.paths.is_empty());
     for policy in policies.iter_mut().filter(|policy| has_http && is_enforced(policy)) {
-        policy.rules = vec![rule(&AllowRule::deny_all())];
+        policy.rules.clear();
     }
     has_http
 }
@@ -161,21 +166,21 @@ mod tests {
     use crate::proxy_config::testing::name;
     use std::sync::Arc;
 
-    fn access(name: &str, identities: &[&str]) -> Arc<PolicyRules> {
+    fn access(name: &str, identities: &[&str]) -> Arc<AccessPolicy> {
         let identities = identities.iter().map(|&identity| identity.to_owned()).collect();
-        let rules = vec![AllowRule { identities, ports: vec![8080], ..AllowRule::default() }];
-        Arc::new(PolicyRules { name: name.to_owned(), mode: AccessPolicyMode::Enforce, rules })
+        let rules = vec![AccessRule { identities, ports: vec![8080], ..AccessRule::default() }];
+        Arc::new(AccessPolicy { name: name.to_owned(), mode: PolicyMode::Enforce, rules })
     }
 
-    fn service(access: &[&[Arc<PolicyRules>]]) -> InboundService {
-        let target = |access: &&[Arc<PolicyRules>]| InboundTarget {
+    fn service(access: &[&[Arc<AccessPolicy>]]) -> InboundService {
+        let target = |access: &&[Arc<AccessPolicy>]| InboundTarget {
             endpoint: crate::catalog::endpoint_id("a"),
             address: "10.0.0.1".parse().unwrap(),
             app_port: 8080,
             inbound_port: None,
             ready: true,
             spiffe_id: None,
-            access: access.to_vec(),
+            access: access.iter().cloned().collect(),
         };
         let targets = access.iter().map(target).collect();
         let ports = vec![InboundPort { port: 80, name: name("http"), targets, is_http2: false }];
@@ -214,12 +219,9 @@ mod tests {
     #[test]
     fn proxy_without_policy_support_denies_all_where_enforced() {
         let tried = |name: &str| {
-            Arc::new(PolicyRules {
-                mode: AccessPolicyMode::Audit,
-                ..PolicyRules::clone(&access(name, &["*"]))
-            })
+            Arc::new(AccessPolicy { mode: PolicyMode::Audit, ..AccessPolicy::clone(&access(name, &["*"])) })
         };
-        let encode = |access: &[&[Arc<PolicyRules>]]| {
+        let encode = |access: &[&[Arc<AccessPolicy>]]| {
             let item =
                 super::super::wire::item(&super::super::ProxyConfigItem::Inbound(Arc::new(service(access))));
             let mut delta = wire::ProxyDelta { upserts: vec![item], ..Default::default() };
@@ -242,7 +244,7 @@ mod tests {
 
     #[test]
     fn proxy_without_request_policies_denies_all_where_an_http_rule_is_enforced() {
-        let delta = |policies: &[Arc<PolicyRules>], importers: &[&str]| {
+        let delta = |policies: &[Arc<AccessPolicy>], importers: &[&str]| {
             let importers = importers.iter().map(|importer| name(importer)).collect();
             let inbound = Arc::new(InboundService { importers, ..service(&[policies]) });
             let access = policies.iter().map(|rules| policy(rules)).collect();
@@ -252,19 +254,19 @@ mod tests {
                 ..Default::default()
             }
         };
-        let with =
-            |name: &str, mode, rule| Arc::new(PolicyRules { name: name.to_owned(), mode, rules: vec![rule] });
-        let http = || AllowRule { ports: vec![8080], paths: vec!["/a".to_owned()], ..AllowRule::default() };
+        let with = |name: &str, mode, rules| Arc::new(AccessPolicy { name: name.to_owned(), mode, rules });
+        let http = || {
+            vec![AccessRule { ports: vec![8080], methods: vec!["GET".to_owned()], ..AccessRule::default() }]
+        };
         let mut audited =
-            delta(&[access("shop/a", &["*"]), with("shop/b", AccessPolicyMode::Audit, http())], &["east"]);
+            delta(&[access("shop/a", &["*"]), with("shop/b", PolicyMode::Audit, http())], &["east"]);
         let before = audited.clone();
         without_http_rules(&mut audited);
         assert_eq!(audited, before);
         let mut enforced =
-            delta(&[access("shop/a", &["*"]), with("shop/b", AccessPolicyMode::Enforce, http())], &["east"]);
+            delta(&[access("shop/a", &["*"]), with("shop/b", PolicyMode::Enforce, http())], &["east"]);
         without_http_rules(&mut enforced);
-        let closed =
-            ["shop/a", "shop/b"].map(|name| with(name, AccessPolicyMode::Enforce, AllowRule::deny_all()));
+        let closed = ["shop/a", "shop/b"].map(|name| with(name, PolicyMode::Enforce, Vec::new()));
         assert_eq!(enforced, delta(&closed, &[]));
     }
 

@@ -123,7 +123,10 @@ pub fn shard(pods: &[&str]) -> ExportShard {
             network: None,
             stray: false,
         };
-        (endpoint.id.clone(), ExportBackend { endpoint, pod: Some(pod(p)), node: None, access: Vec::new() })
+        (
+            endpoint.id.clone(),
+            ExportBackend { endpoint, pod: Some(pod(p)), node: None, access: AccessTable::default() },
+        )
     };
     ExportShard {
         export: Export { spec: Ok(spec()), importers: None, created: Millis(0) },

@@ -11,7 +11,6 @@ use sealane_agent_identity::token_grant::TokenSubject;
 use sealane_agent_identity::workload::{
     IdentityService, PodAttestor, WorkloadTokenStore, write_workload_token,
 };
-use sealane_agent_model::index::policy::{AccessPolicyMode, PolicyRules};
 use sealane_agent_model::index::{
     IndexChange, IndexedObject, IndexedObjectKey, IndexedPolicy, NodeInfo, PodInfo, WorkloadIdentity,
 };
@@ -421,11 +420,9 @@ async fn sidecar_receives_its_zone_once_known() {
 async fn strict_mtls_persists_after_pod_deletion() {
     let mut agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
-    let access =
-        PolicyRules { name: "shop/strict".to_owned(), mode: AccessPolicyMode::Enforce, rules: vec![] };
     let policy = IndexedPolicy {
         selector: Default::default(),
-        access: Arc::new(access),
+        access: None,
         mtls: Some(PodMtlsMode::Strict),
         errors: vec![],
         generation: None,

@@ -1,7 +1,6 @@
 //! Parses the config items for calls inside the proxy's own cluster, and routes, which embed local Services.
 
 use super::policy;
-use crate::authz::policy::AccessPolicy;
 use crate::authz::rate_limit::RateLimit;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::service::{Port, Protocol, SessionAffinity};
@@ -10,6 +9,7 @@ use sealane_core::net::cidr::Cidr;
 use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::field;
+use sealane_route::access::AccessTable;
 use sealane_route::table::Routing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +21,7 @@ pub(crate) struct MeshItem {
     /// The pod's addresses. Local calls are forwarded only to them.
     pub(crate) addresses: Vec<IpAddr>,
     /// The access policies that select the pod.
-    pub(crate) access: Vec<Arc<AccessPolicy>>,
+    pub(crate) access: AccessTable,
     /// The Service that leads to each application port.
     pub(crate) ports: BTreeMap<u16, ServiceKey>,
     /// The rate limits, by application port.

@@ -4,9 +4,7 @@
 //! policies stay.
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
-use crate::authz::policy::{CallerIdentity, PolicyMode};
 use crate::authz::rate_limit::{LimitExceeded, RateLimiter};
-use crate::authz::request::RequestRules;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
@@ -15,6 +13,7 @@ use crate::telemetry::connections::ConnectionInfo;
 use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_http::{HeaderEdit, ProxyError, ProxyErrorKind, RequestPlan};
+use sealane_route::access::{CallerIdentity, PolicyMode, RequestRules};
 use sealane_route::matches::RouteRequest;
 use sealane_trust::clock;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -110,7 +109,7 @@ impl PolicyEnforcer {
 
     fn set_policy(&self, state: &mut EnforcerState, policy: PortPolicy<'_>) {
         let port = self.application.port();
-        state.rules = RequestRules::of(policy.access, self.caller.as_ref(), port);
+        state.rules = policy.access.request_rules(self.caller.as_ref(), port);
         state.accepts_only_http = policy.accepts_only_http(port);
         state.limiter = policy.rate_limit.map(|limit| {
             // A sidecar serves one pod, whose addresses share the limit. A gateway's own identity is no caller.

@@ -1,13 +1,12 @@
 //! Finds the opaque connections whose port has since got an access rule with methods or paths, or a rate limit. The proxy
 //! cannot begin to parse in the middle of a stream, so their callers must reconnect.
 
-use crate::authz::policy::{CallerIdentity, PolicyMode};
-use crate::authz::request::RequestRules;
 use crate::config::snapshot::{Backend, ConfigSnapshot};
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
 use crate::telemetry::connections::{OPAQUE_REVOKED, OpenConnection};
 use sealane_core::name::ServiceKey;
+use sealane_route::access::PolicyMode;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -33,9 +32,8 @@ pub(super) fn retire(context: &ProxyContext, snapshot: &ConfigSnapshot) -> Vec<O
         let policy = PortPolicy::find(snapshot, &scope, application);
         let Some(policy) = policy.filter(|policy| policy.needs_http(port)) else { continue };
         connection.session_goaway.iter().for_each(CancellationToken::cancel);
-        let caller =
-            connection.peer.as_ref().and_then(|id| Some(CallerIdentity::of_peer(id, snapshot.peer_of(id)?)));
-        let rules = RequestRules::of(policy.access, caller.as_ref(), port);
+        let caller = connection.peer.as_ref().and_then(|id| Some(snapshot.peer_of(id)?.caller(id)));
+        let rules = policy.access.request_rules(caller.as_ref(), port);
         if rules.is_some_and(|rules| rules.mode == PolicyMode::Enforce && !rules.allows_all()) {
             connection.revoked.revoke(OPAQUE_REVOKED);
         } else if policy.rate_limit.is_some() {

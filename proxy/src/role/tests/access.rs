@@ -1,15 +1,15 @@
 //! Access policies along the whole path: which callers are denied, where, and what is reported.
 
 use super::*;
-use crate::authz::policy::{AccessPolicy, AccessRule, PolicyMode};
 use crate::inbound::revocation;
 use crate::telemetry::connections::POLICY_REVOKED;
+use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
 
 /// Adds an access policy to a target, which allows only callers from `namespace`.
 fn with_policy(target: TargetItem, mode: PolicyMode, namespace: &str) -> TargetItem {
     let rules = vec![AccessRule { namespaces: vec![namespace.to_owned()], ..AccessRule::default() }];
     let policy = AccessPolicy { name: format!("shop/only-{namespace}"), mode, rules };
-    TargetItem { access: vec![Arc::new(policy)], ..target }
+    TargetItem { access: [policy].into_iter().collect(), ..target }
 }
 
 /// A proxy's audit report: caller, policy, whether the calls passed, and their count.

@@ -7,12 +7,12 @@ mod lookups;
 
 use super::*;
 use crate::app::admin::dump::ConfigDump;
-use crate::authz::policy::{AccessPolicy, AccessRule, PolicyMode};
 use crate::outbound::capture::handle_captured;
 use agent::{Caller, MockAgent};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::local_destination::Kind;
 use sealane_proto::convert::{Wire, field};
+use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PolicyMode};
 use std::io::ErrorKind;
 use tokio::time::{Instant, timeout};
 
@@ -72,11 +72,11 @@ impl Pod {
         let (inbound_port, spiffe_id) = (sidecar.port().into(), cluster.id(CART).to_string());
         let peer = wire::MeshedPeer { inbound_port, spiffe_id, direct_ports: Vec::new() };
         let mut pod = Pod { proxy, app, sidecar, peer };
-        pod.set_policies(Vec::new());
+        pod.set_policies(AccessTable::default());
         pod
     }
 
-    fn set_policies(&mut self, access: Vec<Arc<AccessPolicy>>) {
+    fn set_policies(&mut self, access: AccessTable) {
         let (addresses, ports) = (vec![LOCALHOST], [(self.app.port(), service())].into());
         self.proxy.set_mesh(Some(MeshItem { addresses, access, ports, ..MeshItem::default() }));
     }

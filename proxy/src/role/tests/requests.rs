@@ -1,13 +1,13 @@
 //! Black-box tests of HTTP handling, and their harness. "Case N" numbers a known way in which proxies break applications.
 
 use super::*;
-use crate::authz::policy::AccessPolicy;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use bytes::Bytes;
 use futures::future::join_all;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
+use sealane_route::access::{AccessPolicy, AccessTable};
 use std::io::ErrorKind;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::mpsc;
@@ -68,7 +68,7 @@ struct TestMesh {
     /// The indexes of the pods that are endpoints of the service.
     endpoints: Vec<usize>,
     app_protocol: Option<&'static str>,
-    access: Vec<Arc<AccessPolicy>>,
+    access: AccessTable,
 }
 
 impl TestMesh {
@@ -102,8 +102,15 @@ impl TestMesh {
             pods.push(TestPod { proxy, endpoint, inbound, app: *app });
         }
         let endpoints = (0..pods.len()).collect();
-        let mut mesh =
-            TestMesh { chain, pods, topology, mode, endpoints, app_protocol: None, access: Vec::new() };
+        let mut mesh = TestMesh {
+            chain,
+            pods,
+            topology,
+            mode,
+            endpoints,
+            app_protocol: None,
+            access: Default::default(),
+        };
         mesh.configure();
         mesh
     }

@@ -2,28 +2,26 @@
 
 use super::snapshot::{ClusterSnapshot, join};
 use crate::commands::check::report::CheckResult;
-use anyhow::Result;
-use sealane_agent_model::index::policy::{AccessPolicyMode, PodMtlsMode};
-use sealane_agent_model::proxy_config::authz;
+use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::truncated_list::TruncatedList;
 use sealane_core::identity::SpiffeId;
 use sealane_core::node_mode::NODE_PROXY;
-use sealane_proxy::preview::PodPolicies;
+use sealane_route::access::{AccessDecision, CallerIdentity, PolicyMode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The port to evaluate for a pod without known ports. Only a rule without `ports` matches it.
 const UNKNOWN_PORT: u16 = 0;
 
-pub(super) fn check(cluster: &ClusterSnapshot) -> Result<Vec<CheckResult>> {
-    Ok([refused_meshed_callers(cluster)?, refused_plaintext_callers(cluster)].concat())
+pub(super) fn check(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
+    [refused_meshed_callers(cluster), refused_plaintext_callers(cluster)].concat()
 }
 
-fn refused_meshed_callers(cluster: &ClusterSnapshot) -> Result<Vec<CheckResult>> {
+fn refused_meshed_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
     // The refused callers, by called workload, policies and ports.
     let mut refused: BTreeMap<(&str, String, Vec<u16>), BTreeSet<&str>> = BTreeMap::new();
     for (called, callers) in cluster.meshed_calls() {
-        let rules = cluster.index.access_to(&called.namespace, Some(&called.pod));
-        if rules.iter().all(|rules| rules.mode == AccessPolicyMode::Audit) {
+        let access = cluster.index.access_to(&called.namespace, Some(&called.pod));
+        if access.mode() != Some(PolicyMode::Enforce) {
             continue;
         }
         let (name, domain) = match &cluster.identity {
@@ -31,20 +29,19 @@ fn refused_meshed_callers(cluster: &ClusterSnapshot) -> Result<Vec<CheckResult>>
             Err(reason) => {
                 let found =
                     format!("cannot evaluate AccessPolicies without the cluster's identity: {reason}");
-                return Ok(vec![CheckResult::failed(
-                    found,
-                    "the agent publishes it: check that the agent runs",
-                )]);
+                return vec![CheckResult::failed(found, "the agent publishes it: check that the agent runs")];
             }
         };
-        let policies = PodPolicies::parse(rules.iter().map(|rules| authz::policy(rules)).collect())?;
         let ports = called.ports.keys().copied().chain(called.ports.is_empty().then_some(UNKNOWN_PORT));
         let ports: Vec<u16> = ports.filter(|port| called.is_meshed_port(*port)).collect();
         for caller in callers {
             let Some(account) = &caller.pod.account else { continue };
-            let id = SpiffeId::workload(domain, &caller.namespace, account);
-            let (ports, names): (Vec<u16>, Vec<Vec<String>>) =
-                ports.iter().filter_map(|port| Some((*port, policies.refusing(&id, name, *port)?))).unzip();
+            let identity = CallerIdentity::new(&SpiffeId::workload(domain, &caller.namespace, account), name);
+            let denial = |port: &u16| match access.decide(&identity, *port) {
+                AccessDecision::Denied(policies) => Some((*port, policies)),
+                AccessDecision::Allowed | AccessDecision::Audited(_) => None,
+            };
+            let (ports, names): (Vec<u16>, Vec<Vec<String>>) = ports.iter().filter_map(denial).unzip();
             if let Some(names) = names.first() {
                 refused.entry((&called.name, join(names), ports)).or_default().insert(&caller.name);
             }
@@ -57,7 +54,7 @@ fn refused_meshed_callers(cluster: &ClusterSnapshot) -> Result<Vec<CheckResult>>
             "add a rule for each workload that makes such calls. To find them, set mode: Audit first",
         )
     });
-    Ok(checks.collect())
+    checks.collect()
 }
 
 fn refused_plaintext_callers(cluster: &ClusterSnapshot) -> Vec<CheckResult> {

@@ -59,7 +59,7 @@ fn policy(namespace: &str, spec: Value) -> Value {
 
 #[track_caller]
 fn assert_group(cluster: &ClusterSnapshot, name: &str, expected: &[(CheckOutcome, &str)]) {
-    let group = evaluate(cluster).unwrap().into_iter().find(|group| group.name == name).unwrap();
+    let group = evaluate(cluster).into_iter().find(|group| group.name == name).unwrap();
     assert_eq!(group.checks.len(), expected.len(), "{group:#?}");
     for (check, (result, text)) in group.checks.iter().zip(expected) {
         assert!(check.result == *result && check.found.contains(text), "{text}: {check:#?}");

@@ -2,10 +2,11 @@
 
 use super::header::misplaced_labels;
 use super::rule::{MAX_LIST_ITEMS, NO_VALUE_ERROR, parse_rule};
-use super::{AccessPolicyMode, AllowRule, IndexedPolicy, PodMtlsMode, PodSelector, PolicyKey, PolicyRules};
+use super::{IndexedPolicy, PodMtlsMode, PodSelector, PolicyKey};
 use crate::index::last_applied::spec_with_nulls;
 use crate::index::{FieldError, FieldErrors, describe_parse_error, name_of, namespace_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use sealane_route::access::{AccessPolicy, AccessRule, PolicyMode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -48,8 +49,8 @@ impl IndexedPolicy {
         let misplaced = misplaced_labels(&meta, spec.fields.contains_key("mtls"));
         let mode = spec.take_enum(
             "mode",
-            [("Enforce", AccessPolicyMode::Enforce), ("Audit", AccessPolicyMode::Audit)],
-            AccessPolicyMode::Enforce,
+            [("Enforce", PolicyMode::Enforce), ("Audit", PolicyMode::Audit)],
+            PolicyMode::Enforce,
         );
         let mtls_modes = [
             ("Permissive", PodMtlsMode::Permissive),
@@ -60,14 +61,14 @@ impl IndexedPolicy {
         let mut rules = spec.rules();
         let found = [object.header_flaws, misplaced, spec.finish()].concat();
         if !found.is_empty() {
-            rules = vec![AllowRule::deny_all()];
+            rules = Some(Vec::new());
             mtls = Some(PodMtlsMode::Strict);
         }
         let access =
-            PolicyRules { name: key.to_string(), mode: mode.unwrap_or(AccessPolicyMode::Enforce), rules };
+            |rules| AccessPolicy { name: key.to_string(), mode: mode.unwrap_or(PolicyMode::Enforce), rules };
         let policy = IndexedPolicy {
             selector,
-            access: Arc::new(access),
+            access: rules.map(access).map(Arc::new),
             mtls,
             errors: found.iter().map(ToString::to_string).collect(),
             generation: meta.generation,
@@ -179,12 +180,12 @@ impl PolicySpecParser {
         Some(matched.map_or(strictest, |(_, value)| *value))
     }
 
-    fn rules(&mut self) -> Vec<AllowRule> {
-        let Some(written) = self.take::<Option<Vec<Value>>>("rules") else { return Vec::new() };
+    fn rules(&mut self) -> Option<Vec<AccessRule>> {
+        let written = self.take::<Option<Vec<Value>>>("rules")?;
         if written.is_empty() || written.len() > MAX_LIST_ITEMS {
             let reason = format!("has {} rules; it must have 1 to {MAX_LIST_ITEMS}", written.len());
             self.errors.push(FieldError::new("spec.rules", reason));
-            return Vec::new();
+            return None;
         }
         let mut rules = Vec::new();
         for (at, value) in written.into_iter().enumerate() {
@@ -193,7 +194,7 @@ impl PolicySpecParser {
                 Err(flaw) => self.errors.push(flaw),
             }
         }
-        rules
+        Some(rules)
     }
 
     /// Returns all errors in the AccessPolicy's spec. Unknown fields are errors too, since they may have been meant to

@@ -3,10 +3,9 @@
 //! A rule with methods or paths has all its fields inside `http`. A CRD that does not know `http` prunes it and leaves an
 //! empty rule, which every agent rejects. If the callers stood beside `http`, pruning would admit them for all requests.
 
-use super::AllowRule;
 use crate::index::{FieldError, describe_parse_error};
 use sealane_core::name::{ClusterName, Namespace};
-use sealane_route::access::{PathPattern, is_method};
+use sealane_route::access::{AccessRule, PathPattern, is_method};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -19,7 +18,7 @@ pub(super) const NO_VALUE_ERROR: &str = "has no value; set one, or remove the fi
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RawAllowRule {
+struct RawAccessRule {
     identities: Option<Vec<String>>,
     clusters: Option<Vec<String>>,
     namespaces: Option<Vec<String>>,
@@ -29,7 +28,7 @@ struct RawAllowRule {
 }
 
 /// Parses the rule at the field `path`.
-pub(super) fn parse_rule(path: &str, value: Value) -> Result<AllowRule, FieldError> {
+pub(super) fn parse_rule(path: &str, value: Value) -> Result<AccessRule, FieldError> {
     if let Some(http) = value.get("http") {
         let mut names = value.as_object().into_iter().flatten().map(|(name, _)| name);
         return match names.find(|name| *name != "http") {
@@ -42,7 +41,7 @@ pub(super) fn parse_rule(path: &str, value: Value) -> Result<AllowRule, FieldErr
         return Err(FieldError::new(format!("{path}.{name}"), reason));
     }
     let rule = parse_fields(path, value)?;
-    if rule == AllowRule::default() {
+    if rule == AccessRule::default() {
         let reason = "is empty; a rule for every caller is `identities: [\"*\"]`. If it had `http`, an older CRD \
                       has dropped that: upgrade the CRDs, and apply the policy again";
         return Err(FieldError::new(path, reason));
@@ -50,7 +49,7 @@ pub(super) fn parse_rule(path: &str, value: Value) -> Result<AllowRule, FieldErr
     Ok(rule)
 }
 
-fn parse_http_rule(path: &str, value: Value) -> Result<AllowRule, FieldError> {
+fn parse_http_rule(path: &str, value: Value) -> Result<AccessRule, FieldError> {
     let rule = parse_fields(path, value)?;
     if !rule.is_http() {
         return Err(FieldError::new(path, "needs methods or paths"));
@@ -62,7 +61,7 @@ fn parse_http_rule(path: &str, value: Value) -> Result<AllowRule, FieldError> {
     Ok(rule)
 }
 
-fn parse_fields(path: &str, value: Value) -> Result<AllowRule, FieldError> {
+fn parse_fields(path: &str, value: Value) -> Result<AccessRule, FieldError> {
     let field = |name: &str| format!("{path}.{name}");
     // Reject non-objects: serde would read a list as the struct's fields in order.
     let Some(fields) = value.as_object() else {
@@ -71,21 +70,27 @@ fn parse_fields(path: &str, value: Value) -> Result<AllowRule, FieldError> {
     if let Some((name, _)) = fields.iter().find(|(_, value)| value.is_null()) {
         return Err(FieldError::new(field(name), NO_VALUE_ERROR));
     }
-    let RawAllowRule { identities, clusters, namespaces, ports, methods, paths } =
+    let RawAccessRule { identities, clusters, namespaces, ports, methods, paths } =
         serde_json::from_value(value).map_err(|error| FieldError::new(path, describe_parse_error(&error)))?;
     let cluster = |name: &String| ClusterName::parse(name).err().map(|error| error.to_string());
     let namespace = |name: &String| Namespace::parse(name).err().map(|error| error.to_string());
     let port = |port: &u16| (*port == 0).then(|| "0 is not a port (1 to 65535)".to_owned());
     let method =
         |text: &String| (!is_method(text)).then(|| "must be a method in upper case, such as GET".to_owned());
-    let pattern = |text: &String| PathPattern::parse(text).err().map(|error| error.to_string());
-    Ok(AllowRule {
+    let pattern = |(at, text): (usize, String)| {
+        PathPattern::parse(&text).map_err(|error| FieldError::new(format!("{path}.paths[{at}]"), error))
+    };
+    Ok(AccessRule {
         identities: items(identities, &field("identities"), |text| identity_pattern_error(text))?,
         clusters: items(clusters, &field("clusters"), cluster)?,
         namespaces: items(namespaces, &field("namespaces"), namespace)?,
         ports: items(ports, &field("ports"), port)?,
         methods: items(methods, &field("methods"), method)?,
-        paths: items(paths, &field("paths"), pattern)?,
+        paths: items(paths, &field("paths"), |_| None)?
+            .into_iter()
+            .enumerate()
+            .map(pattern)
+            .collect::<Result<_, _>>()?,
     })
 }
 

@@ -2,6 +2,7 @@ use super::super::tests::{pod, services, slice};
 use super::*;
 use crate::index::{FieldError, FieldErrors, IndexChange, IndexedObject, IndexedObjectKey, PodRef, SliceKey};
 use sealane_core::name::PodKey;
+use sealane_route::access::{AccessRule, PathPattern, RuleOverlap};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -46,7 +47,7 @@ fn applying(index: &ClusterIndex, name: Option<&str>) -> Vec<String> {
     let namespace = Namespace::parse("shop").unwrap();
     let pod =
         name.map(|name| index.pods.get(&PodKey { namespace: namespace.clone(), name: name.into() }).unwrap());
-    index.access_to(&namespace, pod).iter().map(|access| access.name.clone()).collect()
+    index.access_to(&namespace, pod).policies().iter().map(|access| access.name.clone()).collect()
 }
 
 #[test]
@@ -57,17 +58,17 @@ fn a_policy_says_who_may_call() {
         "rules": [rule, { "namespaces": ["web"] }] });
     let (key, policy, field_errors) = reduce("shop/cart", spec);
     let rules = vec![
-        AllowRule {
+        AccessRule {
             identities: vec!["spiffe://east.fed/ns/shop/sa/*".to_owned()],
             clusters: vec!["east".to_owned()],
             ports: vec![8080],
-            ..AllowRule::default()
+            ..AccessRule::default()
         },
-        AllowRule { namespaces: vec!["web".to_owned()], ..AllowRule::default() },
+        AccessRule { namespaces: vec!["web".to_owned()], ..AccessRule::default() },
     ];
     let expected = IndexedPolicy {
         selector: serde_json::from_value(selecting("cart")).unwrap(),
-        access: Arc::new(PolicyRules { name: "shop/cart".to_owned(), mode: AccessPolicyMode::Audit, rules }),
+        access: Some(Arc::new(AccessPolicy { name: "shop/cart".to_owned(), mode: PolicyMode::Audit, rules })),
         mtls: Some(PodMtlsMode::Strict),
         errors: vec![],
         generation: Some(3),
@@ -83,9 +84,10 @@ fn http(fields: Value) -> Value {
 fn http_rule_names_methods_and_paths() {
     let fields = json!({ "namespaces": ["web"], "ports": [80], "methods": ["GET"], "paths": ["/public/*"] });
     let (_, policy, field_errors) = reduce("shop/cart", http(fields));
-    let [namespaces, methods, paths] = ["web", "GET", "/public/*"].map(|text| vec![text.to_owned()]);
-    let expected = AllowRule { namespaces, ports: vec![80], methods, paths, ..AllowRule::default() };
-    assert_eq!((&policy.access.rules, field_errors), (&vec![expected], vec![]));
+    let paths = vec![PathPattern::parse("/public/*").unwrap()];
+    let [namespaces, methods] = ["web", "GET"].map(|text| vec![text.to_owned()]);
+    let expected = AccessRule { namespaces, ports: vec![80], methods, paths, ..AccessRule::default() };
+    assert_eq!((&policy.access.unwrap().rules, field_errors), (&vec![expected], vec![]));
 }
 
 #[test]
@@ -136,9 +138,7 @@ fn invalid_policy_denies_all_and_reports_why() {
             field_errors[0].reason.ends_with("; until this is corrected the policy admits nobody"),
             "{field_errors:?}"
         );
-        let nobody =
-            AllowRule { identities: vec!["spiffe://nobody/nobody".to_owned()], ..AllowRule::default() };
-        assert_eq!((&policy.access.rules, policy.errors.len()), (&vec![nobody], 1), "{field}");
+        assert_eq!((&policy.access.unwrap().rules, policy.errors.len()), (&vec![], 1), "{field}");
         assert!(policy.selector.is_empty(), "{field}");
         assert_eq!(policy.mtls, Some(PodMtlsMode::Strict), "{field}");
     }
@@ -244,4 +244,46 @@ fn most_specific_policy_sets_mtls_mode() {
     }
     index.apply(put("shop/silent", json!({ "podSelector": selecting("cart") })));
     assert_eq!(said(&index), Some(("shop/cart".to_owned(), PodMtlsMode::Permissive)));
+}
+
+fn with_rules(name: &str, rules: &[Value]) -> AccessPolicy {
+    let rules = rules.iter().map(|rule| rule::parse_rule("rule", rule.clone()).unwrap()).collect();
+    AccessPolicy { name: name.to_owned(), mode: PolicyMode::Enforce, rules }
+}
+
+#[test]
+fn broader_rule_overlaps_if_it_may_match_the_same_caller_and_port() {
+    let http =
+        json!({"identities": ["*/ns/shop/sa/web"], "clusters": ["east"], "ports": [80], "methods": ["GET"]});
+    let narrow = with_rules("shop/narrow", &[json!({"ports": [9090]}), json!({"http": http})]);
+    let table = [
+        (json!({"identities": ["*"]}), true),
+        (json!({"ports": [80]}), true),
+        (json!({"namespaces": ["pay", "shop"]}), true),
+        (json!({"identities": ["spiffe://east.test/*"]}), true),
+        (json!({"identities": ["spiffe://east.test/ns/shop/sa/web"]}), true),
+        (json!({"http": {"ports": [80], "paths": ["/*"]}}), true),
+        (json!({"http": {"ports": [80], "paths": ["/a/*"]}}), false),
+        (json!({"ports": [81]}), false),
+        (json!({"clusters": ["west"]}), false),
+        (json!({"namespaces": ["pay"]}), false),
+        (json!({"identities": ["*/ns/pay/sa/*"]}), false),
+        (json!({"identities": ["*/sa/admin", "spiffe://east.test/ns/shop/sa/db"]}), false),
+    ];
+    for (rule, overlaps) in table {
+        let broad = with_rules("shop/broad", std::slice::from_ref(&rule));
+        let found = RuleOverlap::Found { rule: 1, other_policy: "shop/broad".to_owned(), other_rule: 0 };
+        let expected = if overlaps { found } else { RuleOverlap::None };
+        assert_eq!(narrow.overlap([&narrow, &broad]), expected, "{rule}");
+        let audit = AccessPolicy { mode: PolicyMode::Audit, ..broad };
+        assert_eq!(narrow.overlap([&audit]), RuleOverlap::None, "{rule}");
+    }
+}
+
+#[test]
+fn overlap_search_is_bounded() {
+    let names = |prefix: &str| (0..64).map(|n| format!("*/sa/{prefix}{n}")).collect::<Vec<_>>();
+    let http = json!({"http": {"identities": names("a"), "ports": [80], "methods": ["GET"]}});
+    let broad = with_rules("shop/broad", &vec![json!({"identities": names("b")}); 64]);
+    assert_eq!(with_rules("shop/narrow", &vec![http; 64]).overlap([&broad]), RuleOverlap::Unknown);
 }

@@ -1,10 +1,11 @@
 //! Computes the status conditions of each AccessPolicy. Pure.
 
 use sealane_agent_model::desired::{ConditionDraft, shorten};
-use sealane_agent_model::index::policy::{AccessPolicyMode, PodMtlsMode, RuleOverlap};
+use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::index::{ClusterIndex, IndexedPolicy, OPEN_PORTS, PolicyKey, SidecarBypass};
 use sealane_agent_model::proxy_config::{DeniedCalls, OutdatedProxies, ProxyStatus};
 use sealane_agent_model::truncated_list::TruncatedList;
+use sealane_route::access::{AccessPolicy, PolicyMode, RuleOverlap};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The type of the condition that lists denied callers.
@@ -74,9 +75,10 @@ pub(super) fn desired_statuses(
     let no_callers = DeniedCallers::default();
     let wanted = index.policies.iter().map(|(key, policy)| {
         let gaps = gaps.get(key).cloned().unwrap_or_default();
-        let callers = callers.get(&policy.access.name).unwrap_or(&no_callers);
+        let callers = callers.get(&key.to_string()).unwrap_or(&no_callers);
         let mut drafts = vec![accepted(policy), enforced(policy, &gaps), refused(callers)];
-        drafts.extend(policy.access.has_http_rules().then(|| shadowed(index, policy, &gaps)));
+        let with_http_rules = policy.access.as_deref().filter(|access| access.has_http_rules());
+        drafts.extend(with_http_rules.map(|access| shadowed(index, access, &gaps)));
         (key.clone(), DesiredPolicyStatus { generation: policy.generation, drafts })
     });
     wanted.collect()
@@ -102,7 +104,7 @@ fn gaps<'a>(
         for (policy_key, policy) in &policies {
             let gaps = all.entry(policy_key).or_default();
             gaps.selects_pods = true;
-            if policy.access.has_http_rules() {
+            if policy.has_http_rules() {
                 if is_new_set {
                     gaps.neighbours.extend(policies.iter().map(|(key, _)| PolicyKey::clone(key)));
                 }
@@ -140,21 +142,19 @@ fn accepted(policy: &IndexedPolicy) -> ConditionDraft {
 /// The `Enforced` condition: whether the policy applies to every caller of its pods.
 fn enforced(policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
     let mut why = Vec::new();
-    if policy.access.rules.is_empty() && policy.mtls.is_none() {
+    if policy.is_noop() {
         why.push(("NoRules", "it has neither rules nor mtls, so it denies no caller".to_owned()));
     } else if !gaps.selects_pods {
         why.push(("NoPods", "it selects no pod that is there now".to_owned()));
     }
-    if policy.access.mode == AccessPolicyMode::Audit && !policy.access.rules.is_empty() {
+    let is_audit = policy.mode() == Some(PolicyMode::Audit);
+    if is_audit {
         let message = "spec.mode is Audit: callers that match no rule are allowed and reported";
         why.push(("Audit", message.to_owned()));
     }
     why.extend(bypasses(gaps));
     if !gaps.outdated.is_empty() {
-        let effect = match policy.access.mode {
-            AccessPolicyMode::Enforce => "refuse every caller",
-            AccessPolicyMode::Audit => "report no request",
-        };
+        let effect = if is_audit { "report no request" } else { "refuse every caller" };
         let message = format!(
             "the sidecars or gateways of these pods are too old for methods and paths, and {effect}: {}. \
              Replace these proxies",
@@ -219,25 +219,24 @@ fn bypasses(gaps: &EnforcementGaps) -> Vec<(&'static str, String)> {
 }
 
 /// The `Shadowed` condition: whether a broader rule admits a caller that the policy limits to some methods or paths.
-fn shadowed(index: &ClusterIndex, policy: &IndexedPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
-    let neighbours = gaps.neighbours.iter().filter_map(|key| index.policies.get(key));
-    let others = neighbours.filter(|other| other.access.name != policy.access.name);
-    let (status, reason, message) =
-        match policy.access.overlap([policy].into_iter().chain(others).map(|p| &*p.access)) {
-            RuleOverlap::None => {
-                ("False", "NoBroaderRule", "no other rule admits its callers for all requests".to_owned())
-            }
-            RuleOverlap::Unknown => {
-                ("Unknown", "TooManyRules", "the policies of its pods are too large to compare".to_owned())
-            }
-            RuleOverlap::Found { rule, other_policy, other_rule } => {
-                let message = format!(
-                    "spec.rules[{other_rule}] of {other_policy} admits callers for all methods and paths. \
+fn shadowed(index: &ClusterIndex, policy: &AccessPolicy, gaps: &EnforcementGaps) -> ConditionDraft {
+    let neighbours = gaps.neighbours.iter().filter_map(|key| index.policies.get(key)?.access.as_deref());
+    let others = neighbours.filter(|other| other.name != policy.name);
+    let (status, reason, message) = match policy.overlap([policy].into_iter().chain(others)) {
+        RuleOverlap::None => {
+            ("False", "NoBroaderRule", "no other rule admits its callers for all requests".to_owned())
+        }
+        RuleOverlap::Unknown => {
+            ("Unknown", "TooManyRules", "the policies of its pods are too large to compare".to_owned())
+        }
+        RuleOverlap::Found { rule, other_policy, other_rule } => {
+            let message = format!(
+                "spec.rules[{other_rule}] of {other_policy} admits callers for all methods and paths. \
                  spec.rules[{rule}] does not limit a caller that matches both"
-                );
-                ("True", "BroaderRule", message)
-            }
-        };
+            );
+            ("True", "BroaderRule", message)
+        }
+    };
     ConditionDraft::new("Shadowed", status, reason, message)
 }
 

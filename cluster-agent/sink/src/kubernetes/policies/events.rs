@@ -127,8 +127,8 @@ fn due(
             .get(key)
             .is_none_or(|(at, before)| *before != draft.message && now - *at >= MIN_EVENT_INTERVAL)
     };
-    let denying = index.policies.iter().filter_map(|(key, policy)| {
-        let draft = conditions::refused(callers.get(&policy.access.name)?);
+    let denying = index.policies.keys().filter_map(|key| {
+        let draft = conditions::refused(callers.get(&key.to_string())?);
         is_due(key, &draft).then(|| (key.clone(), draft))
     });
     denying.collect()

@@ -7,7 +7,8 @@ use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};
 use proptest::test_runner::{Config, RngSeed};
 use sealane_agent_model::index::ClusterIndex;
-use sealane_agent_model::index::policy::{AccessPolicyMode, PodMtlsMode};
+use sealane_agent_model::index::policy::PodMtlsMode;
+use sealane_route::access::PolicyMode;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -125,8 +126,8 @@ impl PolicyManifestFixture {
             if self.index.mtls_of(&key.namespace, pod).is_none_or(|(_, mtls)| mtls != PodMtlsMode::Strict) {
                 admitted.insert((key.name.to_string(), None));
             }
-            let mut enforced = self.index.access_to(&key.namespace, Some(pod));
-            enforced.retain(|access| access.mode == AccessPolicyMode::Enforce);
+            let mut enforced = self.index.access_to(&key.namespace, Some(pod)).policies().to_vec();
+            enforced.retain(|access| access.mode == PolicyMode::Enforce);
             let fits =
                 |list: &[String], text: &str| list.is_empty() || list.iter().any(|item| glob(item, text));
             for caller @ (cluster, namespace, port) in callers() {

@@ -1,7 +1,7 @@
 //! The called side of local calls.
 
 use super::*;
-use crate::authz::policy::MtlsMode;
+use crate::authz::mtls::MtlsMode;
 use crate::config::snapshot::{ConfigSnapshot, tls_name};
 use crate::inbound::revocation::run_revocation;
 use crate::telemetry::connections::{MESH_REVOKED, POLICY_REVOKED};
@@ -10,9 +10,9 @@ use crate::tls::expected_peer::TlsTerminator;
 use sealane_core::net::sni::ServerName;
 
 /// A policy that allows only callers from `namespace`.
-fn only(namespace: &str, mode: PolicyMode) -> Vec<Arc<AccessPolicy>> {
+fn only(namespace: &str, mode: PolicyMode) -> AccessTable {
     let rules = vec![AccessRule { namespaces: vec![namespace.to_owned()], ..AccessRule::default() }];
-    vec![Arc::new(AccessPolicy { name: format!("shop/only-{namespace}"), mode, rules })]
+    AccessTable::from_iter([AccessPolicy { name: format!("shop/only-{namespace}"), mode, rules }])
 }
 
 /// Makes a local call on a dedicated connection, from a pod of `from` to a proxy of `to`.

@@ -1,7 +1,7 @@
 //! Limits, invalid messages and the proxy's own error responses.
 
 use super::*;
-use crate::authz::policy::{AccessRule, PolicyMode};
+use sealane_route::access::{AccessRule, PolicyMode};
 
 /// An HTTP/1 head with this start and `count` more headers.
 fn head_with_headers(start: &str, count: usize) -> String {
@@ -206,7 +206,7 @@ async fn denied_caller_gets_403() {
         let (mut mesh, mut app) = RawApp::meshed(mode).await;
         let rules = vec![AccessRule { namespaces: vec!["pay".to_owned()], ..AccessRule::default() }];
         let policy = AccessPolicy { name: "shop/only-pay".to_owned(), mode: PolicyMode::Enforce, rules };
-        mesh.access = vec![Arc::new(policy)];
+        mesh.access = AccessTable::from_iter([policy]);
         mesh.configure();
         expect_error_in_all_protocols(&mesh, 403, "7", "http_request_denied").await;
         app.assert_no_request();

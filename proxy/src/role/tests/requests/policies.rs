@@ -2,11 +2,10 @@
 
 use super::identity_header::connect_plaintext;
 use super::*;
-use crate::authz::policy::{AccessRule, PolicyMode};
 use crate::authz::rate_limit::RateLimit;
 use crate::inbound::revocation::run_revocation;
 use crate::telemetry::connections::OPAQUE_REVOKED;
-use sealane_route::access::PathPattern;
+use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
 
 const WEB: &str = "spiffe://east.test/ns/shop/sa/web";
 const PUBLIC: &str = "GET /public/a HTTP/1.1|Host: cart||";
@@ -18,15 +17,15 @@ const NOT_HTTP: &str = "\x16\x03\x01 no HTTP";
 fn rule(app: SocketAddr, methods: &[&str], path: &str) -> AccessRule {
     AccessRule {
         namespaces: vec!["shop".to_owned()],
-        ports: vec![app.port().into()],
+        ports: vec![app.port()],
         methods: methods.iter().map(|method| (*method).to_owned()).collect(),
         paths: vec![PathPattern::parse(path).unwrap()],
         ..AccessRule::default()
     }
 }
 
-fn policy(mode: PolicyMode, rules: Vec<AccessRule>) -> Vec<Arc<AccessPolicy>> {
-    vec![Arc::new(AccessPolicy { name: "shop/cart".to_owned(), mode, rules })]
+fn policy(mode: PolicyMode, rules: Vec<AccessRule>) -> AccessTable {
+    AccessTable::from_iter([AccessPolicy { name: "shop/cart".to_owned(), mode, rules }])
 }
 
 /// Allows only GET requests for `path`.
@@ -192,7 +191,7 @@ async fn change_applies_to_an_open_connection_and_a_removed_export_lifts_nothing
     allow(&mut mesh, PolicyMode::Enforce, "/public/*");
     let mut client = mesh.connect().await;
     assert_denied(&mut client, ADMIN).await;
-    mesh.access.clear();
+    mesh.access = AccessTable::default();
     mesh.configure();
     assert_allowed(&mut client, &mut app, ADMIN).await;
     allow(&mut mesh, PolicyMode::Enforce, "/admin");

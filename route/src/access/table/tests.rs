@@ -1,8 +1,17 @@
 use super::*;
+use crate::access::PathPattern;
+use crate::access::rule::{is_method, matches_identity};
+use PolicyMode::{Audit, Enforce};
 use proptest::prelude::*;
+use sealane_core::identity::SpiffeId;
+use sealane_core::name::ClusterName;
 
 fn policy(name: &str, mode: PolicyMode, rules: Vec<AccessRule>) -> Arc<AccessPolicy> {
     Arc::new(AccessPolicy { name: name.to_owned(), mode, rules })
+}
+
+fn table_of(policies: &[Arc<AccessPolicy>]) -> AccessTable {
+    policies.iter().cloned().collect()
 }
 
 fn subject(path: &str) -> CallerIdentity {
@@ -24,7 +33,6 @@ fn of_namespace(namespace: &str) -> AccessRule {
 
 #[test]
 fn one_enforced_match_allows_and_audit_policy_changes_nothing() {
-    use PolicyMode::{Audit, Enforce};
     let (shop, pay) = (|| vec![of_namespace("shop")], || vec![of_namespace("pay")]);
     let refused = |names: &[&str]| AccessDecision::Denied(texts(names));
     for (policies, expected) in [
@@ -41,7 +49,7 @@ fn one_enforced_match_allows_and_audit_policy_changes_nothing() {
         (vec![policy("a/no", Enforce, pay()), policy("a/try", Audit, shop())], refused(&["a/no"])),
         (vec![policy("a/yes", Enforce, shop()), policy("a/try", Audit, pay())], AccessDecision::Allowed),
     ] {
-        assert_eq!(evaluate(&policies, &web(), 8080), expected, "{policies:?}");
+        assert_eq!(table_of(&policies).decide(&web(), 8080), expected, "{policies:?}");
     }
 }
 
@@ -108,7 +116,7 @@ fn reference_match(pattern: &[u8], text: &[u8]) -> bool {
 
 fn rule() -> impl Strategy<Value = AccessRule> {
     let namespaces = proptest::sample::subsequence(vec!["shop", "pay"], 0..=2);
-    let ports = proptest::sample::subsequence(vec![80u32, 8080], 0..=2);
+    let ports = proptest::sample::subsequence(vec![80u16, 8080], 0..=2);
     (namespaces, ports).prop_map(|(namespaces, ports)| AccessRule {
         namespaces: texts(&namespaces),
         ports,
@@ -132,7 +140,7 @@ proptest! {
     #[test]
     fn audit_policy_never_changes_the_decision(policies in policies()) {
         let enforced: Vec<_> = policies.iter().filter(|p| p.mode == PolicyMode::Enforce).cloned().collect();
-        let is_refused = |policies: &[Arc<AccessPolicy>]| matches!(evaluate(policies, &web(), 8080), AccessDecision::Denied(_));
+        let is_refused = |policies: &[Arc<AccessPolicy>]| matches!(table_of(policies).decide(&web(), 8080), AccessDecision::Denied(_));
         prop_assert_eq!(is_refused(&policies), is_refused(&enforced));
     }
 
@@ -141,8 +149,8 @@ proptest! {
         prop_assume!(!policies.is_empty());
         let mut wider = policies.clone();
         Arc::make_mut(&mut wider[0]).rules.push(more);
-        if evaluate(&policies, &web(), 8080) == AccessDecision::Allowed {
-            prop_assert_eq!(evaluate(&wider, &web(), 8080), AccessDecision::Allowed);
+        if table_of(&policies).decide(&web(), 8080) == AccessDecision::Allowed {
+            prop_assert_eq!(table_of(&wider).decide(&web(), 8080), AccessDecision::Allowed);
         }
     }
 }
@@ -165,5 +173,69 @@ fn foreign_caller_matches_only_an_identity_with_its_domain() {
         identities("spiffe://legacy.*"),
     ] {
         assert!(!rule.allows(&caller, 80), "{rule:?}");
+    }
+}
+
+#[test]
+fn methods_are_upper_case() {
+    assert_eq!(
+        ["GET", "M-SEARCH", "get", "", "*", "GET "].map(is_method),
+        [true, true, false, false, false, false]
+    );
+}
+
+fn http_rule(namespaces: &[&str], methods: &[&str], paths: &[&str]) -> AccessRule {
+    let paths = paths.iter().map(|path| PathPattern::parse(path).unwrap()).collect();
+    AccessRule {
+        namespaces: texts(namespaces),
+        ports: vec![80],
+        methods: texts(methods),
+        paths,
+        ..AccessRule::default()
+    }
+}
+
+#[test]
+fn request_must_match_the_caller_the_method_and_the_path_of_one_rule() {
+    let rules = vec![
+        http_rule(&["web"], &["GET"], &["/a/*"]),
+        http_rule(&["web"], &["POST"], &["/b"]),
+        http_rule(&["admin"], &[], &[]),
+    ];
+    let policies = [
+        policy("shop/cart", Enforce, rules),
+        policy("shop/cart", Enforce, vec![http_rule(&[], &[], &["/health"])]),
+        policy("shop/cart", Audit, vec![http_rule(&[], &[], &[])]),
+    ];
+    let allowed = |namespace: Option<&str>| {
+        let id =
+            namespace.map(|name| SpiffeId::parse(&format!("spiffe://east.test/ns/{name}/sa/a")).unwrap());
+        let caller = id.map(|id| CallerIdentity::new(&id, &"east".parse().unwrap()));
+        let rules = table_of(&policies).request_rules(caller.as_ref(), 80).unwrap();
+        [("GET", "/a/1"), ("POST", "/b"), ("POST", "/a/1"), ("get", "/a/1"), ("PUT", "/health")]
+            .map(|(method, path)| rules.allows(method.as_bytes(), path.as_bytes()))
+    };
+    assert_eq!(allowed(Some("web")), [true, true, false, false, true]);
+    assert_eq!(allowed(Some("admin")), [true; 5]);
+    assert_eq!(allowed(Some("pay")), [false, false, false, false, true]);
+    assert_eq!(allowed(None), [false, false, false, false, true]);
+}
+
+#[test]
+fn only_named_ports_of_effective_policies_are_checked() {
+    let (http, tcp) = (|| vec![http_rule(&[], &["GET"], &[])], || vec![http_rule(&["web"], &[], &[])]);
+    let table = [
+        (vec![], None),
+        (vec![policy("shop/cart", Enforce, tcp())], None),
+        (vec![policy("shop/cart", Audit, http())], Some(Audit)),
+        (vec![policy("shop/cart", Audit, http()), policy("shop/cart", Enforce, tcp())], None),
+        (vec![policy("shop/cart", Audit, tcp()), policy("shop/cart", Enforce, http())], Some(Enforce)),
+    ];
+    for (policies, expected) in table {
+        assert_eq!(
+            [80, 81].map(|port| table_of(&policies).request_mode(port)),
+            [expected, None],
+            "{policies:?}"
+        );
     }
 }

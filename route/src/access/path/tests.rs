@@ -2,7 +2,7 @@ use super::*;
 use proptest::prelude::*;
 
 fn allows(pattern: &str, path: &str) -> bool {
-    PathPattern::parse(pattern).unwrap().matches(&RequestPath::new(path.as_bytes()))
+    PathPattern::parse(pattern).unwrap().surely_matches(&RequestPath::new(path.as_bytes()))
 }
 
 /// Case 43.
@@ -82,12 +82,28 @@ fn ambiguous_patterns_are_rejected() {
     }
 }
 
+fn may_match(pattern: &str, path: &str) -> bool {
+    PathPattern::parse(pattern).unwrap().may_match(&RequestPath::new(path.as_bytes()))
+}
+
 #[test]
-fn methods_are_upper_case() {
-    assert_eq!(
-        ["GET", "M-SEARCH", "get", "", "*", "GET "].map(is_method),
-        [true, true, false, false, false, false]
-    );
+fn path_may_match_under_any_reading_but_not_under_none() {
+    for path in [
+        "/admin",
+        "/Admin/",
+        "//admin",
+        "/%61dmin",
+        "/a/../admin",
+        "/./admin;v=1",
+        "/admin.",
+        "/admin%00.css",
+    ] {
+        assert!(may_match("/admin", path) && may_match("/admin/*", path), "{path}");
+    }
+    assert!(may_match("/admin/*", "/admin\\users") && !may_match("/admin", "/admin/users"));
+    for path in ["/", "/administrator", "/public/admin", "/public/admin;v=1", "/a/../b"] {
+        assert!(!may_match("/admin", path) && !may_match("/admin/*", path), "{path}");
+    }
 }
 
 /// One step that some server applies to a path.
@@ -130,6 +146,18 @@ proptest! {
         if allows("/public/*", &path) {
             let reading = steps.into_iter().chain([8]).fold(path, |path, step| apply_step(&path, step));
             prop_assert!(format!("{reading}/").starts_with("/public/"), "{reading}");
+        }
+    }
+
+    #[test]
+    fn path_may_match_each_of_its_readings(
+        path in r"/(a|b|/|/|\.|\.\.|%2e|%252e|%2F|\\|%5c|;|%3b|%20|%3f|#){0,8}",
+        steps in prop::collection::vec(0..10_u8, 0..8),
+    ) {
+        let reading = steps.into_iter().fold(path.clone(), |path, step| apply_step(&path, step));
+        if PathPattern::parse(&reading).is_ok() {
+            let prefix = format!("{}/*", reading.rsplit_once('/').unwrap().0);
+            prop_assert!(may_match(&reading, &path) && may_match(&prefix, &path), "{reading}");
         }
     }
 

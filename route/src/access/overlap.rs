@@ -1,10 +1,11 @@
 //! Finds a rule that admits a caller for all requests, although another rule limits that caller to some methods or paths.
-//! Rules combine by OR, so the limit then has no effect for that caller. Pure.
+//! Rules combine by OR, so the limit then has no effect for that caller.
 
-use super::{AllowRule, PolicyRules};
-use sealane_route::access::matches_identity;
+use super::path::PathPattern;
+use super::rule::{AccessRule, matches_identity};
+use super::table::AccessPolicy;
 
-/// The most pairs of list items that one search compares. It holds the index's lock, and tenants write the lists.
+/// The most pairs of list items that one search compares. The agent holds a lock meanwhile, and tenants write the lists.
 const MAX_COMPARISONS: usize = 1 << 18;
 
 /// Whether a broader rule overlaps a policy's rules with methods or paths.
@@ -25,11 +26,11 @@ pub enum RuleOverlap {
     Unknown,
 }
 
-impl PolicyRules {
+impl AccessPolicy {
     /// The first overlap with a rule of `others`, which select the same pods. Policies of another mode do not combine with
     /// this one.
     #[must_use]
-    pub fn overlap<'a>(&self, others: impl IntoIterator<Item = &'a PolicyRules>) -> RuleOverlap {
+    pub fn overlap<'a>(&self, others: impl IntoIterator<Item = &'a AccessPolicy>) -> RuleOverlap {
         let mut comparisons = 0;
         for other in others.into_iter().filter(|other| other.mode == self.mode) {
             for (other_rule, broad) in other.rules.iter().enumerate().filter(|(_, r)| r.allows_all_requests())
@@ -50,9 +51,9 @@ impl PolicyRules {
     }
 }
 
-impl AllowRule {
+impl AccessRule {
     fn allows_all_requests(&self) -> bool {
-        self.methods.is_empty() && (self.paths.is_empty() || self.paths.iter().any(|path| path == "/*"))
+        self.methods.is_empty() && (self.paths.is_empty() || self.paths.iter().any(PathPattern::matches_all))
     }
 
     fn item_count(&self) -> usize {
@@ -60,11 +61,9 @@ impl AllowRule {
     }
 
     /// Trust domains are not compared with cluster names, so the answer may be true for callers that cannot exist.
-    fn shares_caller_and_port(&self, other: &AllowRule) -> bool {
+    fn shares_caller_and_port(&self, other: &AccessRule) -> bool {
         let (own, others) = (self.identities_in(&other.namespaces), other.identities_in(&self.namespaces));
-        *self != AllowRule::deny_all()
-            && *other != AllowRule::deny_all()
-            && intersect(&self.ports, &other.ports)
+        intersect(&self.ports, &other.ports)
             && intersect(&self.clusters, &other.clusters)
             && intersect(&self.namespaces, &other.namespaces)
             && own.iter().any(|one| others.iter().any(|another| patterns_intersect(one, another)))
@@ -109,54 +108,5 @@ fn patterns_intersect(one: &str, other: &str) -> bool {
                 && (end.ends_with(other_end) || other_end.ends_with(end))
                 && namespace_of(one).zip(namespace_of(other)).is_none_or(|(one, other)| one == other)
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::AccessPolicyMode;
-    use super::super::rule::parse_rule;
-    use super::*;
-    use serde_json::{Value, json};
-
-    fn policy(name: &str, rules: &[Value]) -> PolicyRules {
-        let rules = rules.iter().map(|rule| parse_rule("rule", rule.clone()).unwrap()).collect();
-        PolicyRules { name: name.to_owned(), mode: AccessPolicyMode::Enforce, rules }
-    }
-
-    #[test]
-    fn broader_rule_overlaps_if_it_may_match_the_same_caller_and_port() {
-        let http = json!({"identities": ["*/ns/shop/sa/web"], "clusters": ["east"], "ports": [80], "methods": ["GET"]});
-        let narrow = policy("shop/narrow", &[json!({"ports": [9090]}), json!({"http": http})]);
-        let table = [
-            (json!({"identities": ["*"]}), true),
-            (json!({"ports": [80]}), true),
-            (json!({"namespaces": ["pay", "shop"]}), true),
-            (json!({"identities": ["spiffe://east.test/*"]}), true),
-            (json!({"identities": ["spiffe://east.test/ns/shop/sa/web"]}), true),
-            (json!({"http": {"ports": [80], "paths": ["/*"]}}), true),
-            (json!({"http": {"ports": [80], "paths": ["/a/*"]}}), false),
-            (json!({"ports": [81]}), false),
-            (json!({"clusters": ["west"]}), false),
-            (json!({"namespaces": ["pay"]}), false),
-            (json!({"identities": ["*/ns/pay/sa/*"]}), false),
-            (json!({"identities": ["*/sa/admin", "spiffe://east.test/ns/shop/sa/db"]}), false),
-        ];
-        for (rule, overlaps) in table {
-            let broad = policy("shop/broad", std::slice::from_ref(&rule));
-            let found = RuleOverlap::Found { rule: 1, other_policy: "shop/broad".to_owned(), other_rule: 0 };
-            let expected = if overlaps { found } else { RuleOverlap::None };
-            assert_eq!(narrow.overlap([&narrow, &broad]), expected, "{rule}");
-            let audit = PolicyRules { mode: AccessPolicyMode::Audit, ..broad };
-            assert_eq!(narrow.overlap([&audit]), RuleOverlap::None, "{rule}");
-        }
-    }
-
-    #[test]
-    fn search_is_bounded() {
-        let names = |prefix: &str| (0..64).map(|n| format!("*/sa/{prefix}{n}")).collect::<Vec<_>>();
-        let http = json!({"http": {"identities": names("a"), "ports": [80], "methods": ["GET"]}});
-        let broad = policy("shop/broad", &vec![json!({"identities": names("b")}); 64]);
-        assert_eq!(policy("shop/narrow", &vec![http; 64]).overlap([&broad]), RuleOverlap::Unknown);
     }
 }
