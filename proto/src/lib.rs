@@ -49,6 +49,7 @@ pub mod convert;
 pub mod digest;
 pub mod hello;
 pub mod record_key;
+pub mod required_features;
 pub mod service_errors;
 #[cfg(any(test, feature = "strategies"))]
 pub mod strategies;

@@ -464,9 +464,8 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
         Role::Sidecar => sealane_proto::hello::FEATURE_LOCAL_CALLS.to_owned(),
         Role::Gateway => sealane_proto::hello::FEATURE_GATEWAY_PORTS.to_owned(),
     });
-    hello.features.push(sealane_proto::hello::FEATURE_ACCESS_POLICIES.to_owned());
+    hello.features.extend(sealane_proto::required_features::SUPPORTED.map(str::to_owned));
     hello.features.push(sealane_proto::hello::FEATURE_ROUTES.to_owned());
-    hello.features.push(sealane_proto::hello::FEATURE_REQUEST_POLICIES.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     if args.node_worker {
         hello.features.push(sealane_proto::hello::FEATURE_NODE_WORKER.to_owned());

@@ -24,7 +24,7 @@ use sealane_proto::agent::v1::config_server::Config;
 use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::field;
-use sealane_proto::{Wire, compat, hello};
+use sealane_proto::{Wire, compat, hello, required_features};
 use sealane_runtime::acceptor::PeerIdentity;
 use sealane_runtime::grpc::LastReadTime;
 use sealane_trust::svid::Svid;
@@ -96,10 +96,6 @@ struct ConnectedProxy {
     supports_long_names: bool,
     /// Whether the proxy is a gateway that pods without a sidecar may call.
     supports_gateway_ports: bool,
-    /// Whether the proxy enforces access rules with methods or paths.
-    supports_request_policies: bool,
-    /// Whether the proxy enforces access policies.
-    supports_policies: bool,
     /// Whether the proxy supports diagnostic queries.
     supports_queries: bool,
     /// The proxy's features.
@@ -116,12 +112,7 @@ impl ConnectedProxy {
 
     /// Removes from a delta what the proxy does not support.
     fn downgrade(&self, delta: &mut wire::ProxyDelta) {
-        if !self.supports_policies {
-            authz::without_policies(delta);
-        }
-        if !self.supports_request_policies {
-            authz::without_http_rules(delta);
-        }
+        required_features::downgrade(delta, &self.hello);
         if !self.supports_long_names {
             compat::downgrade_proxy_config(delta);
         }
@@ -176,7 +167,7 @@ impl Config for ConfigService {
                 unreached: None,
                 uncaptured: None,
                 bypassed: None,
-                is_outdated: !proxy.supports_request_policies,
+                is_outdated: !hello::has_feature(&proxy.hello, hello::FEATURE_REQUEST_POLICIES),
                 is_worker: hello::has_feature(&proxy.hello, hello::FEATURE_NODE_WORKER),
                 judged: Vec::new(),
             },
@@ -198,7 +189,6 @@ impl ConfigService {
             .map_err(|e| Refusal::failed_precondition(e.to_string()))?;
         let supports_long_names = hello::has_feature(&proxy_hello, hello::FEATURE_LONG_NAMES);
         let supports_policies = hello::has_feature(&proxy_hello, hello::FEATURE_ACCESS_POLICIES);
-        let supports_request_policies = hello::has_feature(&proxy_hello, hello::FEATURE_REQUEST_POLICIES);
         let supports_queries = hello::has_feature(&proxy_hello, hello::FEATURE_SUMMARIES);
         let inbound_address = hello.inbound_address.chars().take(80).collect();
         let role = match wire::Role::try_from(hello.role) {
@@ -238,9 +228,7 @@ impl ConfigService {
             spiffe_id,
             inbound_address,
             supports_long_names,
-            supports_request_policies,
             supports_gateway_ports,
-            supports_policies,
             supports_queries,
             hello: proxy_hello,
             subscriber,

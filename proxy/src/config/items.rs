@@ -15,9 +15,9 @@ use sealane_core::model::trust_bundle::Bundle;
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey, TrustDomain};
 use sealane_core::time::Revision;
 use sealane_core::view::Import;
-use sealane_proto::InvalidMessage;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::{WireEnum, field};
+use sealane_proto::{InvalidMessage, required_features};
 use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PathPattern, PolicyMode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -156,8 +156,13 @@ impl ConfigDelta {
     /// Parses a delta.
     ///
     /// # Errors
-    /// Fails if the revision or a deleted key is invalid. Invalid items go to `rejected`.
+    /// Fails if the revision or a deleted key is invalid, or a policy requires an unknown feature. Invalid items go to `rejected`.
     pub(crate) fn parse(delta: wire::ProxyDelta) -> Result<Self, InvalidMessage> {
+        let is_unknown = |feature: &&str| !required_features::SUPPORTED.contains(feature);
+        if let Some(feature) = required_features::of_delta(&delta).into_iter().find(is_unknown) {
+            let rule = format!("{feature} is not known to this proxy: upgrade the proxy");
+            return Err(InvalidMessage::new("access.required_features", rule));
+        }
         let mut change = ConfigDelta {
             version: delta.version,
             revision: field::required(delta.revision, "revision")?,
@@ -434,7 +439,7 @@ mod tests {
 
     /// Builds an inbound service whose only endpoint refers to an access policy.
     fn guarded(mode: i32, access: u32) -> wire::ProxyItem {
-        let policy = wire::AccessPolicy { name: "shop/callers".to_owned(), mode, rules: Vec::new() };
+        let policy = wire::AccessPolicy { name: "shop/callers".to_owned(), mode, ..Default::default() };
         let target = wire::InboundTarget {
             endpoint: "e-aaaaaaaaaaaaa".to_owned(),
             address: vec![127, 0, 0, 1],

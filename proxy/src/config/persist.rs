@@ -3,12 +3,15 @@
 //! The file holds a SHA-256 checksum of its remaining bytes, then two length-delimited messages: the agent's `ProxyWelcome`
 //! and a full `ProxyDelta`. A damaged file is logged and ignored; it is never used in part.
 //!
-//! A proxy that does not know methods and paths would load such a rule without them, and allow every request. So a file that
-//! enforces one has the checksum of its checksum, which those proxies take for damage.
+//! A proxy must not load a policy whose required features it lacks. Older proxies do not read that list, but they ignore a file with
+//! an unknown checksum. So the format's version is the number of times that SHA-256 is applied.
 
 use prost::Message;
-use sealane_proto::agent::v1::{AccessMode, ProxyDelta, ProxyWelcome, proxy_item};
+use sealane_proto::agent::v1::{ProxyDelta, ProxyWelcome};
+use sealane_proto::hello::{FEATURE_ACCESS_POLICIES, FEATURE_REQUEST_POLICIES};
+use sealane_proto::required_features;
 use sealane_runtime::file::{self, FileAccess};
+use sealane_trust::sha256;
 use std::path::{Path, PathBuf};
 
 const SAVED_CONFIG_FILE: &str = "config.bin";
@@ -49,26 +52,26 @@ impl ConfigStore {
 
 fn encode(welcome: &ProxyWelcome, delta: &ProxyDelta) -> Vec<u8> {
     let body = [welcome.encode_length_delimited_to_vec(), delta.encode_length_delimited_to_vec()].concat();
-    let checksum = sealane_trust::sha256(&body);
-    let checksum = if enforces_http_rule(delta) { sealane_trust::sha256(&checksum) } else { checksum };
-    [&checksum[..], &body].concat()
+    [&checksums(&body)[format_version(delta) - 1][..], &body].concat()
 }
 
-fn enforces_http_rule(delta: &ProxyDelta) -> bool {
-    let of_services = delta.upserts.iter().flat_map(|item| match &item.kind {
-        Some(proxy_item::Kind::Inbound(inbound)) => &inbound.access[..],
-        _ => &[],
-    });
-    let policies = of_services.chain(delta.mesh.iter().flat_map(|mesh| &mesh.access));
-    let mut rules =
-        policies.filter(|policy| policy.mode() != AccessMode::Audit).flat_map(|policy| &policy.rules);
-    rules.any(|rule| !rule.methods.is_empty() || !rule.paths.is_empty())
+/// The oldest version of the format whose readers either enforce these policies, or refuse the file.
+fn format_version(delta: &ProxyDelta) -> usize {
+    let version =
+        |feature| if matches!(feature, FEATURE_ACCESS_POLICIES | FEATURE_REQUEST_POLICIES) { 2 } else { 3 };
+    required_features::of_delta(delta).into_iter().map(version).max().unwrap_or(1)
+}
+
+/// The checksum in each version of the format. Every reader of version 3 checks the required features.
+fn checksums(body: &[u8]) -> [[u8; 32]; 3] {
+    let once = sha256(body);
+    let twice = sha256(&once);
+    [once, twice, sha256(&twice)]
 }
 
 fn decode(bytes: &[u8]) -> Option<(ProxyWelcome, ProxyDelta)> {
     let (hash, mut body) = bytes.split_at_checked(32)?;
-    let checksum = sealane_trust::sha256(body);
-    if checksum != hash && sealane_trust::sha256(&checksum) != hash {
+    if !checksums(body).iter().any(|checksum| checksum == hash) {
         return None;
     }
     let welcome = ProxyWelcome::decode_length_delimited(&mut body).ok()?;
@@ -95,18 +98,22 @@ mod tests {
     }
 
     #[test]
-    fn older_proxy_cannot_load_an_enforced_rule_with_paths() {
-        use sealane_proto::agent::v1::{AccessPolicy, AccessRule, MeshConfig};
-        for (mode, is_loaded_by_older) in [(AccessMode::Audit, true), (AccessMode::Enforce, false)] {
-            let rules = vec![AccessRule { paths: vec!["/a".to_owned()], ..AccessRule::default() }];
-            let access = vec![AccessPolicy { name: "shop/cart".to_owned(), mode: mode.into(), rules }];
-            let delta = ProxyDelta {
-                mesh: Some(MeshConfig { access, ..MeshConfig::default() }),
-                ..ProxyDelta::default()
-            };
+    fn no_proxy_loads_an_enforced_policy_whose_features_it_lacks() {
+        use crate::config::items::ConfigDelta;
+        use sealane_proto::agent::v1::AccessMode::{Audit, Enforce};
+        use sealane_proto::agent::v1::{AccessPolicy, MeshConfig};
+        for (mode, feature, version) in
+            [(Audit, "later", 1), (Enforce, FEATURE_REQUEST_POLICIES, 2), (Enforce, "later", 3)]
+        {
+            let required_features = vec![feature.to_owned()];
+            let access =
+                vec![AccessPolicy { mode: mode.into(), required_features, ..AccessPolicy::default() }];
+            let mesh = Some(MeshConfig { access, ..MeshConfig::default() });
+            let delta = ProxyDelta { mesh, revision: Some(Default::default()), ..ProxyDelta::default() };
             let bytes = encode(&ProxyWelcome::default(), &delta);
-            assert_eq!(sealane_trust::sha256(&bytes[32..]) == bytes[..32], is_loaded_by_older);
-            assert_eq!(decode(&bytes), Some((ProxyWelcome::default(), delta)));
+            assert_eq!((1..version).fold(sha256(&bytes[32..]), |sum, _| sha256(&sum)), bytes[..32]);
+            assert_eq!(decode(&bytes), Some((ProxyWelcome::default(), delta.clone())));
+            assert_eq!(ConfigDelta::parse(delta).is_err(), version == 3);
         }
     }
 }

@@ -1,14 +1,11 @@
 //! Converts access policies for proxies, and parses their reports of denied callers.
-//!
-//! Invariant: no proxy ignores an enforced policy. A proxy without policy support sees such a service as having no
-//! importers, and so does a proxy that is too old for a rule with methods or paths. An audit-mode policy never denies a call, whatever the proxy supports.
 
 use super::{InboundService, InboundTarget};
 use crate::index::policy::PodMtlsMode;
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
-use sealane_proto::agent::v1::proxy_item::Kind;
 use sealane_proto::convert::field;
+use sealane_proto::required_features;
 use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PolicyMode};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -52,11 +49,9 @@ fn policy(access: &AccessPolicy) -> wire::AccessPolicy {
         PolicyMode::Enforce => wire::AccessMode::Enforce,
         PolicyMode::Audit => wire::AccessMode::Audit,
     };
-    wire::AccessPolicy {
-        name: access.name.clone(),
-        mode: mode.into(),
-        rules: access.rules.iter().map(rule).collect(),
-    }
+    let rules: Vec<_> = access.rules.iter().map(rule).collect();
+    let required_features = required_features::of_rules(&rules).into_iter().map(str::to_owned).collect();
+    wire::AccessPolicy { name: access.name.clone(), mode: mode.into(), rules, required_features }
 }
 
 fn rule(rule: &AccessRule) -> wire::AccessRule {
@@ -64,46 +59,6 @@ fn rule(rule: &AccessRule) -> wire::AccessRule {
     let ports = ports.into_iter().map(u32::from).collect();
     let paths = paths.iter().map(ToString::to_string).collect();
     wire::AccessRule { identities, clusters, namespaces, ports, methods, paths }
-}
-
-/// Downgrades a delta for a proxy that would ignore methods and paths: where such a rule is enforced, the service and the
-/// pod's local calls deny all callers.
-pub fn without_http_rules(delta: &mut wire::ProxyDelta) {
-    for item in &mut delta.upserts {
-        if let Some(Kind::Inbound(inbound)) = &mut item.kind
-            && deny_all_if_http(&mut inbound.access)
-        {
-            inbound.importers.clear();
-        }
-    }
-    if let Some(mesh) = &mut delta.mesh {
-        deny_all_if_http(&mut mesh.access);
-    }
-}
-
-/// If an enforced policy names methods or paths, makes all enforced policies deny every caller, and returns true. Unlike a
-/// missing importer, a denial also ends open connections at once.
-fn deny_all_if_http(policies: &mut [wire::AccessPolicy]) -> bool {
-    let is_enforced = |policy: &wire::AccessPolicy| policy.mode != i32::from(wire::AccessMode::Audit);
-    let mut rules = policies.iter().filter(|policy| is_enforced(policy)).flat_map(|policy| &policy.rules);
-    let has_http = rules.any(|rule| !rule.methods.is_empty() || !rule.paths.is_empty());
-    for policy in policies.iter_mut().filter(|policy| has_http && is_enforced(policy)) {
-        policy.rules.clear();
-    }
-    has_http
-}
-
-/// Downgrades a delta for a proxy without policy support: services with an enforced policy deny all callers.
-pub fn without_policies(delta: &mut wire::ProxyDelta) {
-    for item in &mut delta.upserts {
-        let Some(Kind::Inbound(inbound)) = &mut item.kind else { continue };
-        let is_audit = |policy: &wire::AccessPolicy| policy.mode == i32::from(wire::AccessMode::Audit);
-        if !inbound.access.iter().all(is_audit) {
-            inbound.importers.clear();
-        }
-        inbound.access.clear();
-        inbound.ports.iter_mut().flat_map(|port| &mut port.targets).for_each(|t| t.access.clear());
-    }
 }
 
 /// The wire form of a pod's mTLS mode, which governs plaintext callers.
@@ -212,62 +167,9 @@ mod tests {
             name: name.to_owned(),
             mode: wire::AccessMode::Enforce.into(),
             rules: vec![rule(identity)],
+            required_features: vec!["access-policies".to_owned()],
         };
         assert_eq!(encoded, [policy("shop/a", "*"), policy("shop/b", "*/sa/web")]);
-    }
-
-    #[test]
-    fn proxy_without_policy_support_denies_all_where_enforced() {
-        let tried = |name: &str| {
-            Arc::new(AccessPolicy { mode: PolicyMode::Audit, ..AccessPolicy::clone(&access(name, &["*"])) })
-        };
-        let encode = |access: &[&[Arc<AccessPolicy>]]| {
-            let item =
-                super::super::wire::item(&super::super::ProxyConfigItem::Inbound(Arc::new(service(access))));
-            let mut delta = wire::ProxyDelta { upserts: vec![item], ..Default::default() };
-            without_policies(&mut delta);
-            match delta.upserts.remove(0).kind {
-                Some(Kind::Inbound(inbound)) => {
-                    let targets = inbound.ports.iter().flat_map(|port| &port.targets);
-                    let positions = targets.map(|target| target.access.len()).sum::<usize>();
-                    (inbound.importers, inbound.access.len() + positions)
-                }
-                other => panic!("{other:?}"),
-            }
-        };
-        let everybody = || vec!["east".to_owned()];
-        assert_eq!(encode(&[&[], &[]]), (everybody(), 0));
-        assert_eq!(encode(&[&[], &[tried("shop/b")]]), (everybody(), 0));
-        assert_eq!(encode(&[&[], &[access("shop/a", &["*"])]]), (vec![], 0));
-        assert_eq!(encode(&[&[tried("shop/b")], &[access("shop/a", &["*"])]]), (vec![], 0));
-    }
-
-    #[test]
-    fn proxy_without_request_policies_denies_all_where_an_http_rule_is_enforced() {
-        let delta = |policies: &[Arc<AccessPolicy>], importers: &[&str]| {
-            let importers = importers.iter().map(|importer| name(importer)).collect();
-            let inbound = Arc::new(InboundService { importers, ..service(&[policies]) });
-            let access = policies.iter().map(|rules| policy(rules)).collect();
-            wire::ProxyDelta {
-                upserts: vec![super::super::wire::item(&super::super::ProxyConfigItem::Inbound(inbound))],
-                mesh: Some(wire::MeshConfig { access, ..Default::default() }),
-                ..Default::default()
-            }
-        };
-        let with = |name: &str, mode, rules| Arc::new(AccessPolicy { name: name.to_owned(), mode, rules });
-        let http = || {
-            vec![AccessRule { ports: vec![8080], methods: vec!["GET".to_owned()], ..AccessRule::default() }]
-        };
-        let mut audited =
-            delta(&[access("shop/a", &["*"]), with("shop/b", PolicyMode::Audit, http())], &["east"]);
-        let before = audited.clone();
-        without_http_rules(&mut audited);
-        assert_eq!(audited, before);
-        let mut enforced =
-            delta(&[access("shop/a", &["*"]), with("shop/b", PolicyMode::Enforce, http())], &["east"]);
-        without_http_rules(&mut enforced);
-        let closed = ["shop/a", "shop/b"].map(|name| with(name, PolicyMode::Enforce, Vec::new()));
-        assert_eq!(enforced, delta(&closed, &[]));
     }
 
     #[test]

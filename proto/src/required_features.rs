@@ -1,0 +1,124 @@
+//! The features that a proxy needs to enforce the access policies of a configuration.
+//!
+//! Protobuf ignores unknown fields, so an older proxy would read a rule with a new condition as a wider rule. Each policy therefore
+//! lists the features that it requires, in the stream and in the proxy's saved configuration.
+//!
+//! Invariant: a proxy that lacks a feature of an enforced policy admits no caller to the policy's pods.
+
+use crate::agent::v1::proxy_item::Kind;
+use crate::agent::v1::{AccessMode, AccessPolicy, AccessRule, ProxyDelta};
+use crate::federation::v1::Hello;
+use crate::hello::{FEATURE_ACCESS_POLICIES, FEATURE_REQUEST_POLICIES, has_feature};
+use std::collections::BTreeSet;
+
+/// The features of access policies that this build enforces.
+pub const SUPPORTED: [&str; 2] = [FEATURE_ACCESS_POLICIES, FEATURE_REQUEST_POLICIES];
+
+/// The features that these rules require.
+#[must_use]
+pub fn of_rules(rules: &[AccessRule]) -> BTreeSet<&'static str> {
+    let mut features = BTreeSet::from([FEATURE_ACCESS_POLICIES]);
+    // The pattern names every field, so a new field does not compile until it is handled here.
+    for AccessRule { identities: _, clusters: _, namespaces: _, ports: _, methods, paths } in rules {
+        if !methods.is_empty() || !paths.is_empty() {
+            features.insert(FEATURE_REQUEST_POLICIES);
+        }
+    }
+    features
+}
+
+/// The features that the enforced policies of a delta require.
+#[must_use]
+pub fn of_delta(delta: &ProxyDelta) -> BTreeSet<&str> {
+    let of_services = delta.upserts.iter().filter_map(|item| match &item.kind {
+        Some(Kind::Inbound(inbound)) => Some(&inbound.access),
+        _ => None,
+    });
+    let of_pods = [delta.mesh.as_ref().map(|mesh| &mesh.access)];
+    of_services.chain(of_pods.into_iter().flatten()).flat_map(|policies| of_enforced(policies)).collect()
+}
+
+/// Rewrites a delta for the proxy with this hello. Where it lacks a required feature, it gets policies that deny every caller.
+pub fn downgrade(delta: &mut ProxyDelta, proxy: &Hello) {
+    for item in &mut delta.upserts {
+        if let Some(Kind::Inbound(inbound)) = &mut item.kind
+            && deny_all_if_unsupported(&mut inbound.access, proxy)
+        {
+            // This also stops a proxy that knows no policies. Only the denial ends open connections at once.
+            inbound.importers.clear();
+        }
+    }
+    let of_pods = [delta.mesh.as_mut().map(|mesh| &mut mesh.access)];
+    for policies in of_pods.into_iter().flatten() {
+        deny_all_if_unsupported(policies, proxy);
+    }
+}
+
+fn is_enforced(policy: &AccessPolicy) -> bool {
+    policy.mode() != AccessMode::Audit
+}
+
+fn of_enforced(policies: &[AccessPolicy]) -> BTreeSet<&str> {
+    let mut features = BTreeSet::new();
+    for policy in policies.iter().filter(|policy| is_enforced(policy)) {
+        features.extend(policy.required_features.iter().map(String::as_str));
+        // Older agents send no list.
+        features.extend(of_rules(&policy.rules));
+    }
+    features
+}
+
+/// Removes the rules of all enforced policies if the proxy cannot enforce one of them. Returns whether it did.
+fn deny_all_if_unsupported(policies: &mut [AccessPolicy], proxy: &Hello) -> bool {
+    let is_unsupported = of_enforced(policies).into_iter().any(|feature| !has_feature(proxy, feature));
+    for policy in policies.iter_mut().filter(|policy| is_unsupported && is_enforced(policy)) {
+        policy.rules.clear();
+        policy.required_features.clear();
+    }
+    is_unsupported
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::v1::{Inbound, MeshConfig, ProxyItem};
+    use AccessMode::{Audit, Enforce};
+
+    fn texts(texts: &[&str]) -> Vec<String> {
+        texts.iter().map(|text| (*text).to_owned()).collect()
+    }
+
+    fn policy(mode: AccessMode, paths: &[&str], features: &[&str]) -> AccessPolicy {
+        let rules = vec![AccessRule { paths: texts(paths), ..AccessRule::default() }];
+        AccessPolicy { name: String::new(), mode: mode.into(), rules, required_features: texts(features) }
+    }
+
+    fn delta(policies: &[AccessPolicy], importers: &[&str]) -> ProxyDelta {
+        let inbound =
+            Inbound { access: policies.to_vec(), importers: texts(importers), ..Inbound::default() };
+        ProxyDelta {
+            upserts: vec![ProxyItem { kind: Some(Kind::Inbound(inbound)) }],
+            mesh: Some(MeshConfig { access: policies.to_vec(), ..MeshConfig::default() }),
+            ..ProxyDelta::default()
+        }
+    }
+
+    #[test]
+    fn proxy_denies_every_caller_if_it_lacks_a_feature_of_an_enforced_policy() {
+        let tcp = || policy(Enforce, &[], &[]);
+        for (supported, policies, denies) in [
+            (0, vec![policy(Audit, &[], &[])], false),
+            (0, vec![tcp()], true),
+            (1, vec![tcp(), policy(Audit, &["/a"], &[])], false),
+            (1, vec![tcp(), policy(Enforce, &["/a"], &[])], true),
+            (2, vec![policy(Enforce, &["/a"], &SUPPORTED)], false),
+            (2, vec![tcp(), policy(Enforce, &[], &["later"])], true),
+        ] {
+            let mut sent = delta(&policies, &["east"]);
+            let closed = vec![AccessPolicy { rules: Vec::new(), ..tcp() }; policies.len()];
+            let expected = if denies { delta(&closed, &[]) } else { sent.clone() };
+            downgrade(&mut sent, &Hello { features: texts(&SUPPORTED[..supported]), ..Hello::default() });
+            assert_eq!(sent, expected, "{supported} {policies:?}");
+        }
+    }
+}
