@@ -56,6 +56,9 @@ pub mod strategies;
 
 pub use convert::{InvalidMessage, Wire, WireEnum};
 
+/// The most entries of `ProxyApplied.unlisted_pods`. Every delta for the gateway repeats their names.
+pub const MAX_UNLISTED_PODS: usize = 4_096;
+
 /// The signature purpose (domain separator) of a membership checkpoint.
 pub const CHECKPOINT_PURPOSE: &str = "sealane checkpoint 1";
 /// The signature purpose of a `Goodbye`, the notice that a cluster was removed.

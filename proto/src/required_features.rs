@@ -34,7 +34,11 @@ pub fn of_delta(delta: &ProxyDelta) -> BTreeSet<&str> {
         Some(Kind::Inbound(inbound)) => Some(&inbound.access),
         _ => None,
     });
-    let of_pods = [delta.mesh.as_ref().map(|mesh| &mesh.access)];
+    let of_pods = [
+        delta.mesh.as_ref().map(|mesh| &mesh.access),
+        delta.own_access.as_ref().map(|own| &own.policies),
+        delta.unlisted_access.as_ref().map(|unlisted| &unlisted.policies),
+    ];
     of_services.chain(of_pods.into_iter().flatten()).flat_map(|policies| of_enforced(policies)).collect()
 }
 
@@ -48,7 +52,11 @@ pub fn downgrade(delta: &mut ProxyDelta, proxy: &Hello) {
             inbound.importers.clear();
         }
     }
-    let of_pods = [delta.mesh.as_mut().map(|mesh| &mut mesh.access)];
+    let of_pods = [
+        delta.mesh.as_mut().map(|mesh| &mut mesh.access),
+        delta.own_access.as_mut().map(|own| &mut own.policies),
+        delta.unlisted_access.as_mut().map(|unlisted| &mut unlisted.policies),
+    ];
     for policies in of_pods.into_iter().flatten() {
         deny_all_if_unsupported(policies, proxy);
     }
@@ -81,7 +89,7 @@ fn deny_all_if_unsupported(policies: &mut [AccessPolicy], proxy: &Hello) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::v1::{Inbound, MeshConfig, ProxyItem};
+    use crate::agent::v1::{Inbound, MeshConfig, OwnAccess, ProxyItem, UnlistedAccess};
     use AccessMode::{Audit, Enforce};
 
     fn texts(texts: &[&str]) -> Vec<String> {
@@ -99,6 +107,8 @@ mod tests {
         ProxyDelta {
             upserts: vec![ProxyItem { kind: Some(Kind::Inbound(inbound)) }],
             mesh: Some(MeshConfig { access: policies.to_vec(), ..MeshConfig::default() }),
+            own_access: Some(OwnAccess { policies: policies.to_vec() }),
+            unlisted_access: Some(UnlistedAccess { policies: policies.to_vec(), pods: Vec::new() }),
             ..ProxyDelta::default()
         }
     }

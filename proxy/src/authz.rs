@@ -6,6 +6,7 @@
 pub(crate) mod audit;
 pub(crate) mod mtls;
 pub(crate) mod peer;
+pub(crate) mod pod_access;
 pub(crate) mod rate_limit;
 
 use peer::PeerCluster;

@@ -231,7 +231,7 @@ pub(crate) async fn terminate(
         let (name, first) = (hello.parsed.server_name, session::FirstStream { connection, dialled });
         Box::pin(session::serve(context, permit, stream, (name, from, peer), first)).await;
     } else {
-        let http = dialled.http_handler(context, &connection);
+        let http = dialled.apply_policies(context, &connection);
         dialled.relay_to_app(&mut stream, &peer, connection, http).await;
     }
     None
@@ -446,13 +446,21 @@ pub(crate) fn identify(
 }
 
 impl AppConnection {
-    /// The HTTP handler for the caller's connection; `None` if the port is opaque TCP.
-    fn http_handler(
+    /// Subjects the caller's connection to the policies of the backend's pod. Returns its HTTP handler; `None` if the port is
+    /// opaque TCP.
+    fn apply_policies(
         &self,
         context: &Arc<ProxyContext>,
         connection: &ConnectionGuard,
     ) -> Option<Box<HttpHandler>> {
-        HttpHandler::of(context, connection, self.backend.application(), Some(&self.backend))
+        let (application, access) = (self.backend.application(), &self.backend.access);
+        connection
+            .update(|info| (info.application, info.access) = (Some(application), Some(Arc::clone(access))));
+        // The policies may have changed since the handshake began. Any later change finds the connection in the log.
+        if !access.table().is_empty() {
+            revocation::revoke_if_denied(context, &context.current.load(), &connection.as_open());
+        }
+        HttpHandler::of(context, connection, application, Some(&self.backend))
     }
 
     /// Relays between the caller and the application: requests with an HTTP handler, and otherwise bytes.
@@ -464,9 +472,11 @@ impl AppConnection {
         http: Option<Box<HttpHandler>>,
     ) {
         let AppConnection { backend, mut application, preauth_permit, _load } = self;
-        connection.update(|info| info.application = Some(backend.application()));
-        connection.established();
         preauth_permit.mark_harmless();
+        if let Some(revocation) = connection.revoked().reason() {
+            return end_revoked(&application, stream, connection, revocation);
+        }
+        connection.established();
         let stream = &mut ObservedStream::new(stream, &connection, backend.application());
         match http {
             // Box the future, so that opaque connections do not need its memory.
@@ -486,13 +496,7 @@ async fn relay_and_record(
     let relaying = relay(application, stream, connection.traffic(), &mut opening, || ());
     let relayed = match until(relaying, connection.wait_revoked(&peer.removed)).await {
         Ok(relayed) => relayed,
-        Err(RevocationReason { why, reason }) => {
-            reset_on_drop(application);
-            stream.abort();
-            // No caller was denied if the connection ends only so that its requests can be checked.
-            let failure = (why != OPAQUE_REVOKED.why).then(|| ConnectFailure::new(reason, why));
-            return connection.fail(ConnectionResult::Failed, why, failure.as_slice());
-        }
+        Err(revocation) => return end_revoked(application, stream, connection, revocation),
     };
     match relayed {
         Ok(()) => connection.end(ConnectionResult::Closed, ""),
@@ -509,4 +513,19 @@ async fn relay_and_record(
             connection.fail(ConnectionResult::Failed, why, failure.as_slice());
         }
     }
+}
+
+/// Resets both sides of a revoked connection, and records its end.
+fn end_revoked(
+    application: &TcpStream,
+    stream: &mut impl PeerStream,
+    connection: ConnectionGuard,
+    revocation: RevocationReason,
+) {
+    reset_on_drop(application);
+    stream.abort();
+    // No caller was denied if the connection ends only so that its requests can be checked.
+    let failure =
+        (revocation != OPAQUE_REVOKED).then(|| ConnectFailure::new(revocation.reason, revocation.why));
+    connection.fail(ConnectionResult::Failed, revocation.why, failure.as_slice());
 }

@@ -6,6 +6,7 @@
 pub mod authz;
 mod gateway_ports;
 mod per_proxy;
+mod pod_access;
 mod source_workloads;
 mod status;
 pub mod wire;
@@ -14,6 +15,7 @@ pub use crate::config_inputs::{ProxyConfigInputs, apply_lane_verdicts};
 pub use authz::DeniedCalls;
 pub use gateway_ports::{GatewayImport, GatewayImports};
 pub use per_proxy::{ProxyConfigItem, ProxyConfigItemKey, ProxyConfigRole, SentProxyConfig};
+pub use pod_access::SentPodAccess;
 pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::{OutdatedProxies, ProxyStatus};
 
@@ -31,7 +33,7 @@ use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::foreign::{ForeignRoots, ForeignUpstream};
 use sealane_core::model::service::{IpFamily, ServiceType, TrafficPolicy};
 use sealane_core::model::trust_bundle::Bundle;
-use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey, TrustDomain};
+use sealane_core::name::{ClusterName, EndpointId, PodKey, PortName, ServiceKey, TrustDomain};
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, ViewItem, ViewKey};
 use sealane_route::access::AccessTable;
@@ -147,6 +149,8 @@ pub struct InboundTarget {
     pub ready: bool,
     /// The SPIFFE ID of the endpoint's workload.
     pub spiffe_id: Option<sealane_core::identity::SpiffeId>,
+    /// The pod behind the endpoint, if any.
+    pub pod: Option<PodKey>,
     /// The access policies that apply.
     pub access: AccessTable,
 }

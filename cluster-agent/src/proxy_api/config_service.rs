@@ -12,7 +12,7 @@ use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, MeshChanges, Policy
 use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeReporterId};
 use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::proxy_config::{
-    OriginsSyncState, ProxyConfigRole, ProxyStatus, SharedProxyConfig, WorkloadOrigins, authz,
+    OriginsSyncState, ProxyConfigRole, ProxyStatus, SentPodAccess, SharedProxyConfig, WorkloadOrigins, authz,
 };
 use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::identity::SpiffeId;
@@ -24,9 +24,10 @@ use sealane_proto::agent::v1::config_server::Config;
 use sealane_proto::agent::v1::proxy_reply::Kind as Reply;
 use sealane_proto::agent::v1::proxy_request::Kind as Request;
 use sealane_proto::convert::field;
-use sealane_proto::{Wire, compat, hello, required_features};
+use sealane_proto::{MAX_UNLISTED_PODS, Wire, compat, hello, required_features};
 use sealane_runtime::acceptor::PeerIdentity;
 use sealane_runtime::grpc::LastReadTime;
+use sealane_runtime::watch_ext;
 use sealane_trust::svid::Svid;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -102,6 +103,8 @@ struct ConnectedProxy {
     hello: sealane_proto::federation::v1::Hello,
     /// The proxy's subscriptions, if it is a pod's sidecar that supports local calls.
     subscriber: Option<Subscriber>,
+    /// The pods whose policies a gateway needs, although none of its exports lists them.
+    unlisted_pods: watch::Sender<Vec<String>>,
 }
 
 impl ConnectedProxy {
@@ -232,6 +235,7 @@ impl ConfigService {
             supports_queries,
             hello: proxy_hello,
             subscriber,
+            unlisted_pods: watch::Sender::default(),
         })
     }
 
@@ -378,7 +382,8 @@ impl ConfigService {
         let mut last_sent = SentRoutes::new(proxy.role.clone(), proxy.namespace(), &proxy.hello);
         let (mut origins, mut origins_sync) = (self.origins.clone(), OriginsSyncState::default());
         let (mut sent, mut unreached): (Option<Revision>, _) = (None, None);
-        let (mut drain, mut stated) = (self.drain.clone(), (wire::Mtls::Unspecified, None));
+        let (mut drain, mut sent_drain) = (self.drain.clone(), None);
+        let (mut unlisted_pods, mut pod_access) = (proxy.unlisted_pods.subscribe(), SentPodAccess::default());
         let (mut version, mut last) = (0, Instant::now());
         loop {
             // Wait for room in the proxy's send queue before reading the configuration, so that the latest one is sent.
@@ -392,16 +397,20 @@ impl ConfigService {
             self.report_unreachable(proxy, &mut unreached);
             // Do not await before `local_calls_delta`: a subscription in between would be answered without its import.
             let (upserts, deletes) = self.items_delta(proxy, &mut last_sent, &now);
-            let callers = if proxy.supports_gateway_ports {
-                origins_sync.next_delta(&origins.borrow_and_update())
-            } else {
-                None
-            };
-            let (mtls, gateway_drain_s) = (self.mtls_mode(&proxy.role, stated.0), *drain.borrow_and_update());
-            let before = std::mem::replace(&mut stated, (mtls, gateway_drain_s));
+            let callers = proxy
+                .supports_gateway_ports
+                .then(|| origins_sync.next_delta(&origins.borrow_and_update()))
+                .flatten();
+            let gateway_drain_s = *drain.borrow_and_update();
+            let drain_changed = std::mem::replace(&mut sent_drain, gateway_drain_s) != gateway_drain_s;
+            let access_changed = pod_access.update(
+                &self.index.read().unwrap_or_else(PoisonError::into_inner),
+                &proxy.role,
+                &unlisted_pods.borrow_and_update(),
+            );
             // `common` is set only after the initial sync, so no lookup is answered from an incomplete index.
             let local = self.local_calls_delta(proxy, &now);
-            let settings_changed = before != stated || callers.is_some() || !local.is_empty();
+            let settings_changed = drain_changed || access_changed || callers.is_some() || !local.is_empty();
             // Send a new revision even if the configuration is unchanged, so that the proxy reports an accurate revision.
             // These deltas are rate limited.
             let has_changes =
@@ -416,10 +425,10 @@ impl ConfigService {
                     upserts,
                     deletes,
                     origins: callers,
-                    mtls: mtls.into(),
                     gateway_drain_s,
-                    mesh: None,
+                    ..wire::ProxyDelta::default()
                 };
+                pod_access.extend(&mut delta);
                 if let Some(subscriber) = &proxy.subscriber {
                     subscriber.extend(&mut delta, local);
                 }
@@ -439,6 +448,7 @@ impl ConfigService {
                 changed = drain.changed() => if changed.is_err() { return Ok(()) },
                 () = tokio::time::sleep_until(last + REVISION_UPDATE_INTERVAL), if sent != Some(now.revision) => {}
                 () = Subscriber::changed(proxy.subscriber.as_ref()) => {}
+                Ok(()) = unlisted_pods.changed() => {}
                 () = sender.closed() => return Ok(()),
             }
         }
@@ -478,14 +488,6 @@ impl ConfigService {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let (policy, mtls) = index.mtls_of(&pod.namespace, index.pods.get(pod)?)?;
         Some((policy.clone(), mtls))
-    }
-
-    /// The mTLS mode to send to a proxy. If its pod was deleted the application may still run, so the last sent mode stays.
-    fn mtls_mode(&self, role: &ProxyConfigRole, last_sent: wire::Mtls) -> wire::Mtls {
-        let ProxyConfigRole::Sidecar(Some(pod)) = role else { return last_sent };
-        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(facts) = index.pods.get(pod) else { return last_sent };
-        authz::mtls(index.mtls_of(&pod.namespace, facts).map(|(_, mtls)| mtls))
     }
 
     /// Resolves the policy named in a proxy's report; `None` if the proxy may not report on it. A sidecar reports only for
@@ -587,7 +589,10 @@ impl ConfigService {
             );
         }
         self.proxies.applied(proxy.id, revision, &applied);
-        if !matches!(proxy.role, ProxyConfigRole::Gateway) {
+        if proxy.role == ProxyConfigRole::Gateway {
+            applied.unlisted_pods.truncate(MAX_UNLISTED_PODS);
+            watch_ext::send_if_changed(&proxy.unlisted_pods, applied.unlisted_pods);
+        } else {
             // Keep gateway refusals only from gateways: sidecars do not forward other pods' calls.
             applied.judged.retain(|calls| calls.reason.is_empty());
         }

@@ -1,6 +1,7 @@
 //! Builds snapshots from config items. Only the parts that a change affects are rebuilt. Per-endpoint state (health, load)
 //! survives the change.
 
+mod access;
 mod gateway_ports;
 mod local;
 mod outbound;
@@ -10,6 +11,7 @@ use super::items::local::{LocalItem, MeshItem};
 use super::items::{ConfigDelta, ConfigItem, ConfigKey, InboundItem, OutboundItem, PeerItem, TargetItem};
 use crate::authz::mtls::MtlsMode;
 use crate::authz::peer::PeerCluster;
+use crate::authz::pod_access::PodAccess;
 use crate::authz::{CallerFilter, PeersByDomain};
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::snapshot::local::{LocalDestination, MeshConfig};
@@ -21,6 +23,7 @@ use crate::session::pool::SessionPool;
 use crate::tls;
 use crate::tls::expected_peer::TlsTerminator;
 use crate::tls::server::CallerVerifier;
+use access::AccessRegistry;
 use gateway_ports::GatewayPortTable;
 use imbl::OrdMap;
 use rustls::pki_types::CertificateDer;
@@ -30,6 +33,7 @@ use sealane_core::model::foreign::ForeignRoots;
 use sealane_core::name::{ClusterName, ServiceKey, TrustDomain};
 use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
+use sealane_route::access::AccessTable;
 use sealane_trust::bundle::Bundle;
 use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +66,7 @@ pub(crate) struct SnapshotBuilder {
     version: u64,
     revision: Revision,
     mtls: MtlsMode,
+    access: AccessRegistry,
     gateway_drain: Option<u32>,
     outbound_items: BTreeMap<ServiceKey, OutboundItem>,
     inbound_items: BTreeMap<ServiceKey, InboundItem>,
@@ -105,6 +110,7 @@ impl SnapshotBuilder {
             version: 0,
             revision: Revision::default(),
             mtls: MtlsMode::default(),
+            access: AccessRegistry::default(),
             gateway_drain: None,
             outbound_items: BTreeMap::new(),
             inbound_items: BTreeMap::new(),
@@ -186,8 +192,22 @@ impl SnapshotBuilder {
         for (_, item, _) in change.upserts {
             self.upsert(item, &mut dirty);
         }
+        self.set_own_access(change.own_access.as_ref());
         self.rebuild(&dirty);
+        self.access.update_unlisted(&change.unlisted_access);
         self.snapshot()
+    }
+
+    /// The pods whose policies a gateway needs, although none of its exports lists them.
+    pub(crate) fn unlisted_pods(&self) -> Vec<String> {
+        self.access.unlisted_pods()
+    }
+
+    fn set_own_access(&mut self, own: Option<&AccessTable>) {
+        let of_mesh = self.mesh_item.iter().filter(|mesh| mesh.error.is_none()).map(|mesh| &mesh.access);
+        // All targets of a sidecar are its own pod.
+        let targets = self.inbound_items.values().flat_map(|inbound| inbound.ports.values().flatten());
+        self.access.set_own(own, of_mesh.chain(targets.map(|target| &target.access)).next());
     }
 
     fn delete_missing(&mut self, change: &ConfigDelta, dirty: &mut DirtySet) {
@@ -211,7 +231,7 @@ impl SnapshotBuilder {
                 self.set_outbound(service, None);
             }
             ConfigKey::Inbound(service) => {
-                self.inbound_items.remove(service);
+                self.access.unlist(self.inbound_items.remove(service));
                 self.inbound.remove(service);
             }
             ConfigKey::Local(address) => {
@@ -246,7 +266,7 @@ impl SnapshotBuilder {
             ConfigItem::Inbound(item) => {
                 let service = item.service.clone();
                 if self.inbound_items.get(&service) != Some(&item) {
-                    self.inbound_items.insert(service.clone(), item);
+                    self.access.unlist(self.inbound_items.insert(service.clone(), item));
                     dirty.inbound.insert(service);
                 }
             }
@@ -400,6 +420,8 @@ impl SnapshotBuilder {
             peers: self.peers.clone(),
             probe_tls: self.probe_tls.clone(),
             mtls: self.mtls,
+            own_access: Arc::clone(&self.access.own_pod),
+            access_version: self.access.version,
             gateway_drain: self.gateway_drain,
             mesh: self.mesh.clone(),
             local: self.local.clone(),
@@ -413,7 +435,10 @@ impl SnapshotBuilder {
         let cluster = self.cluster.clone();
         let mut ports = BTreeMap::new();
         for (port, targets) in &item.ports {
-            let backends = targets.iter().map(|t| self.backend(cluster.as_ref(), &item.service, *port, t));
+            let backends = targets.iter().map(|target| {
+                let access = self.access.list(target);
+                self.backend(cluster.as_ref(), &item.service, *port, target, access)
+            });
             ports.insert(*port, backends.collect());
         }
         let admits = CallerFilter::Importers(item.importers.clone());
@@ -443,9 +468,9 @@ impl SnapshotBuilder {
         service: &ServiceKey,
         port: u16,
         target: &TargetItem,
+        access: Arc<PodAccess>,
     ) -> Arc<Backend> {
-        let TargetItem { endpoint, address, app_port, inbound_port, ready, access, rate_limit } =
-            target.clone();
+        let TargetItem { endpoint, address, app_port, inbound_port, ready, rate_limit, .. } = target.clone();
         let dialled = SocketAddr::new(address, inbound_port.unwrap_or(app_port));
         let health = match own {
             Some(own) => self.health(dialled.to_string(), own, service, port),

@@ -1,5 +1,6 @@
 //! Parses the agent's config items. An item is parsed whole, or rejected with the name of the invalid field.
 
+mod access;
 pub(crate) mod local;
 
 use crate::authz::mtls::MtlsMode;
@@ -18,7 +19,7 @@ use sealane_core::view::Import;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::convert::{WireEnum, field};
 use sealane_proto::{InvalidMessage, required_features};
-use sealane_route::access::{AccessPolicy, AccessRule, AccessTable, PathPattern, PolicyMode};
+use sealane_route::access::AccessTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -98,6 +99,8 @@ pub(crate) struct TargetItem {
     pub(crate) inbound_port: Option<u16>,
     /// Whether the endpoint accepts new connections.
     pub(crate) ready: bool,
+    /// The name by which a gateway can ask for the policies of the endpoint's pod.
+    pub(crate) pod: Option<Arc<str>>,
     /// The access policies that apply to the endpoint.
     pub(crate) access: AccessTable,
     /// The rate limit of the endpoint's port.
@@ -136,6 +139,10 @@ pub(crate) struct ConfigDelta {
     pub(crate) full: bool,
     /// How the proxy's own pod treats plaintext callers.
     pub(crate) mtls: MtlsMode,
+    /// The policies of a sidecar's own pod. Older agents do not send them.
+    pub(crate) own_access: Option<AccessTable>,
+    /// The policies of the pods that a gateway has asked for, by pod.
+    pub(crate) unlisted_access: BTreeMap<String, AccessTable>,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
     pub(crate) gateway_drain: Option<u32>,
     /// The configuration for local calls, while the proxy's pod is meshed.
@@ -169,6 +176,8 @@ impl ConfigDelta {
             full: delta.full,
             origins: delta.origins.map(origins),
             mtls: MtlsMode::from_wire(delta.mtls),
+            own_access: delta.own_access.map(access::own),
+            unlisted_access: delta.unlisted_access.map(access::unlisted).unwrap_or_default(),
             gateway_drain: delta.gateway_drain_s,
             mesh: delta.mesh.map(local::mesh),
             ..ConfigDelta::default()
@@ -338,7 +347,7 @@ fn workload(message: wire::Workload) -> Result<SourceWorkload, InvalidMessage> {
 
 fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMessage> {
     let service: ServiceKey = field::required(message.service, "service")?;
-    let access = message.access.into_iter().map(policy).collect::<Result<Vec<_>, _>>()?;
+    let access = access::table(message.access)?;
     let (mut ports, mut http2_ports) = (BTreeMap::new(), BTreeSet::new());
     for port in message.ports {
         let number = field::port(port.port, "ports.port")?;
@@ -368,44 +377,14 @@ fn inbound(message: wire::Inbound) -> Result<(ConfigKey, ConfigItem), InvalidMes
     Ok((ConfigKey::Inbound(service), ConfigItem::Inbound(item)))
 }
 
-/// Parses a policy. An unknown mode rejects the whole service, since dropping only the policy would allow every caller.
-fn policy(message: wire::AccessPolicy) -> Result<Arc<AccessPolicy>, InvalidMessage> {
-    let mode = match wire::AccessMode::try_from(message.mode) {
-        Ok(wire::AccessMode::Enforce) => PolicyMode::Enforce,
-        Ok(wire::AccessMode::Audit) => PolicyMode::Audit,
-        Ok(wire::AccessMode::Unspecified) | Err(_) => {
-            let rule = format!("is not known to this proxy: upgrade the proxy (policy {})", message.name);
-            return Err(InvalidMessage::new("access.mode", rule));
-        }
-    };
-    let rule = |rule: wire::AccessRule| {
-        let wire::AccessRule { identities, clusters, namespaces, ports, methods, paths } = rule;
-        let paths = paths.iter().map(|path| PathPattern::parse(path)).collect::<Result<_, _>>();
-        let paths = paths.map_err(|error| InvalidMessage::new("access.rules.paths", error.to_string()))?;
-        let ports = ports
-            .into_iter()
-            .map(|port| field::port(port, "access.rules.ports"))
-            .collect::<Result<_, _>>()?;
-        Ok(AccessRule { identities, clusters, namespaces, ports, methods, paths })
-    };
-    Ok(Arc::new(AccessPolicy {
-        name: message.name,
-        mode,
-        rules: message.rules.into_iter().map(rule).collect::<Result<_, InvalidMessage>>()?,
-    }))
-}
-
 fn target(
     message: wire::InboundTarget,
-    policies: &[Arc<AccessPolicy>],
+    policies: &AccessTable,
     rate_limit: Option<Arc<RateLimit>>,
 ) -> Result<TargetItem, InvalidMessage> {
-    let policy = |at: &u32| {
-        let policy = usize::try_from(*at).ok().and_then(|at| policies.get(at));
-        policy.cloned().ok_or_else(|| InvalidMessage::new("targets.access", format!("names no policy: {at}")))
-    };
     Ok(TargetItem {
-        access: message.access.iter().map(policy).collect::<Result<_, _>>()?,
+        access: access::select(policies, &message.access)?,
+        pod: message.pod.map(Arc::from),
         endpoint: field::name(&message.endpoint, "targets.endpoint")?,
         address: field::address(&message.address, "targets.address")?,
         app_port: field::port(message.app_port, "targets.app_port")?,

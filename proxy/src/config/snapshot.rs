@@ -1,5 +1,5 @@
 //! The active configuration: an immutable snapshot that is replaced atomically. Every decision is a function of one
-//! snapshot.
+//! snapshot, except that a pod's access policies are always the latest ([`PodAccess`]).
 //!
 //! Expensive values (TLS configurations, names) are built once per change, not per connection.
 
@@ -11,6 +11,7 @@ pub(crate) mod routing;
 
 use crate::authz::mtls::MtlsMode;
 use crate::authz::peer::PeerCluster;
+use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimit;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::AppProtocol;
@@ -30,7 +31,6 @@ use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::net::sni::ServerName;
 use sealane_core::time::Revision;
-use sealane_route::access::AccessTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -65,6 +65,10 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) gateway_ports: OrdMap<u16, Arc<GatewayPortTarget>>,
     /// How our own pod treats plaintext callers.
     pub(crate) mtls: MtlsMode,
+    /// The access policies of a sidecar's own pod.
+    pub(crate) own_access: Arc<PodAccess>,
+    /// Rises whenever the access policies of any pod change.
+    pub(crate) access_version: u64,
     /// The drain time in seconds that every gateway of our cluster guarantees, if all of them report one.
     pub(crate) gateway_drain: Option<u32>,
     /// The configuration for local calls, while the proxy's pod is meshed.
@@ -308,7 +312,7 @@ pub(crate) struct Backend {
     /// Whether the backend accepts new connections.
     pub(crate) ready: bool,
     /// The access policies that apply to the backend.
-    pub(crate) access: AccessTable,
+    pub(crate) access: Arc<PodAccess>,
     /// The rate limit of the backend's port.
     pub(crate) rate_limit: Option<Arc<RateLimit>>,
     /// The number of open connections from this proxy.

@@ -106,6 +106,9 @@ pub(crate) struct DiscoveryClient {
     unconfirmed_imports: UnconfirmedImports,
     /// The `MeshConfig` of the last delta, as it is saved.
     mesh: Option<wire::MeshConfig>,
+    /// The policies of pods in the last delta.
+    own_access: Option<wire::OwnAccess>,
+    unlisted_access: Option<wire::UnlistedAccess>,
     /// Why `mesh` is invalid; empty if it is valid.
     mesh_error: String,
     /// Whether the proxy runs with `--mesh`.
@@ -144,6 +147,8 @@ impl DiscoveryClient {
             rejected: RejectedItems::default(),
             unconfirmed_imports: UnconfirmedImports::default(),
             mesh: None,
+            own_access: None,
+            unlisted_access: None,
             mesh_error: String::new(),
             requires_mesh: false,
             keeps_last_mesh: false,
@@ -259,6 +264,8 @@ impl DiscoveryClient {
             mtls: current.mtls.wire_value(),
             gateway_drain_s: current.gateway_drain,
             mesh: self.mesh.clone(),
+            own_access: self.own_access.clone(),
+            unlisted_access: self.unlisted_access.clone(),
             ..wire::ProxyDelta::default()
         }
     }
@@ -411,13 +418,14 @@ impl DiscoveryClient {
     }
 
     fn apply(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
-        let mesh = delta.mesh.clone();
+        let (mesh, access) = (delta.mesh.clone(), (delta.own_access.clone(), delta.unlisted_access.clone()));
         let mut change = ConfigDelta::parse(delta)?;
         // Reject a full configuration with an older revision: the agent may have restarted from older data on disk while the
         // federation servers are unreachable.
         if change.full && change.revision < self.applied.1 {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
+        (self.own_access, self.unlisted_access) = access;
         self.update_mesh(mesh, &mut change);
         subscriptions::record_answers(&self.current.subscriptions, &mut change);
         if change.full && change.mesh.is_some() && !change.keeps_last_mesh {
@@ -479,6 +487,7 @@ impl DiscoveryClient {
             judged: self.metrics.authz_audit.report(),
             bypass: self.metrics.capture_test.bypass().to_owned(),
             draining: self.drain.leaving(),
+            unlisted_pods: self.builder.unlisted_pods(),
         }
     }
 

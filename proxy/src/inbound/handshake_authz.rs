@@ -24,7 +24,8 @@ pub(crate) struct BackendDecisions {
 
 impl BackendDecisions {
     fn of(backends: &[Arc<Backend>], caller: &CallerIdentity) -> Self {
-        let judgements = backends.iter().map(|backend| backend.access.decide(caller, backend.app_port));
+        let judgements =
+            backends.iter().map(|backend| backend.access.table().decide(caller, backend.app_port));
         BackendDecisions { caller: caller.identity().to_owned(), decisions: judgements.collect() }
     }
 
@@ -50,7 +51,7 @@ pub(crate) struct HandshakeAuthorizer {
 impl HandshakeAuthorizer {
     /// Creates an authorizer for these backends; `None` if none of them has a policy.
     pub(crate) fn new(verifier: &Arc<CallerVerifier>, backends: &[Arc<Backend>]) -> Option<Arc<Self>> {
-        let is_guarded = backends.iter().any(|backend| !backend.access.is_empty());
+        let is_guarded = backends.iter().any(|backend| !backend.access.table().is_empty());
         is_guarded.then(|| {
             let (verifier, backends) = (Arc::clone(verifier), backends.to_vec());
             Arc::new(HandshakeAuthorizer { verifier, backends, decisions: OnceLock::new() })

@@ -81,8 +81,10 @@ impl HttpHandler {
         connection.update(|info| {
             let (snapshot, port) = (context.current.load(), application.port());
             let scope = PolicyScope::of(info.is_local, info.service.as_ref());
-            let found = PortPolicy::find(&snapshot, &scope, application);
-            let policy = found.or(backend.map(PortPolicy::of)).unwrap_or_default();
+            let access = info.access.get_or_insert_with(|| Arc::clone(&snapshot.own_access)).table();
+            let last_known = backend.and_then(|backend| backend.rate_limit.as_ref());
+            let policy =
+                PortPolicy { access, rate_limit: scope.rate_limit(&snapshot, application, last_known) };
             if policy.needs_http(port) || context.identity_header_ports.contains(&port) {
                 enforcer =
                     Some(PolicyEnforcer::new(context, info, (connection.source().ip(), application), policy));

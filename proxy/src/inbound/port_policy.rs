@@ -1,13 +1,13 @@
-//! Finds the access policies and the rate limit of an application's port: a pure function of the configuration.
+//! The access policies and the rate limit of an application's port: pure functions of the configuration.
 
 use crate::authz::rate_limit::RateLimit;
-use crate::config::snapshot::{Backend, ConfigSnapshot};
+use crate::config::snapshot::ConfigSnapshot;
 use sealane_core::name::ServiceKey;
 use sealane_route::access::{AccessTable, PolicyMode};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// How a connection reached an application, which selects the part of the configuration that applies to it.
+/// How a connection reached an application, which selects its rate limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PolicyScope {
     /// Through this export.
@@ -27,6 +27,35 @@ impl PolicyScope {
             None => PolicyScope::Plaintext,
         }
     }
+
+    /// Finds the rate limit of a port. If several Services lead to it, the first limit counts. If the configuration no longer has
+    /// the port, `last_known` stays.
+    pub(super) fn rate_limit<'a>(
+        &self,
+        snapshot: &'a ConfigSnapshot,
+        application: SocketAddr,
+        last_known: Option<&'a Arc<RateLimit>>,
+    ) -> Option<&'a Arc<RateLimit>> {
+        // An invalid mesh configuration has no addresses.
+        let mesh = snapshot.mesh.as_ref().filter(|mesh| !mesh.addresses.is_empty());
+        let (mesh, export, all_exports) = match self {
+            PolicyScope::Export(service) => (None, snapshot.inbound.get(service), None),
+            PolicyScope::Local => (mesh, None, None),
+            // Only a sidecar captures, and all its backends are its own pod.
+            PolicyScope::Plaintext => (mesh, None, Some(snapshot.inbound.values())),
+        };
+        let local = mesh.and_then(|mesh| mesh.ports.get(&application.port()));
+        let services = local.into_iter().chain(export).chain(all_exports.into_iter().flatten());
+        let mut backends = services
+            .flat_map(|service| service.ports.values().flatten())
+            .filter(|backend| {
+                backend.app_port == application.port()
+                    && (export.is_none() || backend.address == application.ip())
+            })
+            .peekable();
+        let is_known = mesh.is_some() || backends.peek().is_some();
+        if is_known { backends.find_map(|backend| backend.rate_limit.as_ref()) } else { last_known }
+    }
 }
 
 /// What applies to the requests to one port.
@@ -37,53 +66,7 @@ pub(super) struct PortPolicy<'a> {
     pub(super) rate_limit: Option<&'a Arc<RateLimit>>,
 }
 
-impl<'a> PortPolicy<'a> {
-    pub(super) fn of(backend: &'a Backend) -> Self {
-        PortPolicy { access: backend.access.clone(), rate_limit: backend.rate_limit.as_ref() }
-    }
-
-    /// Looks a port up; `None` if the configuration does not have it, which does not mean that its policies are gone.
-    pub(super) fn find(
-        snapshot: &'a ConfigSnapshot,
-        scope: &PolicyScope,
-        application: SocketAddr,
-    ) -> Option<Self> {
-        let has_port = |backend: &&Arc<Backend>| backend.app_port == application.port();
-        let local = || {
-            // An invalid mesh configuration has neither addresses nor policies.
-            let mesh = snapshot
-                .mesh
-                .as_ref()
-                .filter(|mesh| !mesh.addresses.is_empty() || !mesh.access.is_empty())?;
-            let backends = mesh
-                .ports
-                .get(&application.port())
-                .into_iter()
-                .flat_map(|port| port.ports.values().flatten());
-            let rate_limit = backends.filter(has_port).find_map(|backend| backend.rate_limit.as_ref());
-            Some(PortPolicy { access: mesh.access.clone(), rate_limit })
-        };
-        match scope {
-            PolicyScope::Local => local(),
-            PolicyScope::Export(service) => {
-                let backends = snapshot.inbound.get(service)?.ports.values().flatten();
-                Self::merge(
-                    backends.filter(|backend| backend.application() == application).map(|b| Self::of(b)),
-                )
-            }
-            // Only a sidecar captures, and all its backends are its own pod.
-            PolicyScope::Plaintext => {
-                let backends = snapshot.inbound.values().flat_map(|inbound| inbound.ports.values().flatten());
-                Self::merge(local().into_iter().chain(backends.filter(has_port).map(|b| Self::of(b))))
-            }
-        }
-    }
-
-    /// Merges the entries of one application port. They have the same policies, and the first rate limit counts.
-    fn merge(entries: impl Iterator<Item = Self>) -> Option<Self> {
-        entries.reduce(|first, next| PortPolicy { rate_limit: first.rate_limit.or(next.rate_limit), ..first })
-    }
-
+impl PortPolicy<'_> {
     /// Whether the proxy must parse the requests to this port.
     pub(super) fn needs_http(&self, port: u16) -> bool {
         self.rate_limit.is_some() || self.access.request_mode(port).is_some()

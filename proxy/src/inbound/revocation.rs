@@ -11,7 +11,8 @@ mod opaque;
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::imports;
 use crate::authz::mtls::MtlsMode;
-use crate::config::snapshot::{Backend, ConfigSnapshot, InboundConfig};
+use crate::config::snapshot::local::MeshConfig;
+use crate::config::snapshot::{ConfigSnapshot, InboundConfig};
 use crate::context::ProxyContext;
 use crate::telemetry::connections::{
     EXPORT_REVOKED, MESH_REVOKED, OPAQUE_REVOKED, OpenConnection, POLICY_REVOKED,
@@ -20,7 +21,7 @@ use crate::telemetry::metrics::TrafficDirection;
 use imbl::OrdMap;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ServiceKey;
-use sealane_route::access::{AccessDecision, AccessTable};
+use sealane_route::access::AccessDecision;
 use sealane_runtime::aligned_timer;
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,37 +42,32 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
     let (mut revoked, mut unlimited) = (RevocationTimers::default(), RevocationTimers::default());
     let mut ticks = aligned_timer::interval((grace / 20).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL));
     let mut changes = context.current.changes();
-    let checked =
-        |snapshot: &ConfigSnapshot| (snapshot.inbound.clone(), snapshot.mtls, snapshot.mesh.clone());
-    let mut last_checked = checked(&context.current.load());
+    let mut last_checked = CheckedConfig::of(&context.current.load());
     loop {
         let is_change = tokio::select! {
             _ = ticks.tick() => false,
             Ok(()) = changes.changed() => true,
         };
         let snapshot = context.current.load();
-        // Skip config changes that leave the inbound services, the mTLS mode and the pod's configuration as they are. Most
-        // changes affect only imports, and revoke no connection.
-        if is_change
-            && snapshot.inbound.ptr_eq(&last_checked.0)
-            && snapshot.mtls == last_checked.1
-            && snapshot.mesh.as_ref().map(Arc::as_ptr) == last_checked.2.as_ref().map(Arc::as_ptr)
-        {
+        let before = std::mem::replace(&mut last_checked, CheckedConfig::of(&snapshot));
+        retire_sessions(&context, &before.inbound, &snapshot.inbound);
+        if is_change && !before.may_revoke(&snapshot) {
             continue;
         }
-        retire_sessions(&context, &last_checked.0, &snapshot.inbound);
-        last_checked = checked(&snapshot);
-        revoke_denied(&context, &snapshot);
-        let opaque = opaque::retire(&context, &snapshot);
-        for connection in
-            unlimited.expired(&opaque, |_| false, grace.min(RATE_LIMIT_GRACE_PERIOD), Instant::now())
-        {
+        let open = context.connections.open();
+        open.iter().for_each(|connection| revoke_if_denied(&context, &snapshot, connection));
+        let opaque = opaque::retire(&open, &snapshot);
+        for connection in unlimited.expired(
+            &open,
+            |connection| !opaque.contains(&connection.number),
+            grace.min(RATE_LIMIT_GRACE_PERIOD),
+            Instant::now(),
+        ) {
             connection.revoked.revoke(OPAQUE_REVOKED);
         }
         if is_change {
             continue;
         }
-        let open = context.connections.open();
         let expired =
             revoked.expired(&open, |connection| is_authorized(&snapshot, connection), grace, Instant::now());
         for connection in expired {
@@ -82,8 +78,33 @@ pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) 
 
 type InboundServices = OrdMap<ServiceKey, Arc<InboundConfig>>;
 
+/// The parts of a snapshot that decide about open connections.
+struct CheckedConfig {
+    inbound: InboundServices,
+    mesh: Option<Arc<MeshConfig>>,
+    mtls: MtlsMode,
+    access_version: u64,
+}
+
+impl CheckedConfig {
+    fn of(snapshot: &ConfigSnapshot) -> Self {
+        let ConfigSnapshot { mtls, access_version, .. } = *snapshot;
+        CheckedConfig { inbound: snapshot.inbound.clone(), mesh: snapshot.mesh.clone(), mtls, access_version }
+    }
+
+    /// Whether policies or rate limits may have changed. Most changes affect only imports or endpoints.
+    fn may_revoke(&self, now: &ConfigSnapshot) -> bool {
+        (self.mtls, self.access_version) != (now.mtls, now.access_version)
+            || self.mesh.as_ref().map(Arc::as_ptr) != now.mesh.as_ref().map(Arc::as_ptr)
+            || !self.inbound.ptr_eq(&now.inbound) && opaque::limited_exports(now).next().is_some()
+    }
+}
+
 /// Sends GOAWAY on the sessions that have a stream to a backend that was ready `before`, and is not `now`.
 fn retire_sessions(context: &ProxyContext, before: &InboundServices, now: &InboundServices) {
+    if before.ptr_eq(now) {
+        return;
+    }
     let ready = |service: &InboundConfig| -> BTreeSet<SocketAddr> {
         service.ports.values().flatten().filter(|backend| backend.ready).map(|b| b.application()).collect()
     };
@@ -103,50 +124,29 @@ fn retire_sessions(context: &ProxyContext, before: &InboundServices, now: &Inbou
     }
 }
 
-/// The policies for local calls.
-fn pod_policies(snapshot: &ConfigSnapshot) -> AccessTable {
-    snapshot.mesh.as_ref().map(|mesh| mesh.access.clone()).unwrap_or_default()
-}
-
-/// Terminates the connections that access policies deny.
-fn revoke_denied(context: &ProxyContext, snapshot: &ConfigSnapshot) {
-    let guarded = backends_with_policies(snapshot);
-    if guarded.is_empty() && pod_policies(snapshot).is_empty() && snapshot.mtls != MtlsMode::Strict {
-        return;
+/// Terminates a connection if the policies of its pod deny it.
+pub(super) fn revoke_if_denied(
+    context: &ProxyContext,
+    snapshot: &ConfigSnapshot,
+    connection: &OpenConnection,
+) {
+    let Some(policies) = denying_policies(snapshot, connection) else { return };
+    if connection.revoked.revoke(POLICY_REVOKED) {
+        let address = connection.from.ip().to_canonical();
+        let caller = connection.peer.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
+        let (service, outcome) = (connection.service.as_ref(), AuditOutcome::Refused);
+        let call = AuditEvent { service, caller: &caller, policies: &policies, outcome };
+        context.metrics.authz_audit.record(call, clock::now());
     }
-    for connection in context.connections.open() {
-        let Some(policies) = denying_policies(snapshot, &guarded, &connection) else { continue };
-        if connection.revoked.revoke(POLICY_REVOKED) {
-            let address = connection.from.ip().to_canonical();
-            let caller = connection.peer.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
-            let (service, outcome) = (connection.service.as_ref(), AuditOutcome::Refused);
-            let call = AuditEvent { service, caller: &caller, policies: &policies, outcome };
-            context.metrics.authz_audit.record(call, clock::now());
-        }
-    }
-}
-
-/// The backends with access policies, by application address.
-type BackendsWithPolicies<'a> = BTreeMap<SocketAddr, &'a Backend>;
-
-fn backends_with_policies(snapshot: &ConfigSnapshot) -> BackendsWithPolicies<'_> {
-    let backends = snapshot.inbound.values().flat_map(|inbound| inbound.ports.values().flatten());
-    let guarded = backends.filter(|backend| !backend.access.is_empty());
-    guarded.map(|backend| (backend.application(), &**backend)).collect()
 }
 
 /// The policies that would deny this connection now. The list is empty if the pod's mTLS mode denies it.
-fn denying_policies(
-    snapshot: &ConfigSnapshot,
-    guarded: &BackendsWithPolicies<'_>,
-    connection: &OpenConnection,
-) -> Option<Vec<String>> {
+fn denying_policies(snapshot: &ConfigSnapshot, connection: &OpenConnection) -> Option<Vec<String>> {
     if connection.direction == TrafficDirection::Plain {
         return (snapshot.mtls == MtlsMode::Strict).then(Vec::new);
     }
     let (application, id) = (connection.application?, connection.peer.as_ref()?);
-    let policies =
-        if connection.is_local { &pod_policies(snapshot) } else { &guarded.get(&application)?.access };
+    let policies = Some(connection.access.as_ref()?.table()).filter(|table| !table.is_empty())?;
     let caller = snapshot.peer_of(id)?.caller(id);
     match policies.decide(&caller, application.port()) {
         AccessDecision::Denied(policies) => Some(policies),
@@ -229,6 +229,7 @@ mod tests {
             peer,
             application: None,
             opaque_to: None,
+            access: None,
             is_local: false,
             revoked,
         }

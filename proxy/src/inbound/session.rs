@@ -483,7 +483,7 @@ impl NewStream {
             open,
             own,
         );
-        let http = dialled.http_handler(context, &connection);
+        let http = dialled.apply_policies(context, &connection);
         Some(Box::new(AcceptedStream {
             stream,
             connection,

@@ -273,6 +273,7 @@ pub(crate) fn target(endpoint: &str, inbound: Option<SocketAddr>, app: SocketAdd
         app_port: app.port(),
         inbound_port: inbound.map(|a| a.port()),
         ready: true,
+        pod: None,
         access: Default::default(),
         rate_limit: None,
     }

@@ -5,6 +5,7 @@
 
 mod dump;
 
+use crate::authz::pod_access::PodAccess;
 use crate::io::byte_count::ByteCounters;
 use crate::telemetry::connection_stats::{
     APP_HANG_TIMEOUT_MS, AppHangDetector, ConnectFailure, ConnectionStats, StatsKey,
@@ -84,10 +85,15 @@ impl RevocationSignal {
         is_first
     }
 
+    /// The reason, if the connection has been revoked.
+    pub(crate) fn reason(&self) -> Option<RevocationReason> {
+        self.why.get().copied()
+    }
+
     /// Waits for the revocation, and returns its reason.
     pub(crate) async fn wait(&self) -> RevocationReason {
         self.token.cancelled().await;
-        self.why.get().copied().unwrap_or(EXPORT_REVOKED)
+        self.reason().unwrap_or(EXPORT_REVOKED)
     }
 }
 
@@ -114,6 +120,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) application: Option<SocketAddr>,
     /// The local application, if the proxy relays the caller's bytes to it without parsing them.
     pub(crate) opaque_to: Option<SocketAddr>,
+    /// The policies of the application's pod, while an inbound connection is open.
+    pub(crate) access: Option<Arc<PodAccess>>,
     /// Whether this is an inbound local call, which needs no export.
     pub(crate) is_local: bool,
     /// For an inbound stream: makes its session send GOAWAY.
@@ -141,6 +149,23 @@ struct ConnectionRecord {
 }
 
 impl ConnectionRecord {
+    fn as_open(&self) -> OpenConnection {
+        let info = lock(&self.info);
+        OpenConnection {
+            number: self.number,
+            direction: self.direction,
+            from: self.from,
+            service: info.service.clone(),
+            peer: info.peer.clone(),
+            application: info.application,
+            opaque_to: info.opaque_to,
+            access: info.access.clone(),
+            is_local: info.is_local,
+            session_goaway: info.session_goaway.clone(),
+            revoked: Arc::clone(&self.revoked),
+        }
+    }
+
     /// Calls `count` to update the agent's stats, if the connection is to a service.
     fn count(&self, info: &ConnectionInfo, count: impl FnOnce(StatsKey<'_>)) {
         if let Some(service) = &info.service {
@@ -198,6 +223,8 @@ pub(crate) struct OpenConnection {
     pub(crate) application: Option<SocketAddr>,
     /// The local application, if the proxy relays the caller's bytes to it without parsing them.
     pub(crate) opaque_to: Option<SocketAddr>,
+    /// The policies of the application's pod, while an inbound connection is open.
+    pub(crate) access: Option<Arc<PodAccess>>,
     /// Whether this is an inbound local call, which needs no export.
     pub(crate) is_local: bool,
     /// For an inbound stream: makes its session send GOAWAY.
@@ -272,22 +299,7 @@ impl ConnectionLog {
     /// Lists the open connections.
     pub(crate) fn open(&self) -> Vec<OpenConnection> {
         let entries: Vec<Arc<ConnectionRecord>> = lock(&self.open).values().cloned().collect();
-        let open = |entry: Arc<ConnectionRecord>| {
-            let info = lock(&entry.info);
-            OpenConnection {
-                number: entry.number,
-                direction: entry.direction,
-                from: entry.from,
-                service: info.service.clone(),
-                peer: info.peer.clone(),
-                application: info.application,
-                opaque_to: info.opaque_to,
-                is_local: info.is_local,
-                session_goaway: info.session_goaway.clone(),
-                revoked: Arc::clone(&entry.revoked),
-            }
-        };
-        entries.into_iter().map(open).collect()
+        entries.iter().map(|entry| entry.as_open()).collect()
     }
 
     /// The logged connections, oldest first.
@@ -378,6 +390,11 @@ impl ConnectionGuard {
         Arc::clone(&self.entry.revoked)
     }
 
+    /// The connection as the revocation check sees it.
+    pub(crate) fn as_open(&self) -> OpenConnection {
+        self.entry.as_open()
+    }
+
     /// Updates the connection's metadata.
     pub(crate) fn update(&self, note: impl FnOnce(&mut ConnectionInfo)) {
         note(&mut lock(&self.entry.info));
@@ -438,6 +455,8 @@ impl ConnectionGuard {
             "connection ended"
         );
         info.end = Some((verdict, reason, sealane_trust::clock::now()));
+        // The log must not keep the pod's policies in use.
+        info.access = None;
         let route = info.route.unwrap_or(ConnectionPath::None);
         self.connections.metrics.ended(self.entry.direction, info.service.as_ref(), route, verdict);
         self.connections.count_bytes(&self.entry, &info);

@@ -1,6 +1,5 @@
 //! Converts access policies for proxies, and parses their reports of denied callers.
 
-use super::{InboundService, InboundTarget};
 use crate::index::policy::PodMtlsMode;
 use sealane_core::name::ServiceKey;
 use sealane_proto::agent::v1 as wire;
@@ -16,21 +15,20 @@ const MAX_REPORTED_CALLERS: usize = 64;
 /// namespace and ServiceAccount.
 const MAX_REPORTED_NAME_LEN: usize = 640;
 
-/// The deduplicated AccessPolicies that apply to a service's backends, which refer to them by index.
-pub(super) struct ServicePolicyTable<'a>(Vec<&'a AccessPolicy>);
+/// The deduplicated AccessPolicies of several pods, which refer to them by index.
+pub(super) struct PolicyList<'a>(Vec<&'a AccessPolicy>);
 
-impl<'a> ServicePolicyTable<'a> {
-    pub(super) fn of(inbound: &'a InboundService) -> Self {
-        let targets = inbound.ports.iter().flat_map(|port| &port.targets);
+impl<'a> PolicyList<'a> {
+    pub(super) fn of(tables: impl Iterator<Item = &'a AccessTable>) -> Self {
         let all: BTreeSet<&AccessPolicy> =
-            targets.flat_map(|target| target.access.policies()).map(AsRef::as_ref).collect();
-        ServicePolicyTable(all.into_iter().collect())
+            tables.flat_map(AccessTable::policies).map(AsRef::as_ref).collect();
+        PolicyList(all.into_iter().collect())
     }
 
-    /// The indices, in the service's policy table, of the AccessPolicies that apply to the backend `target`.
-    pub(super) fn indices(&self, target: &InboundTarget) -> Vec<u32> {
+    /// The indices of one pod's policies.
+    pub(super) fn indices(&self, table: &AccessTable) -> Vec<u32> {
         let position = |access: &AccessPolicy| self.0.binary_search(&access).ok();
-        let positions = target.access.policies().iter().filter_map(|access| position(access));
+        let positions = table.policies().iter().filter_map(|access| position(access));
         positions.filter_map(|position| u32::try_from(position).ok()).collect()
     }
 
@@ -116,9 +114,7 @@ pub fn parse_denied_calls(
 
 #[cfg(test)]
 mod tests {
-    use super::super::InboundPort;
     use super::*;
-    use crate::proxy_config::testing::name;
     use std::sync::Arc;
 
     fn access(name: &str, identities: &[&str]) -> Arc<AccessPolicy> {
@@ -127,35 +123,12 @@ mod tests {
         Arc::new(AccessPolicy { name: name.to_owned(), mode: PolicyMode::Enforce, rules })
     }
 
-    fn service(access: &[&[Arc<AccessPolicy>]]) -> InboundService {
-        let target = |access: &&[Arc<AccessPolicy>]| InboundTarget {
-            endpoint: crate::catalog::endpoint_id("a"),
-            address: "10.0.0.1".parse().unwrap(),
-            app_port: 8080,
-            inbound_port: None,
-            ready: true,
-            spiffe_id: None,
-            access: access.iter().cloned().collect(),
-        };
-        let targets = access.iter().map(target).collect();
-        let ports = vec![InboundPort { port: 80, name: name("http"), targets, is_http2: false }];
-        let importers = [name("east")].into();
-        InboundService {
-            service: name("shop/cart"),
-            ports,
-            importers,
-            without_sessions: false,
-            foreign_callers: Vec::new(),
-        }
-    }
-
     #[test]
     fn each_policy_is_sent_once_and_referenced_by_index() {
         let (a, b) = (access("shop/a", &["*"]), access("shop/b", &["*/sa/web"]));
-        let inbound = service(&[std::slice::from_ref(&b), &[], &[b.clone(), a]]);
-        let policies = ServicePolicyTable::of(&inbound);
-        let positions: Vec<_> =
-            inbound.ports[0].targets.iter().map(|target| policies.indices(target)).collect();
+        let tables = [vec![b.clone()], vec![], vec![b, a]].map(AccessTable::from_iter);
+        let policies = PolicyList::of(tables.iter());
+        let positions = tables.each_ref().map(|table| policies.indices(table));
         assert_eq!(positions, [vec![1], vec![], vec![1, 0]]);
         let encoded = policies.to_wire();
         let rule = |identity: &str| wire::AccessRule {

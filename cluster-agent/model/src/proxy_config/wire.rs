@@ -1,9 +1,9 @@
 //! Converts a proxy's configuration to protobuf messages.
 
-use super::authz::ServicePolicyTable;
+use super::authz::PolicyList;
 use super::{
     GatewayImport, InboundService, InboundTarget, OutboundService, ProxyConfigItem, ProxyConfigItemKey,
-    TrustedPeer,
+    TrustedPeer, pod_access,
 };
 use crate::gateway_ports::GatewayPortKey;
 use sealane_proto::Wire;
@@ -62,11 +62,12 @@ fn gateway_import(value: &GatewayImport) -> wire::Outbound {
 }
 
 fn inbound(value: &InboundService) -> wire::Inbound {
-    let policies = ServicePolicyTable::of(value);
+    let policies =
+        PolicyList::of(value.ports.iter().flat_map(|port| &port.targets).map(|target| &target.access));
     let ports = value.ports.iter().map(|port| wire::InboundPort {
         port: u32::from(port.port),
         name: port.name.to_string(),
-        targets: port.targets.iter().map(|value| target(value, &policies)).collect(),
+        targets: port.targets.iter().map(|one| target(one, value, &policies)).collect(),
         rate_limit: None,
         http2: port.is_http2,
     });
@@ -80,7 +81,7 @@ fn inbound(value: &InboundService) -> wire::Inbound {
     }
 }
 
-fn target(value: &InboundTarget, policies: &ServicePolicyTable<'_>) -> wire::InboundTarget {
+fn target(value: &InboundTarget, of: &InboundService, policies: &PolicyList<'_>) -> wire::InboundTarget {
     wire::InboundTarget {
         endpoint: value.endpoint.to_string(),
         address: field::address_bytes(value.address),
@@ -88,7 +89,11 @@ fn target(value: &InboundTarget, policies: &ServicePolicyTable<'_>) -> wire::Inb
         inbound_port: value.inbound_port.map(u32::from),
         ready: value.ready,
         spiffe_id: value.spiffe_id.as_ref().map(ToString::to_string),
-        access: policies.indices(value),
+        access: policies.indices(&value.access),
+        pod: value
+            .inbound_port
+            .is_none()
+            .then(|| pod_access::name_of(value.pod.as_ref(), &of.service.namespace)),
     }
 }
 

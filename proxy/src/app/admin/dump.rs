@@ -213,7 +213,7 @@ fn outbound_port(number: u16, port: &OutboundPort) -> OutboundPortDump {
 fn mesh(mesh: &MeshConfig) -> MeshDump {
     MeshDump {
         addresses: mesh.addresses.iter().map(ToString::to_string).collect(),
-        policies: mesh.access.policies().iter().map(|policy| policy.name.clone()).collect(),
+        policies: mesh.access.table().policies().iter().map(|policy| policy.name.clone()).collect(),
         lookup_ranges: mesh.lookup_ranges.as_ref().map(|all| all.iter().map(ToString::to_string).collect()),
         refuse_unknown: mesh.refuse_unknown,
     }

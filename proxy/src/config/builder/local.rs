@@ -66,17 +66,24 @@ impl SnapshotBuilder {
                     app_port,
                     inbound_port: None,
                     ready: true,
+                    pod: None,
                     access,
                     rate_limit,
                 };
-                Some(self.backend(cluster.as_ref(), service, app_port, &target))
+                Some(self.backend(
+                    cluster.as_ref(),
+                    service,
+                    app_port,
+                    &target,
+                    Arc::clone(&self.access.own_pod),
+                ))
             };
             let backends = item.addresses.iter().filter_map(backend).collect();
             ports.insert(app_port, inbound(Some(service.clone()), BTreeMap::from([(app_port, backends)])));
         }
         MeshConfig {
             addresses: item.addresses.clone(),
-            access: item.access.clone(),
+            access: Arc::clone(&self.access.own_pod),
             lookup_ranges: item.error.is_none().then(|| item.lookup_ranges.clone()),
             import_ranges: item.import_ranges.clone(),
             refuse_unknown: item.refuse_unknown,

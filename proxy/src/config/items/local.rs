@@ -1,6 +1,6 @@
 //! Parses the config items for calls inside the proxy's own cluster, and routes, which embed local Services.
 
-use super::policy;
+use super::access;
 use crate::authz::rate_limit::RateLimit;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::service::{Port, Protocol, SessionAffinity};
@@ -135,7 +135,7 @@ fn valid_mesh(message: wire::MeshConfig) -> Result<MeshItem, InvalidMessage> {
     Ok(MeshItem {
         rate_limits: message.ports.iter().filter_map(limit).collect(),
         addresses: message.addresses.iter().map(|a| pod_address(a, "addresses")).collect::<Result<_, _>>()?,
-        access: message.access.into_iter().map(policy).collect::<Result<_, _>>()?,
+        access: access::table(message.access)?,
         ports: message.ports.into_iter().map(port).collect::<Result<_, InvalidMessage>>()?,
         lookup_ranges: ranges(&message.lookup_ranges, "lookup_ranges")?,
         import_ranges: message.import_lookups.map(|it| ranges(&it.ranges, "import_lookups")).transpose()?,

@@ -4,12 +4,12 @@ use super::{
     Backend, DialConfig, ENDPOINT_SHARE, InboundConfig, MtlsDial, OutboundPort, UndialableReason,
     UpstreamChoice, UpstreamRoute, tls_name,
 };
+use crate::authz::pod_access::PodAccess;
 use crate::config::app_protocol::AppProtocol;
 use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
 use sealane_core::net::cidr::Cidr;
 use sealane_core::net::sni::ServerName;
-use sealane_route::access::AccessTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,7 +26,7 @@ pub(crate) struct MeshConfig {
     /// The pod's addresses. Local calls are forwarded only to them.
     pub(crate) addresses: Vec<IpAddr>,
     /// The access policies that select the pod.
-    pub(crate) access: AccessTable,
+    pub(crate) access: Arc<PodAccess>,
     /// The ranges of the cluster's Service and pod addresses; `None` if every address needs a lookup.
     pub(crate) lookup_ranges: Option<Vec<Cidr>>,
     /// The ranges of the imports' addresses, if the proxy looks imports up. Otherwise it holds all imports.

@@ -4,6 +4,7 @@
 //! policies stay.
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
+use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::{LimitExceeded, RateLimiter};
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
@@ -28,6 +29,7 @@ const RETRY_AFTER_SECONDS: &str = "1";
 /// The policies of one caller connection.
 pub(super) struct PolicyEnforcer {
     context: Arc<ProxyContext>,
+    access: Arc<PodAccess>,
     scope: PolicyScope,
     application: SocketAddr,
     service: Option<ServiceKey>,
@@ -77,6 +79,7 @@ impl PolicyEnforcer {
         });
         let enforcer = PolicyEnforcer {
             context: Arc::clone(context),
+            access: info.access.clone().unwrap_or_default(),
             scope: PolicyScope::of(info.is_local, info.service.as_ref()),
             application,
             service: info.service.clone(),
@@ -100,9 +103,9 @@ impl PolicyEnforcer {
         let (snapshot, mut state) = (self.context.current.load(), self.lock());
         if state.snapshot.as_ptr() != Arc::as_ptr(&snapshot) {
             state.snapshot = Arc::downgrade(&snapshot);
-            if let Some(policy) = PortPolicy::find(&snapshot, &self.scope, self.application) {
-                self.set_policy(&mut state, policy);
-            }
+            let last_known = state.limiter.as_ref().map(|limiter| Arc::clone(&limiter.limit));
+            let rate_limit = self.scope.rate_limit(&snapshot, self.application, last_known.as_ref());
+            self.set_policy(&mut state, PortPolicy { access: self.access.table(), rate_limit });
         }
         state
     }

@@ -1,0 +1,87 @@
+//! Keeps the policies of each pod up to date for as long as a backend or a connection uses them.
+//!
+//! An export lists the policies of its pods, but connections outlive exports. So a sidecar also gets the policies of its own pod in
+//! every delta, and a gateway asks for those of the *unlisted* pods: the pods that have left an export while they have connections.
+
+use crate::authz::pod_access::PodAccess;
+use crate::config::items::{InboundItem, TargetItem};
+use sealane_core::name::EndpointId;
+use sealane_proto::MAX_UNLISTED_PODS;
+use sealane_route::access::AccessTable;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+#[derive(Debug, Default)]
+pub(super) struct AccessRegistry {
+    /// The policies for a sidecar's local and plaintext callers.
+    pub(super) own_pod: Arc<PodAccess>,
+    /// Whether the agent sends the policies of the sidecar's pod. They then apply to all backends.
+    has_own_access: bool,
+    endpoints: BTreeMap<EndpointId, EndpointEntry>,
+    unlisted: BTreeSet<EndpointId>,
+    /// Rises whenever the policies of a pod change.
+    pub(super) version: u64,
+}
+
+#[derive(Debug, Default)]
+struct EndpointEntry {
+    access: Weak<PodAccess>,
+    /// The name by which a gateway asks for the pod's policies.
+    pod: Option<Arc<str>>,
+}
+
+impl AccessRegistry {
+    /// Sets the policies of a sidecar's pod. `fallback` is what an older agent says about them in other parts of the configuration.
+    pub(super) fn set_own(&mut self, own: Option<&AccessTable>, fallback: Option<&AccessTable>) {
+        self.has_own_access = own.is_some();
+        if let Some(table) = own.or(fallback) {
+            self.version += u64::from(self.own_pod.set(table));
+        }
+        let Some(table) = own else { return };
+        for access in self.endpoints.values().filter_map(|entry| entry.access.upgrade()) {
+            self.version += u64::from(access.set(table));
+        }
+    }
+
+    /// The handle for an export's endpoint. It gets the policies that the export lists.
+    pub(super) fn list(&mut self, target: &TargetItem) -> Arc<PodAccess> {
+        self.unlisted.remove(&target.endpoint);
+        let entry = self.endpoints.entry(target.endpoint.clone()).or_default();
+        let access = entry.access.upgrade().unwrap_or_default();
+        // A pod that gets a proxy keeps its name here, because the gateway may still terminate older connections to it.
+        *entry =
+            EndpointEntry { access: Arc::downgrade(&access), pod: target.pod.clone().or(entry.pod.take()) };
+        let table = if self.has_own_access { &self.own_pod.table() } else { &target.access };
+        self.version += u64::from(access.set(table));
+        access
+    }
+
+    /// Marks the endpoints of a deleted or replaced export as unlisted, until [`Self::list`] sees them again.
+    pub(super) fn unlist(&mut self, export: Option<InboundItem>) {
+        let targets = export.into_iter().flat_map(|export| export.ports.into_values().flatten());
+        self.unlisted.extend(targets.map(|target| target.endpoint));
+    }
+
+    /// Sets the policies of unlisted pods, and forgets the pods that nothing uses.
+    pub(super) fn update_unlisted(&mut self, by_pod: &BTreeMap<String, AccessTable>) {
+        self.unlisted.retain(|endpoint| {
+            let Some(entry) = self.endpoints.get(endpoint) else { return false };
+            let Some(access) = entry.access.upgrade() else {
+                self.endpoints.remove(endpoint);
+                return false;
+            };
+            if let Some(table) = entry.pod.as_deref().and_then(|pod| by_pod.get(pod)) {
+                self.version += u64::from(access.set(table));
+            }
+            true
+        });
+    }
+
+    /// The unlisted pods that are still in use.
+    pub(super) fn unlisted_pods(&self) -> Vec<String> {
+        let entries = self.unlisted.iter().filter_map(|endpoint| self.endpoints.get(endpoint));
+        let used = entries.filter(|entry| entry.access.strong_count() > 0);
+        let pods: BTreeSet<&str> = used.filter_map(|entry| entry.pod.as_deref()).collect();
+        pods.into_iter().take(MAX_UNLISTED_PODS).map(str::to_owned).collect()
+    }
+}
