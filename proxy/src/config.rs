@@ -7,3 +7,4 @@ pub(crate) mod persist;
 pub(crate) mod snapshot;
 pub(crate) mod subscriptions;
 pub(crate) mod workload_index;
+pub(crate) mod write_ahead;

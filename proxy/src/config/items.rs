@@ -190,7 +190,7 @@ impl ConfigDelta {
             }
         }
         for (at, message) in delta.deletes.into_iter().enumerate() {
-            change.deletes.push(key(message).map_err(|e| e.within(&format!("deletes[{at}]")))?);
+            change.deletes.push(deleted_key(message).map_err(|e| e.within(&format!("deletes[{at}]")))?);
         }
         Ok(change)
     }
@@ -255,7 +255,8 @@ pub(crate) fn item_key(message: &wire::ProxyItem) -> Option<ConfigKey> {
     }
 }
 
-fn key(message: wire::ProxyItemKey) -> Result<ConfigKey, InvalidMessage> {
+/// Parses the key of a deleted item.
+pub(super) fn deleted_key(message: wire::ProxyItemKey) -> Result<ConfigKey, InvalidMessage> {
     use wire::proxy_item_key::Kind;
     match message.kind {
         Some(Kind::Outbound(service)) => Ok(ConfigKey::Outbound(field::inner(service, "outbound")?)),

@@ -10,12 +10,22 @@ use prost::Message;
 use sealane_proto::agent::v1::{ProxyDelta, ProxyWelcome};
 use sealane_proto::hello::{FEATURE_ACCESS_POLICIES, FEATURE_REQUEST_POLICIES};
 use sealane_proto::required_features;
+use sealane_runtime::error_text::describe_io_error;
 use sealane_runtime::file::{self, FileAccess};
 use sealane_trust::sha256;
 use std::path::{Path, PathBuf};
 
 const SAVED_CONFIG_FILE: &str = "config.bin";
 const MAX_FILE_SIZE: u64 = 256 * 1024 * 1024;
+
+/// Why the configuration is saved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SaveKind {
+    /// A change may exclude a caller. If the save fails, the previous file is deleted.
+    WriteAhead,
+    /// Other changes have accumulated. If the save fails, the previous file stays.
+    Batch,
+}
 
 /// Reads and writes the saved configuration file.
 #[derive(Debug, Clone)]
@@ -42,11 +52,22 @@ impl ConfigStore {
         loaded
     }
 
-    /// Saves the configuration. It blocks on fsync, so do not call it on a runtime worker.
-    pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta) {
-        if let Err(error) = file::write(&self.0, &encode(welcome, delta), FileAccess::Private) {
-            tracing::warn!(%error, "cannot save the configuration");
+    /// Saves the configuration, and returns whether that worked. It blocks on fsync, so do not call it on a runtime worker.
+    pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta, kind: SaveKind) -> bool {
+        let Err(error) = file::write(&self.0, &encode(welcome, delta), FileAccess::Private) else {
+            return true;
+        };
+        tracing::warn!(%error, "cannot save the configuration");
+        if kind == SaveKind::WriteAhead && self.0.exists() {
+            match std::fs::remove_file(&self.0) {
+                Ok(()) => tracing::warn!(
+                    "deleted the saved configuration, whose policies are outdated: a restart needs the agent"
+                ),
+                Err(error) => tracing::error!(path = %self.0.display(), error = describe_io_error(&error),
+                    "cannot delete the saved configuration: a restart without the agent would use outdated policies"),
+            }
         }
+        false
     }
 }
 
@@ -90,7 +111,7 @@ mod tests {
         assert_eq!(store.load(), None);
         let welcome = ProxyWelcome { cluster: "west".into(), ..ProxyWelcome::default() };
         let delta = ProxyDelta { version: 7, full: true, ..ProxyDelta::default() };
-        store.save(&welcome, &delta);
+        assert!(store.save(&welcome, &delta, SaveKind::Batch));
         assert_eq!(store.load(), Some((welcome.clone(), delta.clone())));
         let mut bytes = encode(&welcome, &delta);
         *bytes.last_mut().unwrap() ^= 1;

@@ -6,8 +6,9 @@
 
 use crate::config::builder::SnapshotBuilder;
 use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems, item_key};
-use crate::config::persist::ConfigStore;
+use crate::config::persist::{ConfigStore, SaveKind};
 use crate::config::snapshot::SharedConfig;
+use crate::config::write_ahead::{AppliedConfig, SavedAddresses};
 use crate::control::import_lookups::UnconfirmedImports;
 use crate::control::lane_probe::ProbeRound;
 use crate::control::queries::ProxyQueryHandler;
@@ -58,7 +59,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const AUDIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often connection stats are reported to the agent.
 const STATS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum interval between saves of the configuration to disk.
+/// The minimum interval between saves of changes that exclude no caller.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The size limit of a delta. It must fit a full delta with many imports.
 const MAX_MESSAGE_SIZE: usize = 64 * 1024 * 1024;
@@ -91,6 +92,14 @@ enum ConfigStreamError {
     Behind { found: Revision, current: Revision },
 }
 
+/// A parsed delta, with the original form of the fields that are saved.
+struct CheckedDelta {
+    change: ConfigDelta,
+    mesh: Option<wire::MeshConfig>,
+    own_access: Option<wire::OwnAccess>,
+    unlisted_access: Option<wire::UnlistedAccess>,
+}
+
 /// Receives the configuration from the agent, applies it and saves it.
 #[derive(Debug)]
 pub(crate) struct DiscoveryClient {
@@ -118,6 +127,7 @@ pub(crate) struct DiscoveryClient {
     welcome: wire::ProxyWelcome,
     applied: (u64, Revision),
     unsaved_since: Option<Instant>,
+    saved_addresses: SavedAddresses,
     welcomed: CancellationToken,
     app_ports: InboundCapture,
     /// Handles the diagnostic queries that the agent forwards.
@@ -155,6 +165,7 @@ impl DiscoveryClient {
             welcome: wire::ProxyWelcome::default(),
             applied: (0, Revision::default()),
             unsaved_since: None,
+            saved_addresses: SavedAddresses::default(),
             welcomed: CancellationToken::new(),
             app_ports: InboundCapture::Disabled,
             query_handler: None,
@@ -370,7 +381,7 @@ impl DiscoveryClient {
             tokio::select! {
                 reply = replies.message() => match reply?.ok_or(ConfigStreamError::Ended)?.kind {
                     Some(Reply::Delta(delta)) => {
-                        report.applied = Some(self.apply(delta)?);
+                        report.applied = Some(self.receive(delta).await?);
                         has_delta = true;
                     }
                     Some(Reply::Ask(ask)) => {
@@ -417,15 +428,40 @@ impl DiscoveryClient {
         Ok(())
     }
 
+    /// Applies a delta from the agent. One that may exclude a caller is saved first.
+    async fn receive(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
+        let write_ahead = self.store.as_ref().and_then(|_| {
+            let (items, saved_addresses) = (&self.items, &self.saved_addresses);
+            AppliedConfig { settings: self.empty_delta(), items, saved_addresses }.write_ahead(&delta)
+        });
+        let checked = self.check(delta)?;
+        if let Some(mut saved) = write_ahead {
+            saved.mesh = saved.mesh.or_else(|| self.mesh.clone().filter(|_| self.requires_mesh));
+            self.write(saved, SaveKind::WriteAhead).await;
+        }
+        self.commit(checked)
+    }
+
+    /// Applies a delta without saving it first.
     fn apply(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
-        let (mesh, access) = (delta.mesh.clone(), (delta.own_access.clone(), delta.unlisted_access.clone()));
-        let mut change = ConfigDelta::parse(delta)?;
+        self.commit(self.check(delta)?)
+    }
+
+    fn check(&self, delta: wire::ProxyDelta) -> Result<CheckedDelta, ConfigStreamError> {
+        let (mesh, own_access, unlisted_access) =
+            (delta.mesh.clone(), delta.own_access.clone(), delta.unlisted_access.clone());
+        let change = ConfigDelta::parse(delta)?;
         // Reject a full configuration with an older revision: the agent may have restarted from older data on disk while the
         // federation servers are unreachable.
         if change.full && change.revision < self.applied.1 {
             return Err(ConfigStreamError::Behind { found: change.revision, current: self.applied.1 });
         }
-        (self.own_access, self.unlisted_access) = access;
+        Ok(CheckedDelta { change, mesh, own_access, unlisted_access })
+    }
+
+    fn commit(&mut self, checked: CheckedDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
+        let CheckedDelta { mut change, mesh, own_access, unlisted_access } = checked;
+        (self.own_access, self.unlisted_access) = (own_access, unlisted_access);
         self.update_mesh(mesh, &mut change);
         subscriptions::record_answers(&self.current.subscriptions, &mut change);
         if change.full && change.mesh.is_some() && !change.keeps_last_mesh {
@@ -536,15 +572,25 @@ impl DiscoveryClient {
         }
     }
 
+    /// Saves the changes since the last batch.
     async fn save(&mut self) {
-        let (Some(store), Some(_)) = (self.store.clone(), self.unsaved_since.take()) else { return };
-        let upserts = self.items.values().cloned().collect();
-        let delta = wire::ProxyDelta { full: true, upserts, ..self.empty_delta() };
+        if self.store.is_some() && self.unsaved_since.take().is_some() {
+            let upserts = self.items.values().cloned().collect();
+            self.write(wire::ProxyDelta { full: true, upserts, ..self.empty_delta() }, SaveKind::Batch).await;
+        }
+    }
+
+    async fn write(&mut self, delta: wire::ProxyDelta, kind: SaveKind) {
+        let Some(store) = self.store.clone() else { return };
         let welcome = self.welcome.clone();
-        let saved = tokio::task::spawn_blocking(move || store.save(&welcome, &delta)).await;
-        // The task is cancelled if the runtime shuts down first.
-        if saved.is_err_and(|error| error.is_panic()) {
-            tracing::error!("the thread that saves the configuration failed");
+        let save = move || store.save(&welcome, &delta, kind).then(|| SavedAddresses::of(&delta));
+        match tokio::task::spawn_blocking(save).await {
+            Ok(Some(addresses)) => self.saved_addresses = addresses,
+            Err(error) if error.is_panic() => {
+                tracing::error!("the thread that saves the configuration failed")
+            }
+            // The store has logged its error, or the runtime is shutting down.
+            Ok(None) | Err(_) => {}
         }
     }
 }
@@ -640,8 +686,12 @@ mod tests {
         let hello = Some(sealane_proto::hello::hello(None));
         let welcome = wire::ProxyWelcome { hello, cluster: "east".to_owned(), ..Default::default() };
         first.welcome(welcome).unwrap();
-        first.apply(wire::ProxyDelta { mtls: wire::Mtls::Strict.into(), ..delta(7, true) }).unwrap();
-        first.save().await;
+        first.receive(delta(6, true)).await.unwrap();
+        first.receive(wire::ProxyDelta { mtls: wire::Mtls::Strict.into(), ..delta(7, false) }).await.unwrap();
+        first
+            .receive(delta(5, true))
+            .await
+            .expect_err("an agent that is behind must not reach the disk either");
         let mut second = discovery(&restarted);
         second.store = Some(ConfigStore::new(directory.path()));
         second.restore();

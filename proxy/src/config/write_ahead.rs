@@ -1,0 +1,150 @@
+//! Decides which deltas must be on disk before the proxy applies them. Pure.
+//!
+//! Invariant: the saved configuration admits no caller that a policy in use excludes, so no crash can undo a policy. All other
+//! changes, such as those of imports and endpoints, are frequent. They are saved later, in batches.
+
+use super::items::{ConfigKey, deleted_key, item_key};
+use crate::authz::mtls::MtlsMode;
+use sealane_proto::agent::v1 as wire;
+use sealane_proto::agent::v1::proxy_item::Kind;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The addresses in the saved configuration that have no proxy, so that a gateway enforces their policies.
+#[derive(Debug, Default)]
+pub(crate) struct SavedAddresses(BTreeSet<Vec<u8>>);
+
+impl SavedAddresses {
+    pub(crate) fn of(saved: &wire::ProxyDelta) -> Self {
+        let targets = saved.upserts.iter().filter_map(export).flat_map(unproxied_targets);
+        SavedAddresses(targets.map(|target| target.address.clone()).collect())
+    }
+}
+
+/// The configuration in use, as the agent sent it.
+#[derive(Debug)]
+pub(crate) struct AppliedConfig<'a> {
+    /// The fields that every delta repeats.
+    pub(crate) settings: wire::ProxyDelta,
+    pub(crate) items: &'a BTreeMap<ConfigKey, wire::ProxyItem>,
+    pub(crate) saved_addresses: &'a SavedAddresses,
+}
+
+impl AppliedConfig<'_> {
+    /// The configuration to save before `delta` is applied; `None` if the delta cannot exclude a caller.
+    pub(crate) fn write_ahead(&self, delta: &wire::ProxyDelta) -> Option<wire::ProxyDelta> {
+        // The next batch saves the other deletes, because a proxy may keep an import or a local address for longer.
+        let admits_callers = |key: &ConfigKey| matches!(key, ConfigKey::Inbound(_) | ConfigKey::Peer(_));
+        let deleted: BTreeSet<ConfigKey> = delta
+            .deletes
+            .iter()
+            .filter_map(|key| deleted_key(key.clone()).ok())
+            .filter(admits_callers)
+            .collect();
+        let may_exclude = delta.full
+            || !deleted.is_empty()
+            || self.changes_pod_policies(delta)
+            || delta.upserts.iter().any(|item| self.restricts_export(item));
+        if !may_exclude {
+            return None;
+        }
+        let mut items = self.items.clone();
+        items.retain(|key, _| !(deleted.contains(key) || delta.full && admits_callers(key)));
+        let mut saved = wire::ProxyDelta { full: true, deletes: Vec::new(), origins: None, ..delta.clone() };
+        items.extend(saved.upserts.drain(..).filter_map(|item| Some((item_key(&item)?, item))));
+        saved.upserts.extend(items.into_values());
+        Some(saved)
+    }
+
+    fn changes_pod_policies(&self, delta: &wire::ProxyDelta) -> bool {
+        let both = [&self.settings, delta];
+        let [old, new] = both.map(|it| {
+            let unlisted = it.unlisted_access.as_ref().filter(|unlisted| !unlisted.policies.is_empty());
+            (MtlsMode::from_wire(it.mtls), &it.own_access, unlisted)
+        });
+        let [old_mesh, new_mesh] = both.map(|it| it.mesh.as_ref().map(|mesh| &mesh.access));
+        old != new || new_mesh.is_some() && old_mesh != new_mesh
+    }
+
+    fn restricts_export(&self, item: &wire::ProxyItem) -> bool {
+        let Some(new) = export(item) else { return false };
+        let Some(old) = item_key(item).and_then(|key| export(self.items.get(&key)?)) else {
+            return !new.access.is_empty();
+        };
+        let lost =
+            |old: &[String], new: &[String]| old != new && old.iter().any(|caller| !new.contains(caller));
+        let [old_guarded, new_guarded] = [old, new].map(|export| {
+            let guarded = unproxied_targets(export).filter(|target| !target.access.is_empty());
+            guarded.map(|target| (&target.address, &target.access)).collect::<BTreeSet<_>>()
+        });
+        old.access != new.access
+            || lost(&old.importers, &new.importers)
+            || lost(&old.foreign_callers, &new.foreign_callers)
+            // A pod has new labels, or it has the address of a former pod.
+            || new_guarded.difference(&old_guarded).any(|(address, _)| self.saved_addresses.0.contains(*address))
+    }
+}
+
+fn export(item: &wire::ProxyItem) -> Option<&wire::Inbound> {
+    match item.kind.as_ref()? {
+        Kind::Inbound(inbound) => Some(inbound),
+        Kind::Outbound(_) | Kind::Peer(_) | Kind::Local(_) => None,
+    }
+}
+
+fn unproxied_targets(export: &wire::Inbound) -> impl Iterator<Item = &wire::InboundTarget> {
+    export.ports.iter().flat_map(|port| &port.targets).filter(|target| target.inbound_port.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::role::tests::service;
+    use sealane_proto::Wire;
+
+    /// An export with one policy. It applies to the hosts in `guarded`.
+    fn upsert(importers: &[&str], guarded: &[u8], open: &[u8]) -> wire::ProxyDelta {
+        let target = |host: &u8| wire::InboundTarget {
+            address: vec![10, 0, 0, *host],
+            access: guarded.contains(host).then_some(0).into_iter().collect(),
+            ..Default::default()
+        };
+        let targets = guarded.iter().chain(open).map(target).collect();
+        let inbound = wire::Inbound {
+            service: Some(service().to_wire()),
+            ports: vec![wire::InboundPort { targets, ..Default::default() }],
+            importers: importers.iter().map(|name| (*name).to_owned()).collect(),
+            access: vec![wire::AccessPolicy::default()],
+            ..Default::default()
+        };
+        wire::ProxyDelta {
+            upserts: vec![wire::ProxyItem { kind: Some(Kind::Inbound(inbound)) }],
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn only_a_delta_that_may_exclude_a_caller_waits_for_the_disk() {
+        // Host 3 has left the export since the last save.
+        let saved_addresses = &SavedAddresses::of(&upsert(&["east"], &[1], &[2, 3]));
+        let same = || upsert(&["east"], &[1], &[2]);
+        let items = &[(ConfigKey::Inbound(service()), same().upserts.remove(0))].into();
+        let applied = AppliedConfig { settings: wire::ProxyDelta::default(), items, saved_addresses };
+        let deletes =
+            vec![wire::ProxyItemKey { kind: Some(wire::proxy_item_key::Kind::Inbound(service().to_wire())) }];
+        for (delta, waits) in [
+            (wire::ProxyDelta { mtls: wire::Mtls::Permissive.into(), ..same() }, false),
+            (upsert(&["east", "west"], &[1, 4], &[5]), false),
+            (upsert(&["west"], &[1], &[2]), true),
+            (upsert(&["east"], &[1, 2], &[]), true),
+            (upsert(&["east"], &[1, 3], &[2]), true),
+            (wire::ProxyDelta { mtls: wire::Mtls::Strict.into(), ..same() }, true),
+            (wire::ProxyDelta { own_access: Some(Default::default()), ..same() }, true),
+            (wire::ProxyDelta { deletes, ..Default::default() }, true),
+            (wire::ProxyDelta { full: true, ..Default::default() }, true),
+        ] {
+            let expected =
+                waits.then(|| wire::ProxyDelta { full: true, deletes: Vec::new(), ..delta.clone() });
+            assert_eq!(applied.write_ahead(&delta), expected, "{delta:?}");
+        }
+    }
+}
