@@ -8,6 +8,7 @@ use crate::config::persist::ConfigStore;
 use crate::config::snapshot::SharedConfig;
 use crate::context::ProxyContext;
 use crate::control::discovery::DiscoveryClient;
+use crate::control::initial_sync::{self, InitialSync};
 use crate::control::lane_probe;
 use crate::control::queries::ProxyQueryHandler;
 use crate::identity::{DelegatedCertCache, IdentityManager, IdentitySources};
@@ -44,7 +45,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// Capacity of the queue of probe results for the agent: a few seconds' worth for many peers.
 const PROBE_RESULT_QUEUE_LEN: usize = 1024;
@@ -240,19 +241,15 @@ impl ProxyListeners {
 }
 
 impl TrafficListeners {
-    /// Starts accepting connections.
-    fn open(
+    /// Starts accepting connections. Inbound ones wait until the agent has had time to update a saved configuration.
+    async fn open(
         self,
         background: &mut BackgroundTasks,
         context: &Arc<ProxyContext>,
         args: &Args,
         delegated_certs: Option<Arc<DelegatedCertCache>>,
+        sync_state: watch::Receiver<InitialSync>,
     ) {
-        let limiter = ConnectionLimiter::new(limits(args));
-        match args.role {
-            Role::Sidecar => background.spawn(sidecar::serve(Arc::clone(context), limiter, self.inbound)),
-            Role::Gateway => background.spawn(gateway::serve(Arc::clone(context), limiter, self.inbound)),
-        }
         if let Some(delegated_certs) = delegated_certs {
             let limiter = ConnectionLimiter::new(limits(args).for_gateway_ports());
             let port_server =
@@ -279,6 +276,16 @@ impl TrafficListeners {
             if let Some(trial) = args.test_capture {
                 background.spawn(capture_check::run_capture_test(Arc::clone(&context.metrics), trial));
             }
+        }
+        if !initial_sync::wait(sync_state).await {
+            tracing::warn!(
+                "the agent does not answer, so the policies of the saved configuration apply until it does"
+            );
+        }
+        let limiter = ConnectionLimiter::new(limits(args));
+        match args.role {
+            Role::Sidecar => background.spawn(sidecar::serve(Arc::clone(context), limiter, self.inbound)),
+            Role::Gateway => background.spawn(gateway::serve(Arc::clone(context), limiter, self.inbound)),
         }
         if let Some(listener) = self.capture_inbound {
             // Use a separate connection limiter, so that plaintext callers cannot use up the connection slots of callers
@@ -348,6 +355,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         discovery_client(&args, &context, (&identity_manager, delegated_certs.clone()), inbound_address);
     let (results, probed) = mpsc::channel(PROBE_RESULT_QUEUE_LEN);
     background.spawn(identity_manager.run_renewal(metrics, discovery.welcomed()));
+    let sync_state = discovery.initial_sync();
     background.spawn(discovery.run(probed));
     background.spawn(revocation::run_revocation(Arc::clone(&context), args.revoked_timeout));
     background.spawn(memory_budget::enforce_budget(Arc::clone(&context.memory_budget)));
@@ -356,7 +364,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
     }
     wait_configured(&context.current, args.mesh, &admin_state).await;
-    listeners.traffic.open(&mut background, &context, &args, delegated_certs);
+    listeners.traffic.open(&mut background, &context, &args, delegated_certs, sync_state).await;
     port_listeners::wait_first_bind_attempt(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
     // Setting the admin listener's proxy context cannot fail, because it is set only here.

@@ -2,6 +2,7 @@
 
 pub(crate) mod discovery;
 mod import_lookups;
+pub(crate) mod initial_sync;
 pub(crate) mod lane_probe;
 pub(crate) mod queries;
 mod subscriptions;

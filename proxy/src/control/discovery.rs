@@ -10,6 +10,7 @@ use crate::config::persist::{ConfigStore, SaveKind};
 use crate::config::snapshot::SharedConfig;
 use crate::config::write_ahead::{AppliedConfig, SavedAddresses};
 use crate::control::import_lookups::UnconfirmedImports;
+use crate::control::initial_sync::InitialSync;
 use crate::control::lane_probe::ProbeRound;
 use crate::control::queries::ProxyQueryHandler;
 use crate::control::subscriptions;
@@ -34,7 +35,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
@@ -129,6 +130,7 @@ pub(crate) struct DiscoveryClient {
     unsaved_since: Option<Instant>,
     saved_addresses: SavedAddresses,
     welcomed: CancellationToken,
+    initial_sync: watch::Sender<InitialSync>,
     app_ports: InboundCapture,
     /// Handles the diagnostic queries that the agent forwards.
     query_handler: Option<ProxyQueryHandler>,
@@ -167,6 +169,7 @@ impl DiscoveryClient {
             unsaved_since: None,
             saved_addresses: SavedAddresses::default(),
             welcomed: CancellationToken::new(),
+            initial_sync: watch::Sender::default(),
             app_ports: InboundCapture::Disabled,
             query_handler: None,
             drain: Drain::default(),
@@ -204,6 +207,17 @@ impl DiscoveryClient {
         self.welcomed.clone()
     }
 
+    /// Tells whether the agent has sent a configuration yet.
+    pub(crate) fn initial_sync(&self) -> watch::Receiver<InitialSync> {
+        self.initial_sync.subscribe()
+    }
+
+    fn set_initial_sync(&self, next: InitialSync) {
+        if *self.initial_sync.borrow() != InitialSync::Done {
+            self.initial_sync.send_replace(next);
+        }
+    }
+
     /// Applies the saved configuration, if there is one.
     pub(crate) fn restore(&mut self) {
         let Some((welcome, delta)) = self.store.as_ref().and_then(ConfigStore::load) else { return };
@@ -225,7 +239,13 @@ impl DiscoveryClient {
             Backoff::new(INITIAL_RECONNECT_BACKOFF, MAX_RECONNECT_BACKOFF).with_jitter(Jitter::Full);
         loop {
             let began = Instant::now();
+            self.set_initial_sync(InitialSync::Pending);
             let Err(error) = self.stream(&mut probes).await;
+            // An agent that rejects an expired certificate is reachable, and will renew it.
+            if !matches!(&error, ConfigStreamError::Rpc(status) if status.code() == tonic::Code::Unauthenticated)
+            {
+                self.set_initial_sync(InitialSync::Failed);
+            }
             self.current.origins.agent_disconnected();
             self.builder.set_can_look_up(false);
             if self.current.load().can_look_up {
@@ -382,6 +402,7 @@ impl DiscoveryClient {
                 reply = replies.message() => match reply?.ok_or(ConfigStreamError::Ended)?.kind {
                     Some(Reply::Delta(delta)) => {
                         report.applied = Some(self.receive(delta).await?);
+                        self.set_initial_sync(InitialSync::Done);
                         has_delta = true;
                     }
                     Some(Reply::Ask(ask)) => {
