@@ -91,7 +91,11 @@ pub(super) fn join(
             let node = node_name(slice_endpoint, pod).cloned();
             // Use the access policies of the pod's own namespace, even if the pod backs a service in another namespace.
             let namespace = pod.map_or(&key.namespace, |(pod, _)| &pod.namespace);
-            let access = index.access_to(namespace, pod.map(|(_, facts)| facts));
+            let access = match (&slice_endpoint.pod, pod) {
+                // The slice is ahead of its pod or behind it. Only a manifest directory may leave pods out for good.
+                (Some(_), None) if own.on_kubernetes => index.access_to_unknown_pod(namespace),
+                _ => index.access_to(namespace, pod.map(|(_, facts)| facts)),
+            };
             let pod = pod.map(|(key, _)| key.clone());
             add(&mut backends, &seed, ExportBackend { endpoint, pod, node, access });
         }

@@ -449,4 +449,14 @@ fn an_endpoint_has_the_policies_of_its_pod_as_they_are() {
     }
     assert!(cluster.put(policy(serde_json::json!({}))), "a policy without rules denies no caller");
     assert_eq!(clusters(&cluster), Vec::<Vec<String>>::new());
+
+    cluster.put(policy(serde_json::json!({ "podSelector": { "matchLabels": { "app": "db" } }, "rules": [{ "clusters": ["west"] }] })));
+    let touched = cluster.index.apply(IndexChange::Put(slice(vec![endpoint("10.1.0.1", Some("unknown"))])));
+    cluster.catalog.update(&cluster.index, &LocalCluster { on_kubernetes: true, ..own() }, &touched);
+    let policies = cluster.catalog.shards[&key()].backends.values().flat_map(|b| b.access.policies());
+    assert_eq!(
+        policies.map(|policy| policy.rules.len()).collect::<Vec<_>>(),
+        [0],
+        "the policy may select the unknown pod"
+    );
 }

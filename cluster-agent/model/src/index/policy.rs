@@ -157,6 +157,20 @@ impl ClusterIndex {
         policies.filter_map(|(_, policy)| policy.access.clone()).collect()
     }
 
+    /// The policies for a pod whose labels are unknown. An enforced policy with a selector may apply, so it counts without its rules.
+    pub(crate) fn access_to_unknown_pod(&self, namespace: &Namespace) -> AccessTable {
+        let possible = |(_, policy): (_, &IndexedPolicy)| {
+            let access = policy.access.clone()?;
+            if policy.selector.is_empty() {
+                return Some(access);
+            }
+            let without_rules =
+                AccessPolicy { name: access.name.clone(), mode: access.mode, rules: Vec::new() };
+            (access.mode == PolicyMode::Enforce).then(|| Arc::new(without_rules))
+        };
+        self.selecting(namespace, Some(&PodLabels::unknown())).into_iter().filter_map(possible).collect()
+    }
+
     /// A pod's mTLS mode and the AccessPolicy that sets it. An invalid policy wins first, because its error may hide its
     /// selector. Then a policy in the pod's namespace wins over a cluster-wide one, a policy with a selector over one
     /// without, and a stricter mode over a weaker one.

@@ -13,24 +13,29 @@ const MAX_POD_LABELS: usize = 128;
 pub struct PodLabels {
     /// Sorted by key. A map would take 500 bytes more for each pod.
     known: Arc<[(Box<str>, Box<str>)]>,
-    /// Whether the pod has too many labels to store. Then every selector matches, so a pod cannot escape a policy by adding
-    /// labels.
-    too_many: bool,
+    /// Whether the labels are unknown, as when they are too many to store. Then every selector matches, so a pod cannot escape a
+    /// policy by adding labels.
+    is_unknown: bool,
 }
 
 impl From<BTreeMap<String, String>> for PodLabels {
     fn from(labels: BTreeMap<String, String>) -> Self {
         match labels.len() > MAX_POD_LABELS {
-            true => PodLabels { known: Arc::default(), too_many: true },
+            true => PodLabels::unknown(),
             false => PodLabels {
                 known: labels.into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
-                too_many: false,
+                is_unknown: false,
             },
         }
     }
 }
 
 impl PodLabels {
+    /// Labels that every selector matches.
+    pub(super) fn unknown() -> Self {
+        PodLabels { known: Arc::default(), is_unknown: true }
+    }
+
     /// The value of a label.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
@@ -77,7 +82,7 @@ impl PodSelector {
     /// Whether the selector matches a pod with these labels.
     #[must_use]
     pub fn selects(&self, labels: &PodLabels) -> bool {
-        labels.too_many
+        labels.is_unknown
             || (self.match_labels.iter().all(|(key, value)| labels.get(key) == Some(value))
                 && self.match_expressions.iter().all(|wanted| wanted.matches(labels.get(&wanted.key))))
     }
