@@ -2,6 +2,7 @@
 //! compiler.
 #![allow(clippy::unwrap_used)] // tests may panic with `unwrap`
 
+mod access_model;
 mod administrators;
 mod agent;
 mod alone;

@@ -112,3 +112,34 @@ async fn ends_when_refused(carried: fn(ConfigItem) -> ConfigItem, before: usize)
     assert_eq!(chain.server.connections("inbound", before + 1).await[before]["reason"], POLICY_REVOKED.why);
     assert_eq!(audit_report(&chain.server), [(WEB.to_owned(), "shop/only-pay".to_owned(), false, 1)]);
 }
+
+#[tokio::test]
+async fn policy_that_arrives_during_the_handshake_keeps_the_first_byte_from_the_application() {
+    let (listener, app) = listener().await;
+    let mut chain = ProxyChain::to(app).await;
+    let mut client = TcpStream::connect(chain.entry).await.unwrap();
+    client.write_all(b"x").await.unwrap();
+    // The sidecar dials the application after it has routed the ClientHello, and before it finishes the handshake.
+    let (mut server, _) = listener.accept().await.unwrap();
+    let closed = with_policy(target(ENDPOINT, None, app), PolicyMode::Enforce, "pay");
+    chain.server.apply(vec![inbound(vec![closed], &["east"])]);
+    assert!(tokio::time::timeout(WAIT_TIMEOUT, server.read_u8()).await.unwrap().is_err());
+}
+
+#[tokio::test]
+async fn open_connection_keeps_its_own_pod_when_another_takes_the_address() {
+    let (listener, app) = listener().await;
+    let mut chain = ProxyChain::to(app).await;
+    let own = TargetItem { pod: Some("shop/cart-0".into()), ..target(ENDPOINT, None, app) };
+    chain.server.apply(vec![inbound(vec![own], &["east"])]);
+    let mut client = TcpStream::connect(chain.entry).await.unwrap();
+    client.write_all(b"x").await.unwrap();
+    let (mut server, _) = listener.accept().await.unwrap();
+    server.read_u8().await.unwrap();
+    let next = with_policy(target(OTHER_ENDPOINT, None, app), PolicyMode::Enforce, "pay");
+    chain.server.apply(vec![inbound(vec![next], &["east"])]);
+    assert!(chain.server.context.connections.open()[0].access.as_ref().unwrap().table().is_empty());
+    assert_eq!(chain.server.builder.unlisted_pods(), ["shop/cart-0"]);
+    drop((client, server));
+    eventually("the pod is no longer in use", || chain.server.builder.unlisted_pods().is_empty()).await;
+}
