@@ -10,6 +10,7 @@
 
 mod attestation;
 mod delegated;
+mod error;
 mod expiry;
 mod token_file;
 pub(crate) mod wait_reason;
@@ -20,7 +21,8 @@ pub(crate) use expiry::{expiry_message, not_ready_reason};
 pub(crate) use token_file::{AgentContact, WorkloadTokenError};
 
 use crate::telemetry::metrics::ProxyMetrics;
-use attestation::{EnrollCredential, IssueFailure, PodFileError};
+use attestation::{EnrollCredential, IssueFailure};
+use error::{ProxyIdentityError, SavedIdentityError};
 use expiry::CertValidity;
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
@@ -31,12 +33,12 @@ use sealane_runtime::aligned_timer;
 use sealane_runtime::backoff::{self, Jitter};
 use sealane_runtime::file::{self, FileAccess, FileError};
 use sealane_runtime::grpc::{ChannelError, DialOptions, channel};
-use sealane_runtime::key_file::{self, KeyFileError};
-use sealane_trust::bundle::{Bundle, BundleError};
-use sealane_trust::csr::{Csr, CsrError};
-use sealane_trust::key::{KeyError, PrivateKey};
+use sealane_runtime::key_file;
+use sealane_trust::bundle::Bundle;
+use sealane_trust::csr::Csr;
+use sealane_trust::key::PrivateKey;
 use sealane_trust::svid::Svid;
-use sealane_trust::tls::{self, IdentityError, TlsIdentity, TrustDomainPolicy};
+use sealane_trust::tls::{self, TlsIdentity, TrustDomainPolicy};
 use sealane_trust::{clock, pem};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,52 +72,6 @@ const RENEWAL_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// The log message when a certificate cannot be saved.
 const SAVE_FAILED_MESSAGE: &str = "cannot save the proxy's new certificate: the proxy uses it now, but must get another from the agent \
      after a restart";
-
-/// A permanent failure to get an identity.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ProxyIdentityError {
-    /// The token file is unusable.
-    #[error(transparent)]
-    Token(#[from] WorkloadTokenError),
-    /// The private key cannot be generated, read or saved.
-    #[error(transparent)]
-    Key(#[from] KeyError),
-    /// A key file could not be read or written.
-    #[error(transparent)]
-    KeyFile(#[from] KeyFileError),
-    /// The CSR cannot be created.
-    #[error(transparent)]
-    Csr(#[from] CsrError),
-    /// The issued certificate is unusable.
-    #[error("the agent issued a certificate that cannot be used: {0}")]
-    Identity(#[from] IdentityError),
-    /// The agent's root certificates are invalid.
-    #[error("the agent's root certificates cannot be used: {0}")]
-    Bundle(#[from] BundleError),
-    /// The agent's addresses are invalid.
-    #[error(transparent)]
-    Channel(#[from] ChannelError),
-    /// The agent rejects the workload token.
-    #[error(
-        "the agent refuses to issue an identity: {0}. Create a new token with `sealane agent workload-token`"
-    )]
-    Agent(String),
-    /// The pod's token file or root certificate file is unusable.
-    #[error(transparent)]
-    PodFile(#[from] PodFileError),
-    /// The agent rejects the pod's ServiceAccount token.
-    #[error("the agent refuses to issue an identity to this pod: {0}")]
-    Pod(String),
-    /// The agent issued an identity outside its own trust domain.
-    #[error("the agent issued {0}, which is not in the token's trust domain")]
-    ForeignIdentity(SpiffeId),
-    /// The saved certificate is unusable, and there is no token.
-    #[error(
-        "the saved identity cannot be used ({0}), and there is no token for a new one: create a token with \
-         `sealane agent workload-token`"
-    )]
-    NoToken(&'static str),
-}
 
 /// Obtains the proxy's identity and renews it.
 #[derive(Debug)]
@@ -202,7 +158,7 @@ impl IdentityManager {
         let saved =
             saved.filter(|identity| identity.current().spiffe_id.trust_domain() == &agent.trust_domain);
         let proof = EnrollCredential::Pod(&files);
-        let issuing = issue(&agent, &policy, &proof, directory.as_deref(), (mark, &wait_reason));
+        let issuing = issue(&agent, &policy, &proof, directory.as_deref(), mark, &wait_reason);
         let identity = match saved {
             None => issuing.await?,
             Some(saved) => match tokio::time::timeout(issue_timeout(&saved, &policy), issuing).await {
@@ -236,11 +192,11 @@ impl IdentityManager {
             // A new token requests a new identity, for example for another ServiceAccount, or after the cluster rejoined the
             // federation.
             (Ok(token), Some(saved), Some(directory)) if token.is_new(directory) => {
-                match exchange(token, &addresses, directory, (mark, &wait_reason)).await {
+                match exchange(token, &addresses, directory, mark, &wait_reason).await {
                     Ok(issued) => (Some(issued), None),
                     Err(error) => {
                         let spiffe_id = saved.current().spiffe_id;
-                        tracing::warn!(error, %spiffe_id, "cannot get an identity with the new token; the proxy keeps its current identity");
+                        tracing::warn!(%error, %spiffe_id, "cannot get an identity with the new token; the proxy keeps its current identity");
                         (Some(saved), contact)
                     }
                 }
@@ -265,12 +221,10 @@ impl IdentityManager {
             (Some(identity), _) => identity,
             (None, Ok(token)) => {
                 let proof = EnrollCredential::Token(&token);
-                issue(&agent, &policy, &proof, directory.as_deref(), (mark, &wait_reason)).await?
+                issue(&agent, &policy, &proof, directory.as_deref(), mark, &wait_reason).await?
             }
             (None, Err(error)) if error.is_absent() => {
-                return Err(ProxyIdentityError::NoToken(
-                    "it is missing, damaged, too old to be renewed or from another trust domain",
-                ));
+                return Err(ProxyIdentityError::NoToken);
             }
             // The token file exists, so report why it is unusable instead of "no token".
             (None, Err(error)) => return Err(error.into()),
@@ -324,10 +278,10 @@ impl IdentityManager {
                     failures = failures.saturating_add(1);
                     let now = clock::now();
                     match expiry_message(&svid, now) {
-                        Some(message) => tracing::error!(error, "{message}"),
+                        Some(message) => tracing::error!(%error, "{message}"),
                         None => {
                             let left_s = svid.not_after.since(now) / 1000;
-                            tracing::warn!(error, left_s, "cannot renew the proxy's certificate yet");
+                            tracing::warn!(%error, left_s, "cannot renew the proxy's certificate yet");
                         }
                     }
                     // Use a shorter maximum backoff if the certificate has expired but can be renewed: peers reject this
@@ -350,54 +304,61 @@ impl IdentityManager {
         }
     }
 
-    async fn renew(&self) -> Result<(), String> {
-        let key = PrivateKey::generate().map_err(|e| e.to_string())?;
-        let csr = Csr::create(&key).map_err(|e| e.to_string())?;
+    async fn renew(&self) -> Result<(), ProxyIdentityError> {
+        let key = PrivateKey::generate()?;
+        let csr = Csr::create(&key)?;
         let reply = match &self.pod {
             Some(files) => self.renew_for_pod(files, &csr).await?,
             None => self.renew_with_certificate(&csr).await?,
         };
         let chain: Vec<CertificateDer<'static>> = reply.chain.into_iter().map(CertificateDer::from).collect();
-        let issued = TlsIdentity::new(chain.clone(), &key).map_err(|e| e.to_string())?.current();
+        let issued = TlsIdentity::new(chain.clone(), &key)?.current();
         if issued.spiffe_id != self.identity.current().spiffe_id {
-            return Err(format!("the agent issued {} instead", issued.spiffe_id));
+            return Err(ProxyIdentityError::OtherIdentity(issued.spiffe_id));
         }
-        self.identity.replace(chain.clone(), &key).map_err(|e| e.to_string())?;
+        self.identity.replace(chain.clone(), &key)?;
         tracing::info!(spiffe_id = %issued.spiffe_id, serial = %issued.serial, "renewed the proxy's certificate");
         self.update_bundle(reply.bundle).await;
         if let Some(directory) = self.directory.clone() {
             let saved = run_blocking(move || save(&directory, &chain, &key)).await;
-            if let Err(error) = saved.and_then(|saved| saved.map_err(|e| e.to_string())) {
-                tracing::warn!(error, "{SAVE_FAILED_MESSAGE}");
+            if let Err(error) = saved {
+                tracing::warn!(%error, "{SAVE_FAILED_MESSAGE}");
             }
         }
         Ok(())
     }
 
     /// Renews by authenticating with the current certificate.
-    async fn renew_with_certificate(&self, csr: &Csr) -> Result<wire::IssueReply, String> {
+    async fn renew_with_certificate(&self, csr: &Csr) -> Result<wire::IssueReply, ProxyIdentityError> {
         // Use a separate channel: the agent closes connections whose client certificate has expired, and other requests on
         // the shared channel must not interfere with the renewal.
         let channel = dial(&self.agent, Some(&self.identity), &self.policy, self.mark);
-        let mut client = IdentityClient::new(channel.map_err(|e| e.to_string())?);
+        let mut client = IdentityClient::new(channel?);
         let call = client.renew(wire::RenewRequest { csr: csr.der().to_vec(), behalf: None });
-        let reply = tokio::time::timeout(AGENT_RPC_TIMEOUT, call)
-            .await
-            .map_err(|_| "the agent does not answer".to_owned())?;
-        Ok(reply.map_err(|status| sealane_runtime::error_text::error_chain(&status))?.into_inner())
+        let reply =
+            tokio::time::timeout(AGENT_RPC_TIMEOUT, call).await.map_err(|_| ProxyIdentityError::Timeout)?;
+        Ok(reply?.into_inner())
     }
 
     /// Renews with the pod's token. If the token cannot be checked now, falls back to the current certificate: an API server
     /// outage may outlast a certificate.
-    async fn renew_for_pod(&self, files: &PodFiles, csr: &Csr) -> Result<wire::IssueReply, String> {
-        let why = match self.issue_with_pod_token(files, csr).await {
-            Ok(reply) => return Ok(reply),
-            Err(IssueFailure::Refused(why)) => return Err(why),
-            Err(IssueFailure::Transient(why)) => why,
+    async fn renew_for_pod(
+        &self,
+        files: &PodFiles,
+        csr: &Csr,
+    ) -> Result<wire::IssueReply, ProxyIdentityError> {
+        let with_token = match self.issue_with_pod_token(files, csr).await {
+            Err(failure @ IssueFailure::Transient(_)) => failure,
+            answered => return Ok(answered?),
         };
-        self.renew_with_certificate(csr)
-            .await
-            .map_err(|also| if also == why { also } else { format!("{why}; {also}") })
+        self.renew_with_certificate(csr).await.map_err(|error| {
+            match error.to_string() == with_token.to_string() {
+                true => error,
+                false => {
+                    ProxyIdentityError::BothCredentials { with_token, with_certificate: Box::new(error) }
+                }
+            }
+        })
     }
 
     async fn issue_with_pod_token(
@@ -406,14 +367,12 @@ impl IdentityManager {
         csr: &Csr,
     ) -> Result<wire::IssueReply, IssueFailure> {
         let (read, agent_roots) = (files.clone(), self.policy.bundle());
-        let roots = run_blocking(move || read.roots(Some(&agent_roots)).map_err(|e| e.to_string())).await;
-        let policy = policy(roots.flatten().map_err(IssueFailure::Transient)?);
+        let roots = run_blocking(move || read.roots(Some(&agent_roots))).await;
+        let policy = policy(roots.map_err(IssueFailure::local)?);
         // Dial the agent without a client certificate: if the cluster has a new root CA, the agent would reject our old
         // certificate.
         let channel = dial(&self.agent, None, &policy, self.mark);
-        EnrollCredential::Pod(files)
-            .request_cert(channel.map_err(|e| IssueFailure::Transient(e.to_string()))?, csr)
-            .await
+        EnrollCredential::Pod(files).request_cert(channel.map_err(IssueFailure::local)?, csr).await
     }
 
     /// Adopts new roots of our cluster, which verify the agent from now on.
@@ -436,14 +395,16 @@ impl IdentityManager {
 async fn save_agent_info(agent: &AgentContact, policy: &TrustDomainPolicy, directory: &Path) {
     let (agent, directory) = (agent.clone().with_roots(&policy.bundle()), directory.to_owned());
     let saved = run_blocking(move || agent.save(&directory)).await;
-    if let Err(error) = saved.and_then(|saved| saved.map_err(|e| e.to_string())) {
-        tracing::warn!(error, "cannot save the address of the agent");
+    if let Err(error) = saved {
+        tracing::warn!(%error, "cannot save the address of the agent");
     }
 }
 
 /// Runs blocking disk I/O off the runtime workers.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())
+async fn run_blocking<T: Send + 'static, E: Into<ProxyIdentityError> + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, ProxyIdentityError> {
+    tokio::task::spawn_blocking(work).await?.map_err(Into::into)
 }
 
 fn own_bundle(message: sealane_proto::types::v1::Bundle, own: &TrustDomain) -> Option<Bundle> {
@@ -476,22 +437,23 @@ async fn wait_for_token_file(token: &Path, wait_reason: &IdentityWaitReason) {
 /// Loads the saved identity, if it is valid or renewable. Logs why an existing one is unusable.
 fn load_saved(directory: &Path) -> Option<TlsIdentity> {
     let path = directory.join(SVID_FILE);
-    let text = match file::read_private(&path, MAX_CHAIN_FILE_SIZE) {
+    let error = match file::read_private(&path, MAX_CHAIN_FILE_SIZE).map(|text| parse_usable(&text)) {
+        Ok(Ok(identity)) => return Some(identity),
+        Ok(Err(error)) => format!("{}: {error}", path.display()),
         Err(error) if error.is_missing() => return None,
-        read => read.map_err(|e| e.to_string()),
+        Err(error) => error.to_string(),
     };
-    let identity =
-        text.and_then(|text| parse_usable(&text).map_err(|why| format!("{}: {why}", path.display())));
-    identity.inspect_err(|error| tracing::warn!(error, "cannot use the saved identity")).ok()
+    tracing::warn!(error, "cannot use the saved identity");
+    None
 }
 
-fn parse_usable(text: &[u8]) -> Result<TlsIdentity, String> {
-    let chain = pem::certificates(text).map_err(|e| e.to_string())?;
-    let key = PrivateKey::from_pem(text).map_err(|e| e.to_string())?;
-    let identity = TlsIdentity::new(chain, &key).map_err(|e| e.to_string())?;
+fn parse_usable(text: &[u8]) -> Result<TlsIdentity, SavedIdentityError> {
+    let chain = pem::certificates(text)?;
+    let key = PrivateKey::from_pem(text)?;
+    let identity = TlsIdentity::new(chain, &key)?;
     let (svid, now) = (identity.current(), clock::now());
     match CertValidity::of(&svid, now) {
-        CertValidity::Unrenewable => Err(expiry_message(&svid, now).unwrap_or_default()),
+        CertValidity::Unrenewable => Err(SavedIdentityError::Unrenewable { svid: Box::new(svid), now }),
         CertValidity::Valid | CertValidity::Renewable => Ok(identity),
     }
 }
@@ -519,16 +481,14 @@ async fn exchange(
     token: &token_file::ProxyToken,
     addresses: &[String],
     directory: &Path,
-    (mark, wait_reason): (Option<u32>, &IdentityWaitReason),
-) -> Result<TlsIdentity, String> {
+    mark: Option<u32>,
+    wait_reason: &IdentityWaitReason,
+) -> Result<TlsIdentity, ProxyIdentityError> {
     let agent = token.agent.clone().with_addresses(addresses.to_vec());
-    let policy = policy(agent.bundle().map_err(|e| e.to_string())?);
+    let policy = policy(agent.bundle()?);
     let proof = EnrollCredential::Token(token);
-    let issued = issue(&agent, &policy, &proof, Some(directory), (mark, wait_reason));
-    let issued = tokio::time::timeout(IDENTITY_EXCHANGE_TIMEOUT, issued)
-        .await
-        .map_err(|_| "the agent does not answer".to_owned())?;
-    issued.map_err(|e| e.to_string())
+    let issued = issue(&agent, &policy, &proof, Some(directory), mark, wait_reason);
+    tokio::time::timeout(IDENTITY_EXCHANGE_TIMEOUT, issued).await.map_err(|_| ProxyIdentityError::Timeout)?
 }
 
 async fn issue(
@@ -536,7 +496,8 @@ async fn issue(
     policy: &Arc<TrustDomainPolicy>,
     proof: &EnrollCredential<'_>,
     directory: Option<&Path>,
-    (mark, wait_reason): (Option<u32>, &IdentityWaitReason),
+    mark: Option<u32>,
+    wait_reason: &IdentityWaitReason,
 ) -> Result<TlsIdentity, ProxyIdentityError> {
     let key = match proof {
         EnrollCredential::Token(_) => key_for_token(directory)?,

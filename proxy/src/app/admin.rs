@@ -52,42 +52,54 @@ pub(crate) struct ProxyAdminState {
     pub(crate) drain: crate::io::drain::Drain,
 }
 
+/// Why `/readyz` fails.
+#[derive(Debug, thiserror::Error)]
+enum NotReady {
+    #[error("draining")]
+    Draining,
+    #[error("stopping: the proxy accepts connections until the end of --linger")]
+    Lingering,
+    #[error("{AWAITS_MESH}")]
+    AwaitsMesh,
+    #[error("the proxy has no identity yet")]
+    NoIdentity,
+    #[error("the proxy has no identity yet: {0}")]
+    IdentityDelayed(String),
+    #[error("the proxy has not received its configuration yet")]
+    NoConfiguration,
+    #[error("{0}")]
+    CertificateExpired(String),
+    #[error("the gateway is not listening yet for pods without a proxy")]
+    GatewayPortsPending,
+    #[error("the gateway cannot open all listeners for pods without a proxy: {0}")]
+    GatewayPortsFailed(String),
+}
+
 impl ProxyAdminState {
-    /// Checks readiness. The error is the reason for `/readyz`.
-    fn ready(&self) -> Result<(), String> {
+    fn ready(&self) -> Result<(), NotReady> {
         if self.drain.draining() {
-            return Err("draining".to_owned());
+            return Err(NotReady::Draining);
         }
         if self.drain.leaving() {
-            return Err("stopping: the proxy accepts connections until the end of --linger".to_owned());
+            return Err(NotReady::Lingering);
         }
         if self.awaits_mesh.load(Ordering::Relaxed) {
-            return Err(AWAITS_MESH.to_owned());
+            return Err(NotReady::AwaitsMesh);
         }
-        match self.context.get() {
-            None => Err(match self.wait_reason.get() {
-                Some(why) => format!("the proxy has no identity yet: {why}"),
-                None => "the proxy has no identity yet".to_owned(),
-            }),
-            Some(context) if !context.current.load().configured() => {
-                Err("the proxy has not received its configuration yet".to_owned())
-            }
-            Some(context) => match not_ready_reason(&context.identity.current(), sealane_trust::clock::now())
-            {
-                Some(why) => Err(why),
-                None => {
-                    let gateway_ports = context.current.gateway_port_status.borrow();
-                    match (gateway_ports.is_pending, gateway_ports.error.as_str()) {
-                        (false, _) => Ok(()),
-                        (true, "") => {
-                            Err("the gateway is not listening yet for pods without a proxy".to_owned())
-                        }
-                        (true, why) => Err(format!(
-                            "the gateway cannot open all listeners for pods without a proxy: {why}"
-                        )),
-                    }
-                }
-            },
+        let Some(context) = self.context.get() else {
+            return Err(self.wait_reason.get().map_or(NotReady::NoIdentity, NotReady::IdentityDelayed));
+        };
+        if !context.current.load().configured() {
+            return Err(NotReady::NoConfiguration);
+        }
+        if let Some(why) = not_ready_reason(&context.identity.current(), sealane_trust::clock::now()) {
+            return Err(NotReady::CertificateExpired(why));
+        }
+        let gateway_ports = context.current.gateway_port_status.borrow();
+        match (gateway_ports.is_pending, gateway_ports.error.as_str()) {
+            (false, _) => Ok(()),
+            (true, "") => Err(NotReady::GatewayPortsPending),
+            (true, why) => Err(NotReady::GatewayPortsFailed(why.to_owned())),
         }
     }
 }
@@ -270,7 +282,7 @@ mod tests {
         };
         wait_reason.set("the agent does not answer".to_owned());
         let why = "the proxy has no identity yet: the agent does not answer";
-        assert_eq!(state.ready(), Err(why.to_owned()));
+        assert_eq!(state.ready().unwrap_err().to_string(), why);
         let status_of = |origin, method: &Method, path| answer(&state, origin, method, path).status();
         for path in ["/config", "/connections"] {
             assert_eq!(status_of(ClientOrigin::Remote, &Method::GET, path), StatusCode::FORBIDDEN, "{path}");

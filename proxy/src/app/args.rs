@@ -332,15 +332,24 @@ pub(crate) struct OutboundListenerArg {
     pub(crate) listen: SocketAddr,
 }
 
+/// An invalid value of an option.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ArgError {
+    #[error("{0:?} is not valid: write NAMESPACE/NAME:PORT=ADDR, as in shop/cart:80=127.0.0.1:8080")]
+    OutboundListener(String),
+    #[error(transparent)]
+    Name(#[from] sealane_core::name::NameError),
+    #[error("expected port numbers from 1 to 65535, separated by commas")]
+    PortList,
+}
+
 impl FromStr for OutboundListenerArg {
-    type Err = String;
-    fn from_str(s: &str) -> Result<Self, String> {
-        let bad = || {
-            format!("{s:?} is not valid: write NAMESPACE/NAME:PORT=ADDR, as in shop/cart:80=127.0.0.1:8080")
-        };
+    type Err = ArgError;
+    fn from_str(s: &str) -> Result<Self, ArgError> {
+        let bad = || ArgError::OutboundListener(s.to_owned());
         let (import, listen) = s.split_once('=').ok_or_else(bad)?;
         let (service, port) = import.split_once(':').ok_or_else(bad)?;
-        let service = ServiceKey::parse(service).map_err(|e| e.to_string())?;
+        let service = ServiceKey::parse(service)?;
         let port: u16 = port.parse().ok().filter(|p| *p > 0).ok_or_else(bad)?;
         Ok(OutboundListenerArg {
             import: ImportPort { service, port },
@@ -350,9 +359,9 @@ impl FromStr for OutboundListenerArg {
 }
 
 /// Parses one element of a list of ports.
-fn parse_listed_port(text: &str) -> Result<u16, &'static str> {
+fn parse_listed_port(text: &str) -> Result<u16, ArgError> {
     let port = text.parse::<u16>().ok().filter(|port| *port > 0);
-    port.ok_or("expected port numbers from 1 to 65535, separated by commas")
+    port.ok_or(ArgError::PortList)
 }
 
 #[cfg(test)]

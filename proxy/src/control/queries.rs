@@ -6,6 +6,7 @@
 use crate::context::ProxyContext;
 use crate::identity::DelegatedCertCache;
 use crate::outbound::test_call::{self, TestCallRequest, TestCallTrace};
+use crate::telemetry::sinks::tap::TooManyTaps;
 use sealane_core::text::one_line;
 use sealane_proto::answer_chunks::{log, refused};
 use sealane_proto::convert::field;
@@ -24,6 +25,24 @@ const MAX_CONCURRENT_QUERIES: usize = 4;
 const TEST_CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum length of a test call's HTTP path.
 const MAX_PATH_LEN: usize = 1024;
+
+/// Why a query is refused.
+#[derive(Debug, thiserror::Error)]
+enum QueryError {
+    #[error("the proxy handles at most {MAX_CONCURRENT_QUERIES} queries at a time: try again")]
+    Busy,
+    #[error("this version of the proxy does not support the query: upgrade it")]
+    Unsupported,
+    #[error("invalid query: {0}")]
+    Invalid(#[from] sealane_proto::InvalidMessage),
+    #[error(
+        "the request path is valid only if it begins with `/`, has at most {MAX_PATH_LEN} characters and contains no spaces: \
+         percent-encode other characters, as in %20"
+    )]
+    Path,
+    #[error(transparent)]
+    Tap(#[from] TooManyTaps),
+}
 
 /// Handles diagnostic queries.
 #[derive(Clone)]
@@ -54,16 +73,15 @@ impl ProxyQueryHandler {
     pub(crate) fn handle(&self, ask: Ask, reply: mpsc::Sender<Answer>) {
         let number = ask.number;
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
-            let busy =
-                format!("the proxy handles at most {MAX_CONCURRENT_QUERIES} queries at a time: try again");
             // Refuse the query as busy. If the reply channel is full too, the refusal is dropped.
-            let _ = reply.try_send(refused(number, busy));
+            let _ = reply.try_send(refused(number, QueryError::Busy.to_string()));
             return;
         };
         let answers = self.clone();
         tokio::spawn(async move {
             let _turn = permit;
-            for part in answers.answer(ask).await {
+            let answered = answers.answer(ask).await;
+            for part in answered.unwrap_or_else(|error| vec![refused(number, error.to_string())]) {
                 if reply.send(part).await.is_err() {
                     return;
                 }
@@ -71,31 +89,26 @@ impl ProxyQueryHandler {
         });
     }
 
-    async fn answer(&self, ask: Ask) -> Vec<Answer> {
+    async fn answer(&self, ask: Ask) -> Result<Vec<Answer>, QueryError> {
         let Ask { number, by, kind } = ask;
         let by = one_line(by);
-        match kind {
+        Ok(match kind {
             Some(Asked::Logs(asked)) => {
                 tracing::info!(by, lines = asked.lines, "log tail requested");
                 log(number, sealane_log::last(usize::try_from(asked.lines).unwrap_or(usize::MAX)))
             }
-            Some(Asked::Call(call)) => match parse(call) {
-                Ok(request) => {
-                    tracing::info!(by, service = %request.service, http = request.http_path, "test call requested");
-                    vec![self.call(number, &request).await]
-                }
-                Err(why) => vec![refused(number, why)],
-            },
+            Some(Asked::Call(call)) => {
+                let request = parse(call)?;
+                tracing::info!(by, service = %request.service, http = request.http_path, "test call requested");
+                vec![self.call(number, &request).await]
+            }
             Some(Asked::Tap(mut tap)) => {
-                let service =
-                    field::required(tap.service.take(), "service").map_err(|error| error.to_string());
-                let events = service.and_then(|service| self.context.metrics.sinks.poll_tap(service, tap));
-                vec![Answer { number, more: false, kind: Some(events.map_or_else(Said::Refused, Said::Tap)) }]
+                let service = field::required(tap.service.take(), "service")?;
+                let events = self.context.metrics.sinks.poll_tap(service, tap)?;
+                vec![Answer { number, more: false, kind: Some(Said::Tap(events)) }]
             }
-            Some(Asked::Routes(_)) | None => {
-                vec![refused(number, "this version of the proxy does not support the query: upgrade it")]
-            }
-        }
+            Some(Asked::Routes(_)) | None => return Err(QueryError::Unsupported),
+        })
     }
 
     async fn call(&self, number: u64, request: &TestCallRequest) -> Answer {
@@ -110,12 +123,11 @@ impl ProxyQueryHandler {
 }
 
 /// Validates a test call request.
-fn parse(call: Call) -> Result<TestCallRequest, String> {
+fn parse(call: Call) -> Result<TestCallRequest, QueryError> {
     let Call { service, port, cluster, http_path, proxy: _ } = call;
-    let invalid = |error: sealane_proto::InvalidMessage| format!("invalid query: {error}");
-    let service = field::required(service, "service").map_err(invalid)?;
-    let port = field::optional_port(port, "port").map_err(invalid)?;
-    let cluster = field::optional_name(cluster.as_deref(), "cluster").map_err(invalid)?;
+    let service = field::required(service, "service")?;
+    let port = field::optional_port(port, "port")?;
+    let cluster = field::optional_name(cluster.as_deref(), "cluster")?;
     // Validate the path, because it is written into an HTTP request line.
     let is_path = |path: &String| {
         path.starts_with('/')
@@ -123,10 +135,7 @@ fn parse(call: Call) -> Result<TestCallRequest, String> {
             && path.bytes().all(|byte| byte.is_ascii_graphic())
     };
     if http_path.as_ref().is_some_and(|path| !is_path(path)) {
-        return Err(format!(
-            "the request path is valid only if it begins with `/`, has at most {MAX_PATH_LEN} characters and \
-             contains no spaces: percent-encode other characters, as in %20"
-        ));
+        return Err(QueryError::Path);
     }
     Ok(TestCallRequest { service, port, cluster, http_path })
 }
@@ -146,10 +155,10 @@ mod tests {
     fn invalid_http_path_is_rejected() {
         assert_eq!(parse(call(Some("/a?b=%20"))).unwrap().http_path.as_deref(), Some("/a?b=%20"));
         for path in ["", "a", "/a b", "/a\r\nHost: other", "/ü", &format!("/{}", "a".repeat(MAX_PATH_LEN))] {
-            assert!(parse(call(Some(path))).unwrap_err().contains("begins with `/`"), "{path}");
+            assert!(parse(call(Some(path))).unwrap_err().to_string().contains("begins with `/`"), "{path}");
         }
-        assert!(parse(Call { port: Some(0), ..call(None) }).unwrap_err().contains("port"));
-        assert!(parse(Call::default()).unwrap_err().contains("service"));
+        assert!(parse(Call { port: Some(0), ..call(None) }).unwrap_err().to_string().contains("port"));
+        assert!(parse(Call::default()).unwrap_err().to_string().contains("service"));
     }
 
     #[tokio::test]

@@ -70,7 +70,7 @@ impl PodFiles {
     /// Reads the cluster's root certificates from the pod's file; `None` if they are unusable.
     pub(super) async fn current_roots(&self) -> Option<Bundle> {
         let files = self.clone();
-        run_blocking(move || files.roots(None).ok()).await.ok().flatten()
+        run_blocking(move || files.roots(None)).await.ok()
     }
 
     /// Waits until the roots change and none of them verifies our certificate.
@@ -93,15 +93,22 @@ fn unusable(path: &Path, why: impl fmt::Display) -> PodFileError {
 }
 
 /// Why the agent issued no certificate.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum IssueFailure {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum IssueFailure {
     /// The agent refuses permanently.
+    #[error("{0}")]
     Refused(String),
     /// The agent cannot issue a certificate right now, or does not answer. A retry may succeed.
+    #[error("{0}")]
     Transient(String),
 }
 
 impl IssueFailure {
+    /// A failure before the request was sent.
+    pub(super) fn local(error: impl fmt::Display) -> Self {
+        IssueFailure::Transient(error.to_string())
+    }
+
     /// Classifies the gRPC status of a certificate request as a permanent refusal or a transient failure.
     pub(super) fn of(status: &Status) -> Self {
         match status.code() {
@@ -144,8 +151,8 @@ impl EnrollCredential<'_> {
             }
             EnrollCredential::Pod(files) => {
                 let files = PodFiles::clone(files);
-                let token = run_blocking(move || files.token().map_err(|e| e.to_string())).await;
-                let token = token.flatten().map_err(IssueFailure::Transient)?;
+                let token = run_blocking(move || files.token()).await;
+                let token = token.map_err(IssueFailure::local)?;
                 let request = wire::IssueToPodRequest { token, csr };
                 tokio::time::timeout(AGENT_RPC_TIMEOUT, client.issue_to_pod(request)).await
             }

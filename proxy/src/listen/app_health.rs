@@ -5,6 +5,7 @@
 //! The probe port is unauthenticated. It reveals only whether the application is healthy, and forwards no caller data to the
 //! application.
 
+mod error;
 mod insecure_tls;
 pub(crate) mod probe;
 

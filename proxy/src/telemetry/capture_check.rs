@@ -39,13 +39,16 @@ pub(crate) struct CaptureTestTarget {
     to: Option<SocketAddr>,
 }
 
-impl FromStr for CaptureTestTarget {
-    type Err = String;
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not PORT=HOST:PORT, as in 15003=10.96.0.1:443")]
+pub(crate) struct InvalidTestTarget(String);
 
-    fn from_str(s: &str) -> Result<Self, String> {
+impl FromStr for CaptureTestTarget {
+    type Err = InvalidTestTarget;
+
+    fn from_str(s: &str) -> Result<Self, InvalidTestTarget> {
         let parts = s.split_once('=').and_then(|(from, to)| Some((from.parse::<NonZeroU16>().ok()?, to)));
-        let (from, to) =
-            parts.ok_or_else(|| format!("{s:?} is not PORT=HOST:PORT, as in 15003=10.96.0.1:443"))?;
+        let (from, to) = parts.ok_or_else(|| InvalidTestTarget(s.to_owned()))?;
         let to = to.rsplit_once(':').and_then(|(host, port)| {
             let host = host.trim_start_matches('[').trim_end_matches(']');
             Some(SocketAddr::new(host.parse().ok()?, port.parse().ok()?))
@@ -151,7 +154,7 @@ mod tests {
 
     #[test]
     fn missing_service_address_does_not_prevent_start() {
-        let target = |to: Option<&str>| -> Result<CaptureTestTarget, String> {
+        let target = |to: Option<&str>| -> Result<CaptureTestTarget, InvalidTestTarget> {
             let to = to.map(|to| to.parse().unwrap());
             Ok(CaptureTestTarget { from: NonZeroU16::new(15_003).unwrap(), to })
         };

@@ -6,7 +6,7 @@
 mod access_log;
 pub(crate) mod otlp;
 mod span;
-mod tap;
+pub(crate) mod tap;
 mod trace_context;
 
 use super::requests::RequestStatus;
@@ -220,7 +220,7 @@ impl RequestSinks {
     ///
     /// # Errors
     /// Fails if too many taps are active.
-    pub(crate) fn poll_tap(&self, service: ServiceKey, filter: Tap) -> Result<TapEvents, String> {
+    pub(crate) fn poll_tap(&self, service: ServiceKey, filter: Tap) -> Result<TapEvents, tap::TooManyTaps> {
         self.taps.poll(service, filter)
     }
 }

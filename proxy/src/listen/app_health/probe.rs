@@ -3,16 +3,15 @@
 //! The format is that of the pod's manifest, so the injector only has to copy it. Results follow the kubelet's rules, except
 //! that a redirect counts as success and is not followed.
 
+use super::error::{InvalidProbe, ProbeFailure};
 use super::insecure_tls;
 use crate::tls::client::connect;
-use crate::tls::error_text;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Full, Limited};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use sealane_runtime::error_text::error_chain;
 use serde::Deserialize;
 use std::net::{IpAddr, SocketAddr};
 use std::num::{NonZeroU16, NonZeroU32};
@@ -113,26 +112,25 @@ struct HealthCheckResponse {
 const SERVING: i32 = 1;
 
 impl FromStr for AppProbe {
-    type Err = String;
+    type Err = InvalidProbe;
 
-    fn from_str(s: &str) -> Result<Self, String> {
-        let form = "write CONTAINER/KIND=PROBE, as in cart/liveness={\"httpGet\":{\"path\":\"/healthz\",\"port\":8080}}";
-        let (name, spec) = s.split_once('=').ok_or_else(|| format!("{s:?} is not valid: {form}"))?;
+    fn from_str(s: &str) -> Result<Self, InvalidProbe> {
+        let (name, spec) = s.split_once('=').ok_or_else(|| InvalidProbe::Syntax(s.to_owned()))?;
         if !name.split_once('/').is_some_and(|(container, kind)| !container.is_empty() && !kind.is_empty()) {
-            return Err(format!("{name:?} does not name a probe: {form}"));
+            return Err(InvalidProbe::Name(name.to_owned()));
         }
         let spec: ProbeSpec =
-            serde_json::from_str(spec).map_err(|error| format!("the probe {name} is not valid: {error}"))?;
+            serde_json::from_str(spec).map_err(|error| InvalidProbe::Spec(name.to_owned(), error))?;
         let action = match (spec.http_get, spec.tcp_socket, spec.grpc) {
             (Some(get), None, None) => {
                 get.request(IpAddr::from([127, 0, 0, 1]))
-                    .map_err(|e| format!("the probe {name} is not valid: {e}"))?;
+                    .map_err(|e| InvalidProbe::Request(name.to_owned(), e))?;
                 ProbeAction::Http(get)
             }
             (None, Some(socket), None) => ProbeAction::Tcp(socket),
             (None, None, Some(grpc)) => ProbeAction::Grpc(grpc),
             _ => {
-                return Err(format!("the probe {name} must have exactly one of httpGet, tcpSocket and grpc"));
+                return Err(InvalidProbe::Action(name.to_owned()));
             }
         };
         // The default timeout is 1 s, as in Kubernetes.
@@ -155,7 +153,7 @@ impl AppProbe {
     ///
     /// # Errors
     /// Fails with the reason if the application is unhealthy.
-    pub(crate) async fn run(&self, pod: IpAddr) -> Result<(), String> {
+    pub(crate) async fn run(&self, pod: IpAddr) -> Result<(), ProbeFailure> {
         let probe = async {
             match &self.action {
                 ProbeAction::Http(get) => get.run(pod).await,
@@ -163,16 +161,14 @@ impl AppProbe {
                 ProbeAction::Grpc(grpc) => grpc.run(pod).await,
             }
         };
-        let timed_out = |_| format!("the application did not respond within {} s", self.timeout.as_secs());
+        let timed_out = |_| ProbeFailure::Timeout(self.timeout);
         timeout(self.timeout, probe).await.map_err(timed_out)?
     }
 }
 
-async fn connect_to_app(pod: IpAddr, port: NonZeroU16) -> Result<tokio::net::TcpStream, String> {
+async fn connect_to_app(pod: IpAddr, port: NonZeroU16) -> Result<tokio::net::TcpStream, ProbeFailure> {
     let address = SocketAddr::new(pod, port.get());
-    connect(address, None)
-        .await
-        .map_err(|error| format!("cannot connect to {address}: {}", error_text(&error)))
+    connect(address, None).await.map_err(|error| ProbeFailure::Connect { address, error })
 }
 
 impl HttpGet {
@@ -190,61 +186,57 @@ impl HttpGet {
         Ok(request)
     }
 
-    async fn run(&self, pod: IpAddr) -> Result<(), String> {
-        let request = self.request(pod).map_err(|error| error.to_string())?;
+    async fn run(&self, pod: IpAddr) -> Result<(), ProbeFailure> {
+        let request = self.request(pod)?;
         let stream = connect_to_app(pod, self.port).await?;
         let status = match self.scheme {
             ProbeScheme::Http => get(stream, request).await?,
             ProbeScheme::Https => {
-                let tls = insecure_tls::config().map_err(|error| error.to_string())?;
+                let tls = insecure_tls::config()?;
                 let stream = TlsConnector::from(tls).connect(pod.into(), stream).await;
-                get(stream.map_err(|error| error_text(&error))?, request).await?
+                get(stream.map_err(ProbeFailure::Handshake)?, request).await?
             }
         };
         match status.as_u16() {
             200..400 => Ok(()),
-            _ => Err(format!("the application responded with {status}")),
+            _ => Err(ProbeFailure::Status(status)),
         }
     }
 }
 
-async fn get<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<StatusCode, String>
+async fn get<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<StatusCode, ProbeFailure>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|e| error_chain(&e))?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let answer = async {
-        let response = sender.send_request(request).await.map_err(|error| error_chain(&error))?;
-        Ok::<_, String>(response.status())
+        let response = sender.send_request(request).await?;
+        Ok(response.status())
     };
     drive_connection(answer, connection).await
 }
 
 impl GrpcProbe {
-    async fn run(&self, pod: IpAddr) -> Result<(), String> {
+    async fn run(&self, pod: IpAddr) -> Result<(), ProbeFailure> {
         let message = HealthCheckRequest { service: self.service.clone().unwrap_or_default() };
         let address = SocketAddr::new(pod, self.port.get());
         let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
             .header(header::CONTENT_TYPE, "application/grpc")
             .header(header::TE, "trailers")
-            .body(Full::new(framed(&message)))
-            .map_err(|error| error.to_string())?;
+            .body(Full::new(framed(&message)))?;
         let stream = TokioIo::new(connect_to_app(pod, self.port).await?);
         let handshake = http2::handshake(TokioExecutor::new(), stream).await;
-        let (mut sender, connection) = handshake.map_err(|error| error_chain(&error))?;
+        let (mut sender, connection) = handshake?;
         let answer = async {
-            let response = sender.send_request(request).await.map_err(|error| error_chain(&error))?;
+            let response = sender.send_request(request).await?;
             let body = Limited::new(response.into_body(), MAX_HEALTH_RESPONSE_SIZE).collect().await;
-            let body = body.map_err(|error| format!("cannot read the health service's response: {error}"))?;
-            Ok::<_, String>(health(&body.to_bytes()))
+            let body = body.map_err(ProbeFailure::HealthResponse)?;
+            Ok(health(&body.to_bytes()))
         };
         match drive_connection(answer, connection).await? {
             Some(SERVING) => Ok(()),
-            Some(status) => {
-                Err(format!("the application's health service reports that it is not serving ({status})"))
-            }
-            None => Err("the application has no health service for this probe".to_owned()),
+            Some(status) => Err(ProbeFailure::NotServing(status)),
+            None => Err(ProbeFailure::NoHealthService),
         }
     }
 }
@@ -265,16 +257,16 @@ fn health(answer: &[u8]) -> Option<i32> {
 
 /// Awaits a response while driving its connection, which may end before the response is read.
 async fn drive_connection<T>(
-    answer: impl Future<Output = Result<T, String>>,
+    answer: impl Future<Output = Result<T, ProbeFailure>>,
     connection: impl Future<Output = hyper::Result<()>>,
-) -> Result<T, String> {
+) -> Result<T, ProbeFailure> {
     let mut answer = pin!(answer);
     let mut connection = pin!(connection);
     tokio::select! {
         answer = &mut answer => answer,
         // Many applications close after their response without a TLS close_notify. The response still counts.
         ended = &mut connection => match (answer.await, ended) {
-            (Err(_), Err(error)) => Err(error_chain(&error)),
+            (Err(_), Err(error)) => Err(error.into()),
             (answer, _) => answer,
         },
     }

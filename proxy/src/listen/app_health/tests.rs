@@ -143,7 +143,7 @@ fn invalid_probe_spec_is_rejected() {
             "invalid HTTP header name",
         ),
     ] {
-        let refusal = bad.parse::<AppProbe>().unwrap_err();
+        let refusal = bad.parse::<AppProbe>().unwrap_err().to_string();
         assert!(refusal.contains(why), "{refusal}");
     }
 }

@@ -16,6 +16,10 @@ const MAX_TAPS: usize = 8;
 /// The most events between two fetches. They fit into one answer.
 const MAX_EVENTS: usize = 25;
 
+#[derive(Debug, thiserror::Error)]
+#[error("a proxy serves at most {MAX_TAPS} taps at a time")]
+pub(crate) struct TooManyTaps;
+
 #[derive(Debug)]
 struct ActiveTap {
     service: ServiceKey,
@@ -43,11 +47,11 @@ impl TapRegistry {
         taps
     }
 
-    pub(super) fn poll(&self, service: ServiceKey, filter: Tap) -> Result<TapEvents, String> {
+    pub(super) fn poll(&self, service: ServiceKey, filter: Tap) -> Result<TapEvents, TooManyTaps> {
         let mut taps = self.lock();
         let earlier = taps.iter().position(|tap| tap.filter.id == filter.id).map(|at| taps.swap_remove(at));
         if taps.len() >= MAX_TAPS {
-            return Err(format!("a proxy serves at most {MAX_TAPS} taps at a time"));
+            return Err(TooManyTaps);
         }
         taps.push(ActiveTap {
             service,
