@@ -29,11 +29,12 @@ use crate::routing::RouteTables;
 use crate::shared_map::{self, SharedMap};
 use crate::view::CachedView;
 use imbl::OrdMap;
+use sealane_core::intern::ArcStr;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::foreign::{ForeignRoots, ForeignUpstream};
 use sealane_core::model::service::{IpFamily, ServiceType, TrafficPolicy};
 use sealane_core::model::trust_bundle::Bundle;
-use sealane_core::name::{ClusterName, EndpointId, PodKey, PortName, ServiceKey, TrustDomain};
+use sealane_core::name::{ClusterName, EndpointId, PortName, ServiceKey, TrustDomain};
 use sealane_core::time::Revision;
 use sealane_core::view::{Candidate, Import, ViewItem, ViewKey};
 use sealane_route::access::AccessTable;
@@ -149,8 +150,8 @@ pub struct InboundTarget {
     pub ready: bool,
     /// The SPIFFE ID of the endpoint's workload.
     pub spiffe_id: Option<sealane_core::identity::SpiffeId>,
-    /// The pod behind the endpoint, if any.
-    pub pod: Option<PodKey>,
+    /// The [`PolicySubject`](crate::index::policy::PolicySubject) as text, if a gateway enforces the policies.
+    pub policy_subject: Option<ArcStr>,
     /// The access policies that apply.
     pub access: AccessTable,
 }

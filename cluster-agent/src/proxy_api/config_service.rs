@@ -17,7 +17,7 @@ use sealane_agent_model::proxy_config::{
 use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
-use sealane_core::name::{ClusterName, Namespace, PodKey};
+use sealane_core::name::{ClusterName, Namespace, PodKey, PodUid};
 use sealane_core::time::Revision;
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::config_server::Config;
@@ -91,6 +91,8 @@ struct ConnectedProxy {
     id: u64,
     role: ProxyConfigRole,
     spiffe_id: SpiffeId,
+    /// The UID of the proxy's pod, if its certificate has one.
+    pod_uid: Option<PodUid>,
     /// The inbound address that the proxy reports.
     inbound_address: String,
     /// Whether the proxy accepts cluster names of more than 40 characters.
@@ -229,6 +231,7 @@ impl ConfigService {
             id,
             role,
             spiffe_id,
+            pod_uid: svid.pod.clone(),
             inbound_address,
             supports_long_names,
             supports_gateway_ports,
@@ -383,7 +386,8 @@ impl ConfigService {
         let (mut origins, mut origins_sync) = (self.origins.clone(), OriginsSyncState::default());
         let (mut sent, mut unreached): (Option<Revision>, _) = (None, None);
         let (mut drain, mut sent_drain) = (self.drain.clone(), None);
-        let (mut unlisted_pods, mut pod_access) = (proxy.unlisted_pods.subscribe(), SentPodAccess::default());
+        let (mut unlisted_pods, mut pod_access) =
+            (proxy.unlisted_pods.subscribe(), SentPodAccess::new(proxy.pod_uid.clone()));
         let (mut version, mut last) = (0, Instant::now());
         loop {
             // Wait for room in the proxy's send queue before reading the configuration, so that the latest one is sent.
@@ -403,11 +407,7 @@ impl ConfigService {
                 .flatten();
             let gateway_drain_s = *drain.borrow_and_update();
             let drain_changed = std::mem::replace(&mut sent_drain, gateway_drain_s) != gateway_drain_s;
-            let access_changed = pod_access.update(
-                &self.index.read().unwrap_or_else(PoisonError::into_inner),
-                &proxy.role,
-                &unlisted_pods.borrow_and_update(),
-            );
+            let access_changed = self.update_pod_access(proxy, &mut pod_access)?;
             // `common` is set only after the initial sync, so no lookup is answered from an incomplete index.
             let local = self.local_calls_delta(proxy, &now);
             let settings_changed = drain_changed || access_changed || callers.is_some() || !local.is_empty();
@@ -451,6 +451,19 @@ impl ConfigService {
                 Ok(()) = unlisted_pods.changed() => {}
                 () = sender.closed() => return Ok(()),
             }
+        }
+    }
+
+    /// Reads the policies that a proxy needs besides those of its exports. Returns whether they changed.
+    fn update_pod_access(&self, proxy: &ConnectedProxy, sent: &mut SentPodAccess) -> Result<bool, Refusal> {
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let changed = sent.update(&index, &proxy.role, &proxy.unlisted_pods.borrow());
+        match &proxy.role {
+            // A first delta without the pod's policies would replace those that the sidecar has.
+            ProxyConfigRole::Sidecar(Some(pod)) if !sent.has_own() => {
+                Err(Refusal::not_found(format!("the sidecar's Pod {pod} was deleted")))
+            }
+            _ => Ok(changed),
         }
     }
 

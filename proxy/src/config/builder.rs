@@ -231,7 +231,7 @@ impl SnapshotBuilder {
                 self.set_outbound(service, None);
             }
             ConfigKey::Inbound(service) => {
-                self.access.unlist(self.inbound_items.remove(service));
+                self.access.replace_export(self.inbound_items.remove(service).as_ref(), None);
                 self.inbound.remove(service);
             }
             ConfigKey::Local(address) => {
@@ -266,7 +266,8 @@ impl SnapshotBuilder {
             ConfigItem::Inbound(item) => {
                 let service = item.service.clone();
                 if self.inbound_items.get(&service) != Some(&item) {
-                    self.access.unlist(self.inbound_items.insert(service.clone(), item));
+                    self.access.replace_export(self.inbound_items.get(&service), Some(&item));
+                    self.inbound_items.insert(service.clone(), item);
                     dirty.inbound.insert(service);
                 }
             }
@@ -436,7 +437,7 @@ impl SnapshotBuilder {
         let mut ports = BTreeMap::new();
         for (port, targets) in &item.ports {
             let backends = targets.iter().map(|target| {
-                let access = self.access.list(target);
+                let access = self.access.of_target(target);
                 self.backend(cluster.as_ref(), &item.service, *port, target, access)
             });
             ports.insert(*port, backends.collect());

@@ -1,6 +1,7 @@
 //! The endpoints of a service: its slices joined with pods and nodes.
 
 use super::{ExportDiagnostics, LocalCluster};
+use crate::index::policy::PolicySubject;
 use crate::index::{ClusterIndex, NodeInfo, PodInfo, SliceEndpoint, SliceInfo, SliceKey};
 use sealane_core::identity::SpiffeId;
 use sealane_core::intern::{ArcStr, share_if_equal};
@@ -23,6 +24,8 @@ pub struct ExportBackend {
     pub node: Option<ArcStr>,
     /// The access policies that apply.
     pub access: AccessTable,
+    /// The [`PolicySubject`] as text, if a gateway enforces the policies.
+    pub policy_subject: Option<ArcStr>,
 }
 
 /// Derives an endpoint ID by hashing `seed`, a string that identifies the endpoint's pod or address.
@@ -89,15 +92,19 @@ pub(super) fn join(
             endpoint.stray =
                 !is_pod_address(slice_endpoint.address, key, pod) && !own.allows(slice_endpoint.address);
             let node = node_name(slice_endpoint, pod).cloned();
-            // Use the access policies of the pod's own namespace, even if the pod backs a service in another namespace.
-            let namespace = pod.map_or(&key.namespace, |(pod, _)| &pod.namespace);
-            let access = match (&slice_endpoint.pod, pod) {
+            let subject = match (pod, &slice_endpoint.pod) {
+                (Some((key, pod)), _) => PolicySubject::Pod(key, pod.uid.as_deref()),
                 // The slice is ahead of its pod or behind it. Only a manifest directory may leave pods out for good.
-                (Some(_), None) if own.on_kubernetes => index.access_to_unknown_pod(namespace),
-                _ => index.access_to(namespace, pod.map(|(_, facts)| facts)),
+                (None, Some(named)) if own.on_kubernetes => {
+                    PolicySubject::Pod(&named.key, named.uid.as_deref())
+                }
+                (None, _) => PolicySubject::Namespace(&key.namespace),
             };
+            let access =
+                subject.access(index).unwrap_or_else(|| index.access_to_unknown_pod(subject.namespace()));
+            let policy_subject = endpoint.inbound_port.is_none().then(|| subject.to_string().into());
             let pod = pod.map(|(key, _)| key.clone());
-            add(&mut backends, &seed, ExportBackend { endpoint, pod, node, access });
+            add(&mut backends, &seed, ExportBackend { endpoint, pod, node, access, policy_subject });
         }
     }
     backends

@@ -6,10 +6,12 @@ mod header;
 mod raw;
 mod rule;
 mod selector;
+mod subject;
 
 pub use header::header_errors;
 pub use raw::AccessPolicyObject;
 pub use selector::{PodLabels, PodSelector};
+pub use subject::PolicySubject;
 
 use super::{AffectedKeys, ClusterIndex, FieldError, PodInfo};
 use sealane_core::name::{Namespace, ServiceKey};

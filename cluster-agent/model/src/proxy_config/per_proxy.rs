@@ -228,7 +228,7 @@ pub(super) fn inbound(
         inbound_port: backend.endpoint.inbound_port,
         ready: backend.endpoint.ready,
         spiffe_id: backend.endpoint.spiffe_id.clone(),
-        pod: backend.pod.clone(),
+        policy_subject: backend.policy_subject.clone(),
         access: backend.access.clone(),
     };
     // Proxies carry only TCP.

@@ -3,14 +3,16 @@
 use super::ProxyConfigRole;
 use super::authz::{self, PolicyList};
 use crate::index::ClusterIndex;
-use crate::index::policy::PodMtlsMode;
-use sealane_core::name::{Namespace, PodKey};
+use crate::index::policy::{PodMtlsMode, PolicySubject};
+use sealane_core::name::PodUid;
 use sealane_proto::agent::v1 as wire;
 use sealane_route::access::AccessTable;
 
 /// What one proxy is told about the policies of pods, in every delta.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SentPodAccess {
+    /// The UID of the proxy's pod, if its certificate has one.
+    uid: Option<PodUid>,
     /// The mTLS mode of a sidecar's pod.
     mtls: Option<PodMtlsMode>,
     /// The policies of a sidecar's pod.
@@ -20,18 +22,32 @@ pub struct SentPodAccess {
 }
 
 impl SentPodAccess {
+    /// The state of a proxy that has received nothing.
+    #[must_use]
+    pub fn new(uid: Option<PodUid>) -> Self {
+        SentPodAccess { uid, ..SentPodAccess::default() }
+    }
+
+    /// Whether the policies of a sidecar's pod have been read.
+    #[must_use]
+    pub fn has_own(&self) -> bool {
+        self.own.is_some()
+    }
+
     /// Reads the current policies. Returns whether they changed.
     ///
     /// The application of a deleted pod may still run, so its proxy keeps the last policies. Only a gateway gets `unlisted_pods`.
     pub fn update(&mut self, index: &ClusterIndex, role: &ProxyConfigRole, unlisted_pods: &[String]) -> bool {
-        let mut now = SentPodAccess::default();
+        let mut now = SentPodAccess::new(self.uid.clone());
         match role {
             ProxyConfigRole::Gateway => {
-                let answer = |name: &String| Some((name.clone(), access_by_name(index, name)?));
+                let answer =
+                    |name: &String| Some((name.clone(), PolicySubject::access_by_text(index, name)?));
                 now.unlisted = unlisted_pods.iter().filter_map(answer).collect();
             }
-            ProxyConfigRole::Sidecar(key) => {
-                let Some((key, pod)) = key.as_ref().and_then(|key| index.pods.get_key_value(key)) else {
+            ProxyConfigRole::Sidecar(None) => {}
+            ProxyConfigRole::Sidecar(Some(key)) => {
+                let Some(pod) = index.pod_with_uid(key, self.uid.as_ref().map(PodUid::as_str)) else {
                     return false;
                 };
                 now.mtls = index.mtls_of(&key.namespace, pod).map(|(_, mtls)| mtls);
@@ -55,18 +71,4 @@ impl SentPodAccess {
                 Some(wire::UnlistedAccess { pods: pods.collect(), policies: list.to_wire() });
         }
     }
-}
-
-/// The name by which a gateway asks for an endpoint's policies: that of its pod, or else its service's namespace.
-pub(super) fn name_of(pod: Option<&PodKey>, namespace: &Namespace) -> String {
-    pod.map_or_else(|| namespace.to_string(), ToString::to_string)
-}
-
-/// The policies for a result of [`name_of`]; `None` if the pod is gone.
-fn access_by_name(index: &ClusterIndex, name: &str) -> Option<AccessTable> {
-    let Some((namespace, name)) = name.split_once('/') else {
-        return Some(index.access_to(&name.parse().ok()?, None));
-    };
-    let key = PodKey { namespace: namespace.parse().ok()?, name: name.into() };
-    Some(index.access_to(&key.namespace, Some(index.pods.get(&key)?)))
 }

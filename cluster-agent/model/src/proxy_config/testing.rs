@@ -125,7 +125,13 @@ pub fn shard(pods: &[&str]) -> ExportShard {
         };
         (
             endpoint.id.clone(),
-            ExportBackend { endpoint, pod: Some(pod(p)), node: None, access: AccessTable::default() },
+            ExportBackend {
+                endpoint,
+                pod: Some(pod(p)),
+                node: None,
+                access: AccessTable::default(),
+                policy_subject: None,
+            },
         )
     };
     ExportShard {

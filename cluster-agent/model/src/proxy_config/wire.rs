@@ -3,7 +3,7 @@
 use super::authz::PolicyList;
 use super::{
     GatewayImport, InboundService, InboundTarget, OutboundService, ProxyConfigItem, ProxyConfigItemKey,
-    TrustedPeer, pod_access,
+    TrustedPeer,
 };
 use crate::gateway_ports::GatewayPortKey;
 use sealane_proto::Wire;
@@ -67,7 +67,7 @@ fn inbound(value: &InboundService) -> wire::Inbound {
     let ports = value.ports.iter().map(|port| wire::InboundPort {
         port: u32::from(port.port),
         name: port.name.to_string(),
-        targets: port.targets.iter().map(|one| target(one, value, &policies)).collect(),
+        targets: port.targets.iter().map(|value| target(value, &policies)).collect(),
         rate_limit: None,
         http2: port.is_http2,
     });
@@ -81,7 +81,7 @@ fn inbound(value: &InboundService) -> wire::Inbound {
     }
 }
 
-fn target(value: &InboundTarget, of: &InboundService, policies: &PolicyList<'_>) -> wire::InboundTarget {
+fn target(value: &InboundTarget, policies: &PolicyList<'_>) -> wire::InboundTarget {
     wire::InboundTarget {
         endpoint: value.endpoint.to_string(),
         address: field::address_bytes(value.address),
@@ -90,10 +90,7 @@ fn target(value: &InboundTarget, of: &InboundService, policies: &PolicyList<'_>)
         ready: value.ready,
         spiffe_id: value.spiffe_id.as_ref().map(ToString::to_string),
         access: policies.indices(&value.access),
-        pod: value
-            .inbound_port
-            .is_none()
-            .then(|| pod_access::name_of(value.pod.as_ref(), &of.service.namespace)),
+        pod: value.policy_subject.as_ref().map(ToString::to_string),
     }
 }
 

@@ -26,6 +26,8 @@ pub(super) struct AccessRegistry {
 #[derive(Debug, Default)]
 struct EndpointEntry {
     access: Weak<PodAccess>,
+    /// How many ports of exports list the endpoint.
+    listings: usize,
     /// The name by which a gateway asks for the pod's policies.
     pod: Option<Arc<str>>,
 }
@@ -44,22 +46,31 @@ impl AccessRegistry {
     }
 
     /// The handle for an export's endpoint. It gets the policies that the export lists.
-    pub(super) fn list(&mut self, target: &TargetItem) -> Arc<PodAccess> {
-        self.unlisted.remove(&target.endpoint);
+    pub(super) fn of_target(&mut self, target: &TargetItem) -> Arc<PodAccess> {
         let entry = self.endpoints.entry(target.endpoint.clone()).or_default();
         let access = entry.access.upgrade().unwrap_or_default();
-        // A pod that gets a proxy keeps its name here, because the gateway may still terminate older connections to it.
-        *entry =
-            EndpointEntry { access: Arc::downgrade(&access), pod: target.pod.clone().or(entry.pod.take()) };
+        entry.access = Arc::downgrade(&access);
         let table = if self.has_own_access { &self.own_pod.table() } else { &target.access };
         self.version += u64::from(access.set(table));
         access
     }
 
-    /// Marks the endpoints of a deleted or replaced export as unlisted, until [`Self::list`] sees them again.
-    pub(super) fn unlist(&mut self, export: Option<InboundItem>) {
-        let targets = export.into_iter().flat_map(|export| export.ports.into_values().flatten());
-        self.unlisted.extend(targets.map(|target| target.endpoint));
+    /// Counts the listings of each endpoint when an export is added, replaced or deleted.
+    pub(super) fn replace_export(&mut self, old: Option<&InboundItem>, new: Option<&InboundItem>) {
+        let [old, new] =
+            [old, new].map(|export| export.into_iter().flat_map(|export| export.ports.values().flatten()));
+        for target in new {
+            let entry = self.endpoints.entry(target.endpoint.clone()).or_default();
+            entry.listings += 1;
+            // A pod that gets a proxy keeps its name here, because the gateway may still terminate older connections to it.
+            entry.pod = target.pod.clone().or(entry.pod.take());
+            self.unlisted.remove(&target.endpoint);
+        }
+        for target in old {
+            let Some(entry) = self.endpoints.get_mut(&target.endpoint) else { continue };
+            entry.listings -= 1;
+            self.unlisted.extend((entry.listings == 0).then(|| target.endpoint.clone()));
+        }
     }
 
     /// Sets the policies of unlisted pods, and forgets the pods that nothing uses.

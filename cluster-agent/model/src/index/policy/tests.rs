@@ -287,3 +287,22 @@ fn overlap_search_is_bounded() {
     let broad = with_rules("shop/broad", &vec![json!({"identities": names("b")}); 64]);
     assert_eq!(with_rules("shop/narrow", &vec![http; 64]).overlap([&broad]), RuleOverlap::Unknown);
 }
+
+#[test]
+fn subject_finds_the_policies_of_its_own_pod_only() {
+    let mut index = index();
+    let IndexedObject::Pod(key, pod) = labelled("cart", "10.0.0.1") else { unreachable!() };
+    index.apply(IndexChange::Put(IndexedObject::Pod(
+        key.clone(),
+        PodInfo { uid: Some("new".to_owned()), ..pod },
+    )));
+    index.apply(put("shop/cart", json!({ "podSelector": selecting("cart"), "rules": [{ "ports": [80] }] })));
+    let count = |subject: PolicySubject<'_>| {
+        PolicySubject::access_by_text(&index, &subject.to_string()).map(|access| access.policies().len())
+    };
+    assert_eq!(
+        [Some("new"), None, Some("old")].map(|uid| count(PolicySubject::Pod(&key, uid))),
+        [Some(1), Some(1), None]
+    );
+    assert_eq!(count(PolicySubject::Namespace(&key.namespace)), Some(0));
+}
