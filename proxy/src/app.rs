@@ -32,6 +32,7 @@ use crate::telemetry::sinks::otlp;
 use crate::workload_api;
 use anyhow::{Context as _, bail};
 use args::{Args, Role};
+use futures::future::OptionFuture;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_proto::agent::v1 as wire;
@@ -242,7 +243,7 @@ impl ProxyListeners {
 
 impl TrafficListeners {
     /// Starts accepting connections. Inbound ones wait until the agent has had time to update a saved configuration.
-    async fn open(
+    fn open(
         self,
         background: &mut BackgroundTasks,
         context: &Arc<ProxyContext>,
@@ -277,22 +278,26 @@ impl TrafficListeners {
                 background.spawn(capture_check::run_capture_test(Arc::clone(&context.metrics), trial));
             }
         }
-        if !initial_sync::wait(sync_state).await {
-            tracing::warn!(
-                "the agent does not answer, so the policies of the saved configuration apply until it does"
-            );
-        }
-        let limiter = ConnectionLimiter::new(limits(args));
-        match args.role {
-            Role::Sidecar => background.spawn(sidecar::serve(Arc::clone(context), limiter, self.inbound)),
-            Role::Gateway => background.spawn(gateway::serve(Arc::clone(context), limiter, self.inbound)),
-        }
-        if let Some(listener) = self.capture_inbound {
-            // Use a separate connection limiter, so that plaintext callers cannot use up the connection slots of callers
-            // with a proxy.
-            let limiter = ConnectionLimiter::new(limits(args));
-            background.spawn(inbound_capture::serve(Arc::clone(context), limiter, listener));
-        }
+        let (context, role, limits) = (Arc::clone(context), args.role, limits(args));
+        background.spawn(async move {
+            if !initial_sync::wait(sync_state).await {
+                tracing::warn!(
+                    "the agent has sent no configuration, so the saved policies apply until it does"
+                );
+            }
+            // Use separate connection limiters, so that plaintext callers cannot use up the slots of callers with a proxy.
+            let limiter = || ConnectionLimiter::new(limits.clone());
+            let mtls = async {
+                match role {
+                    Role::Sidecar => sidecar::serve(Arc::clone(&context), limiter(), self.inbound).await,
+                    Role::Gateway => gateway::serve(Arc::clone(&context), limiter(), self.inbound).await,
+                }
+            };
+            let plaintext = self
+                .capture_inbound
+                .map(|listener| inbound_capture::serve(Arc::clone(&context), limiter(), listener));
+            tokio::join!(mtls, OptionFuture::from(plaintext));
+        });
     }
 }
 
@@ -364,7 +369,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
         background.spawn(lane_probe::run_probes(Arc::clone(&context), results));
     }
     wait_configured(&context.current, args.mesh, &admin_state).await;
-    listeners.traffic.open(&mut background, &context, &args, delegated_certs, sync_state).await;
+    listeners.traffic.open(&mut background, &context, &args, delegated_certs, sync_state);
     port_listeners::wait_first_bind_attempt(&context.current).await;
     let spiffe_id = context.identity.current().spiffe_id;
     // Setting the admin listener's proxy context cannot fail, because it is set only here.

@@ -18,15 +18,6 @@ use std::path::{Path, PathBuf};
 const SAVED_CONFIG_FILE: &str = "config.bin";
 const MAX_FILE_SIZE: u64 = 256 * 1024 * 1024;
 
-/// Why the configuration is saved.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SaveKind {
-    /// A change may exclude a caller. If the save fails, the previous file is deleted.
-    WriteAhead,
-    /// Other changes have accumulated. If the save fails, the previous file stays.
-    Batch,
-}
-
 /// Reads and writes the saved configuration file.
 #[derive(Debug, Clone)]
 pub(crate) struct ConfigStore(PathBuf);
@@ -52,16 +43,17 @@ impl ConfigStore {
         loaded
     }
 
-    /// Saves the configuration, and returns whether that worked. It blocks on fsync, so do not call it on a runtime worker.
-    pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta, kind: SaveKind) -> bool {
+    /// Saves the configuration, and returns whether that worked. If not, the previous file is deleted, because it may admit callers
+    /// that are now excluded. It blocks on fsync, so do not call it on a runtime worker.
+    pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta) -> bool {
         let Err(error) = file::write(&self.0, &encode(welcome, delta), FileAccess::Private) else {
             return true;
         };
         tracing::warn!(%error, "cannot save the configuration");
-        if kind == SaveKind::WriteAhead && self.0.exists() {
+        if self.0.exists() {
             match std::fs::remove_file(&self.0) {
                 Ok(()) => tracing::warn!(
-                    "deleted the saved configuration, whose policies are outdated: a restart needs the agent"
+                    "deleted the saved configuration, which is outdated: a restart needs the agent"
                 ),
                 Err(error) => tracing::error!(path = %self.0.display(), error = describe_io_error(&error),
                     "cannot delete the saved configuration: a restart without the agent would use outdated policies"),
@@ -111,7 +103,7 @@ mod tests {
         assert_eq!(store.load(), None);
         let welcome = ProxyWelcome { cluster: "west".into(), ..ProxyWelcome::default() };
         let delta = ProxyDelta { version: 7, full: true, ..ProxyDelta::default() };
-        assert!(store.save(&welcome, &delta, SaveKind::Batch));
+        assert!(store.save(&welcome, &delta));
         assert_eq!(store.load(), Some((welcome.clone(), delta.clone())));
         let mut bytes = encode(&welcome, &delta);
         *bytes.last_mut().unwrap() ^= 1;

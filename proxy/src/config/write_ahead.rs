@@ -9,14 +9,20 @@ use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The addresses in the saved configuration that have no proxy, so that a gateway enforces their policies.
+/// The targets in the saved configuration that have no proxy, so that a gateway enforces their policies.
 #[derive(Debug, Default)]
-pub(crate) struct SavedAddresses(BTreeSet<Vec<u8>>);
+pub(crate) struct SavedTargets {
+    addresses: BTreeSet<Vec<u8>>,
+    pods: BTreeSet<String>,
+}
 
-impl SavedAddresses {
+impl SavedTargets {
     pub(crate) fn of(saved: &wire::ProxyDelta) -> Self {
-        let targets = saved.upserts.iter().filter_map(export).flat_map(unproxied_targets);
-        SavedAddresses(targets.map(|target| target.address.clone()).collect())
+        let all = saved.upserts.iter().filter_map(export).flat_map(targets);
+        let unproxied = all.filter(|target| target.inbound_port.is_none());
+        let (addresses, pods) =
+            unproxied.map(|target| (target.address.clone(), target.pod().to_owned())).unzip();
+        SavedTargets { addresses, pods }
     }
 }
 
@@ -26,7 +32,7 @@ pub(crate) struct AppliedConfig<'a> {
     /// The fields that every delta repeats.
     pub(crate) settings: wire::ProxyDelta,
     pub(crate) items: &'a BTreeMap<ConfigKey, wire::ProxyItem>,
-    pub(crate) saved_addresses: &'a SavedAddresses,
+    pub(crate) saved_targets: &'a SavedTargets,
 }
 
 impl AppliedConfig<'_> {
@@ -57,12 +63,12 @@ impl AppliedConfig<'_> {
 
     fn changes_pod_policies(&self, delta: &wire::ProxyDelta) -> bool {
         let both = [&self.settings, delta];
-        let [old, new] = both.map(|it| {
-            let unlisted = it.unlisted_access.as_ref().filter(|unlisted| !unlisted.policies.is_empty());
-            (MtlsMode::from_wire(it.mtls), &it.own_access, unlisted)
-        });
+        let [old, new] = both.map(|it| (MtlsMode::from_wire(it.mtls), &it.own_access));
+        let mut unlisted = delta.unlisted_access.iter().flat_map(|unlisted| &unlisted.pods);
         let [old_mesh, new_mesh] = both.map(|it| it.mesh.as_ref().map(|mesh| &mesh.access));
-        old != new || new_mesh.is_some() && old_mesh != new_mesh
+        old != new
+            || new_mesh.is_some() && old_mesh != new_mesh
+            || unlisted.any(|pod| !pod.access.is_empty() && self.saved_targets.pods.contains(&pod.name))
     }
 
     fn restricts_export(&self, item: &wire::ProxyItem) -> bool {
@@ -73,14 +79,14 @@ impl AppliedConfig<'_> {
         let lost =
             |old: &[String], new: &[String]| old != new && old.iter().any(|caller| !new.contains(caller));
         let [old_guarded, new_guarded] = [old, new].map(|export| {
-            let guarded = unproxied_targets(export).filter(|target| !target.access.is_empty());
+            let guarded = targets(export).filter(|target| !target.access.is_empty());
             guarded.map(|target| (&target.address, &target.access)).collect::<BTreeSet<_>>()
         });
         old.access != new.access
             || lost(&old.importers, &new.importers)
             || lost(&old.foreign_callers, &new.foreign_callers)
             // A pod has new labels, or it has the address of a former pod.
-            || new_guarded.difference(&old_guarded).any(|(address, _)| self.saved_addresses.0.contains(*address))
+            || new_guarded.difference(&old_guarded).any(|(address, _)| self.saved_targets.addresses.contains(*address))
     }
 }
 
@@ -91,8 +97,8 @@ fn export(item: &wire::ProxyItem) -> Option<&wire::Inbound> {
     }
 }
 
-fn unproxied_targets(export: &wire::Inbound) -> impl Iterator<Item = &wire::InboundTarget> {
-    export.ports.iter().flat_map(|port| &port.targets).filter(|target| target.inbound_port.is_none())
+fn targets(export: &wire::Inbound) -> impl Iterator<Item = &wire::InboundTarget> {
+    export.ports.iter().flat_map(|port| &port.targets)
 }
 
 #[cfg(test)]
@@ -125,10 +131,10 @@ mod tests {
     #[test]
     fn only_a_delta_that_may_exclude_a_caller_waits_for_the_disk() {
         // Host 3 has left the export since the last save.
-        let saved_addresses = &SavedAddresses::of(&upsert(&["east"], &[1], &[2, 3]));
+        let saved_targets = &SavedTargets::of(&upsert(&["east"], &[1], &[2, 3]));
         let same = || upsert(&["east"], &[1], &[2]);
         let items = &[(ConfigKey::Inbound(service()), same().upserts.remove(0))].into();
-        let applied = AppliedConfig { settings: wire::ProxyDelta::default(), items, saved_addresses };
+        let applied = AppliedConfig { settings: wire::ProxyDelta::default(), items, saved_targets };
         let deletes =
             vec![wire::ProxyItemKey { kind: Some(wire::proxy_item_key::Kind::Inbound(service().to_wire())) }];
         for (delta, waits) in [

@@ -6,9 +6,9 @@
 
 use crate::config::builder::SnapshotBuilder;
 use crate::config::items::{ConfigDelta, ConfigKey, RejectedItems, item_key};
-use crate::config::persist::{ConfigStore, SaveKind};
+use crate::config::persist::ConfigStore;
 use crate::config::snapshot::SharedConfig;
-use crate::config::write_ahead::{AppliedConfig, SavedAddresses};
+use crate::config::write_ahead::{AppliedConfig, SavedTargets};
 use crate::control::import_lookups::UnconfirmedImports;
 use crate::control::initial_sync::InitialSync;
 use crate::control::lane_probe::ProbeRound;
@@ -128,7 +128,7 @@ pub(crate) struct DiscoveryClient {
     welcome: wire::ProxyWelcome,
     applied: (u64, Revision),
     unsaved_since: Option<Instant>,
-    saved_addresses: SavedAddresses,
+    saved_targets: SavedTargets,
     welcomed: CancellationToken,
     initial_sync: watch::Sender<InitialSync>,
     app_ports: InboundCapture,
@@ -167,7 +167,7 @@ impl DiscoveryClient {
             welcome: wire::ProxyWelcome::default(),
             applied: (0, Revision::default()),
             unsaved_since: None,
-            saved_addresses: SavedAddresses::default(),
+            saved_targets: SavedTargets::default(),
             welcomed: CancellationToken::new(),
             initial_sync: watch::Sender::default(),
             app_ports: InboundCapture::Disabled,
@@ -452,13 +452,13 @@ impl DiscoveryClient {
     /// Applies a delta from the agent. One that may exclude a caller is saved first.
     async fn receive(&mut self, delta: wire::ProxyDelta) -> Result<wire::ProxyApplied, ConfigStreamError> {
         let write_ahead = self.store.as_ref().and_then(|_| {
-            let (items, saved_addresses) = (&self.items, &self.saved_addresses);
-            AppliedConfig { settings: self.empty_delta(), items, saved_addresses }.write_ahead(&delta)
+            let (items, saved_targets) = (&self.items, &self.saved_targets);
+            AppliedConfig { settings: self.empty_delta(), items, saved_targets }.write_ahead(&delta)
         });
         let checked = self.check(delta)?;
         if let Some(mut saved) = write_ahead {
             saved.mesh = saved.mesh.or_else(|| self.mesh.clone().filter(|_| self.requires_mesh));
-            self.write(saved, SaveKind::WriteAhead).await;
+            self.write(saved).await;
         }
         self.commit(checked)
     }
@@ -597,16 +597,16 @@ impl DiscoveryClient {
     async fn save(&mut self) {
         if self.store.is_some() && self.unsaved_since.take().is_some() {
             let upserts = self.items.values().cloned().collect();
-            self.write(wire::ProxyDelta { full: true, upserts, ..self.empty_delta() }, SaveKind::Batch).await;
+            self.write(wire::ProxyDelta { full: true, upserts, ..self.empty_delta() }).await;
         }
     }
 
-    async fn write(&mut self, delta: wire::ProxyDelta, kind: SaveKind) {
+    async fn write(&mut self, delta: wire::ProxyDelta) {
         let Some(store) = self.store.clone() else { return };
         let welcome = self.welcome.clone();
-        let save = move || store.save(&welcome, &delta, kind).then(|| SavedAddresses::of(&delta));
+        let save = move || store.save(&welcome, &delta).then(|| SavedTargets::of(&delta));
         match tokio::task::spawn_blocking(save).await {
-            Ok(Some(addresses)) => self.saved_addresses = addresses,
+            Ok(Some(targets)) => self.saved_targets = targets,
             Err(error) if error.is_panic() => {
                 tracing::error!("the thread that saves the configuration failed")
             }
