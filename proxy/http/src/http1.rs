@@ -1,9 +1,6 @@
 //! Serves an HTTP/1 client connection, one request after the other. Each request may go to another endpoint.
 //!
-//! Messages are forwarded as their own bytes. There are two default retries. A request that reached no application goes to another
-//! endpoint, whatever its method. An idempotent request is repeated once if the upstream connection ends before any response
-//! byte, and that connection or the client's is a reused one. A route can add its own. All need the request's bytes, which are
-//! kept up to a limit.
+//! Messages are forwarded as their own bytes. [`steps`] has the order in which a request is handled.
 
 mod buffer;
 mod edit;
@@ -12,14 +9,19 @@ mod response;
 
 use crate::budget::{self, Purpose};
 use crate::codec::{BodyScanner, RequestHead, parse_request};
-use crate::dispatch::{AttemptFailure, Dispatch, RetryCause};
+use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::event::{AttemptFailure, RequestEvent};
+use crate::filter::{FilterAction, NoFilters, RequestFilter};
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
-use crate::plan::{HeaderEdit, LocalResponse};
+use crate::plan::{HeaderEdit, LazyPlan, LocalResponse};
 use crate::pool::ConnectionPool;
 use crate::read::HEAD_TIMEOUT;
 use crate::refuse::reply_and_linger;
+use crate::retry::{AttemptOutcome, RetryAction, RetryState, decide_request_retry};
+use crate::selector::EndpointSelector;
+use crate::steps::{self, FilterRun, or_timeout, report};
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use buffer::RequestBuffer;
 pub(crate) use edit::RequestView;
@@ -75,28 +77,35 @@ struct ClientConnection<'a, C> {
     is_reused: bool,
 }
 
-/// Serves a connection whose first bytes were already read. `dispatch` is called for each request.
-pub fn serve<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
+/// Serves a connection whose first bytes were already read. `filters` and `dispatch` are called for each request.
+pub fn serve<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
     client: &mut C,
     first_bytes: Vec<u8>,
     limits: Limits,
+    filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
 ) -> impl Future<Output = ConnectionEnd> {
     let buffer = RequestBuffer::new(first_bytes, limits.peer);
-    serve_requests(ClientConnection { client, limits, buffer, pinned: None, is_reused: false }, dispatch)
+    serve_requests(
+        ClientConnection { client, limits, buffer, pinned: None, is_reused: false },
+        filters,
+        dispatch,
+    )
 }
 
 /// Like [`serve`], but all requests use `upstream`, and the client's connection ends with it.
-pub fn serve_pinned<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
+pub fn serve_pinned<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
     client: &mut C,
     first_bytes: Vec<u8>,
     limits: Limits,
     upstream: Box<dyn UpstreamStream>,
+    filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
 ) -> impl Future<Output = ConnectionEnd> {
     let buffer = RequestBuffer::new(first_bytes, limits.peer);
     serve_requests(
         ClientConnection { client, limits, buffer, pinned: Some(upstream), is_reused: false },
+        filters,
         dispatch,
     )
 }
@@ -111,12 +120,13 @@ pub(crate) async fn forward_mirror(
         (&mut tokio::io::join(copy, tokio::io::sink()), RequestBuffer::new(Vec::new(), limits.peer));
     let mut connection = ClientConnection { client, limits, buffer, pinned: None, is_reused: false };
     let Ok(Some(head)) = connection.read_head().await else { return false };
-    let after = connection.forward(head, &mut dispatch).await;
+    let after = connection.forward(head, NoFilters, &mut dispatch).await;
     matches!(after, AfterRequest::KeepAlive | AfterRequest::End(ConnectionEnd::Close))
 }
 
-async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
+async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
     mut connection: ClientConnection<'_, C>,
+    filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
 ) -> ConnectionEnd {
     let end = loop {
@@ -124,7 +134,7 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
         let (mut dispatch, is_head) = (dispatch(), head.as_ref().is_ok_and(|head| head.is_head));
         let after = match head {
             // Box the future, so that an idle connection does not keep its memory.
-            Ok(head) => Box::pin(connection.forward(head, &mut dispatch)).await,
+            Ok(head) => Box::pin(connection.forward(head, filters(), &mut dispatch)).await,
             Err(error) => AfterRequest::Reply(error),
         };
         let reply = match after {
@@ -135,7 +145,11 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, D: Dispatch>(
             AfterRequest::End(end) => break end,
             AfterRequest::Linger => String::new(),
             AfterRequest::Reply(error) => {
-                dispatch.on_local_response(error.status(), None, Some(&error));
+                let (status, grpc_status) = (error.status(), None);
+                report(
+                    &mut dispatch,
+                    RequestEvent::LocalResponse { status, grpc_status, error: Some(&error) },
+                );
                 error.to_http1(!is_head)
             }
         };
@@ -215,17 +229,26 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
     }
 
     /// Forwards one request and its response, with retries.
-    async fn forward(&mut self, head: RequestHead, dispatch: &mut impl Dispatch) -> AfterRequest {
+    async fn forward<D: Dispatch>(
+        &mut self,
+        head: RequestHead,
+        mut filters: impl RequestFilter<D>,
+        dispatch: &mut D,
+    ) -> AfterRequest {
         if let Err(error) = dispatch.admit() {
             return AfterRequest::Reply(error);
         }
         let must_close = dispatch.closes_connection();
-        let plan = dispatch.route(&RequestView::new(&self.buffer.bytes[..head.len]));
-        let plan = plan.as_deref();
-        if let Some((Some(response), edits)) = plan.map(|plan| (&plan.response, &plan.response_edits)) {
-            return Box::pin(self.respond(&head, (response, edits), must_close, dispatch)).await;
+        let mut plan = LazyPlan::default();
+        match self.run_filters(&head, &mut filters, &mut plan, dispatch).await {
+            Ok(FilterAction::Continue) => {}
+            Ok(FilterAction::Respond(response)) => {
+                let edits = plan.response_edits();
+                return Box::pin(self.respond(&head, &response, edits, must_close, dispatch)).await;
+            }
+            Err(after) => return after,
         }
-        let identity = dispatch.identity_header();
+        let (identity, plan) = (dispatch.identity_header(), plan.0.as_deref());
         let mut request = match RequestForwarder::new(head, &mut self.buffer, &self.limits, identity, plan) {
             Ok(request) => request,
             Err(error) => return AfterRequest::Reply(error),
@@ -239,11 +262,12 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             let checkout = checkout(self.client, &mut request, dispatch, &mut self.pinned, !is_repeated);
             let (pool, mut upstream, is_reused) = match checkout.await {
                 Ok(checked_out) => checked_out,
-                Err(AfterRequest::Reply(error))
-                    if error.kind == ProxyErrorKind::Timeout
-                        && retries_unanswered(&mut request, dispatch) =>
-                {
-                    continue;
+                Err(AfterRequest::Reply(error)) if error.kind == ProxyErrorKind::Timeout => {
+                    let action = decide_request_retry(AttemptOutcome::NoResponse, request.retry_state());
+                    if steps::retries(dispatch, action) {
+                        continue;
+                    }
+                    return AfterRequest::Reply(error);
                 }
                 Err(after) => return after,
             };
@@ -271,28 +295,46 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             let attempt = FailedAttempt {
                 refusal: upstream.refusal(),
                 is_stale,
-                is_pinned: pool.is_none(),
-                may_repeat: !is_repeated && (is_stale || self.is_reused && pool.is_some()),
+                is_reused: is_stale || self.is_reused,
+                request: RetryState { is_repeated, is_pinned: pool.is_none(), ..request.retry_state() },
             };
-            match after_failure(error, attempt, &mut request, &response, dispatch) {
-                Ok(NextAttempt::Repeat) => is_repeated = true,
-                Ok(NextAttempt::Retry) => {}
+            match after_failure(error, attempt, &response, dispatch) {
+                Ok(action) => is_repeated |= action == RetryAction::Repeat,
                 Err(after) => return after,
             }
+            request.rewind();
         }
+    }
+
+    /// Runs the filters. While one waits, a reset by the client ends the request, which must not arrive late.
+    fn run_filters<D: Dispatch>(
+        &mut self,
+        head: &RequestHead,
+        filters: &mut impl RequestFilter<D>,
+        plan: &mut LazyPlan,
+        dispatch: &mut D,
+    ) -> impl Future<Output = Result<FilterAction, AfterRequest>> {
+        let (mut run, mut has_client_closed) = (FilterRun::default(), false);
+        poll_fn(move |cx| {
+            let action =
+                run.poll(filters, &RequestView::new(&self.buffer.bytes[..head.len]), plan, dispatch, cx);
+            if action.is_ready() || run.has_response() {
+                return action.map_err(AfterRequest::Reply);
+            }
+            let reset = self.buffer.poll_client_reset(self.client, &mut has_client_closed, cx);
+            reset.map(|()| Err(AfterRequest::End(ConnectionEnd::Reset)))
+        })
     }
 
     /// Answers a request without forwarding it. The connection stays open if the request's whole body has arrived.
     async fn respond(
         &mut self,
         head: &RequestHead,
-        (response, edits): (&LocalResponse, &[HeaderEdit]),
+        response: &LocalResponse,
+        edits: &[HeaderEdit],
         must_close: bool,
         dispatch: &mut impl Dispatch,
     ) -> AfterRequest {
-        if let Err(error) = poll_fn(|cx| poll_or_timeout(dispatch.poll_ready(cx), dispatch, cx)).await {
-            return AfterRequest::Reply(error);
-        }
         let mut body = BodyScanner::request(head.body, &self.limits);
         let length = if body.is_done() { Ok(0) } else { body.scan(&self.buffer.bytes[head.len..]) };
         // The client of a refused CONNECT may already have sent the tunnel's first bytes.
@@ -304,7 +346,14 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         if !head.is_head {
             bytes.extend_from_slice(response_body.as_bytes());
         }
-        dispatch.on_local_response(response.status(), None, response.error());
+        report(
+            dispatch,
+            RequestEvent::LocalResponse {
+                status: response.status(),
+                grpc_status: None,
+                error: response.error(),
+            },
+        );
         let written = async { self.client.write_all(&bytes).await.and(self.client.flush().await) }.await;
         match (written, length) {
             (Err(_), _) => AfterRequest::End(ConnectionEnd::Reset),
@@ -317,74 +366,52 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
     }
 }
 
-/// What is known of the upstream connection of a failed attempt.
+/// What is known of a failed attempt.
 struct FailedAttempt {
     /// The reason, if no byte reached an application.
     refusal: Option<ProxyError>,
-    /// Whether the connection may have been closing already.
+    /// Whether the upstream connection may have been closing already.
     is_stale: bool,
-    is_pinned: bool,
-    /// Whether an idempotent request may still get its one default repetition.
-    may_repeat: bool,
+    /// Whether the upstream connection is stale, or the client's has carried a request before.
+    is_reused: bool,
+    request: RetryState,
 }
 
-enum NextAttempt {
-    /// The default repetition of an idempotent request.
-    Repeat,
-    /// Any other further attempt.
-    Retry,
-}
-
-/// Reports a failed attempt, and decides whether another follows.
+/// Reports a failed attempt. Returns the kind of retry, or what the client gets if there is none.
 fn after_failure(
     error: ExchangeError,
     attempt: FailedAttempt,
-    request: &mut RequestForwarder<'_>,
     response: &ResponseForwarder,
     dispatch: &mut impl Dispatch,
-) -> Result<NextAttempt, AfterRequest> {
-    let may_retry = matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
-        && !response.has_received_bytes()
-        && request.rewind();
-    if let Some(refusal) = attempt.refusal {
-        if !may_retry {
-            return Err(AfterRequest::Reply(refusal));
+) -> Result<RetryAction, AfterRequest> {
+    let is_lost = matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
+        && !response.has_received_bytes();
+    let is_timeout = matches!(error, ExchangeError::Timeout(_)) && !response.has_begun();
+    let outcome = match attempt.refusal {
+        Some(_) if is_lost => AttemptOutcome::Unprocessed,
+        None if is_lost && attempt.is_reused => AttemptOutcome::ReusedConnectionLost,
+        None if is_lost || is_timeout => AttemptOutcome::NoResponse,
+        _ => AttemptOutcome::Aborted,
+    };
+    let action = decide_request_retry(outcome, attempt.request);
+    let failure = match &attempt.refusal {
+        Some(refusal) => (action == RetryAction::Resend).then_some(AttemptFailure::Refused(refusal)),
+        None if action == RetryAction::Repeat && attempt.is_stale => Some(AttemptFailure::Stale),
+        None if error.is_upstream_fault() && !attempt.request.has_client_closed => {
+            Some(AttemptFailure::Broken)
         }
-        dispatch.on_failure(AttemptFailure::Refused(refusal));
-        return Ok(NextAttempt::Retry);
+        None => None,
+    };
+    if let Some(failure) = failure {
+        report(dispatch, RequestEvent::Failed(failure));
     }
-    if may_retry && attempt.may_repeat && request.head.is_idempotent && !request.has_client_closed() {
-        dispatch.on_failure(if attempt.is_stale { AttemptFailure::Stale } else { AttemptFailure::Broken });
-        return Ok(NextAttempt::Repeat);
+    if steps::retries(dispatch, action) {
+        return Ok(action);
     }
-    if error.is_upstream_fault() && !request.has_client_closed() {
-        dispatch.on_failure(AttemptFailure::Broken);
-    }
-    let is_unanswered = may_retry || matches!(error, ExchangeError::Timeout(_)) && !response.has_begun();
-    if is_unanswered && !attempt.is_pinned && retries_unanswered(request, dispatch) {
-        return Ok(NextAttempt::Retry);
-    }
-    Err(after_error(error, response))
+    Err(attempt.refusal.map_or_else(|| after_error(error, response), AfterRequest::Reply))
 }
 
-/// Turns a pending result into the error of an expired timeout.
-fn poll_or_timeout<T>(
-    polled: Poll<Result<T, ProxyError>>,
-    dispatch: &mut impl Dispatch,
-    cx: &mut Context<'_>,
-) -> Poll<Result<T, ProxyError>> {
-    if polled.is_ready() { polled } else { dispatch.poll_timeout(cx).map(Err) }
-}
-
-/// Whether a route retries a request that got no response. If so, rewinds it.
-fn retries_unanswered(request: &mut RequestForwarder<'_>, dispatch: &mut impl Dispatch) -> bool {
-    request.head.is_idempotent
-        && request.is_replayable()
-        && dispatch.retry(RetryCause::NoResponse)
-        && request.rewind()
-}
-
-/// Waits for the dispatch, and takes the pinned connection or one to a picked endpoint. Returns the endpoint's pool, the
+/// Waits for the selector, and takes the pinned connection or one to a picked endpoint. Returns the endpoint's pool, the
 /// connection, and whether it came from the pool.
 async fn checkout(
     client: &mut (impl AsyncRead + Unpin),
@@ -393,27 +420,30 @@ async fn checkout(
     pinned: &mut Option<Box<dyn UpstreamStream>>,
     may_reuse: bool,
 ) -> Result<(Option<Arc<ConnectionPool>>, Box<dyn UpstreamStream>, bool), AfterRequest> {
-    wait(client, request, dispatch, |dispatch, cx| dispatch.poll_ready(cx)).await?;
+    wait(client, request, dispatch, steps::poll_ready).await?;
     if let Some(stream) = pinned.take() {
         return Ok((None, stream, false));
     }
-    let (pool, endpoint) = dispatch.pick().map_err(AfterRequest::Reply)?;
+    let (pool, endpoint) = steps::pick(dispatch).map_err(AfterRequest::Reply)?;
     if may_reuse && let Some(stream) = pool.checkout_http1() {
         return Ok((Some(pool), stream, true));
     }
-    let mut connecting = dispatch.connect(&endpoint);
-    let stream = wait(client, request, dispatch, |_, cx| connecting.as_mut().poll(cx)).await?;
+    let mut connecting = dispatch.selector().connect(&endpoint);
+    let stream = wait(client, request, dispatch, |dispatch, cx| {
+        or_timeout(connecting.as_mut().poll(cx), dispatch, cx)
+    })
+    .await?;
     Ok((Some(pool), stream, false))
 }
 
-/// Waits for `poll`, unless a timeout expires or the client resets first.
+/// Waits for `poll`, unless the client resets first.
 fn wait<D: Dispatch, T>(
     client: &mut (impl AsyncRead + Unpin),
     request: &mut RequestForwarder<'_>,
     dispatch: &mut D,
     mut poll: impl FnMut(&mut D, &mut Context<'_>) -> Poll<Result<T, ProxyError>>,
 ) -> impl Future<Output = Result<T, AfterRequest>> {
-    poll_fn(move |cx| match poll_or_timeout(poll(dispatch, cx), dispatch, cx) {
+    poll_fn(move |cx| match poll(dispatch, cx) {
         Poll::Ready(result) => Poll::Ready(result.map_err(AfterRequest::Reply)),
         Poll::Pending => {
             request.poll_client_reset(client, cx).map(|()| Err(AfterRequest::End(ConnectionEnd::Reset)))
@@ -460,13 +490,13 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
         }
         request.poll(client, upstream, cx).map_err(ExchangeError::Request)?;
         if !was_sent && request.is_sent() {
-            dispatch.on_sent(upstream.round_trip());
+            report(dispatch, RequestEvent::Sent { round_trip: upstream.round_trip() });
         }
         // An application may answer early and still read the body. So the upload goes on until one side ends it.
         if is_complete && (request.is_over() || Pin::new(&mut *upstream).poll_fill_buf(cx).is_ready()) {
             return Poll::Ready(Ok(()));
         }
-        dispatch.poll_timeout(cx).map(|error| Err(ExchangeError::Timeout(error)))
+        dispatch.selector().poll_timeout(cx).map(|error| Err(ExchangeError::Timeout(error)))
     })
     .await
 }

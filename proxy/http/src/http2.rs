@@ -1,7 +1,7 @@
 //! Serves an HTTP/2 client connection. Each stream may go to another endpoint, over a pooled HTTP/2 connection.
 //!
-//! The retries are those of HTTP/1. A stream that the application refuses, or that is above the last stream of its GOAWAY,
-//! reached no application.
+//! [`steps`](crate::steps) has the order in which a request is handled. A stream that the application refuses, or that is above
+//! the last stream of its GOAWAY, reached no application.
 
 mod body;
 mod cancellations;
@@ -13,6 +13,7 @@ mod replay;
 mod wake;
 
 use crate::dispatch::Dispatch;
+use crate::filter::RequestFilter;
 use crate::limits::Limits;
 use crate::settings;
 use crate::write_batch::BatchedStream;
@@ -31,18 +32,20 @@ pub(crate) use mirror::forward_mirror;
 /// How often one poll of the task alternates between the streams and the connection, before other tasks get their turn.
 const MAX_ROUNDS: usize = 4;
 
-/// Serves a connection whose first bytes were already read. `dispatch` is called for each request.
+/// Serves a connection whose first bytes were already read. `filters` and `dispatch` are called for each request.
 ///
 /// # Errors
 /// Fails if the client breaks the protocol, exceeds a limit or resets its connection.
-pub async fn serve<C, D>(
+pub async fn serve<C, F, D>(
     client: &mut C,
     first_bytes: Vec<u8>,
     limits: Limits,
+    filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
 ) -> Result<(), h2::Error>
 where
     C: AsyncRead + AsyncWrite + Unpin,
+    F: RequestFilter<D>,
     D: Dispatch,
 {
     let client = BatchedStream::new(ClientStream::new(first_bytes, client, limits.peer));
@@ -69,7 +72,14 @@ where
                     respond.send_reset(h2::Reason::REFUSED_STREAM);
                     continue;
                 }
-                exchanges.push(exchange::forward(request, respond, &limits, &cancellations, dispatch));
+                exchanges.push(exchange::forward(
+                    request,
+                    respond,
+                    &limits,
+                    &cancellations,
+                    filters(),
+                    dispatch,
+                ));
                 exchanges_waker.wake();
             }
         }

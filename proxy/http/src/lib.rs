@@ -1,7 +1,7 @@
 //! HTTP for the proxy: protocol detection, HTTP/1 and HTTP/2, and connection pools.
 //!
-//! The crate knows nothing of identities, clusters or configuration. For each request the proxy provides a [`Dispatch`],
-//! which picks an endpoint and opens byte streams to it.
+//! The crate knows nothing of identities, clusters or configuration. For each request the proxy provides a list of
+//! [`RequestFilter`]s, and a [`Dispatch`] with an [`EndpointSelector`] and a recorder. The module `steps` has their order.
 //!
 //! Invariant: without a [`RequestPlan`], the proxy is invisible. Both ends see the messages that they would see without it,
 //! except for the headers `Connection` and `Keep-Alive`, and for ambiguous framing. There is no default timeout.
@@ -10,6 +10,8 @@ mod budget;
 pub mod codec;
 mod dispatch;
 mod error;
+mod event;
+mod filter;
 pub mod http1;
 pub mod http2;
 mod identity_header;
@@ -22,21 +24,28 @@ mod pool;
 mod read;
 mod refuse;
 mod request_limiter;
+mod retry;
+mod selector;
 mod settings;
+mod steps;
 mod stream;
 mod write_batch;
 
-pub use dispatch::{AttemptFailure, Dispatch, RetryCause};
+pub use dispatch::Dispatch;
 pub use error::{ProxyError, ProxyErrorKind};
+pub use event::{AttemptFailure, RequestEvent};
+pub use filter::{FilterAction, FilterContext, FilterList, FilterStage, NoFilters, RequestFilter};
 pub use identity_header::IdentityHeader;
 pub use limits::{Limits, PeerBucket};
 pub use mirror::{MirrorReceiver, MirrorSender, mirror_channel};
 pub use mirror_task::forward_mirror;
-pub use plan::{HeaderEdit, LocalResponse, RequestPlan};
+pub use plan::{HeaderEdit, LazyPlan, LocalResponse, RequestPlan};
 pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
 pub use refuse::refuse;
 pub use request_limiter::{RequestLimiter, RequestPermit};
+pub use retry::RetryCause;
+pub use selector::EndpointSelector;
 pub use stream::{ConnectFuture, UpstreamStream};
 
 #[cfg(test)]

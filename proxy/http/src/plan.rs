@@ -1,34 +1,41 @@
-//! What a route or a policy does to one request: edits, mirrors, or a response from the proxy itself.
+//! What filters do to one request: edits, mirrors, or a response from the proxy itself.
 
 use crate::error::ProxyError;
 use crate::mirror::MirrorSender;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use std::borrow::Cow;
 
-/// The decision of [`Dispatch::route`](crate::Dispatch::route).
+/// The plan of a request. It is allocated at the first edit.
+#[derive(Debug, Default)]
+pub struct LazyPlan(pub(crate) Option<Box<RequestPlan>>);
+
+impl LazyPlan {
+    /// The plan, for a change.
+    pub fn edit(&mut self) -> &mut RequestPlan {
+        self.0.get_or_insert_default()
+    }
+
+    pub(crate) fn response_edits(&self) -> &[HeaderEdit] {
+        self.0.as_ref().map_or(&[], |plan| &plan.response_edits)
+    }
+}
+
+/// The changes that filters make to a request and its response.
 #[derive(Debug, Default)]
 pub struct RequestPlan {
-    /// The proxy's own response. The request is then not forwarded.
-    pub response: Option<LocalResponse>,
     /// The new path with its query.
     pub target: Option<Vec<u8>>,
     /// The new `Host`, or for HTTP/2 the new `:authority`.
     pub host: Option<String>,
     /// The changes to the request's headers, in order.
     pub request_edits: Vec<HeaderEdit>,
-    /// The changes to the headers of the final response, in order. They also apply to [`Self::response`].
+    /// The changes to the headers of the final response, in order. They also apply to a filter's own response.
     pub response_edits: Vec<HeaderEdit>,
     /// The mirrors. Each gets the edited request.
     pub mirrors: Vec<MirrorSender>,
 }
 
 impl RequestPlan {
-    /// A plan that answers with an error. An HTTP/1 connection stays open if the request's whole body has arrived.
-    #[must_use]
-    pub fn reject(error: ProxyError) -> Box<Self> {
-        Box::new(RequestPlan { response: Some(LocalResponse::Error(error)), ..RequestPlan::default() })
-    }
-
     /// Whether the request's head changes.
     pub(crate) fn edits_request(&self) -> bool {
         self.target.is_some() || self.host.is_some() || !self.request_edits.is_empty()

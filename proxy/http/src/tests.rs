@@ -2,12 +2,13 @@
 //!
 //! The clock is paused, so a timeout passes as soon as all tasks wait.
 
+mod filters;
 mod http1;
 mod http2;
 
 use crate::{
-    AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, Limits, ProxyError,
-    UpstreamStream,
+    ConnectFuture, ConnectionPool, Dispatch, EndpointSelector, IdentityHeader, Limits, NoFilters, ProxyError,
+    RequestEvent, UpstreamStream,
 };
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
@@ -83,7 +84,8 @@ impl TestProxy {
     fn connect_http1(&self) -> DuplexStream {
         let ((client, mut stream), proxy) = (duplex(1024 * KIB), self.clone());
         tokio::spawn(async move {
-            crate::http1::serve(&mut stream, Vec::new(), proxy.limits, move || proxy.clone()).await
+            crate::http1::serve(&mut stream, Vec::new(), proxy.limits, || NoFilters, move || proxy.clone())
+                .await
         });
         client
     }
@@ -91,28 +93,25 @@ impl TestProxy {
     fn connect_http2(&self) -> DuplexStream {
         let ((client, mut stream), proxy) = (duplex(1024 * KIB), self.clone());
         tokio::spawn(async move {
-            crate::http2::serve(&mut stream, Vec::new(), proxy.limits, move || proxy.clone()).await
+            crate::http2::serve(&mut stream, Vec::new(), proxy.limits, || NoFilters, move || proxy.clone())
+                .await
         });
         client
     }
 }
 
 impl Dispatch for TestProxy {
-    type Endpoint = ();
+    type Selector = Self;
 
     fn admit(&self) -> Result<(), ProxyError> {
         self.overload.clone().map_or(Ok(()), Err)
     }
 
-    fn pick(&mut self) -> Result<(Arc<ConnectionPool>, ()), ProxyError> {
-        Ok((Arc::clone(&self.pool), ()))
+    fn selector(&mut self) -> &mut Self {
+        self
     }
 
-    fn connect(&self, (): &()) -> ConnectFuture {
-        let (stream, app) = duplex(1024 * KIB);
-        self.connections.send(app).unwrap();
-        Box::pin(async { Ok(Box::new(BufReader::new(stream)) as Box<dyn UpstreamStream>) })
-    }
+    fn record(&mut self, _: RequestEvent<'_>) {}
 
     fn identity_header(&self) -> Option<&IdentityHeader> {
         self.identity.as_ref()
@@ -126,16 +125,22 @@ impl Dispatch for TestProxy {
         self.tracked.fetch_add(1, Ordering::Relaxed);
         Box::pin(std::future::pending())
     }
+}
 
-    fn on_sent(&mut self, _: Duration) {}
+impl EndpointSelector for TestProxy {
+    type Endpoint = ();
 
-    fn on_failure(&mut self, _: AttemptFailure) {}
+    fn pick(&mut self) -> Result<(Arc<ConnectionPool>, ()), ProxyError> {
+        Ok((Arc::clone(&self.pool), ()))
+    }
 
-    fn on_response(&mut self, _: u16) {}
+    fn connect(&self, (): &()) -> ConnectFuture {
+        let (stream, app) = duplex(1024 * KIB);
+        self.connections.send(app).unwrap();
+        Box::pin(async { Ok(Box::new(BufReader::new(stream)) as Box<dyn UpstreamStream>) })
+    }
 
-    fn on_grpc_status(&mut self, _: u8) {}
-
-    fn on_local_response(&mut self, _: u16, _: Option<u8>, _: Option<&ProxyError>) {}
+    fn observe(&mut self, _: RequestEvent<'_>) {}
 }
 
 /// Awaits a future, and panics instead of waiting for ever.

@@ -11,6 +11,8 @@
 mod caller;
 mod dispatch;
 mod enforcer;
+mod filters;
+mod selector;
 mod upstream;
 
 use super::observe::ObservedStream;
@@ -30,6 +32,7 @@ use crate::tls::error_text;
 use caller::CallerStream;
 use dispatch::{InboundClient, InboundDispatch};
 use enforcer::PolicyEnforcer;
+use filters::inbound_filters;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_http::http1::ConnectionEnd;
 use sealane_http::{ClientProtocol, UpstreamStream, http1, http2, read_protocol};
@@ -87,7 +90,7 @@ impl HttpHandler {
                 PortPolicy { access, rate_limit: scope.rate_limit(&snapshot, application, last_known) };
             if policy.needs_http(port) || context.identity_header_ports.contains(&port) {
                 enforcer =
-                    Some(PolicyEnforcer::new(context, info, (connection.source().ip(), application), policy));
+                    Some(PolicyEnforcer::new(context, info, connection.source().ip(), application, policy));
             } else {
                 info.opaque_to = Some(application);
             }
@@ -165,7 +168,8 @@ impl HttpHandler {
         let requests = self.forward_requests(caller, client, dialled);
         match until(requests, self.wait_drained(caller, client)).await.unwrap_or(RequestsEnd::Close) {
             RequestsEnd::Upgrade(mut upstream) => {
-                match until(copy_bidirectional(&mut upstream, &mut caller), self.wait_tunnel_denied()).await {
+                let denied = client.enforcer.wait_tunnel_denied(client.enforcer.take_upgrade());
+                match until(copy_bidirectional(&mut upstream, &mut caller), denied).await {
                     Ok(Ok(_)) => RequestsEnd::Close,
                     Err(()) => RequestsEnd::Reset(POLICY_REVOKED.why.to_owned()),
                     Ok(Err(error)) => {
@@ -192,6 +196,7 @@ impl HttpHandler {
             Err(()) => return RequestsEnd::Close,
         };
         let (limits, dispatch) = (client.limits(), || InboundDispatch::new(client));
+        let filters = || inbound_filters(&client.enforcer);
         match protocol {
             ClientProtocol::Opaque if first_bytes.is_empty() => RequestsEnd::Close,
             ClientProtocol::Opaque if client.wants_identity || !client.enforcer.allows_opaque() => {
@@ -209,7 +214,9 @@ impl HttpHandler {
             }
             ClientProtocol::Http1 => {
                 let application = Box::new(AppStream::new(dialled));
-                match http1::serve_pinned(&mut caller, first_bytes, limits, application, dispatch).await {
+                match http1::serve_pinned(&mut caller, first_bytes, limits, application, filters, dispatch)
+                    .await
+                {
                     ConnectionEnd::Close => RequestsEnd::Close,
                     ConnectionEnd::Reset => RequestsEnd::Reset("an HTTP exchange was cut short".to_owned()),
                     ConnectionEnd::Upgrade(upstream) => RequestsEnd::Upgrade(upstream),
@@ -217,23 +224,13 @@ impl HttpHandler {
             }
             ClientProtocol::Http2 => {
                 client.connector.set_dialled(dialled);
-                match Box::pin(http2::serve(&mut caller, first_bytes, limits, dispatch)).await {
+                match Box::pin(http2::serve(&mut caller, first_bytes, limits, filters, dispatch)).await {
                     Err(error) if error.is_io() => {
                         RequestsEnd::Reset(format!("the caller's HTTP/2 connection broke: {error}"))
                     }
                     // After a protocol error, a reset could destroy the GOAWAY frame that explains it.
                     Ok(()) | Err(_) => RequestsEnd::Close,
                 }
-            }
-        }
-    }
-
-    /// Waits until the policies would no longer accept the connection's tunnel.
-    async fn wait_tunnel_denied(&self) {
-        let mut changes = self.context.current.changes();
-        while self.client.enforcer.allows_open_tunnel() {
-            if changes.changed().await.is_err() {
-                pending::<()>().await;
             }
         }
     }

@@ -6,13 +6,15 @@
 
 mod dispatch;
 mod failure_summary;
+mod filters;
+mod mirror;
 mod policy;
-mod record;
-mod route;
+mod recorder;
+mod selector;
 mod upstream;
 
 use super::CONNECTION_LIMIT_MESSAGE;
-use super::call::DelegatedCaller;
+use super::call::{DelegatedCaller, client_hash};
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::workload_index::SourceWorkload;
 use crate::context::ProxyContext;
@@ -20,7 +22,8 @@ use crate::identity::DelegatedCertCache;
 use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::telemetry::requests::ServiceRequests;
 use crate::telemetry::session_metrics::GaugeGuard;
-use dispatch::RequestDispatch;
+use dispatch::OutboundDispatch;
+use filters::outbound_filters;
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::ServiceKey;
 use sealane_http::http1::ConnectionEnd;
@@ -48,6 +51,11 @@ struct HttpClient<'a> {
 impl HttpClient<'_> {
     fn caller(&self) -> Option<&DelegatedCaller> {
         self.delegated.as_ref().map(|delegated| &delegated.caller)
+    }
+
+    /// The client's hash for affinity by address.
+    fn address_hash(&self) -> u64 {
+        client_hash(self.from.ip(), self.caller())
     }
 
     /// The proxy's limits, with this client's share of the buffer budget.
@@ -97,12 +105,14 @@ pub(crate) async fn serve(
         service,
         delegated,
     };
-    let dispatch = || RequestDispatch::new(&client);
+    let dispatch = || OutboundDispatch::new(&client);
     let limits = client.limits();
     match protocol {
         ClientProtocol::Opaque if first_bytes.is_empty() => end_on_drop(stream),
         ClientProtocol::Opaque => return Some(first_bytes),
-        ClientProtocol::Http1 => match http1::serve(stream, first_bytes, limits, dispatch).await {
+        ClientProtocol::Http1 => match http1::serve(stream, first_bytes, limits, outbound_filters, dispatch)
+            .await
+        {
             ConnectionEnd::Close => end_on_drop(stream),
             ConnectionEnd::Reset => {}
             ConnectionEnd::Upgrade(upstream) => Box::pin(upstream::relay_upgraded(stream, upstream)).await,
@@ -110,7 +120,9 @@ pub(crate) async fn serve(
         ClientProtocol::Http2 => {
             // HTTP/2 marks the end of each response itself, and a reset could destroy a GOAWAY frame.
             end_on_drop(stream);
-            if let Err(error) = Box::pin(http2::serve(stream, first_bytes, limits, dispatch)).await {
+            if let Err(error) =
+                Box::pin(http2::serve(stream, first_bytes, limits, outbound_filters, dispatch)).await
+            {
                 tracing::debug!(%from, %error, "the HTTP/2 connection of a local application failed");
             }
         }

@@ -4,8 +4,11 @@ use crate::budget::{FREE_BYTES, Purpose, Reservation};
 use crate::limits::PeerBucket;
 use crate::read::{MAX_READ_BYTES, poll_append};
 use std::io;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::io::AsyncRead;
+
+/// A request is kept for a retry until it has more bytes than these and is still incomplete.
+pub(super) const MAX_REPLAY_BYTES: usize = 64 * 1024;
 
 /// The most capacity that an idle connection keeps.
 const MAX_IDLE_CAPACITY: usize = 1024;
@@ -40,6 +43,22 @@ impl RequestBuffer {
     ) -> Poll<io::Result<usize>> {
         let room = self.reservation.capacity() - self.bytes.len();
         poll_append(client, &mut self.bytes, room.min(MAX_READ_BYTES), cx)
+    }
+
+    /// Reads ahead while the request waits, and is ready if the client resets. A half-close only sets `has_client_closed`,
+    /// because such a client may still expect its response.
+    pub(super) fn poll_client_reset(
+        &mut self,
+        client: &mut (impl AsyncRead + Unpin),
+        has_client_closed: &mut bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        while !*has_client_closed && self.bytes.len() < MAX_REPLAY_BYTES && self.make_room(Purpose::Optional)
+        {
+            let Ok(length) = ready!(self.poll_read(client, cx)) else { return Poll::Ready(()) };
+            *has_client_closed = length == 0;
+        }
+        Poll::Pending
     }
 
     /// Frees the memory of an empty buffer, unless it is small.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the application receives only bytes that the body scanner has accepted, and none of the next request.
 
-use super::buffer::RequestBuffer;
+use super::buffer::{MAX_REPLAY_BYTES, RequestBuffer};
 use super::edit::RequestView;
 use crate::budget::Purpose;
 use crate::codec::{
@@ -12,14 +12,12 @@ use crate::error::{ProxyError, ProxyErrorKind};
 use crate::identity_header::IdentityHeader;
 use crate::limits::Limits;
 use crate::plan::{HeaderEdit, RequestPlan};
+use crate::retry::RetryState;
 use crate::stream::UpstreamStream;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncRead;
-
-/// A request is kept for a retry until it has more bytes than these and is still incomplete.
-const MAX_REPLAY_BYTES: usize = 64 * 1024;
 
 /// Reading pauses when this many bytes of later requests wait.
 const MAX_PIPELINED_BYTES: usize = 16 * 1024;
@@ -152,15 +150,7 @@ impl<'a> RequestForwarder<'a> {
         client: &mut (impl AsyncRead + Unpin),
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        while !self.has_client_closed
-            && self.buffer.bytes.len() < MAX_REPLAY_BYTES
-            && self.buffer.make_room(Purpose::Optional)
-        {
-            if ready!(self.poll_read(client, cx)).is_err() {
-                return Poll::Ready(());
-            }
-        }
-        Poll::Pending
+        self.buffer.poll_client_reset(client, &mut self.has_client_closed, cx)
     }
 
     /// Forwards what the client has sent. After the request, watches the client for a close or a reset.
@@ -253,10 +243,6 @@ impl<'a> RequestForwarder<'a> {
             && self.scanned == self.head.len
     }
 
-    pub(super) fn has_client_closed(&self) -> bool {
-        self.has_client_closed
-    }
-
     /// Whether the application expects another request on the connection.
     pub(super) fn keeps_upstream(&self) -> bool {
         (self.head.keep_alive || self.head.close_header.is_some()) && self.write_state == WriteState::Flushed
@@ -267,15 +253,18 @@ impl<'a> RequestForwarder<'a> {
         &self.buffer.bytes[self.sent..]
     }
 
-    /// Whether the request's bytes are kept, and its client still waits.
-    pub(super) fn is_replayable(&self) -> bool {
-        self.is_replayable && !self.has_client_closed
+    pub(super) fn retry_state(&self) -> RetryState {
+        RetryState {
+            is_replayable: self.is_replayable,
+            is_idempotent: self.head.is_idempotent,
+            has_client_closed: self.has_client_closed,
+            ..RetryState::default()
+        }
     }
 
-    /// Prepares to send the request again; false if its bytes are gone.
-    pub(super) fn rewind(&mut self) -> bool {
+    /// Prepares to send a replayable request again.
+    pub(super) fn rewind(&mut self) {
         (self.sent, self.write_state) = (0, WriteState::Flushed);
-        self.is_replayable
     }
 
     /// Removes the request from the buffer.

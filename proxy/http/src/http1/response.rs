@@ -5,7 +5,10 @@ use super::may_end_head;
 use super::request::RequestForwarder;
 use crate::budget::{FREE_BYTES, Purpose, Reservation};
 use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, parse_response};
-use crate::dispatch::{Dispatch, RetryCause};
+use crate::dispatch::Dispatch;
+use crate::event::RequestEvent;
+use crate::retry::{AttemptOutcome, RetryState, decide_request_retry};
+use crate::steps::{self, report};
 use crate::stream::UpstreamStream;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -95,12 +98,13 @@ impl ResponseForwarder {
                         return Poll::Ready(Err(ResponseError::OverBudget));
                     }
                     let Some((ResponseHead { status, .. }, _)) = self.head else { continue };
-                    let may_retry = request.is_replayable() && !self.is_pinned;
-                    if may_retry && dispatch.retry(RetryCause::Response(status, None)) {
+                    let outcome = AttemptOutcome::Response { status, grpc_status: None };
+                    let state = RetryState { is_pinned: self.is_pinned, ..request.retry_state() };
+                    if steps::retries(dispatch, decide_request_retry(outcome, state)) {
                         Pin::new(upstream).consume(self.scanned);
                         return Poll::Ready(Err(ResponseError::Retried));
                     }
-                    dispatch.on_response(status);
+                    report(dispatch, RequestEvent::Response(status));
                 }
             }
         }

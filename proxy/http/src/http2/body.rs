@@ -95,14 +95,20 @@ impl BodyForwarder {
         self.replay = None;
     }
 
-    /// Copies the request to mirrors. Call it before the first poll.
+    /// Copies the request to mirrors, with the data that arrived while a filter waited. Call it before any data is sent.
     pub(super) fn set_mirrors(&mut self, head: &Request<()>, mirrors: Vec<MirrorSender>) {
         for mirror in &mirrors {
-            // The end comes first, so that the mirror's HEADERS frame can end its stream.
-            if self.is_received {
-                mirror.send_end(None);
+            if self.is_received && self.queue.is_empty() {
+                // The end comes first, so that the mirror's HEADERS frame can end its stream.
+                mirror.send_end(self.trailers.clone());
+                mirror.send_head(head.clone());
+                continue;
             }
             mirror.send_head(head.clone());
+            mirror.send_data(&self.queue);
+            if self.is_received {
+                mirror.send_end(self.trailers.clone());
+            }
         }
         self.mirrors = mirrors.into();
     }

@@ -4,18 +4,23 @@ use super::body::{BodyError, BodyForwarder, grpc_status};
 use super::cancellations::CancellationScore;
 use super::edit::{RequestView, edit_request};
 use crate::budget::{self, Purpose, Reservation};
-use crate::dispatch::{AttemptFailure, Dispatch, RetryCause};
+use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
+use crate::event::{AttemptFailure, RequestEvent};
+use crate::filter::{FilterAction, RequestFilter};
 use crate::limits::Limits;
-use crate::plan::{HeaderEdit, LocalResponse, RequestPlan, edit_header_map};
+use crate::plan::{HeaderEdit, LazyPlan, LocalResponse, edit_header_map};
 use crate::pool::CheckoutError;
 use crate::pool::http2::StreamPermit;
+use crate::retry::{AttemptOutcome, RetryAction, RetryState, decide_request_retry};
+use crate::selector::EndpointSelector;
+use crate::steps::{self, FilterRun, or_timeout, report};
 use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -32,16 +37,25 @@ enum ExchangeError {
     Reply(ProxyError),
 }
 
-struct Exchange<'a, D> {
+impl From<ProxyError> for ExchangeError {
+    fn from(error: ProxyError) -> Self {
+        ExchangeError::Reply(error)
+    }
+}
+
+struct Exchange<'a, F, D> {
     limits: &'a Limits,
     cancellations: &'a CancellationScore,
     /// The request's head, until the response begins. The HTTP/2 library consumes a clone for each attempt.
     head: Request<()>,
+    filters: F,
     dispatch: D,
-    plan: Option<Box<RequestPlan>>,
+    plan: LazyPlan,
     respond: SendResponse<Bytes>,
     request_body: BodyForwarder,
     is_grpc: bool,
+    /// Whether the request has had its default repetition.
+    is_repeated: bool,
 }
 
 /// The stream to the application.
@@ -62,35 +76,38 @@ struct OpenResponse {
 /// Forwards a request, with retries, and then its response.
 ///
 /// This is no `async fn`, because its future would store the arguments a second time.
-pub(super) fn forward<'a>(
+pub(super) fn forward<'a, D: Dispatch>(
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
     limits: &'a Limits,
     cancellations: &'a CancellationScore,
-    mut dispatch: impl Dispatch,
+    filters: impl RequestFilter<D>,
+    dispatch: D,
 ) -> impl Future<Output = ()> {
-    let (mut head, body) = request.into_parts();
-    let mut plan = dispatch.route(&RequestView(&head));
-    if let Some(Err(error)) = plan.as_ref().map(|plan| edit_request(&mut head, plan)) {
-        plan = Some(RequestPlan::reject(error));
-    }
-    if let Some(identity) = dispatch.identity_header() {
-        identity.replace_in(&mut head.headers);
-    }
-    let is_grpc =
-        head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let (head, mut request_body) = (Request::from_parts(head, ()), BodyForwarder::request(body, limits.peer));
-    if let Some(plan) = &mut plan {
-        request_body.set_mirrors(&head, std::mem::take(&mut plan.mirrors));
-    }
-    let mut exchange =
-        Exchange { limits, cancellations, head, dispatch, plan, respond, request_body, is_grpc };
+    let (head, body) = request.into_parts();
+    let mut exchange = Exchange {
+        limits,
+        cancellations,
+        is_grpc: is_grpc(&head.headers),
+        head: Request::from_parts(head, ()),
+        filters,
+        dispatch,
+        plan: LazyPlan::default(),
+        respond,
+        request_body: BodyForwarder::request(body, limits.peer),
+        is_repeated: false,
+    };
     async move {
-        if exchange.plan.as_ref().is_some_and(|plan| plan.response.is_some()) {
-            return match poll_fn(|cx| exchange.poll_ready(cx)).await {
-                Ok(()) => exchange.send_planned_response(),
-                Err(error) => exchange.fail(error),
-            };
+        match exchange.run_filters().await {
+            Ok(FilterAction::Continue) => {}
+            Ok(FilterAction::Respond(response)) => {
+                let plan = std::mem::take(&mut exchange.plan);
+                return exchange.send_local_response(&response, plan.response_edits());
+            }
+            Err(error) => return exchange.fail(error),
+        }
+        if let Err(error) = exchange.apply_plan() {
+            return exchange.fail(error.into());
         }
         let mut response = match exchange.send_request().await {
             Ok((upstream, response)) => exchange.begin_response(upstream, response),
@@ -101,6 +118,10 @@ pub(super) fn forward<'a>(
             exchange.end_response(response, forwarded);
         }
     }
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// About the memory of a head. Each header has an overhead of 32 bytes, as in SETTINGS_MAX_HEADER_LIST_SIZE.
@@ -133,14 +154,46 @@ fn upstream_error(error: &h2::Error) -> ProxyError {
     ProxyError::new(kind, &format!("the stream to the application failed: {error}"))
 }
 
-impl<D: Dispatch> Exchange<'_, D> {
-    /// Sends the request until an application answers with the head of a final response.
-    async fn send_request(&mut self) -> Result<(UpstreamRequest, Response<RecvStream>), ExchangeError> {
+impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
+    /// Runs the filters. While one waits, the head counts in the buffer budget.
+    fn run_filters(&mut self) -> impl Future<Output = Result<FilterAction, ExchangeError>> {
+        let (mut run, mut reservation) = (FilterRun::default(), None);
+        poll_fn(move |cx| {
+            let request = RequestView(&self.head);
+            let action = run.poll(&mut self.filters, &request, &mut self.plan, &mut self.dispatch, cx);
+            if action.is_pending() && !run.has_response() && reservation.is_none() {
+                reservation = Some(self.reserve_head()?);
+            }
+            self.or_cancelled(action, cx)
+        })
+    }
+
+    /// Edits the head as the filters have planned, sets the identity header, and starts the mirrors' copies.
+    fn apply_plan(&mut self) -> Result<(), ProxyError> {
+        if let Some(plan) = &self.plan.0 {
+            edit_request(&mut self.head, plan)?;
+            self.is_grpc = is_grpc(self.head.headers());
+        }
+        if let Some(identity) = self.dispatch.identity_header() {
+            identity.replace_in(self.head.headers_mut());
+        }
+        if let Some(plan) = &mut self.plan.0 {
+            self.request_body.set_mirrors(&self.head, std::mem::take(&mut plan.mirrors));
+        }
+        Ok(())
+    }
+
+    fn reserve_head(&self) -> Result<Reservation, ProxyError> {
         let mut reservation = Reservation::new(self.limits.peer);
         if !reservation.try_cover(head_size(&self.head), Purpose::Head) {
-            return Err(ExchangeError::Reply(budget::exhausted()));
+            return Err(budget::exhausted());
         }
-        let mut is_repeated = false;
+        Ok(reservation)
+    }
+
+    /// Sends the request until an application answers with the head of a final response.
+    async fn send_request(&mut self) -> Result<(UpstreamRequest, Response<RecvStream>), ExchangeError> {
+        let _reservation = self.reserve_head()?;
         loop {
             poll_fn(|cx| self.poll_ready(cx)).await?;
             let mut permit = match self.checkout().await {
@@ -149,7 +202,6 @@ impl<D: Dispatch> Exchange<'_, D> {
                 Err(error) if self.retries_timeout(&error) => continue,
                 Err(error) => return Err(error),
             };
-            let is_reused = permit.is_reused;
             let (mut response, send) = match permit.send(self.head.clone(), self.request_body.is_sent()) {
                 Ok(opened) => opened,
                 // The connection has ended or got GOAWAY, and nothing was sent.
@@ -165,13 +217,15 @@ impl<D: Dispatch> Exchange<'_, D> {
             let mut upstream = UpstreamRequest { send, is_stopped: false, permit };
             let head = poll_fn(|cx| {
                 let head = self.poll_response_head(&mut upstream, &mut response, cx);
-                self.or_timeout(head, cx)
+                or_timeout(head, &mut self.dispatch, cx)
             });
             let error = match head.await {
                 Ok(response) => {
                     let (is_over, grpc_status) =
                         (self.request_body.is_sent(), grpc_status(response.headers()));
-                    if !self.retries(RetryCause::Response(response.status().as_u16(), grpc_status)) {
+                    let outcome =
+                        AttemptOutcome::Response { status: response.status().as_u16(), grpc_status };
+                    if self.retry(outcome).is_none() {
                         return Ok((upstream, response));
                     }
                     if is_over && response.body().is_end_stream() {
@@ -183,88 +237,96 @@ impl<D: Dispatch> Exchange<'_, D> {
                 Err(error) if self.retries_timeout(&error) => continue,
                 Err(error) => return Err(self.cancel(&mut upstream, error)),
             };
-            upstream.permit.record_end();
-            let is_refused = reset_reason(&error) == Some(Reason::REFUSED_STREAM);
-            let is_unprocessed = is_refused || error.is_go_away() && error.is_remote();
-            let may_repeat = error.is_io()
-                && is_reused
-                && self.head.method().is_idempotent()
-                && !is_repeated
-                && self.dispatch.repeats_idempotent_http2();
-            if !error.is_reset() {
-                upstream.permit.retire_connection();
-            }
-            if !(is_unprocessed || may_repeat) || !self.request_body.rewind() {
-                if self.head.method().is_idempotent() && self.retries(RetryCause::NoResponse) {
-                    continue;
-                }
+            if !self.retries_failure(&error, &mut upstream.permit) {
                 return Err(ExchangeError::Upstream(error));
             }
-            if is_refused {
-                let refusal =
-                    ProxyError::new(ProxyErrorKind::Unavailable, "the application refused the stream");
-                self.dispatch.on_failure(AttemptFailure::Refused(refusal));
-            } else if may_repeat {
-                self.dispatch.on_failure(AttemptFailure::Stale);
-            }
-            is_repeated |= may_repeat;
         }
     }
 
-    /// Whether a route retries the request. If so, rewinds its body.
-    fn retries(&mut self, cause: RetryCause) -> bool {
-        self.request_body.is_replayable() && self.dispatch.retry(cause) && self.request_body.rewind()
+    /// Returns the kind of retry that follows an attempt, if any, and rewinds the body for it.
+    fn retry(&mut self, outcome: AttemptOutcome) -> Option<RetryAction> {
+        let state = RetryState {
+            is_replayable: self.request_body.is_replayable(),
+            is_idempotent: self.head.method().is_idempotent(),
+            is_repeated: self.is_repeated,
+            ..RetryState::default()
+        };
+        let action = decide_request_retry(outcome, state);
+        self.is_repeated |= action == RetryAction::Repeat;
+        (steps::retries(&mut self.dispatch, action) && self.request_body.rewind()).then_some(action)
     }
 
     fn retries_timeout(&mut self, error: &ExchangeError) -> bool {
         matches!(error, ExchangeError::Reply(error) if error.kind == ProxyErrorKind::Timeout)
-            && self.head.method().is_idempotent()
-            && self.retries(RetryCause::NoResponse)
+            && self.retry(AttemptOutcome::NoResponse).is_some()
     }
 
-    /// Turns a pending result into the error of an expired timeout.
-    fn or_timeout<T>(
+    /// Ends an attempt whose stream failed before the response. Returns whether another follows.
+    fn retries_failure(&mut self, error: &h2::Error, permit: &mut StreamPermit) -> bool {
+        permit.record_end();
+        if !error.is_reset() {
+            permit.retire_connection();
+        }
+        let is_refused = reset_reason(error) == Some(Reason::REFUSED_STREAM);
+        let outcome = if is_refused || error.is_go_away() && error.is_remote() {
+            AttemptOutcome::Unprocessed
+        } else if error.is_io() && permit.is_reused && self.dispatch.selector().repeats_idempotent_http2() {
+            AttemptOutcome::ReusedConnectionLost
+        } else {
+            AttemptOutcome::NoResponse
+        };
+        let Some(action) = self.retry(outcome) else { return false };
+        if is_refused {
+            let refusal = ProxyError::new(ProxyErrorKind::Unavailable, "the application refused the stream");
+            report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Refused(&refusal)));
+        } else if action == RetryAction::Repeat {
+            report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Stale));
+        }
+        true
+    }
+
+    /// While a step waits: queues the request's body, and fails if the client cancels the request.
+    fn or_cancelled<T>(
         &mut self,
-        polled: Poll<Result<T, ExchangeError>>,
+        polled: Poll<Result<T, ProxyError>>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<T, ExchangeError>> {
         if polled.is_ready() {
-            polled
-        } else {
-            self.dispatch.poll_timeout(cx).map(|e| Err(ExchangeError::Reply(e)))
-        }
-    }
-
-    /// Ready when the dispatch allows the next attempt.
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
-        if let Poll::Ready(ready) = self.dispatch.poll_ready(cx) {
-            return Poll::Ready(ready.map_err(ExchangeError::Reply));
+            return polled.map_err(ExchangeError::Reply);
         }
         self.request_body.poll_blocked(&self.dispatch, cx).map_err(request_error)?;
-        let reset = self.respond.poll_reset(cx).map(|reset| Err(cancelled(reset)));
-        self.or_timeout(reset, cx)
+        self.respond.poll_reset(cx).map(|reset| Err(cancelled(reset)))
+    }
+
+    /// Ready when the next attempt may begin.
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
+        let ready = steps::poll_ready(&mut self.dispatch, cx);
+        self.or_cancelled(ready, cx)
     }
 
     /// Picks an endpoint, and reserves a stream to it; `None` if the endpoint failed.
     async fn checkout(&mut self) -> Result<Option<StreamPermit>, ExchangeError> {
-        let (pool, endpoint) = self.dispatch.pick().map_err(ExchangeError::Reply)?;
+        let (pool, endpoint) = steps::pick(&mut self.dispatch)?;
         let mut pending = None;
         let checkout = poll_fn(|cx| {
             // A stream that is already reset never reaches the application.
             if let Poll::Ready(reset) = self.respond.poll_reset(cx) {
                 return Poll::Ready(Err(cancelled(reset)));
             }
-            let (owner, connect) = (self.cancellations.owner(), || self.dispatch.connect(&endpoint));
+            let selector = self.dispatch.selector();
+            let (owner, connect) = (self.cancellations.owner(), || selector.connect(&endpoint));
             let checkout = pool.poll_checkout_http2(&mut pending, owner, self.limits, connect, cx);
             if checkout.is_pending() {
                 self.request_body.poll_blocked(&self.dispatch, cx).map_err(request_error)?;
             }
-            self.or_timeout(checkout.map(Ok), cx)
+            or_timeout(checkout.map(Ok), &mut self.dispatch, cx)
         });
         match checkout.await? {
             Ok(permit) => return Ok(Some(permit)),
             Err(CheckoutError::Final(error)) => return Err(ExchangeError::Reply(error)),
-            Err(CheckoutError::Refused(error)) => self.dispatch.on_failure(AttemptFailure::Refused(error)),
+            Err(CheckoutError::Refused(error)) => {
+                report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Refused(&error)))
+            }
         }
         Ok(None)
     }
@@ -279,7 +341,7 @@ impl<D: Dispatch> Exchange<'_, D> {
             return Poll::Ready(Err(cancelled(reset)));
         }
         if self.poll_request_body(upstream, cx)?.is_ready() {
-            self.dispatch.on_sent(upstream.permit.round_trip());
+            report(&mut self.dispatch, RequestEvent::Sent { round_trip: upstream.permit.round_trip() });
         }
         while let Some(interim) = ready!(response.poll_informational(cx)) {
             let interim = interim.map_err(ExchangeError::Upstream)?;
@@ -319,10 +381,10 @@ impl<D: Dispatch> Exchange<'_, D> {
         self.head = Request::default();
         self.request_body.disable_replay();
         let (mut head, body) = response.into_parts();
-        if let Some(plan) = self.plan.take() {
+        if let Some(plan) = self.plan.0.take() {
             edit_header_map(&mut head.headers, &plan.response_edits);
         }
-        self.dispatch.on_response(head.status.as_u16());
+        report(&mut self.dispatch, RequestEvent::Response(head.status.as_u16()));
         self.record_grpc_status(grpc_status(&head.headers));
         let body = BodyForwarder::response(body);
         let send = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()).ok()?;
@@ -348,7 +410,7 @@ impl<D: Dispatch> Exchange<'_, D> {
             return Poll::Ready(Ok(()));
         }
         let reset = send.poll_reset(cx).map(|reset| Err(cancelled(reset)));
-        self.or_timeout(reset, cx)
+        or_timeout(reset, &mut self.dispatch, cx)
     }
 
     fn end_response(&mut self, response: &mut OpenResponse, forwarded: Result<(), ExchangeError>) {
@@ -378,7 +440,14 @@ impl<D: Dispatch> Exchange<'_, D> {
         if !self.is_grpc {
             return send.send_reset(reason);
         }
-        self.dispatch.on_local_response(200, Some(error.grpc_status()), Some(error));
+        report(
+            &mut self.dispatch,
+            RequestEvent::LocalResponse {
+                status: 200,
+                grpc_status: Some(error.grpc_status()),
+                error: Some(error),
+            },
+        );
         // This fails only if the client is gone.
         let _ = send.send_trailers(error.to_grpc_trailers());
     }
@@ -386,13 +455,13 @@ impl<D: Dispatch> Exchange<'_, D> {
     /// A server cancels a stream when the caller's deadline expires. That is no failure of the server.
     fn record_broken(&mut self, error: &h2::Error) {
         if !matches!(reset_reason(error), Some(Reason::CANCEL | Reason::NO_ERROR)) {
-            self.dispatch.on_failure(AttemptFailure::Broken);
+            report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Broken));
         }
     }
 
     fn record_grpc_status(&mut self, status: Option<u8>) {
         if let Some(status) = status.filter(|_| self.is_grpc) {
-            self.dispatch.on_grpc_status(status);
+            report(&mut self.dispatch, RequestEvent::GrpcStatus(status));
         }
     }
 
@@ -420,19 +489,14 @@ impl<D: Dispatch> Exchange<'_, D> {
         self.send_local_response(&LocalResponse::Error(error), &[]);
     }
 
-    fn send_planned_response(&mut self) {
-        if let Some(RequestPlan { response: Some(response), response_edits, .. }) =
-            self.plan.take().as_deref()
-        {
-            self.send_local_response(response, response_edits);
-        }
-    }
-
     fn send_local_response(&mut self, response: &LocalResponse, edits: &[HeaderEdit]) {
         let error = response.error();
         let (mut response, grpc_status) = response.to_http2(self.is_grpc);
         edit_header_map(response.headers_mut(), edits);
-        self.dispatch.on_local_response(response.status().as_u16(), grpc_status, error);
+        report(
+            &mut self.dispatch,
+            RequestEvent::LocalResponse { status: response.status().as_u16(), grpc_status, error },
+        );
         // This fails only if the client is gone.
         let _ = self.respond.send_response(response, true);
     }

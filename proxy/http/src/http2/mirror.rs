@@ -2,9 +2,12 @@
 
 use super::body::grpc_status;
 use crate::dispatch::Dispatch;
+use crate::event::RequestEvent;
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
 use crate::pool::http2::ConnectionOwner;
+use crate::selector::EndpointSelector;
+use crate::steps::{self, report};
 use bytes::Bytes;
 use h2::SendStream;
 use h2::client::ResponseFuture;
@@ -21,11 +24,11 @@ pub(crate) async fn forward_mirror(
     limits: &Limits,
     mut dispatch: impl Dispatch,
 ) -> Option<()> {
-    let ((pool, endpoint), mut opening) = (dispatch.pick().ok()?, None);
+    let ((pool, endpoint), mut opening) = (steps::pick(&mut dispatch).ok()?, None);
     let checkout = {
-        let dispatch = &mut dispatch;
+        let selector = dispatch.selector();
         poll_fn(move |cx| {
-            let connect = || dispatch.connect(&endpoint);
+            let connect = || selector.connect(&endpoint);
             pool.poll_checkout_http2(&mut opening, ConnectionOwner::SHARED, limits, connect, cx)
         })
     };
@@ -65,12 +68,12 @@ async fn send_body(copy: &MirrorReceiver, send: &mut SendStream<Bytes>) -> Optio
 
 async fn discard_response(response: ResponseFuture, dispatch: &mut impl Dispatch) -> Option<()> {
     let (head, mut body) = response.await.ok()?.into_parts();
-    dispatch.on_response(head.status.as_u16());
+    report(dispatch, RequestEvent::Response(head.status.as_u16()));
     while let Some(data) = body.data().await {
         body.flow_control().release_capacity(data.ok()?.len()).ok()?;
     }
     if let Some(status) = grpc_status(&body.trailers().await.ok()?.unwrap_or(head.headers)) {
-        dispatch.on_grpc_status(status);
+        report(dispatch, RequestEvent::GrpcStatus(status));
     }
     Some(())
 }

@@ -37,7 +37,7 @@ fn ends_with_goaway(bytes: &[u8], debug_data: &str) -> bool {
 type AppStream = (usize, Request<RecvStream>, SendResponse<Bytes>);
 
 /// Serves the application's connections with HTTP/2.
-fn serve_app(mut app: TestApp) -> mpsc::UnboundedReceiver<AppStream> {
+pub(super) fn serve_app(mut app: TestApp) -> mpsc::UnboundedReceiver<AppStream> {
     let (sender, streams) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         for number in 0.. {
@@ -55,16 +55,16 @@ fn serve_app(mut app: TestApp) -> mpsc::UnboundedReceiver<AppStream> {
     streams
 }
 
-struct Client(SendRequest<Bytes>);
+pub(super) struct Client(SendRequest<Bytes>);
 
 impl Client {
-    async fn new(stream: DuplexStream) -> Client {
+    pub(super) async fn new(stream: DuplexStream) -> Client {
         let (requests, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(connection);
         Client(requests)
     }
 
-    fn post(&self, headers: HeaderMap) -> (ResponseFuture, SendStream<Bytes>) {
+    pub(super) fn post(&self, headers: HeaderMap) -> (ResponseFuture, SendStream<Bytes>) {
         let mut request = Request::post("http://a/").body(()).unwrap();
         *request.headers_mut() = headers;
         self.0.clone().send_request(request, false).unwrap()
@@ -80,7 +80,7 @@ impl Client {
     }
 }
 
-fn headers(fields: &[(&'static str, &str)]) -> HeaderMap {
+pub(super) fn headers(fields: &[(&'static str, &str)]) -> HeaderMap {
     fields.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap())).collect()
 }
 
@@ -198,7 +198,7 @@ async fn unary_call_polls_the_client_connection_twice() {
     let polls = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&polls);
     let mut serve = Box::pin(async move {
-        crate::http2::serve(&mut stream, Vec::new(), proxy.limits, move || proxy.clone()).await
+        crate::http2::serve(&mut stream, Vec::new(), proxy.limits, || NoFilters, move || proxy.clone()).await
     });
     tokio::spawn(std::future::poll_fn(move |cx| {
         counter.fetch_add(1, Ordering::Relaxed);

@@ -1,23 +1,19 @@
-//! One inbound HTTP request: its policies, its identity header, and its attempts at the application.
+//! One inbound HTTP request: its admission, its identity header, and the recording of its errors.
 
 use super::enforcer::PolicyEnforcer;
+use super::selector::AppSelector;
 use super::upstream::AppConnector;
 use crate::context::ProxyContext;
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
 use sealane_core::labels::IDENTITY_HEADER;
 use sealane_http::{
-    AttemptFailure, ConnectFuture, ConnectionPool, Dispatch, IdentityHeader, Limits, PeerBucket, ProxyError,
-    ProxyErrorKind, RequestLimiter, RequestPermit, RequestPlan,
+    AttemptFailure, ConnectionPool, Dispatch, IdentityHeader, Limits, PeerBucket, ProxyError, RequestEvent,
+    RequestLimiter, RequestPermit,
 };
-use sealane_route::matches::RouteRequest;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
-
-/// The most attempts of a request. There is only one endpoint, so a retry helps only if a pooled connection was closing.
-const MAX_ATTEMPTS: usize = 3;
 
 /// The most inbound requests in flight. Each holds some memory outside the budgets, and may need an application connection.
 const MAX_REQUESTS: usize = 16_384;
@@ -91,13 +87,10 @@ impl Drop for InboundClient {
 
 /// The state of one request.
 pub(super) struct InboundDispatch<'a> {
-    client: &'a InboundClient,
+    pub(super) client: &'a InboundClient,
     permit: Result<RequestPermit<'static>, ProxyError>,
-    attempts: usize,
-    /// Whether the request is a CONNECT that only an audit policy objects to.
-    may_connect: bool,
-    /// Why the application refused the last attempt.
-    refusal: Option<ProxyError>,
+    selector: AppSelector<'a>,
+    pub(super) owns_header: bool,
 }
 
 impl<'a> InboundDispatch<'a> {
@@ -106,9 +99,8 @@ impl<'a> InboundDispatch<'a> {
         InboundDispatch {
             client,
             permit: client.limiter.try_acquire(client.bucket),
-            attempts: 0,
-            may_connect: false,
-            refusal: None,
+            selector: AppSelector::new(&client.connector, &client.pool),
+            owns_header: true,
         }
     }
 }
@@ -119,40 +111,30 @@ impl Drop for InboundDispatch<'_> {
     }
 }
 
-impl Dispatch for InboundDispatch<'_> {
-    type Endpoint = ();
+impl<'a> Dispatch for InboundDispatch<'a> {
+    type Selector = AppSelector<'a>;
 
     fn admit(&self) -> Result<(), ProxyError> {
         self.permit.as_ref().map(|_| ()).map_err(ProxyError::clone)
     }
 
-    fn route(&mut self, request: &impl RouteRequest) -> Option<Box<RequestPlan>> {
-        let InboundClient { enforcer, wants_identity, .. } = self.client;
-        let plan = enforcer.check(request);
-        self.may_connect = !wants_identity && request.method() == b"CONNECT" && !enforcer.accepts_only_http();
-        plan
+    fn selector(&mut self) -> &mut Self::Selector {
+        &mut self.selector
     }
 
-    fn pick(&mut self) -> Result<(Arc<ConnectionPool>, ()), ProxyError> {
-        self.attempts += 1;
-        if self.attempts > MAX_ATTEMPTS {
-            let exhausted =
-                || ProxyError::new(ProxyErrorKind::Unavailable, "the application refused every attempt");
-            return Err(self.refusal.take().unwrap_or_else(exhausted));
+    /// Records only errors. The observer of the caller's stream counts the requests, as on any other port.
+    fn record(&mut self, event: RequestEvent<'_>) {
+        match event {
+            RequestEvent::Failed(AttemptFailure::Broken) => self.client.connector.record_broken(),
+            RequestEvent::LocalResponse { error: Some(error), .. } => {
+                self.client.enforcer.record_error(error)
+            }
+            _ => {}
         }
-        Ok((Arc::clone(&self.client.pool), ()))
-    }
-
-    fn connect(&self, (): &()) -> ConnectFuture {
-        Box::pin(Arc::clone(&self.client.connector).connect())
     }
 
     fn identity_header(&self) -> Option<&IdentityHeader> {
-        (!self.may_connect).then_some(&self.client.owned_header)
-    }
-
-    fn repeats_idempotent_http2(&self) -> bool {
-        false
+        self.owns_header.then_some(&self.client.owned_header)
     }
 
     fn closes_connection(&self) -> bool {
@@ -165,24 +147,6 @@ impl Dispatch for InboundDispatch<'_> {
             false,
             flow,
         )
-    }
-
-    fn on_sent(&mut self, _: Duration) {}
-
-    fn on_failure(&mut self, failure: AttemptFailure) {
-        match failure {
-            AttemptFailure::Refused(error) => self.refusal = Some(error),
-            AttemptFailure::Broken => self.client.connector.record_broken(),
-            AttemptFailure::Stale => {}
-        }
-    }
-
-    fn on_response(&mut self, _: u16) {}
-
-    fn on_grpc_status(&mut self, _: u8) {}
-
-    fn on_local_response(&mut self, _: u16, _: Option<u8>, error: Option<&ProxyError>) {
-        error.into_iter().for_each(|error| self.client.enforcer.record_error(error));
     }
 }
 
@@ -198,7 +162,7 @@ mod tests {
         let connect = || {
             let app = (LOCALHOST, 1).into();
             let enforcer =
-                PolicyEnforcer::new(&context, &Default::default(), (LOCALHOST, app), Default::default());
+                PolicyEnforcer::new(&context, &Default::default(), LOCALHOST, app, Default::default());
             let mut client = InboundClient::new(&context, app, enforcer);
             client.limiter = &LIMITER;
             client

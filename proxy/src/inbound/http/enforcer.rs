@@ -1,11 +1,11 @@
-//! Applies access rules and the rate limit to each request of one caller connection.
+//! Keeps the access rules and the rate limit of one caller connection up to date, for its filters and its tunnels.
 //!
-//! Invariant: each request is checked against the current configuration. If that no longer has the port, the last known
-//! policies stay.
+//! Invariant: each request is checked against the current policies of its pod. If the configuration no longer has the port, the
+//! last known rate limit stays.
 
 use crate::authz::audit::{AuditEvent, AuditOutcome};
 use crate::authz::pod_access::PodAccess;
-use crate::authz::rate_limit::{LimitExceeded, RateLimiter};
+use crate::authz::rate_limit::RateLimiter;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
@@ -13,9 +13,8 @@ use crate::telemetry::connection_stats::StatsKey;
 use crate::telemetry::connections::ConnectionInfo;
 use crate::telemetry::metrics::TrafficDirection;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_http::{HeaderEdit, ProxyError, ProxyErrorKind, RequestPlan};
+use sealane_http::ProxyError;
 use sealane_route::access::{CallerIdentity, PolicyMode, RequestRules};
-use sealane_route::matches::RouteRequest;
 use sealane_trust::clock;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -23,12 +22,10 @@ use tokio::time::Instant;
 
 /// The name under which all plaintext callers count in the budgets and the limits.
 const PLAINTEXT_PEER: &str = "plaintext";
-/// The value of `Retry-After`. Every bucket gains a token within a second.
-const RETRY_AFTER_SECONDS: &str = "1";
 
 /// The policies of one caller connection.
 pub(super) struct PolicyEnforcer {
-    context: Arc<ProxyContext>,
+    pub(super) context: Arc<ProxyContext>,
     access: Arc<PodAccess>,
     scope: PolicyScope,
     application: SocketAddr,
@@ -46,31 +43,44 @@ pub(super) struct PolicyEnforcer {
 struct EnforcerState {
     /// The snapshot that was last looked at.
     snapshot: Weak<ConfigSnapshot>,
-    rules: Option<RequestRules>,
-    limiter: Option<Arc<RateLimiter>>,
-    accepts_only_http: bool,
-    /// The method and the path of the last request, if it offered an upgrade that carries no further requests.
-    upgrade: Option<(Vec<u8>, Vec<u8>)>,
+    policy: Arc<CallerPolicy>,
+    /// The last request, if it offered an HTTP/1 upgrade.
+    upgrade: Option<UpgradeRequest>,
 }
 
-/// Whether a request asks for a tunnel that could carry further requests, and cannot be forwarded without that wish.
-///
-/// An offer of `h2c` is removed instead, but some servers find it in a malformed list too. A CONNECT with a path is the
-/// WebSocket of HTTP/2.
-fn asks_for_tunnel(request: &impl RouteRequest, upgrade: Option<&[u8]>) -> bool {
-    let is_protocol =
-        |name: &[u8]| name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._+/".contains(byte));
-    request.method().eq_ignore_ascii_case(b"CONNECT") && !request.path().starts_with(b"/")
-        || upgrade
-            .is_some_and(|list| !list.split(|byte| *byte == b',').all(|name| is_protocol(name.trim_ascii())))
+/// What applies to one caller's requests under one configuration.
+#[derive(Default)]
+pub(super) struct CallerPolicy {
+    pub(super) rules: Option<RequestRules>,
+    pub(super) limiter: Option<Arc<RateLimiter>>,
+    /// Whether the proxy must see every request on this connection.
+    pub(super) accepts_only_http: bool,
+}
+
+/// A request for an upgrade that carries no further requests, such as a WebSocket.
+pub(super) struct UpgradeRequest {
+    pub(super) method: Vec<u8>,
+    pub(super) path: Vec<u8>,
+}
+
+impl CallerPolicy {
+    /// Whether a tunnel may stay open. One that began without an upgrade can carry anything.
+    fn allows_tunnel(&self, upgrade: Option<&UpgradeRequest>) -> bool {
+        let enforced = self.rules.as_ref().filter(|rules| rules.mode == PolicyMode::Enforce);
+        match upgrade {
+            Some(UpgradeRequest { method, path }) => enforced.is_none_or(|rules| rules.allows(method, path)),
+            None => !self.accepts_only_http,
+        }
+    }
 }
 
 impl PolicyEnforcer {
-    /// The caller is the one in the connection's record. `policy` applies until the configuration has the port.
+    /// The caller is the one in the connection's record. `policy` applies until the first request.
     pub(super) fn new(
         context: &Arc<ProxyContext>,
         info: &ConnectionInfo,
-        (from, application): (IpAddr, SocketAddr),
+        from: IpAddr,
+        application: SocketAddr,
         policy: PortPolicy<'_>,
     ) -> Self {
         let caller = info.peer.as_ref().zip(info.cluster.as_ref()).map(|(id, of)| match info.is_foreign {
@@ -103,7 +113,7 @@ impl PolicyEnforcer {
         let (snapshot, mut state) = (self.context.current.load(), self.lock());
         if state.snapshot.as_ptr() != Arc::as_ptr(&snapshot) {
             state.snapshot = Arc::downgrade(&snapshot);
-            let last_known = state.limiter.as_ref().map(|limiter| Arc::clone(&limiter.limit));
+            let last_known = state.policy.limiter.as_ref().map(|limiter| Arc::clone(&limiter.limit));
             let rate_limit = self.scope.rate_limit(&snapshot, self.application, last_known.as_ref());
             self.set_policy(&mut state, PortPolicy { access: self.access.table(), rate_limit });
         }
@@ -112,14 +122,15 @@ impl PolicyEnforcer {
 
     fn set_policy(&self, state: &mut EnforcerState, policy: PortPolicy<'_>) {
         let port = self.application.port();
-        state.rules = policy.access.request_rules(self.caller.as_ref(), port);
-        state.accepts_only_http = policy.accepts_only_http(port);
-        state.limiter = policy.rate_limit.map(|limit| {
+        let rules = policy.access.request_rules(self.caller.as_ref(), port);
+        let accepts_only_http = policy.accepts_only_http(port);
+        let limiter = policy.rate_limit.map(|limit| {
             // A sidecar serves one pod, whose addresses share the limit. A gateway's own identity is no caller.
             let is_sidecar = self.context.identity.current().spiffe_id.caller().is_some();
             let key = if is_sidecar { (Ipv4Addr::UNSPECIFIED, port).into() } else { self.application };
             self.context.rate_limiters.get(key, limit, Instant::now().into_std())
         });
+        state.policy = Arc::new(CallerPolicy { rules, limiter, accepts_only_http });
     }
 
     /// The caller's SPIFFE ID; `None` for a plaintext caller.
@@ -127,56 +138,39 @@ impl PolicyEnforcer {
         self.caller.as_ref().map(CallerIdentity::identity)
     }
 
-    /// Whether the proxy must see every request on this connection.
-    pub(super) fn accepts_only_http(&self) -> bool {
-        self.lock().accepts_only_http
+    /// Begins a request, and returns the policy that all its filters apply.
+    pub(super) fn begin_request(&self) -> Arc<CallerPolicy> {
+        let mut state = self.current();
+        state.upgrade = None;
+        Arc::clone(&state.policy)
     }
 
-    /// Decides about a request. Returns the response if it is refused. A denied request takes no token of the rate limit.
-    pub(super) fn check(&self, request: &impl RouteRequest) -> Option<Box<RequestPlan>> {
-        let (mut state, upgrade) = (self.current(), request.header("upgrade"));
-        let is_tunnel = asks_for_tunnel(request, upgrade.as_deref());
-        let is_upgrade = upgrade.is_some() && !is_tunnel && request.method() != b"CONNECT";
-        state.upgrade = is_upgrade.then(|| (request.method().to_vec(), request.path().to_vec()));
-        if let Some(rules) = &state.rules
-            && (is_tunnel || !rules.allows(request.method(), request.path()))
-            && self.record_violation(rules) == AuditOutcome::Refused
-        {
-            let details = "no rule of the pod's AccessPolicies allows this request";
-            return Some(RequestPlan::reject(ProxyError::new(ProxyErrorKind::Denied, details)));
-        }
-        let limiter = state.limiter.as_ref()?;
-        if is_tunnel {
-            let details = "a port with a rate limit accepts no CONNECT and no malformed Upgrade";
-            return Some(RequestPlan::reject(ProxyError::new(ProxyErrorKind::Denied, details)));
-        }
-        let field = match limiter.try_acquire(&self.peer, Instant::now().into_std()).err()? {
-            LimitExceeded::Total => "requestsPerSecond",
-            LimitExceeded::PerCaller => "perCaller",
-        };
-        self.context.metrics.rate_limited.inc();
-        let details = format!("rateLimit.{field} of TrafficPolicy {} is exceeded", limiter.limit.policy);
-        let mut plan = RequestPlan::reject(ProxyError::new(ProxyErrorKind::RateLimited, &details));
-        plan.response_edits.push(HeaderEdit::set("Retry-After", RETRY_AFTER_SECONDS));
-        Some(plan)
+    /// Remembers that the current HTTP/1 request offers an upgrade.
+    pub(super) fn set_upgrade(&self, upgrade: UpgradeRequest) {
+        self.lock().upgrade = Some(upgrade);
+    }
+
+    /// Takes the last request, if it offered an HTTP/1 upgrade.
+    pub(super) fn take_upgrade(&self) -> Option<UpgradeRequest> {
+        self.lock().upgrade.take()
     }
 
     /// Whether bytes that are not HTTP may pass. Access rules count them as a violation.
     pub(super) fn allows_opaque(&self) -> bool {
         let state = self.current();
-        if let Some(rules) = &state.rules {
+        if let Some(rules) = &state.policy.rules {
             self.record_violation(rules);
         }
-        !state.accepts_only_http
+        !state.policy.accepts_only_http
     }
 
-    /// Whether the connection's tunnel would still be accepted. One that began without an upgrade can carry anything.
-    pub(super) fn allows_open_tunnel(&self) -> bool {
-        let state = self.current();
-        let enforced = state.rules.as_ref().filter(|rules| rules.mode == PolicyMode::Enforce);
-        match &state.upgrade {
-            Some((method, path)) => enforced.is_none_or(|rules| rules.allows(method, path)),
-            None => !state.accepts_only_http,
+    /// Waits until the policies would no longer accept a tunnel that began with this upgrade, or without one.
+    pub(super) async fn wait_tunnel_denied(&self, upgrade: Option<UpgradeRequest>) {
+        let mut changes = self.context.current.changes();
+        while self.current().policy.allows_tunnel(upgrade.as_ref()) {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
         }
     }
 
@@ -189,7 +183,8 @@ impl PolicyEnforcer {
         }
     }
 
-    fn record_violation(&self, rules: &RequestRules) -> AuditOutcome {
+    /// Reports a request that no rule allows, and returns whether it is refused or only audited.
+    pub(super) fn record_violation(&self, rules: &RequestRules) -> AuditOutcome {
         let outcome =
             if rules.mode == PolicyMode::Enforce { AuditOutcome::Refused } else { AuditOutcome::Passed };
         let caller = if self.caller.is_some() { &*self.peer } else { &self.from.to_canonical().to_string() };

@@ -1,68 +1,92 @@
-//! Applies the routes and the TrafficPolicy of a port to one request: its rule, backend, filters and injected error.
+//! The filter that applies a port's routes and TrafficPolicy to a request: its rule, backend, edits and injected error.
 
-use super::policy::RequestPolicy;
 use crate::balance::picker::stable_hash;
-use crate::config::snapshot::destination::ResolvedDestination;
+use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::routing::PortRouting;
-use crate::config::snapshot::{ConfigSnapshot, OutboundPort};
 use crate::outbound::call::client_draw;
+use crate::outbound::http::HttpClient;
+use crate::outbound::http::dispatch::OutboundDispatch;
+use crate::outbound::http::mirror::start_mirror;
+use crate::outbound::http::policy::RequestPolicy;
+use crate::outbound::http::selector::RequestBackend;
 use http::StatusCode;
-use sealane_core::model::service::SessionAffinity;
-use sealane_core::name::ServiceKey;
-use sealane_http::{HeaderEdit, LocalResponse, ProxyError, ProxyErrorKind, RequestPlan};
+use sealane_http::{
+    FilterAction, FilterContext, FilterStage, HeaderEdit, LazyPlan, LocalResponse, ProxyError,
+    ProxyErrorKind, RequestFilter, RequestPlan,
+};
 use sealane_route::filter::{Filters, HeaderModifier};
 use sealane_route::matcher::MatchedRule;
 use sealane_route::matches::RouteRequest;
 use sealane_route::policy::{Affinity, grpc_code};
 use sealane_route::table::{ActivePolicy, Backend, Rule};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 /// The gRPC status `UNAVAILABLE`.
 const GRPC_UNAVAILABLE: u8 = 14;
 
-/// The backend or a mirror of a request.
-pub(super) struct RequestBackend {
-    pub(super) service: ServiceKey,
-    pub(super) port: Arc<OutboundPort>,
-    pub(super) affinity: SessionAffinity,
-}
+pub(super) struct RouteFilter;
 
-impl RequestBackend {
-    fn new(resolved: ResolvedDestination<'_>) -> Option<Self> {
-        let ResolvedDestination { service, port, affinity } = resolved;
-        Some(RequestBackend { service: service?.clone(), port, affinity })
+impl<'a> RequestFilter<OutboundDispatch<'a>> for RouteFilter {
+    const STAGE: FilterStage = FilterStage::Route;
+
+    fn poll_request(
+        &mut self,
+        context: &mut FilterContext<'_, impl RouteRequest, OutboundDispatch<'a>>,
+        _: &mut Context<'_>,
+    ) -> Poll<FilterAction> {
+        let OutboundDispatch { client, snapshot, selector, recorder, .. } = &mut *context.dispatch;
+        let (Some(snapshot), Some(routing)) = (snapshot.take(), selector.routing()) else {
+            return Poll::Ready(FilterAction::Continue);
+        };
+        let decision = decide(&snapshot, client, routing, context.request, std::mem::take(context.plan));
+        *context.plan = decision.plan;
+        recorder.rule = decision.rule.and_then(|at| Some((routing.matcher.clone()?, at)));
+        selector.policy = decision.policy;
+        selector.set_backend(decision.backend, decision.affinity_hash);
+        if let Some(response) = decision.response {
+            return Poll::Ready(FilterAction::Respond(response));
+        }
+        for mirror in decision.mirrors.into_iter().filter_map(|backend| start_mirror(client, backend)) {
+            context.plan.edit().mirrors.push(mirror);
+        }
+        Poll::Ready(FilterAction::Continue)
     }
 }
 
 /// What happens to one request.
 #[derive(Default)]
-pub(super) struct RouteDecision {
-    /// The edits, or the proxy's own response; `None` if the request passes unchanged.
-    pub(super) plan: Option<Box<RequestPlan>>,
+struct RouteDecision {
+    plan: LazyPlan,
+    /// The proxy's own response; `None` if the request is forwarded.
+    response: Option<LocalResponse>,
     /// The position of the rule that matched.
-    pub(super) rule: Option<usize>,
+    rule: Option<usize>,
     /// The rule's backend; `None` if the request goes to the service that was dialled.
-    pub(super) backend: Option<RequestBackend>,
+    backend: Option<RequestBackend>,
     /// The mirrors that get this request; `None` for one that is invalid.
-    pub(super) mirrors: Vec<Option<RequestBackend>>,
+    mirrors: Vec<Option<RequestBackend>>,
     /// The request's hash, with the policy's affinity.
-    pub(super) affinity_hash: Option<u64>,
+    affinity_hash: Option<u64>,
     /// The timeouts, retries and waits; `None` if there are none.
-    pub(super) policy: Option<Box<RequestPolicy>>,
+    policy: Option<Box<RequestPolicy>>,
 }
 
-/// Decides about one request. `client_hash` is the hash of the client's address.
-pub(super) fn decide(
+/// Decides about one request. `plan` has the edits of earlier filters.
+fn decide(
     snapshot: &ConfigSnapshot,
-    (service, routing): (&ServiceKey, &Arc<PortRouting>),
+    client: &HttpClient<'_>,
+    routing: &Arc<PortRouting>,
     request: &impl RouteRequest,
-    client_hash: impl Fn() -> u64,
+    plan: LazyPlan,
 ) -> RouteDecision {
     let affinity = routing.service.policy.as_ref().and_then(|policy| policy.spec.affinity.as_ref());
-    let affinity_hash = affinity.and_then(|affinity| affinity_hash(affinity, request, client_hash));
-    let mut decision = RouteDecision { affinity_hash, ..RouteDecision::default() };
+    let affinity_hash =
+        affinity.and_then(|affinity| affinity_hash(affinity, request, || client.address_hash()));
+    let mut decision = RouteDecision { plan, affinity_hash, ..RouteDecision::default() };
     let matched = match routing.matcher.as_ref().map(|matcher| matcher.find(request)) {
         Some(None) => {
+            let service = &client.service;
             decision.reject(ProxyErrorKind::NoRoute, &format!("no rule of the routes of {service} matches"));
             return decision;
         }
@@ -75,9 +99,6 @@ pub(super) fn decide(
         let rule = matched.map(|matched| matched.rule);
         decision.policy = RequestPolicy::new(routing, rule);
         routing.request_policy().into_iter().for_each(|policy| decision.inject_error(policy, rule));
-    }
-    if decision.is_answered() {
-        decision.mirrors.clear();
     }
     decision
 }
@@ -105,15 +126,15 @@ fn header_edits(modifier: &HeaderModifier) -> impl Iterator<Item = HeaderEdit> {
 
 impl RouteDecision {
     fn plan(&mut self) -> &mut RequestPlan {
-        self.plan.get_or_insert_default()
+        self.plan.edit()
     }
 
     fn is_answered(&self) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.response.is_some())
+        self.response.is_some()
     }
 
     fn reject(&mut self, kind: ProxyErrorKind, details: &str) {
-        self.plan().response = Some(LocalResponse::Error(ProxyError::new(kind, details)));
+        self.response = Some(LocalResponse::Error(ProxyError::new(kind, details)));
     }
 
     fn apply_rule(
@@ -125,14 +146,14 @@ impl RouteDecision {
     ) {
         let rule = matched.rule;
         self.rule = Some(matched.position);
-        self.apply_filters(snapshot, routing, (matched, &rule.filters), request);
+        self.apply_filters(snapshot, routing, matched, &rule.filters, request);
         if self.is_answered() {
             return;
         }
         match snapshot.pick_backend(routing, rule, client_draw(self.affinity_hash, 0)) {
             Ok((at, backend)) => {
                 self.backend = RequestBackend::new(backend);
-                self.apply_filters(snapshot, routing, (matched, &rule.backends[at].filters), request);
+                self.apply_filters(snapshot, routing, matched, &rule.backends[at].filters, request);
             }
             Err(why) => self.reject(ProxyErrorKind::InvalidRoute, &why),
         }
@@ -142,7 +163,8 @@ impl RouteDecision {
         &mut self,
         snapshot: &ConfigSnapshot,
         routing: &PortRouting,
-        (MatchedRule { rule, matched, .. }, filters): (MatchedRule<'_>, &Filters<Backend>),
+        MatchedRule { rule, matched, .. }: MatchedRule<'_>,
+        filters: &Filters<Backend>,
         request: &impl RouteRequest,
     ) {
         if let Some(error) = &filters.error {
@@ -158,7 +180,7 @@ impl RouteDecision {
             let headers = cors.headers.into_iter().map(|(name, value)| HeaderEdit::set(name, value));
             self.plan().response_edits.extend(headers.chain([HeaderEdit::add("Vary", "Origin")]));
             if cors.is_preflight {
-                self.plan().response = Some(LocalResponse::Empty(StatusCode::NO_CONTENT));
+                self.response = Some(LocalResponse::Empty(StatusCode::NO_CONTENT));
                 return;
             }
         }
@@ -166,7 +188,7 @@ impl RouteDecision {
             let status = redirect.status_code.and_then(|code| StatusCode::from_u16(code).ok());
             let location = redirect.location(&matched.path, request, routing.port);
             self.plan().response_edits.push(HeaderEdit::set("Location", location));
-            self.plan().response = Some(LocalResponse::Empty(status.unwrap_or(StatusCode::FOUND)));
+            self.response = Some(LocalResponse::Empty(status.unwrap_or(StatusCode::FOUND)));
         }
         if let Some(rewrite) = &filters.rewrite {
             let plan = self.plan();

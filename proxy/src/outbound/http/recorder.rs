@@ -1,6 +1,7 @@
 //! What the metrics and the sinks learn of one outbound request.
 
 use super::HttpClient;
+use super::selector::ServiceSelector;
 use crate::config::snapshot::UpstreamChoice;
 use crate::config::snapshot::UpstreamRoute;
 use crate::telemetry::connection_stats::StatsKey;
@@ -8,17 +9,18 @@ use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::{EdgeRef, RequestStatus};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
 use sealane_core::diagnostics::requests::RequestOutcome;
-use sealane_core::name::ServiceKey;
-use sealane_http::ProxyError;
+use sealane_http::{AttemptFailure, ProxyError, RequestEvent, RetryCause};
 use sealane_route::matcher::RouteMatcher;
 use std::sync::Arc;
 use std::time::Instant;
 
-pub(super) struct RequestRecord {
+pub(super) struct OutboundRecorder {
     began: Instant,
     /// The port's rules, and the position of the one that matched.
     pub(super) rule: Option<(Arc<RouteMatcher>, usize)>,
-    pub(super) status: RequestStatus,
+    /// The target of the last attempt, in the port's balancer.
+    target: Option<usize>,
+    status: RequestStatus,
     /// Whether the proxy answered, and not an application.
     is_local: bool,
     pub(super) detail: Option<Box<RequestDetail>>,
@@ -31,26 +33,59 @@ fn address(choice: Option<&UpstreamChoice>) -> String {
         .unwrap_or_default()
 }
 
-impl RequestRecord {
+impl OutboundRecorder {
     pub(super) fn begin() -> Self {
-        RequestRecord {
+        OutboundRecorder {
             began: Instant::now(),
             rule: None,
+            target: None,
             status: RequestStatus::default(),
             is_local: false,
             detail: None,
         }
     }
 
-    /// Records that the attempt at `choice` is followed by another.
-    pub(super) fn on_retry(&mut self, status: RequestStatus, choice: Option<&UpstreamChoice>) {
+    #[inline]
+    pub(super) fn record(
+        &mut self,
+        client: &HttpClient<'_>,
+        selector: &ServiceSelector<'_>,
+        event: RequestEvent<'_>,
+    ) {
+        match event {
+            RequestEvent::Picked => {
+                if self.target.is_some() {
+                    self.on_retry(RequestStatus::default(), selector);
+                }
+                self.target = selector.target();
+            }
+            RequestEvent::Retried(RetryCause::Response(http, grpc)) => {
+                self.on_retry(RequestStatus { http, grpc }, selector)
+            }
+            RequestEvent::Retried(RetryCause::NoResponse) => {
+                self.on_retry(RequestStatus::default(), selector)
+            }
+            RequestEvent::Failed(AttemptFailure::Broken) => self.on_broken(),
+            RequestEvent::Sent { .. } | RequestEvent::Failed(_) => {}
+            RequestEvent::Response(status) => self.status.http = status,
+            RequestEvent::GrpcStatus(status) => self.status.grpc = Some(status),
+            RequestEvent::LocalResponse { status, grpc_status, error } => {
+                let status = RequestStatus { http: status, grpc: grpc_status };
+                self.on_local_response(client, status, error, selector.choice_of(self.target));
+            }
+        }
+    }
+
+    /// Records that the last attempt is followed by another.
+    fn on_retry(&mut self, status: RequestStatus, selector: &ServiceSelector<'_>) {
+        let choice = selector.choice_of(self.target.take());
         if let Some(detail) = &mut self.detail {
             detail.record_retry(status, address(choice));
         }
     }
 
     /// Records that the upstream broke. A response that had begun as a success counts as 502.
-    pub(super) fn on_broken(&mut self) {
+    fn on_broken(&mut self) {
         if self.status.outcome() != RequestOutcome::Success {
             return;
         }
@@ -61,10 +96,11 @@ impl RequestRecord {
     }
 
     /// Records a response of the proxy.
-    pub(super) fn on_local_response(
+    fn on_local_response(
         &mut self,
         client: &HttpClient<'_>,
-        (status, error): (RequestStatus, Option<&ProxyError>),
+        status: RequestStatus,
+        error: Option<&ProxyError>,
         choice: Option<&UpstreamChoice>,
     ) {
         (self.status, self.is_local) = (status, true);
@@ -79,17 +115,13 @@ impl RequestRecord {
         }
     }
 
-    /// Counts the request. `choice` got its last attempt.
-    pub(super) fn end(
-        &mut self,
-        client: &HttpClient<'_>,
-        backend: Option<&ServiceKey>,
-        choice: Option<&UpstreamChoice>,
-    ) {
+    /// Counts the request.
+    pub(super) fn end(&mut self, client: &HttpClient<'_>, selector: &ServiceSelector<'_>) {
         let sinks = &client.context.metrics.sinks;
         if !sinks.counts_requests() && self.detail.is_none() {
             return;
         }
+        let (backend, choice) = (selector.backend.as_ref(), selector.choice_of(self.target));
         let (dial, duration) = (choice.and_then(|choice| choice.dial.as_ref().ok()), self.began.elapsed());
         let mtls = dial.and_then(|dial| dial.mtls.as_ref());
         // Behind a gateway, any of the service's identities may answer.

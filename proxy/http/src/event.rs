@@ -1,0 +1,45 @@
+//! The events of a request, which its endpoint selector and its recorder both get.
+
+use crate::error::ProxyError;
+use crate::retry::RetryCause;
+use std::time::Duration;
+
+/// Something that happened to a request.
+#[derive(Debug, Clone, Copy)]
+pub enum RequestEvent<'a> {
+    /// An endpoint was picked for a new attempt.
+    Picked,
+    /// The whole request is sent, so the wait for the response begins. Only the first of an attempt counts.
+    Sent {
+        /// The network's share of that wait.
+        round_trip: Duration,
+    },
+    /// The attempt failed at its endpoint.
+    Failed(AttemptFailure<'a>),
+    /// The route's retry policy discards the attempt's result.
+    Retried(RetryCause),
+    /// The application sent the head of its final response, with this status.
+    Response(u16),
+    /// The response has this gRPC status.
+    GrpcStatus(u8),
+    /// The proxy answered itself.
+    LocalResponse {
+        /// The HTTP status.
+        status: u16,
+        /// The gRPC status, for a gRPC call.
+        grpc_status: Option<u8>,
+        /// `None` if the response is no error, such as a redirect.
+        error: Option<&'a ProxyError>,
+    },
+}
+
+/// How an attempt failed at its endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AttemptFailure<'a> {
+    /// The request reached no application. The client gets this error if no other endpoint is left.
+    Refused(&'a ProxyError),
+    /// The connection broke, or the response was invalid.
+    Broken,
+    /// A pooled connection ended before any response byte. Idle timeouts cause that too, so the endpoint may be healthy.
+    Stale,
+}

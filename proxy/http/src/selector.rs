@@ -1,0 +1,47 @@
+//! Endpoint selection: where and when each attempt of a request is sent.
+
+use crate::error::ProxyError;
+use crate::event::RequestEvent;
+use crate::pool::ConnectionPool;
+use crate::retry::RetryCause;
+use crate::stream::ConnectFuture;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+/// Selects the endpoints for the attempts of one request.
+pub trait EndpointSelector: Send {
+    /// What [`Self::connect`] needs to know about a picked endpoint.
+    type Endpoint: Send + Sync;
+
+    /// Ready when the next attempt may begin: after an injected delay, a circuit breaker's queue or a retry's backoff.
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), ProxyError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// Ready when the request or its current attempt has timed out.
+    fn poll_timeout(&mut self, _cx: &mut Context<'_>) -> Poll<ProxyError> {
+        Poll::Pending
+    }
+
+    /// Takes a retry from the route's retry policy and budget; false if they allow none. Called only if a retry is safe.
+    fn try_retry(&mut self, _cause: RetryCause) -> bool {
+        false
+    }
+
+    /// Picks the endpoint for the next attempt, and returns it with its pool.
+    ///
+    /// # Errors
+    /// Fails if no endpoint or no attempt is left.
+    fn pick(&mut self) -> Result<(Arc<ConnectionPool>, Self::Endpoint), ProxyError>;
+
+    /// Opens a new connection to the picked endpoint. If that fails, the request fails.
+    fn connect(&self, endpoint: &Self::Endpoint) -> ConnectFuture;
+
+    /// Whether an idempotent HTTP/2 request is repeated after its reused connection broke. Only one proxy on a path may do so.
+    fn repeats_idempotent_http2(&self) -> bool {
+        true
+    }
+
+    /// Learns how the current attempt goes, for load balancing, outlier detection and the next pick.
+    fn observe(&mut self, event: RequestEvent<'_>);
+}

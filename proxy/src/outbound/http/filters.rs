@@ -1,0 +1,15 @@
+//! The filters of an outbound request, in their order.
+
+mod route;
+mod telemetry;
+mod traceparent;
+
+use super::dispatch::OutboundDispatch;
+use route::RouteFilter;
+use sealane_http::{FilterList, RequestFilter};
+use telemetry::TelemetryFilter;
+use traceparent::TraceparentFilter;
+
+pub(super) fn outbound_filters() -> impl for<'a> RequestFilter<OutboundDispatch<'a>> {
+    FilterList::of(TelemetryFilter).then(RouteFilter).then(TraceparentFilter)
+}

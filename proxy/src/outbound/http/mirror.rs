@@ -1,0 +1,41 @@
+//! Starts the task that sends the copy of a request to a mirror's backend. The copy passes no filters.
+
+use super::HttpClient;
+use super::dispatch::OutboundDispatch;
+use super::selector::RequestBackend;
+use crate::telemetry::requests::MirrorResult;
+use sealane_core::diagnostics::summary::ConnectionSide;
+use sealane_http::{MirrorSender, forward_mirror, mirror_channel};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Limits the mirrored requests in flight. Further ones are dropped.
+static MIRRORS: Semaphore = Semaphore::const_new(1024);
+
+/// Starts the task of a mirror; `None` if the mirror is dropped.
+pub(super) fn start_mirror(client: &HttpClient<'_>, backend: Option<RequestBackend>) -> Option<MirrorSender> {
+    let HttpClient { context, from, destination, .. } = *client;
+    let (Some(backend), Ok(permit)) = (backend, MIRRORS.try_acquire()) else {
+        context.metrics.requests.record_mirror(MirrorResult::Dropped);
+        return None;
+    };
+    let (sender, receiver) = mirror_channel(&client.limits());
+    let (context, destination, delegated) =
+        (Arc::clone(context), destination.clone(), client.delegated.clone());
+    tokio::spawn(async move {
+        let (service, metrics) = (
+            backend.service.clone(),
+            context.metrics.requests.edges.service(ConnectionSide::Calling, &backend.service),
+        );
+        let client =
+            HttpClient { context: &context, from, destination: &destination, service, metrics, delegated };
+        let mut dispatch = OutboundDispatch::new(&client);
+        dispatch.snapshot = None;
+        dispatch.selector.set_backend(Some(backend), None);
+        let is_answered = forward_mirror(receiver, client.limits(), dispatch).await;
+        let result = if is_answered { MirrorResult::Answered } else { MirrorResult::Dropped };
+        context.metrics.requests.record_mirror(result);
+        drop(permit);
+    });
+    Some(sender)
+}
