@@ -16,7 +16,7 @@ mod token_file;
 pub(crate) mod wait_reason;
 
 pub(crate) use attestation::PodFiles;
-pub(crate) use delegated::DelegatedCertCache;
+pub(crate) use delegated::{DelegatedCertCache, DelegatedCertError};
 pub(crate) use expiry::{expiry_message, not_ready_reason};
 pub(crate) use token_file::{AgentContact, WorkloadTokenError};
 

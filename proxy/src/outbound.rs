@@ -17,16 +17,16 @@ mod connect;
 pub(crate) mod connection_route;
 mod failure;
 pub(crate) mod http;
+pub(crate) mod inspection;
 pub(crate) mod listeners;
 mod lookup;
 mod migration;
+mod passthrough;
 pub(crate) mod test_call;
 mod upstream;
 
 use crate::balance::retry::{ReplayState, RetryDecision};
-use crate::config::app_protocol::AppProtocol;
 use crate::config::snapshot::destination::OutboundDestination;
-use crate::config::snapshot::{DialConfig, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::poll_on_wake::until;
@@ -35,10 +35,12 @@ use crate::io::tcp_stream::PeerStream;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::tls::read_hello::HelloReadError;
 use call::OutboundCall;
 use connect::{ConnectAttempts, record_success};
-use connection_route::{ConnectionRoute, needs_server_name, read_server_name};
+use connection_route::{ConnectionRoute, ConnectionRouteError, read_server_name};
 use failure::RelayFailure;
+use inspection::Inspection;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::name::ServiceKey;
 use sealane_http::ClientProtocol;
@@ -46,7 +48,7 @@ use sealane_http::codec::detect::{Detection, detect};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpStream;
-use upstream::Upstream;
+use upstream::{DialTarget, Upstream};
 
 /// Why a connection or a request is refused at `--max-connections`.
 const CONNECTION_LIMIT_MESSAGE: &str =
@@ -60,15 +62,15 @@ pub(crate) async fn serve(
     destination: OutboundDestination,
 ) {
     let mut replay = ReplayBuffer::default();
-    let server_name = match inspection(&context, &destination) {
-        Inspection::Opaque(observed) => {
+    let server_name = match connection_start(&context, &destination) {
+        ConnectionStart::Opaque(observed) => {
             replay = observed;
             Ok(None)
         }
-        Inspection::ClientHello => Box::pin(read_server_name(&mut client, &mut replay)).await,
-        Inspection::Http(service) => {
+        ConnectionStart::ClientHello => Box::pin(read_server_name(&mut client, &mut replay)).await,
+        ConnectionStart::Http(service) => {
             // Box the future, so that an opaque connection does not need its memory.
-            let serving = Box::pin(http::serve(&context, &mut client, from, (&destination, service), None));
+            let serving = Box::pin(http::serve(&context, &mut client, from, &destination, service, None));
             let Some(first_bytes) = serving.await else { return };
             replay = ReplayBuffer::with_first_bytes(first_bytes);
             Ok(None)
@@ -84,7 +86,7 @@ pub(crate) async fn serve(
 }
 
 /// How the bytes of a new connection are read.
-enum Inspection {
+enum ConnectionStart {
     /// As HTTP requests to this service.
     Http(ServiceKey),
     /// As opaque TCP, after a TLS ClientHello whose server name selects the route.
@@ -93,18 +95,16 @@ enum Inspection {
     Opaque(ReplayBuffer),
 }
 
-fn inspection(context: &Arc<ProxyContext>, destination: &OutboundDestination) -> Inspection {
+fn connection_start(context: &Arc<ProxyContext>, destination: &OutboundDestination) -> ConnectionStart {
     let snapshot = context.current.load();
     let resolved = snapshot.resolve(destination);
-    if resolved.as_ref().is_some_and(|to| needs_server_name(&to.port)) {
-        return Inspection::ClientHello;
-    }
-    let resolved = resolved.and_then(|to| Some((to.service?, to.port.protocol)));
-    match (resolved, snapshot.service_port(destination)) {
-        (Some((service, AppProtocol::Http)), _) => Inspection::Http(service.clone()),
-        (Some((service, AppProtocol::Undeclared)), Some(port)) => {
+    let inspection = resolved.as_ref().map_or(Inspection::Opaque, |to| Inspection::of(&to.port));
+    match (inspection, resolved.and_then(|to| to.service), snapshot.service_port(destination)) {
+        (Inspection::ClientHello, ..) => ConnectionStart::ClientHello,
+        (Inspection::Http, Some(service), _) => ConnectionStart::Http(service.clone()),
+        (Inspection::Undeclared, Some(service), Some(port)) => {
             let (context, service) = (Arc::clone(context), service.clone());
-            Inspection::Opaque(ReplayBuffer::with_observer(move |first_bytes| {
+            ConnectionStart::Opaque(ReplayBuffer::with_observer(move |first_bytes| {
                 let protocol = match detect(first_bytes) {
                     Detection::Http1 => ClientProtocol::Http1,
                     Detection::Http2 => ClientProtocol::Http2,
@@ -113,7 +113,7 @@ fn inspection(context: &Arc<ProxyContext>, destination: &OutboundDestination) ->
                 context.metrics.undeclared_http.record(&service, port, protocol);
             }))
         }
-        _ => Inspection::Opaque(ReplayBuffer::default()),
+        _ => ConnectionStart::Opaque(ReplayBuffer::default()),
     }
 }
 
@@ -123,7 +123,7 @@ fn admit(
     context: &ProxyContext,
     from: SocketAddr,
     destination: &OutboundDestination,
-    server_name: Result<Option<String>, String>,
+    server_name: Result<Option<String>, HelloReadError>,
 ) -> Option<(ConnectionRoute, ConnectionGuard)> {
     let snapshot = context.current.load();
     let resolved = snapshot.resolve(destination);
@@ -131,29 +131,27 @@ fn admit(
         OutboundDestination::Import(import) => (true, Some(&import.service)),
         _ => (false, resolved.as_ref().and_then(|resolved| resolved.service)),
     };
-    let count_failure = |reason, why: &str| {
+    let count_failure = |failure| {
         if let Some(service) = service {
-            context.connections.failed(TrafficDirection::Outbound, service, ConnectFailure::new(reason, why));
+            context.connections.failed(TrafficDirection::Outbound, service, failure);
         }
     };
     if context.is_full(TrafficDirection::Outbound) {
         context.metrics.rejected("too_many_connections");
-        count_failure(CallFailureReason::OwnLimit, CONNECTION_LIMIT_MESSAGE);
+        count_failure(ConnectFailure::new(CallFailureReason::OwnLimit, CONNECTION_LIMIT_MESSAGE));
         return None;
     }
     let configured = service.filter(|service| !is_import || snapshot.outbound.contains_key(*service));
     let connection = context.connections.begin(TrafficDirection::Outbound, configured, from);
-    let absent =
-        || format!("{destination} {}", if is_import { "is not imported here" } else { "has no route" });
-    let route = resolved.ok_or_else(absent).and_then(|resolved| {
-        connection_route::route(&snapshot, resolved, (from.ip(), None), server_name?.as_deref())
+    let route = resolved.ok_or_else(|| ConnectionRouteError::absent(destination)).and_then(|resolved| {
+        connection_route::route(&snapshot, resolved, from.ip(), None, server_name?.as_deref())
     });
     match route {
         Ok(route) => Some((route, connection)),
-        Err(why) => {
+        Err(error) => {
             // The connection log names the service only if it is imported, so count this failure for the service separately.
-            count_failure(CallFailureReason::NoHealthyUpstream, &why);
-            connection.end(ConnectionResult::Refused, why);
+            count_failure(error.to_failure());
+            connection.end(ConnectionResult::Refused, error.to_string());
             None
         }
     }
@@ -182,7 +180,8 @@ pub(crate) async fn proxy_opaque(
             return connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
         };
         let carried =
-            relay_upstream(context, call, client, (upstream, choice, dial), &connection, replay).await;
+            relay_upstream(context, call, client, upstream, DialTarget { choice, dial }, &connection, replay)
+                .await;
         let Err(RelayFailure { decision, verdict, why, reason }) = carried else {
             return connection.end(ConnectionResult::Closed, "");
         };
@@ -207,7 +206,8 @@ async fn relay_upstream(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
     client: &mut TcpStream,
-    (mut upstream, choice, dial): (Upstream, &UpstreamChoice, &DialConfig),
+    mut upstream: Upstream,
+    DialTarget { choice, dial }: DialTarget<'_>,
     connection: &ConnectionGuard,
     opening: &mut ReplayBuffer,
 ) -> Result<(), RelayFailure> {

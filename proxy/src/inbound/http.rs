@@ -37,6 +37,7 @@ use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_http::http1::ConnectionEnd;
 use sealane_http::{ClientProtocol, UpstreamStream, http1, http2, read_protocol};
 use std::future::pending;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,9 +66,28 @@ pub(super) struct HttpHandler {
 enum RequestsEnd {
     Close,
     /// The connection is reset for this reason.
-    Reset(String),
+    Reset(ResetReason),
     NotHttp,
     Upgrade(Box<dyn UpstreamStream>),
+}
+
+/// Why a caller's connection is reset.
+#[derive(Debug, thiserror::Error)]
+enum ResetReason {
+    #[error("no request arrived: {}", error_text(.0))]
+    NoRequest(io::Error),
+    #[error("the connection to the caller broke: {}", error_text(.0))]
+    CallerBroken(io::Error),
+    #[error("the caller's HTTP/2 connection broke: {0}")]
+    Http2Broken(h2::Error),
+    #[error("the application's connection broke: {}", error_text(.0))]
+    ApplicationBroken(io::Error),
+    #[error("an HTTP exchange was cut short")]
+    ExchangeAborted,
+    #[error("the upgraded connection broke: {}", error_text(.0))]
+    TunnelBroken(io::Error),
+    #[error("{}", POLICY_REVOKED.why)]
+    TunnelDenied,
 }
 
 impl HttpHandler {
@@ -132,9 +152,7 @@ impl HttpHandler {
         let caller = CallerStream::new(stream, connection.traffic(), client.enforcer.identity().is_none());
         let serving = async {
             let end = caller.supervise(self.forward(&caller, client, dialled)).await;
-            let end = end.unwrap_or_else(|error| {
-                RequestsEnd::Reset(format!("the connection to the caller broke: {}", error_text(&error)))
-            });
+            let end = end.unwrap_or_else(|error| RequestsEnd::Reset(ResetReason::CallerBroken(error)));
             let is_complete = matches!(end, RequestsEnd::Close);
             caller.close(if is_complete { CloseKind::Graceful } else { CloseKind::Aborted }).await;
             end
@@ -153,7 +171,7 @@ impl HttpHandler {
             (Ok(_), Some(failure)) => {
                 connection.fail(ConnectionResult::Failed, &failure.message, std::slice::from_ref(failure));
             }
-            (Ok(RequestsEnd::Reset(why)), None) => connection.end(ConnectionResult::Failed, why),
+            (Ok(RequestsEnd::Reset(why)), None) => connection.end(ConnectionResult::Failed, why.to_string()),
             (Ok(_), None) => connection.end(ConnectionResult::Closed, ""),
         }
     }
@@ -171,10 +189,8 @@ impl HttpHandler {
                 let denied = client.enforcer.wait_tunnel_denied(client.enforcer.take_upgrade());
                 match until(copy_bidirectional(&mut upstream, &mut caller), denied).await {
                     Ok(Ok(_)) => RequestsEnd::Close,
-                    Err(()) => RequestsEnd::Reset(POLICY_REVOKED.why.to_owned()),
-                    Ok(Err(error)) => {
-                        RequestsEnd::Reset(format!("the upgraded connection broke: {}", error_text(&error)))
-                    }
+                    Err(()) => RequestsEnd::Reset(ResetReason::TunnelDenied),
+                    Ok(Err(error)) => RequestsEnd::Reset(ResetReason::TunnelBroken(error)),
                 }
             }
             end => end,
@@ -190,7 +206,7 @@ impl HttpHandler {
         let (protocol, first_bytes) = match until(read_protocol(&mut caller), wait_closed(&dialled)).await {
             Ok(Ok(detected)) => detected,
             Ok(Err(error)) => {
-                return RequestsEnd::Reset(format!("no request arrived: {}", error_text(&error)));
+                return RequestsEnd::Reset(ResetReason::NoRequest(error));
             }
             // The application's timeout for a silent client applies to the caller too.
             Err(()) => return RequestsEnd::Close,
@@ -206,10 +222,7 @@ impl HttpHandler {
                 let mut application = Box::new(AppStream::new(dialled));
                 match application.write_all(&first_bytes).await {
                     Ok(()) => RequestsEnd::Upgrade(application),
-                    Err(error) => RequestsEnd::Reset(format!(
-                        "the application's connection broke: {}",
-                        error_text(&error)
-                    )),
+                    Err(error) => RequestsEnd::Reset(ResetReason::ApplicationBroken(error)),
                 }
             }
             ClientProtocol::Http1 => {
@@ -218,16 +231,14 @@ impl HttpHandler {
                     .await
                 {
                     ConnectionEnd::Close => RequestsEnd::Close,
-                    ConnectionEnd::Reset => RequestsEnd::Reset("an HTTP exchange was cut short".to_owned()),
+                    ConnectionEnd::Reset => RequestsEnd::Reset(ResetReason::ExchangeAborted),
                     ConnectionEnd::Upgrade(upstream) => RequestsEnd::Upgrade(upstream),
                 }
             }
             ClientProtocol::Http2 => {
                 client.connector.set_dialled(dialled);
                 match Box::pin(http2::serve(&mut caller, first_bytes, limits, filters, dispatch)).await {
-                    Err(error) if error.is_io() => {
-                        RequestsEnd::Reset(format!("the caller's HTTP/2 connection broke: {error}"))
-                    }
+                    Err(error) if error.is_io() => RequestsEnd::Reset(ResetReason::Http2Broken(error)),
                     // After a protocol error, a reset could destroy the GOAWAY frame that explains it.
                     Ok(()) | Err(_) => RequestsEnd::Close,
                 }

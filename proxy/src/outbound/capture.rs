@@ -10,11 +10,11 @@ use crate::config::snapshot::local::LocalDestination;
 use crate::config::snapshot::{ConfigSnapshot, ImportPort};
 use crate::config::subscriptions::SubscriptionGuard;
 use crate::context::ProxyContext;
-use crate::listen::original_dst::{forward_plain, original_dst};
+use crate::listen::original_dst::original_dst;
 use crate::listen::{accept, accept_if_local};
 use crate::outbound;
 use crate::outbound::lookup::{LookupError, look_up_with_imports};
-use crate::telemetry::metrics::TrafficDirection;
+use crate::outbound::passthrough::{self, UnroutedReason};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
@@ -48,11 +48,10 @@ enum CaptureTarget {
     Outbound(OutboundDestination),
     /// An address that may be a Service or a pod of this cluster, or an import that a worker has to look up.
     Lookup(SocketAddr),
-    Passthrough(SocketAddr),
+    /// An address without a route, about which [`passthrough`] decides.
+    Unrouted(SocketAddr, UnroutedReason),
     /// The connection was made to one of the proxy's own listeners.
     OwnListener,
-    /// The lookup failed, and the configuration refuses unknown destinations.
-    Unresolved,
 }
 
 /// Serves a captured connection whose original destination is `original`.
@@ -75,9 +74,11 @@ pub(crate) async fn handle_captured(
                 subscription.or_else(|| context.current.subscriptions.acquire(by_worker?.ip()));
             return outbound::serve(context, stream, from, destination).await;
         }
-        CaptureTarget::Passthrough(to) => return passthrough(context, stream, from, to).await,
+        CaptureTarget::Unrouted(to, reason) => {
+            return passthrough::forward_or_reject(context, stream, from, to, reason).await;
+        }
         CaptureTarget::OwnListener => "made_to_the_capture_listener",
-        CaptureTarget::Lookup(_) | CaptureTarget::Unresolved => "unresolved_destination",
+        CaptureTarget::Lookup(_) => "unresolved_destination",
     };
     context.metrics.rejected(reason);
     crate::io::linger::reset_on_drop(&stream);
@@ -89,10 +90,10 @@ fn capture_target(context: &ProxyContext, original: Option<SocketAddr>) -> Captu
     if let Some(import) = import_target(&snapshot, to) {
         return import;
     }
-    // A call to the pod's own address does not leave the pod.
-    let Some(mesh) = snapshot.mesh.as_ref().filter(|mesh| !mesh.addresses.contains(&to.ip())) else {
-        return CaptureTarget::Passthrough(to);
-    };
+    let Some(mesh) = &snapshot.mesh else { return CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh) };
+    if mesh.addresses.contains(&to.ip()) {
+        return CaptureTarget::Unrouted(to, UnroutedReason::OwnPod);
+    }
     // Look up first: an import's stale endpoint must not hide the local pod that has its address now.
     if mesh.needs_lookup(to.ip()) {
         CaptureTarget::Lookup(to)
@@ -101,7 +102,7 @@ fn capture_target(context: &ProxyContext, original: Option<SocketAddr>) -> Captu
     } else if mesh.needs_import_lookup(to.ip()) {
         CaptureTarget::Lookup(to)
     } else {
-        CaptureTarget::Passthrough(to)
+        CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh)
     }
 }
 
@@ -128,30 +129,14 @@ async fn local_target(context: &ProxyContext, to: SocketAddr) -> (CaptureTarget,
         None if matches!(answer, Err(LookupError::OutsideCluster)) => false,
         None => {
             let error = answer.err().unwrap_or(LookupError::NoAgent);
-            let is_refused = error == LookupError::NoFallback
-                || snapshot.mesh.as_ref().is_some_and(|mesh| mesh.refuse_unknown);
-            context.metrics.unresolved_calls.record(to, error, is_refused);
-            return (
-                if is_refused { CaptureTarget::Unresolved } else { CaptureTarget::Passthrough(to) },
-                None,
-            );
+            return (CaptureTarget::Unrouted(to, UnroutedReason::LookupFailed(error)), None);
         }
     };
     if is_routed {
         (CaptureTarget::Outbound(destination), answer.ok())
     } else {
-        (CaptureTarget::Passthrough(to), None)
+        (CaptureTarget::Unrouted(to, UnroutedReason::OutsideMesh), None)
     }
-}
-
-/// Forwards a connection unchanged.
-async fn passthrough(context: Arc<ProxyContext>, stream: TcpStream, from: SocketAddr, to: SocketAddr) {
-    if context.is_full(TrafficDirection::Passthrough) {
-        context.metrics.rejected("too_many_connections");
-        return crate::io::linger::reset_on_drop(&stream);
-    }
-    let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
-    forward_plain(&context, stream, to, connection).await;
 }
 
 #[cfg(test)]
@@ -166,7 +151,10 @@ mod tests {
         let context = context(vec![own]);
         assert_eq!(capture_target(&context, None), CaptureTarget::OwnListener);
         assert_eq!(capture_target(&context, Some(own)), CaptureTarget::OwnListener);
-        assert_eq!(capture_target(&context, Some(other)), CaptureTarget::Passthrough(other));
+        assert_eq!(
+            capture_target(&context, Some(other)),
+            CaptureTarget::Unrouted(other, UnroutedReason::OutsideMesh)
+        );
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@
 //! attempt fails or loses to a later one, unless the fault is local or the attempt was a stream of a pooled session.
 
 use super::call::OutboundCall;
-use super::upstream::{self, OpenedUpstream, PoolPolicy, PreparedAttempt};
+use super::upstream::{self, DialTarget, OpenedUpstream, PoolPolicy, PreparedAttempt};
 use crate::balance::picker::{CandidateState, PickSeed, pick};
 use crate::balance::{EjectionState, reprobe};
 use crate::config::snapshot::{DialConfig, UpstreamChoice, UpstreamRoute};
@@ -134,7 +134,7 @@ impl<'a> ConnectAttempts<'a> {
         let (opened, DialCandidate { choice, dial, .. }) = match prepared {
             PreparedAttempt::Ready(opened) => (opened, candidate),
             // Box the future, so that an open connection does not keep the memory for its connect attempts.
-            prepared => Box::pin(self.race(context, connection, (candidate, prepared))).await?,
+            prepared => Box::pin(self.race(context, connection, candidate, prepared)).await?,
         };
         self.connect_time = opened.connect_time;
         record_upstream(connection, choice, self.call.identity(context), &opened.reached);
@@ -162,9 +162,8 @@ impl<'a> ConnectAttempts<'a> {
         let policy = if self.needs_new_session { PoolPolicy::Bypass(None) } else { PoolPolicy::Reuse };
         let (candidate, policy) = preselected.or_else(|| Some((self.choose()?, policy)))?;
         self.count += 1;
-        let prepared =
-            upstream::prepare(context, self.call, connection, (candidate.choice, candidate.dial), policy)
-                .await;
+        let target = DialTarget { choice: candidate.choice, dial: candidate.dial };
+        let prepared = upstream::prepare(context, self.call, connection, target, policy).await;
         Some((candidate, prepared))
     }
 
@@ -173,9 +172,10 @@ impl<'a> ConnectAttempts<'a> {
         &mut self,
         context: &ProxyContext,
         connection: &ConnectionGuard,
-        first: (DialCandidate<'a>, PreparedAttempt),
+        first: DialCandidate<'a>,
+        prepared: PreparedAttempt,
     ) -> Option<(OpenedUpstream, DialCandidate<'a>)> {
-        let (mut attempts, mut next) = (RunningAttempts::new(), Some(first));
+        let (mut attempts, mut next) = (RunningAttempts::new(), Some((first, prepared)));
         // Hedge a stalled stream with a new connection to the same candidate and gateway slot (the number in the SNI that
         // selects an endpoint). That shows whether the candidate itself or only an endpoint behind it is unresponsive, and
         // lets a gateway eject that endpoint.
@@ -202,7 +202,7 @@ impl<'a> ConnectAttempts<'a> {
                             .then_some((candidate, PoolPolicy::Bypass(None)));
                     }
                 }
-                self.start(&mut attempts, (context, connection), (candidate, prepared), must_confirm);
+                self.start(&mut attempts, context, connection, candidate, prepared, must_confirm);
             }
             let event = attempts.next().await;
             let is_slow = matches!(event, HedgeEvent::Slow);
@@ -242,8 +242,10 @@ impl<'a> ConnectAttempts<'a> {
     fn start<'f>(
         &self,
         attempts: &mut RunningAttempts<'a, 'f>,
-        (context, connection): (&'f ProxyContext, &'f ConnectionGuard),
-        (candidate, prepared): (DialCandidate<'a>, PreparedAttempt),
+        context: &'f ProxyContext,
+        connection: &'f ConnectionGuard,
+        candidate: DialCandidate<'a>,
+        prepared: PreparedAttempt,
         must_confirm: bool,
     ) where
         'a: 'f,
@@ -263,8 +265,14 @@ impl<'a> ConnectAttempts<'a> {
                 let DialCandidate { choice, dial, .. } = candidate;
                 let (call, deadline) = (self.call, self.deadline_for(choice));
                 attempts.start((candidate, AttemptKind::Handshake), CALLER_HEDGE_DELAY, async move {
-                    let connecting =
-                        upstream::connect(context, call, connection, (choice, dial), plan, deadline);
+                    let connecting = upstream::connect(
+                        context,
+                        call,
+                        connection,
+                        DialTarget { choice, dial },
+                        plan,
+                        deadline,
+                    );
                     let opened = connecting.await.map_err(OutboundAttemptError::Handshake)?;
                     if must_confirm { confirm(opened).await } else { Ok(opened) }
                 });

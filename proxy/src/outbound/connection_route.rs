@@ -3,13 +3,14 @@
 use super::call::{client_draw, client_hash};
 use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::OutboundPort;
-use crate::config::snapshot::destination::ResolvedDestination;
+use crate::config::snapshot::destination::{OutboundDestination, ResolvedDestination, RouteBackendError};
 use crate::config::snapshot::routing::PortRouting;
 use crate::io::relay::ReplayBuffer;
 use crate::outbound::call::DelegatedCaller;
-use crate::tls::read_hello;
+use crate::telemetry::connection_stats::ConnectFailure;
+use crate::tls::read_hello::{self, HelloReadError};
+use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::model::service::SessionAffinity;
-use sealane_route::kind::ObjectKind;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,10 +24,34 @@ pub(crate) struct ConnectionRoute {
     pub(crate) affinity_hash: Option<u64>,
 }
 
-/// Whether a port has TLSRoutes, so that a connection needs [`read_server_name`] first.
-pub(crate) fn needs_server_name(port: &OutboundPort) -> bool {
-    let matcher = port.routing.as_ref().and_then(|routing| routing.matcher.as_ref());
-    matcher.is_some_and(|matcher| matcher.routes().kind == ObjectKind::TlsRoute)
+/// Why a connection has no route, and is refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectionRouteError {
+    #[error("{0} is not imported here")]
+    NotImported(OutboundDestination),
+    #[error("{0} has no route")]
+    UnknownAddress(OutboundDestination),
+    #[error("the port has a TLSRoute, but {0}")]
+    NoClientHello(#[from] HelloReadError),
+    #[error("no TLSRoute matches the server name {server_name:?}")]
+    NoTlsRoute { server_name: String },
+    #[error(transparent)]
+    Backend(#[from] RouteBackendError),
+}
+
+impl ConnectionRouteError {
+    /// The error for a destination that the configuration does not have.
+    pub(crate) fn absent(destination: &OutboundDestination) -> Self {
+        match destination {
+            OutboundDestination::Import(_) => Self::NotImported(destination.clone()),
+            _ => Self::UnknownAddress(destination.clone()),
+        }
+    }
+
+    /// The failure that the agent learns of.
+    pub(crate) fn to_failure(&self) -> ConnectFailure {
+        ConnectFailure::new(CallFailureReason::NoHealthyUpstream, self.to_string())
+    }
 }
 
 /// Reads the client's ClientHello into `replay`, and returns its server name.
@@ -36,9 +61,8 @@ pub(crate) fn needs_server_name(port: &OutboundPort) -> bool {
 pub(crate) async fn read_server_name(
     client: &mut TcpStream,
     replay: &mut ReplayBuffer,
-) -> Result<Option<String>, String> {
-    let hello =
-        read_hello::hello(client).await.map_err(|error| format!("the port has a TLSRoute, but {error}"))?;
+) -> Result<Option<String>, HelloReadError> {
+    let hello = read_hello::hello(client).await?;
     *replay = ReplayBuffer::with_first_bytes(hello.bytes.rest().to_vec());
     Ok(hello.parsed.server_name)
 }
@@ -50,9 +74,10 @@ pub(crate) async fn read_server_name(
 pub(crate) fn route(
     snapshot: &ConfigSnapshot,
     destination: ResolvedDestination<'_>,
-    (client, caller): (IpAddr, Option<&DelegatedCaller>),
+    client: IpAddr,
+    caller: Option<&DelegatedCaller>,
     server_name: Option<&str>,
-) -> Result<ConnectionRoute, String> {
+) -> Result<ConnectionRoute, ConnectionRouteError> {
     let routing = destination.port.routing.clone();
     let policy_hash = routing
         .as_deref()
@@ -63,7 +88,7 @@ pub(crate) fn route(
     let destination = match routing.as_ref().zip(matcher.filter(|matcher| !matcher.routes().kind.is_http())) {
         Some((routing, matcher)) => {
             let rule = matcher.find_for_connection(server_name).ok_or_else(|| {
-                format!("no TLSRoute matches the server name {:?}", server_name.unwrap_or_default())
+                ConnectionRouteError::NoTlsRoute { server_name: server_name.unwrap_or_default().to_owned() }
             })?;
             snapshot.pick_backend(routing, rule, client_draw(policy_hash, 0))?.1
         }

@@ -11,6 +11,7 @@ mod mirror;
 mod policy;
 mod recorder;
 mod selector;
+pub(crate) mod transport;
 mod upstream;
 
 use super::CONNECTION_LIMIT_MESSAGE;
@@ -19,7 +20,6 @@ use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::workload_index::SourceWorkload;
 use crate::context::ProxyContext;
 use crate::identity::DelegatedCertCache;
-use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::telemetry::requests::ServiceRequests;
 use crate::telemetry::session_metrics::GaugeGuard;
 use dispatch::OutboundDispatch;
@@ -32,8 +32,8 @@ use sealane_http::{
 };
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use transport::ClientTransport;
 
 /// Limits how many clients above the connection limit wait for their error. Others get a reset.
 static REFUSALS: Semaphore = Semaphore::const_new(64);
@@ -77,13 +77,14 @@ pub(crate) struct DelegatedClient {
 /// Serves a connection to an HTTP port. If its first bytes are not HTTP, returns them instead, to be relayed as opaque TCP.
 pub(crate) async fn serve(
     context: &Arc<ProxyContext>,
-    stream: &mut TcpStream,
+    stream: &mut impl ClientTransport,
     from: SocketAddr,
-    (destination, service): (&OutboundDestination, ServiceKey),
+    destination: &OutboundDestination,
+    service: ServiceKey,
     delegated: Option<Arc<DelegatedClient>>,
 ) -> Option<Vec<u8>> {
     // Make a close send a reset until the connection ends cleanly. This also covers the end of a drain and a killed process.
-    reset_on_drop(stream);
+    stream.reset_on_drop();
     let requests = &context.metrics.requests;
     if usize::try_from(requests.connections.get()).unwrap_or(0) >= context.max_outbound {
         context.metrics.rejected("too_many_connections");
@@ -91,7 +92,7 @@ pub(crate) async fn serve(
         if let Ok(_permit) = REFUSALS.try_acquire()
             && Box::pin(refuse(stream, error)).await
         {
-            end_on_drop(stream);
+            stream.end_on_drop();
         }
         return None;
     }
@@ -108,18 +109,18 @@ pub(crate) async fn serve(
     let dispatch = || OutboundDispatch::new(&client);
     let limits = client.limits();
     match protocol {
-        ClientProtocol::Opaque if first_bytes.is_empty() => end_on_drop(stream),
+        ClientProtocol::Opaque if first_bytes.is_empty() => stream.end_on_drop(),
         ClientProtocol::Opaque => return Some(first_bytes),
         ClientProtocol::Http1 => match http1::serve(stream, first_bytes, limits, outbound_filters, dispatch)
             .await
         {
-            ConnectionEnd::Close => end_on_drop(stream),
+            ConnectionEnd::Close => stream.end_on_drop(),
             ConnectionEnd::Reset => {}
             ConnectionEnd::Upgrade(upstream) => Box::pin(upstream::relay_upgraded(stream, upstream)).await,
         },
         ClientProtocol::Http2 => {
             // HTTP/2 marks the end of each response itself, and a reset could destroy a GOAWAY frame.
-            end_on_drop(stream);
+            stream.end_on_drop();
             if let Err(error) =
                 Box::pin(http2::serve(stream, first_bytes, limits, outbound_filters, dispatch)).await
             {

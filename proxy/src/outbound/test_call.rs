@@ -7,9 +7,10 @@ use super::call::{DelegatedCaller, OutboundCall};
 use super::connect::{ConnectAttempts, FailedAttempt};
 use super::upstream::{OpenedUpstream, Upstream};
 use crate::balance::retry::{FailureCause, ReplayState, RetryDecision, decide_retry};
-use crate::config::snapshot::{ConfigSnapshot, OutboundPort, UpstreamChoice};
+use crate::config::snapshot::{ConfigSnapshot, UpstreamChoice};
+use crate::config::workload_index::SourceWorkload;
 use crate::context::ProxyContext;
-use crate::identity::{DelegatedCertCache, expiry_message};
+use crate::identity::{DelegatedCertCache, DelegatedCertError, expiry_message};
 use crate::io::tcp_stream::PeerStream;
 use crate::session::proxy_status::UnacceptedStream;
 use crate::telemetry::connection_stats::ConnectFailure;
@@ -68,6 +69,38 @@ pub(crate) struct TestCallTrace {
 #[derive(Debug)]
 pub(crate) struct TestCallFailed;
 
+/// Why a test call has no candidates.
+#[derive(Debug, thiserror::Error)]
+enum TestTargetError<'a> {
+    #[error(
+        "{0} has no port at this gateway, so pods without a proxy cannot call it: `sealane explain` shows why"
+    )]
+    NoGatewayPort(&'a ServiceKey),
+    #[error("the cluster does not import {0}: `sealane explain` shows why")]
+    NotImported(&'a ServiceKey),
+    #[error("{service} has no port {port}; its ports are {}", join_ports(.ports))]
+    UnknownPort { service: &'a ServiceKey, port: u16, ports: Vec<u16> },
+    #[error("{0} has no TCP port")]
+    NoTcpPort(&'a ServiceKey),
+    #[error("{service} has the ports {}: specify which one to call", join_ports(.ports))]
+    AmbiguousPort { service: &'a ServiceKey, ports: Vec<u16> },
+    #[error("callers have no way to {service} in {cluster}: `sealane explain` shows why")]
+    NoCandidate { service: &'a ServiceKey, cluster: &'a ClusterName },
+}
+
+fn join_ports(ports: &[u16]) -> String {
+    ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Why a gateway has no identity for a test call.
+#[derive(Debug, thiserror::Error)]
+enum TestCallerError {
+    #[error("the gateway knows no pod in this cluster to call on behalf of")]
+    NoWorkload,
+    #[error("no certificate to call on behalf of {workload}: {cause}")]
+    NoCertificate { workload: SourceWorkload, cause: DelegatedCertError },
+}
+
 impl TestCallTrace {
     /// Creates an empty trace.
     pub(crate) fn new() -> Self {
@@ -121,11 +154,11 @@ pub(crate) async fn call(
     let snapshot = context.current.load();
     let at = format!("revision {}", snapshot.revision);
     let (port, choices) = resolve_import(&snapshot, target, delegated_certs.is_some())
-        .map_err(|why| trace.failed("view", &at, why))?;
+        .map_err(|error| trace.failed("view", &at, error.to_string()))?;
     drop(snapshot);
     trace.passed("view", at);
     let delegated = delegated_caller(context, delegated_certs, &target.service).await;
-    let delegated = delegated.map_err(|why| trace.failed("identity", "", why))?;
+    let delegated = delegated.map_err(|error| trace.failed("identity", "", error.to_string()))?;
     let call = OutboundCall { choices: &choices, client: None, delegated };
     let own = call.identity(context).current();
     let caller = own.spiffe_id.to_string();
@@ -147,44 +180,29 @@ pub(crate) async fn call(
 }
 
 /// Resolves the import's port and its candidates.
-fn resolve_import(
+fn resolve_import<'a>(
     snapshot: &ConfigSnapshot,
-    target: &TestCallRequest,
+    target: &'a TestCallRequest,
     by_gateway: bool,
-) -> Result<(u16, Vec<Arc<UpstreamChoice>>), String> {
+) -> Result<(u16, Vec<Arc<UpstreamChoice>>), TestTargetError<'a>> {
     let TestCallRequest { service, port, cluster, .. } = target;
-    let absent = || match by_gateway {
-        true => format!(
-            "{service} has no port at this gateway, so pods without a proxy cannot call it: `sealane \
-             explain` shows why"
-        ),
-        false => format!("the cluster does not import {service}: `sealane explain` shows why"),
+    let outbound = snapshot.outbound.get(service).ok_or(match by_gateway {
+        true => TestTargetError::NoGatewayPort(service),
+        false => TestTargetError::NotImported(service),
+    })?;
+    let ports: Vec<u16> = outbound.ports.keys().copied().collect();
+    let port = match (port, &ports[..]) {
+        (Some(port), _) | (None, [port]) => *port,
+        (None, []) => return Err(TestTargetError::NoTcpPort(service)),
+        (None, _) => return Err(TestTargetError::AmbiguousPort { service, ports }),
     };
-    let outbound = snapshot.outbound.get(service).ok_or_else(absent)?;
-    let ports = || outbound.ports.keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let (port, import_port): (u16, &Arc<OutboundPort>) = match (port, outbound.ports.len()) {
-        (Some(port), _) => {
-            let import_port = outbound.ports.get(port);
-            (
-                *port,
-                import_port
-                    .ok_or_else(|| format!("{service} has no port {port}; its ports are {}", ports()))?,
-            )
-        }
-        (None, 0 | 1) => {
-            let only = outbound.ports.first_key_value();
-            only.map(|(port, import_port)| (*port, import_port))
-                .ok_or_else(|| format!("{service} has no TCP port"))?
-        }
-        (None, _) => return Err(format!("{service} has the ports {}: specify which one to call", ports())),
-    };
+    let import_port =
+        outbound.ports.get(&port).ok_or(TestTargetError::UnknownPort { service, port, ports })?;
     let all = import_port.choices.iter();
     let choices: Vec<_> =
         all.filter(|choice| cluster.as_ref().is_none_or(|c| *c == choice.cluster)).cloned().collect();
     match cluster {
-        Some(cluster) if choices.is_empty() => {
-            Err(format!("callers have no way to {service} in {cluster}: `sealane explain` shows why"))
-        }
+        Some(cluster) if choices.is_empty() => Err(TestTargetError::NoCandidate { service, cluster }),
         _ => Ok((port, choices)),
     }
 }
@@ -194,13 +212,12 @@ async fn delegated_caller(
     context: &ProxyContext,
     delegated_certs: Option<&Arc<DelegatedCertCache>>,
     service: &ServiceKey,
-) -> Result<Option<DelegatedCaller>, String> {
+) -> Result<Option<DelegatedCaller>, TestCallerError> {
     let Some(delegated_certs) = delegated_certs else { return Ok(None) };
     let workload = context.current.origins.example(&service.namespace);
-    let workload = workload.ok_or("the gateway knows no pod in this cluster to call on behalf of")?;
+    let workload = workload.ok_or(TestCallerError::NoWorkload)?;
     let identity = delegated_certs.get(&workload).await;
-    let identity =
-        identity.map_err(|why| format!("no certificate to call on behalf of {workload}: {why}"))?;
+    let identity = identity.map_err(|cause| TestCallerError::NoCertificate { workload, cause })?;
     Ok(Some(DelegatedCaller { identity, source: None, revoked: CancellationToken::new() }))
 }
 

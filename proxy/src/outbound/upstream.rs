@@ -132,6 +132,13 @@ impl SessionSharing {
     }
 }
 
+/// An upstream candidate with its valid dial configuration.
+#[derive(Clone, Copy)]
+pub(super) struct DialTarget<'a> {
+    pub(super) choice: &'a UpstreamChoice,
+    pub(super) dial: &'a DialConfig,
+}
+
 /// How long a session with this candidate accepts new streams.
 pub(super) fn max_session_age(choice: &UpstreamChoice, dial: &DialConfig) -> Duration {
     match choice.via {
@@ -146,7 +153,7 @@ pub(super) async fn prepare(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
     connection: &ConnectionGuard,
-    (choice, dial): (&UpstreamChoice, &DialConfig),
+    DialTarget { choice, dial }: DialTarget<'_>,
     policy: PoolPolicy,
 ) -> PreparedAttempt {
     let pool_key = pool_key(context, call.delegated.as_ref());
@@ -218,7 +225,7 @@ pub(super) async fn connect(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
     connection: &ConnectionGuard,
-    (choice, dial): (&UpstreamChoice, &DialConfig),
+    DialTarget { choice, dial }: DialTarget<'_>,
     plan: ConnectPlan,
     deadline: tokio::time::Instant,
 ) -> Result<OpenedUpstream, DialError> {
@@ -226,7 +233,7 @@ pub(super) async fn connect(
     let ConnectPlan { sharing, pool_key, opening, lease } = plan;
     let slot = lease.as_ref().map(|lease| lease.slot);
     let began = Instant::now();
-    let reaching = dial_with_slot(context, call, (dial, mtls), slot, deadline);
+    let reaching = dial_with_slot(context, call, dial, mtls, slot, deadline);
     let (stream, reached, connect_time) = avoid_slot_while_slow(lease.as_ref(), reaching).await?;
     let multiplex_mode =
         if client::is_session(&stream) { MultiplexMode::Sessions } else { MultiplexMode::Dedicated };
@@ -314,7 +321,8 @@ async fn avoid_slot_while_slow<T>(
 async fn dial_with_slot(
     context: &ProxyContext,
     call: &OutboundCall<'_>,
-    (dial, mtls): (&DialConfig, &MtlsDial),
+    dial: &DialConfig,
+    mtls: &MtlsDial,
     slot: Option<EndpointSlot>,
     deadline: tokio::time::Instant,
 ) -> Result<(ClientStream, RemotePeer, Duration), DialError> {

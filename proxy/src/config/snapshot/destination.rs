@@ -32,6 +32,26 @@ pub(crate) struct ResolvedDestination<'a> {
     pub(crate) affinity: SessionAffinity,
 }
 
+/// Why a rule or a mirror has no valid backend.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackendError {
+    /// The agent found the backend invalid, and sent this message.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0} is unknown to this proxy")]
+    Unknown(Box<Backend>),
+    #[error("the rule has no backend with a weight above 0")]
+    NoWeight,
+}
+
+/// A [`BackendError`] with the name of its route.
+#[derive(Debug, thiserror::Error)]
+#[error("route {route}: {cause}")]
+pub(crate) struct RouteBackendError {
+    route: String,
+    cause: BackendError,
+}
+
 impl ConfigSnapshot {
     /// Resolves a destination; `None` if the configuration has no route for it. It is cheap enough for every request.
     pub(crate) fn resolve(&self, destination: &OutboundDestination) -> Option<ResolvedDestination<'_>> {
@@ -57,7 +77,7 @@ impl ConfigSnapshot {
         &self,
         routing: &PortRouting,
         backend: &'a Backend,
-    ) -> Result<ResolvedDestination<'a>, String> {
+    ) -> Result<ResolvedDestination<'a>, BackendError> {
         let found = match backend {
             Backend::Import { service, port, cluster } => self.outbound.get(service).and_then(|import| {
                 let port = import.ports.get(port)?;
@@ -69,9 +89,10 @@ impl ConfigSnapshot {
                 let local = routing.service.local_backends.get(address);
                 local.map(|(port, affinity)| (service, Arc::clone(port), *affinity))
             }
-            Backend::Invalid(reason) => return Err(reason.clone()),
+            Backend::Invalid(reason) => return Err(BackendError::Invalid(reason.clone())),
         };
-        let (service, port, affinity) = found.ok_or_else(|| format!("{backend} is unknown to this proxy"))?;
+        let (service, port, affinity) =
+            found.ok_or_else(|| BackendError::Unknown(Box::new(backend.clone())))?;
         Ok(ResolvedDestination { service: Some(service), port, affinity })
     }
 
@@ -84,11 +105,10 @@ impl ConfigSnapshot {
         routing: &PortRouting,
         rule: &'a Rule<Backend>,
         draw: u32,
-    ) -> Result<(usize, ResolvedDestination<'a>), String> {
-        let at =
-            rule.pick_backend(draw).ok_or_else(|| "the rule has no backend with a weight above 0".to_owned());
+    ) -> Result<(usize, ResolvedDestination<'a>), RouteBackendError> {
+        let at = rule.pick_backend(draw).ok_or(BackendError::NoWeight);
         let resolved = at.and_then(|at| Ok((at, self.resolve_backend(routing, &rule.backends[at].backend)?)));
-        resolved.map_err(|why| format!("route {}: {why}", rule.route))
+        resolved.map_err(|cause| RouteBackendError { route: rule.route.clone(), cause })
     }
 
     /// The number of the Service port that a destination is; `None` for a port of a pod.

@@ -3,8 +3,8 @@
 use super::HttpClient;
 use super::recorder::OutboundRecorder;
 use super::selector::ServiceSelector;
-use crate::config::app_protocol::AppProtocol;
 use crate::config::snapshot::ConfigSnapshot;
+use crate::outbound::inspection::Inspection;
 use futures::future::BoxFuture;
 use sealane_http::{Dispatch, RequestEvent};
 use std::sync::Arc;
@@ -24,7 +24,8 @@ impl<'a> OutboundDispatch<'a> {
     pub(super) fn new(client: &'a HttpClient<'a>) -> Self {
         let snapshot = client.context.current.load();
         let resolved = snapshot.resolve(client.destination);
-        let is_http = resolved.as_ref().is_some_and(|resolved| resolved.port.protocol == AppProtocol::Http);
+        let is_http =
+            resolved.as_ref().is_some_and(|resolved| Inspection::of(&resolved.port) == Inspection::Http);
         OutboundDispatch {
             client,
             selector: ServiceSelector::new(client, resolved),

@@ -4,7 +4,7 @@
 
 use super::HttpClient;
 use super::policy::RequestPolicy;
-use super::upstream::{self, ConnectRequest};
+use super::upstream::{self, ConnectRequest, NoEndpointReason};
 use crate::config::snapshot::destination::ResolvedDestination;
 use crate::config::snapshot::routing::PortRouting;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice};
@@ -266,9 +266,9 @@ impl<'a> ServiceSelector<'a> {
     fn unavailable(&mut self, port: &OutboundPort) -> ProxyError {
         self.refusal.take().unwrap_or_else(|| {
             let why = match port.choices.iter().find_map(|choice| choice.dial.as_ref().err()) {
-                _ if self.attempts > 0 => "its endpoints refused every attempt".to_owned(),
-                Some(undialable) => undialable.to_string(),
-                None => "it has no ready endpoint".to_owned(),
+                _ if self.attempts > 0 => NoEndpointReason::AllRefused,
+                Some(undialable) => NoEndpointReason::Undialable(undialable),
+                None => NoEndpointReason::NoneReady,
             };
             upstream::unavailable(self.client.context, self.service(), &why)
         })

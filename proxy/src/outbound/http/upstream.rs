@@ -3,9 +3,10 @@
 
 use super::DelegatedClient;
 use super::failure_summary::summarize;
+use super::transport::ClientTransport;
 use crate::balance::retry::{ReplayState, RetryDecision};
 use crate::config::snapshot::request_balancer::endpoint_count;
-use crate::config::snapshot::{OutboundPort, UpstreamChoice};
+use crate::config::snapshot::{OutboundPort, UndialableReason, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::dead_peer::DeadPeerDetector;
 use crate::io::poll_on_wake::{PollOnWake, poll_on_wake, until};
@@ -36,8 +37,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 
 /// How long a dedicated TLS connection takes new requests. Unlike a session, it cannot announce that a proxy on its path is
 /// draining, so it must end within the shortest drain time.
@@ -94,9 +94,24 @@ struct UpstreamRecord {
     refusal: Option<ProxyError>,
 }
 
+/// Why no endpoint can be tried for a request.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoEndpointReason<'a> {
+    #[error("its endpoints refused every attempt")]
+    AllRefused,
+    #[error("{0}")]
+    Undialable(&'a UndialableReason),
+    #[error("it has no ready endpoint")]
+    NoneReady,
+}
+
 /// Counts a request that no endpoint can be tried for, and returns its error.
-pub(super) fn unavailable(context: &ProxyContext, service: &ServiceKey, why: &str) -> ProxyError {
-    let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, why);
+pub(super) fn unavailable(
+    context: &ProxyContext,
+    service: &ServiceKey,
+    why: &NoEndpointReason<'_>,
+) -> ProxyError {
+    let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, why.to_string());
     context.connections.failed(TrafficDirection::Outbound, service, failure);
     ProxyError::new(ProxyErrorKind::Unavailable, &format!("{service}: {why}"))
 }
@@ -176,8 +191,15 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
 }
 
 /// Relays a connection as opaque TCP after an upgrade.
-pub(super) async fn relay_upgraded(client: &mut TcpStream, upstream: Box<dyn UpstreamStream>) {
+pub(super) async fn relay_upgraded(client: &mut impl ClientTransport, upstream: Box<dyn UpstreamStream>) {
     let Ok(mut this) = (upstream as Box<dyn Any + Send>).downcast::<HttpUpstream>() else { return };
+    let Some(client) = client.as_socket() else {
+        // The upstream counts its bytes, watches for revocation and records its own errors. Any other error is the client's.
+        return match copy_bidirectional(client, &mut *this).await {
+            Ok(_) => client.end_on_drop(),
+            Err(error) => drop(this.record.record_error(RelaySide::Plain, error)),
+        };
+    };
     let (Some(connection), Some(supervisor)) = (this.record.connection.clone(), this.supervisor.take())
     else {
         return;

@@ -15,8 +15,9 @@ use crate::io::relay::ReplayBuffer;
 use crate::listen::conn_limit::ConnectionLimiter;
 use crate::outbound;
 use crate::outbound::call::{DelegatedCaller, OutboundCall};
-use crate::outbound::connection_route::{self, ConnectionRoute, needs_server_name, read_server_name};
+use crate::outbound::connection_route::{self, ConnectionRoute, ConnectionRouteError, read_server_name};
 use crate::outbound::http::{self, DelegatedClient};
+use crate::outbound::inspection::Inspection;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use sealane_core::diagnostics::summary::CallFailureReason;
@@ -189,11 +190,11 @@ async fn forward(
     let GatewayPortServer { context, delegated_certs, .. } = port_server;
     let GatewayPortTarget { service, port, endpoint } = gateway_port;
     let begin = || context.connections.begin(TrafficDirection::Outbound, Some(service), from);
-    let absent = || format!("port {port} of {service} is not imported here");
-    let refuse = |client: &TcpStream, why: String| {
+    let destination = OutboundDestination::Import(ImportPort { service: service.clone(), port: *port });
+    let absent = || ConnectionRouteError::absent(&destination);
+    let refuse = |client: &TcpStream, error: ConnectionRouteError| {
         reset_on_drop(client);
-        let failure = ConnectFailure::new(CallFailureReason::NoHealthyUpstream, &why);
-        begin().fail(ConnectionResult::Refused, why, &[failure]);
+        begin().fail(ConnectionResult::Refused, error.to_string(), &[error.to_failure()]);
     };
     let (Some(import_port), Some(workload)) = (outbound.ports.get(port), &origin.workload) else {
         return refuse(&client, absent());
@@ -210,17 +211,17 @@ async fn forward(
     };
     let caller = DelegatedCaller { identity, source: Some(source), revoked: origin.revoked.clone() };
     let (mut replay, mut server_name) = (ReplayBuffer::default(), Ok(None));
-    let destination = OutboundDestination::Import(ImportPort { service: service.clone(), port: *port });
-    if endpoint.is_none() && import_port.protocol == AppProtocol::Http {
+    let inspection = if endpoint.is_some() { Inspection::Opaque } else { Inspection::of(import_port) };
+    if inspection == Inspection::Http {
         let (workload, certs) = (workload.clone(), Arc::clone(delegated_certs));
         let delegated = Some(Arc::new(DelegatedClient { caller: caller.clone(), workload, certs }));
-        let serving = http::serve(context, &mut client, from, (&destination, service.clone()), delegated);
+        let serving = http::serve(context, &mut client, from, &destination, service.clone(), delegated);
         // Box the future, so that an opaque connection does not need its memory.
         let Ok(Some(first_bytes)) = Box::pin(until(serving, origin.revoked.cancelled())).await else {
             return;
         };
         replay = ReplayBuffer::with_first_bytes(first_bytes);
-    } else if endpoint.is_none() && needs_server_name(import_port) {
+    } else if inspection == Inspection::ClientHello {
         server_name = Box::pin(read_server_name(&mut client, &mut replay)).await;
     }
     let route = match endpoint {
@@ -232,10 +233,10 @@ async fn forward(
                 affinity_hash: None,
             })
         }
-        None => server_name.and_then(|server_name| {
+        None => server_name.map_err(ConnectionRouteError::from).and_then(|server_name| {
             let snapshot = context.current.load();
             let resolved = snapshot.resolve(&destination).ok_or_else(absent)?;
-            connection_route::route(&snapshot, resolved, (source, Some(&caller)), server_name.as_deref())
+            connection_route::route(&snapshot, resolved, source, Some(&caller), server_name.as_deref())
         }),
     };
     let route = match route {

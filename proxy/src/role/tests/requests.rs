@@ -22,6 +22,7 @@ mod outliers;
 mod picking;
 mod policies;
 mod routes;
+mod transport;
 
 const MODES: [MultiplexMode; 2] = [MultiplexMode::Sessions, MultiplexMode::Dedicated];
 const KIB: usize = 1024;

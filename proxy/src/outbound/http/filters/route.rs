@@ -155,7 +155,7 @@ impl RouteDecision {
                 self.backend = RequestBackend::new(backend);
                 self.apply_filters(snapshot, routing, matched, &rule.backends[at].filters, request);
             }
-            Err(why) => self.reject(ProxyErrorKind::InvalidRoute, &why),
+            Err(error) => self.reject(ProxyErrorKind::InvalidRoute, &error.to_string()),
         }
     }
 

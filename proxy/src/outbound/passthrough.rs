@@ -1,0 +1,55 @@
+//! Decides whether a captured connection without a route passes through unchanged, and forwards it. No other code lets a
+//! captured connection bypass the mesh.
+
+use super::lookup::LookupError;
+use crate::config::snapshot::ConfigSnapshot;
+use crate::context::ProxyContext;
+use crate::io::linger::reset_on_drop;
+use crate::listen::original_dst::forward_plain;
+use crate::telemetry::metrics::TrafficDirection;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::net::TcpStream;
+
+/// Why the configuration has no route for an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum UnroutedReason {
+    /// The address is the pod's own, so the call does not leave the pod.
+    OwnPod,
+    /// The address or its port is known not to be in the mesh.
+    OutsideMesh,
+    /// The address may be in the mesh.
+    LookupFailed(LookupError),
+}
+
+fn allows_passthrough(snapshot: &ConfigSnapshot, reason: UnroutedReason) -> bool {
+    match reason {
+        UnroutedReason::OwnPod | UnroutedReason::OutsideMesh => true,
+        UnroutedReason::LookupFailed(LookupError::NoFallback) => false,
+        UnroutedReason::LookupFailed(_) => snapshot.mesh.as_ref().is_none_or(|mesh| !mesh.refuse_unknown),
+    }
+}
+
+/// Forwards a connection to its original destination `to`, or resets it.
+pub(super) async fn forward_or_reject(
+    context: Arc<ProxyContext>,
+    stream: TcpStream,
+    from: SocketAddr,
+    to: SocketAddr,
+    reason: UnroutedReason,
+) {
+    let is_refused = !allows_passthrough(&context.current.load(), reason);
+    if let UnroutedReason::LookupFailed(error) = reason {
+        context.metrics.unresolved_calls.record(to, error, is_refused);
+    }
+    if is_refused {
+        context.metrics.rejected("unresolved_destination");
+        return reset_on_drop(&stream);
+    }
+    if context.is_full(TrafficDirection::Passthrough) {
+        context.metrics.rejected("too_many_connections");
+        return reset_on_drop(&stream);
+    }
+    let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
+    forward_plain(&context, stream, to, connection).await;
+}
