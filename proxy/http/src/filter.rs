@@ -66,6 +66,12 @@ pub trait RequestFilter<D>: Send {
         context: &mut FilterContext<'_, impl RouteRequest, D>,
         cx: &mut Context<'_>,
     ) -> Poll<FilterAction>;
+
+    /// Ready when a forwarded HTTP/2 stream is no longer allowed. It is then reset at both ends. An HTTP/1 upgrade needs no such
+    /// call, because the proxy gets its whole connection back.
+    fn poll_revoked(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Pending
+    }
 }
 
 /// A list of filters: `first`, and then `next`.
@@ -106,6 +112,10 @@ impl<D, A: RequestFilter<D>, B: RequestFilter<D>> RequestFilter<D> for FilterLis
             }
         }
         self.next.poll_request(context, cx)
+    }
+
+    fn poll_revoked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.first.poll_revoked(cx).is_ready() { Poll::Ready(()) } else { self.next.poll_revoked(cx) }
     }
 }
 

@@ -33,6 +33,8 @@ enum ExchangeError {
     Upstream(h2::Error),
     /// The proxy's memory budget is exhausted.
     OverBudget,
+    /// A filter no longer allows the stream.
+    Revoked,
     /// The proxy answers with its own error.
     Reply(ProxyError),
 }
@@ -340,6 +342,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         if let Poll::Ready(reset) = self.respond.poll_reset(cx) {
             return Poll::Ready(Err(cancelled(reset)));
         }
+        self.check_revoked(upstream, cx)?;
         if self.poll_request_body(upstream, cx)?.is_ready() {
             report(&mut self.dispatch, RequestEvent::Sent { round_trip: upstream.permit.round_trip() });
         }
@@ -348,6 +351,19 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             self.respond.send_informational(interim).map_err(|error| cancelled(Err(error)))?;
         }
         Pin::new(response).poll(cx).map_err(ExchangeError::Upstream)
+    }
+
+    /// Fails if a filter has revoked the stream, and resets it at the application. Call it before data is forwarded.
+    fn check_revoked(
+        &mut self,
+        upstream: &mut UpstreamRequest,
+        cx: &mut Context<'_>,
+    ) -> Result<(), ExchangeError> {
+        if self.filters.poll_revoked(cx).is_pending() {
+            return Ok(());
+        }
+        upstream.send.send_reset(Reason::CANCEL);
+        Err(ExchangeError::Revoked)
     }
 
     /// Ready when the request's body is sent, or the application wants no more of it.
@@ -398,6 +414,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), ExchangeError>> {
         let OpenResponse { body, send, upstream } = response;
+        self.check_revoked(upstream, cx)?;
         let response_error = |error| match error {
             BodyError::Receive(error) => ExchangeError::Upstream(error),
             BodyError::Send => ExchangeError::Cancelled(Reason::CANCEL),
@@ -423,6 +440,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             }
             Err(ExchangeError::Cancelled(_)) => {}
             Err(ExchangeError::Reply(error)) => self.abort_response(send, &error, Reason::CANCEL),
+            Err(ExchangeError::Revoked) => send.send_reset(Reason::CANCEL),
             Err(ExchangeError::OverBudget) => send.send_reset(Reason::ENHANCE_YOUR_CALM),
             Err(ExchangeError::Upstream(error)) => {
                 upstream.permit.record_end();
@@ -469,6 +487,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     fn fail(&mut self, error: ExchangeError) {
         let error = match error {
             ExchangeError::Cancelled(_) => return,
+            ExchangeError::Revoked => return self.respond.send_reset(Reason::CANCEL),
             ExchangeError::OverBudget => return self.respond.send_reset(Reason::ENHANCE_YOUR_CALM),
             ExchangeError::Reply(error) if error.kind == ProxyErrorKind::ConnectionRefused => {
                 return self.respond.send_reset(Reason::REFUSED_STREAM);

@@ -1,7 +1,10 @@
 //! The filter that applies access rules with methods or paths, and denies tunnels that could hide requests from the filters.
+//!
+//! A tunnel or an upgrade is checked again after each change of the configuration. Other requests finish once they are allowed.
 
 use crate::authz::audit::AuditOutcome;
 use crate::inbound::http::enforcer::{CallerPolicy, PolicyEnforcer, UpgradeRequest};
+use futures::future::BoxFuture;
 use sealane_http::{FilterAction, FilterContext, FilterStage, ProxyError, ProxyErrorKind, RequestFilter};
 use sealane_route::matches::RouteRequest;
 use std::sync::Arc;
@@ -10,11 +13,13 @@ use std::task::{Context, Poll};
 pub(super) struct AccessFilter<'a> {
     enforcer: &'a PolicyEnforcer,
     policy: Arc<CallerPolicy>,
+    /// For a CONNECT: completes when the policies no longer allow it.
+    tunnel_denied: Option<BoxFuture<'a, ()>>,
 }
 
 impl<'a> AccessFilter<'a> {
     pub(super) fn new(enforcer: &'a PolicyEnforcer, policy: Arc<CallerPolicy>) -> Self {
-        AccessFilter { enforcer, policy }
+        AccessFilter { enforcer, policy, tunnel_denied: None }
     }
 }
 
@@ -41,10 +46,17 @@ impl<D> RequestFilter<D> for AccessFilter<'_> {
         }
         let as_upgrade =
             || UpgradeRequest { method: request.method().to_vec(), path: request.path().to_vec() };
-        if upgrade.is_some() && !is_tunnel && request.method() != b"CONNECT" {
+        if is_tunnel || request.method() == b"CONNECT" {
+            self.tunnel_denied =
+                Some(Box::pin(self.enforcer.wait_tunnel_denied((!is_tunnel).then(as_upgrade))));
+        } else if upgrade.is_some() {
             self.enforcer.set_upgrade(as_upgrade());
         }
         Poll::Ready(FilterAction::Continue)
+    }
+
+    fn poll_revoked(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.tunnel_denied.as_mut().map_or(Poll::Pending, |denied| denied.as_mut().poll(cx))
     }
 }
 

@@ -217,6 +217,46 @@ async fn websocket_on_an_allowed_path_lasts_while_the_path_is_allowed() {
     client.expect_reset().await;
 }
 
+fn h2_websocket(path: &str) -> Request<()> {
+    let mut request = h2_request(Method::CONNECT, path);
+    request.extensions_mut().insert(h2::ext::Protocol::from_static("websocket"));
+    request
+}
+
+/// Opens a stream that the application accepts. Returns the client's end and the application's end.
+async fn open_tunnel(client: &H2Client, app: &mut H2App, request: Request<()>) -> [H2End; 2] {
+    let (response, client_send) = client.open(request, false).await;
+    let (request, mut respond) = app.accept().await;
+    let send = respond.send_response(Response::new(()), false).unwrap();
+    let client_end = H2End { send: client_send, recv: response_head(response).await.into_body() };
+    [client_end, H2End { send, recv: request.into_body() }]
+}
+
+#[tokio::test]
+async fn denial_ends_http2_tunnels_and_lets_running_requests_finish() {
+    let (mut mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+    allow(&mut mesh, PolicyMode::Audit, "/public/*");
+    let (mut grpc_client, mut grpc_app) = app.open_stream(&client).await;
+    let [mut allowed_client, mut allowed_app] =
+        open_tunnel(&client, &mut app, h2_websocket("/public/ws")).await;
+    let websocket = open_tunnel(&client, &mut app, h2_websocket("/admin")).await;
+    let connect = open_tunnel(&client, &mut app, Request::connect("cart:80").body(()).unwrap()).await;
+    // A client can send data before the application has answered.
+    let (unanswered, _send) = client.open(h2_websocket("/admin"), false).await;
+    let (mut request, _respond) = app.accept().await;
+
+    mesh.access = policy(PolicyMode::Enforce, vec![rule(mesh.pods[0].app, &["CONNECT"], "/public/*")]);
+    mesh.configure();
+    let mut ends: Vec<H2End> = websocket.into_iter().chain(connect).collect();
+    for body in ends.iter_mut().map(|end| &mut end.recv).chain([request.body_mut()]) {
+        assert_eq!(read_body(body).await.unwrap_err().reason(), Some(h2::Reason::CANCEL));
+    }
+    assert_eq!(within("a reset", unanswered).await.unwrap_err().reason(), Some(h2::Reason::CANCEL));
+    allowed_client.send_to(&mut allowed_app, "still allowed").await;
+    grpc_client.send_to(&mut grpc_app, "still running").await;
+    grpc_app.send_to(&mut grpc_client, "still answered").await;
+}
+
 #[tokio::test]
 async fn first_enforced_rule_or_limit_ends_connections_that_are_not_parsed() {
     for has_rules in [true, false] {
