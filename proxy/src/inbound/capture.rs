@@ -96,10 +96,24 @@ async fn handle_captured(
     if let Some(supervisor) = &context.supervisor
         && supervisor.is_probe(from, to).await
     {
-        let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
-        return forward_plain(&context, stream, to, connection).await;
+        return forward_probe(&context, stream, from, to).await;
     }
     forward_or_reject(&context, stream, from, to).await;
+}
+
+/// Forwards a connection from the node's own network to the port of a probe. No policy applies to it. But a `hostNetwork` pod
+/// looks like the kubelet, so the identity header is still removed.
+pub(crate) async fn forward_probe(
+    context: &Arc<ProxyContext>,
+    stream: TcpStream,
+    from: SocketAddr,
+    to: SocketAddr,
+) {
+    let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
+    match HttpHandler::for_probe(context, from.ip(), to) {
+        Some(http) => Box::pin(http.serve_plaintext(stream, connection)).await,
+        None => forward_plain(context, stream, to, connection).await,
+    }
 }
 
 /// Forwards a plaintext connection to the application, or rejects it.

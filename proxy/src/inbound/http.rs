@@ -6,7 +6,7 @@
 //! connection, as on any other port.
 //!
 //! Invariant: on these ports the application gets only parsed requests, and the data that follows an upgrade that it accepted.
-//! The exception is a port that only an audit policy names.
+//! The exceptions are a port that only an audit policy names, and the TLS connection of an HTTPS probe.
 
 mod caller;
 mod dispatch;
@@ -38,7 +38,7 @@ use sealane_http::http1::ConnectionEnd;
 use sealane_http::{ClientProtocol, UpstreamStream, http1, http2, read_protocol};
 use std::future::pending;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
@@ -117,6 +117,19 @@ impl HttpHandler {
         });
         let client = InboundClient::new(context, application, enforcer?);
         Some(Box::new(HttpHandler { context: Arc::clone(context), application, client }))
+    }
+
+    /// The handler for a probe, which only removes the identity header; `None` if the port does not have that header.
+    pub(super) fn for_probe(
+        context: &Arc<ProxyContext>,
+        from: IpAddr,
+        application: SocketAddr,
+    ) -> Option<Box<Self>> {
+        context.identity_header_ports.contains(&application.port()).then(|| {
+            let enforcer = PolicyEnforcer::for_probe(context, from, application);
+            let client = InboundClient::new(context, application, enforcer);
+            Box::new(HttpHandler { context: Arc::clone(context), application, client })
+        })
     }
 
     /// Serves a captured plaintext caller.
@@ -215,9 +228,7 @@ impl HttpHandler {
         let filters = || inbound_filters(&client.enforcer);
         match protocol {
             ClientProtocol::Opaque if first_bytes.is_empty() => RequestsEnd::Close,
-            ClientProtocol::Opaque if client.wants_identity || !client.enforcer.allows_opaque() => {
-                RequestsEnd::NotHttp
-            }
+            ClientProtocol::Opaque if !client.allows_opaque(&first_bytes) => RequestsEnd::NotHttp,
             ClientProtocol::Opaque => {
                 let mut application = Box::new(AppStream::new(dialled));
                 match application.write_all(&first_bytes).await {

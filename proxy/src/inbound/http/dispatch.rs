@@ -21,6 +21,11 @@ const MAX_REQUESTS: usize = 16_384;
 const MAX_PEER_REQUESTS: usize = 4096;
 
 static REQUEST_LIMITER: RequestLimiter = RequestLimiter::new(MAX_REQUESTS, MAX_PEER_REQUESTS);
+/// Probes have their own limit, so that other callers cannot make them fail.
+static PROBE_LIMITER: RequestLimiter = RequestLimiter::new(MAX_PEER_REQUESTS, MAX_PEER_REQUESTS);
+
+/// The first bytes of a TLS connection: a handshake record, and the major version.
+const TLS_HANDSHAKE_PREFIX: &[u8] = b"\x16\x03";
 
 /// The header that the proxy owns on a port without the identity header. Owning any header removes offers of `h2c` and denies
 /// CONNECT, and no server may upgrade to `h2c` without this one.
@@ -60,8 +65,8 @@ impl InboundClient {
             connector: Arc::new(AppConnector::new(application, context.mark)),
             pool: Arc::default(),
             bucket: PeerBucket::of(&enforcer.peer),
+            limiter: if enforcer.is_probe { &PROBE_LIMITER } else { &REQUEST_LIMITER },
             enforcer,
-            limiter: &REQUEST_LIMITER,
             owned_header,
             wants_identity,
             in_flight: AtomicUsize::new(0),
@@ -71,6 +76,15 @@ impl InboundClient {
     /// The proxy's limits, with this caller's share of the buffer budget.
     pub(super) fn limits(&self) -> Limits {
         Limits { peer: Some(self.bucket), ..self.context.http_limits }
+    }
+
+    /// Whether a connection that does not begin as HTTP may pass unchanged.
+    pub(super) fn allows_opaque(&self, first_bytes: &[u8]) -> bool {
+        if self.enforcer.is_probe {
+            // An HTTPS probe must pass. Any other bytes could be a malformed request that the application accepts.
+            return first_bytes.starts_with(TLS_HANDSHAKE_PREFIX);
+        }
+        !self.wants_identity && self.enforcer.allows_opaque()
     }
 
     /// Whether no request is in flight.

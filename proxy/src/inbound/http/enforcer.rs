@@ -22,6 +22,8 @@ use tokio::time::Instant;
 
 /// The name under which all plaintext callers count in the budgets and the limits.
 const PLAINTEXT_PEER: &str = "plaintext";
+/// The same for all probes.
+const PROBE_PEER: &str = "probe";
 
 /// The policies of one caller connection.
 pub(super) struct PolicyEnforcer {
@@ -36,6 +38,8 @@ pub(super) struct PolicyEnforcer {
     from: IpAddr,
     /// The caller's name in the budgets and the limits.
     pub(super) peer: Arc<str>,
+    /// Whether the caller counts as the kubelet, to which no policy applies.
+    pub(super) is_probe: bool,
     state: Mutex<EnforcerState>,
 }
 
@@ -97,10 +101,18 @@ impl PolicyEnforcer {
             peer: caller.as_ref().map_or(PLAINTEXT_PEER, CallerIdentity::identity).into(),
             caller,
             from,
+            is_probe: false,
             state: Mutex::default(),
         };
         enforcer.set_policy(&mut enforcer.lock(), policy);
         enforcer
+    }
+
+    /// The enforcer of a probe's connection. It never has access rules or a rate limit.
+    pub(super) fn for_probe(context: &Arc<ProxyContext>, from: IpAddr, application: SocketAddr) -> Self {
+        let plaintext =
+            Self::new(context, &ConnectionInfo::default(), from, application, PortPolicy::default());
+        PolicyEnforcer { peer: PROBE_PEER.into(), is_probe: true, ..plaintext }
     }
 
     fn lock(&self) -> MutexGuard<'_, EnforcerState> {
@@ -111,7 +123,7 @@ impl PolicyEnforcer {
     /// The state for the current configuration.
     fn current(&self) -> MutexGuard<'_, EnforcerState> {
         let (snapshot, mut state) = (self.context.current.load(), self.lock());
-        if state.snapshot.as_ptr() != Arc::as_ptr(&snapshot) {
+        if !self.is_probe && state.snapshot.as_ptr() != Arc::as_ptr(&snapshot) {
             state.snapshot = Arc::downgrade(&snapshot);
             let last_known = state.policy.limiter.as_ref().map(|limiter| Arc::clone(&limiter.limit));
             let rate_limit = self.scope.rate_limit(&snapshot, self.application, last_known.as_ref());

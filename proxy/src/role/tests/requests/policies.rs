@@ -1,8 +1,11 @@
 //! Access rules with methods and paths, and rate limits, at the called proxy.
 
-use super::identity_header::connect_plaintext;
+use super::identity_header::{connect_plaintext, enable_identity_header_of};
 use super::*;
+use crate::authz::mtls::MtlsMode;
 use crate::authz::rate_limit::RateLimit;
+use crate::config::snapshot::ConfigSnapshot;
+use crate::inbound::capture::forward_probe;
 use crate::inbound::revocation::run_revocation;
 use crate::telemetry::connections::OPAQUE_REVOKED;
 use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
@@ -399,4 +402,71 @@ async fn grpc_call_above_the_limit_gets_resource_exhausted_and_ejects_nobody() {
     };
     within("50 refusals", calls).await;
     assert_eq!(mesh.chain.client.context.metrics.ejections.get(), 0);
+}
+
+/// Gives the pod the identity header, strict mTLS, a rule that admits no probe, and a rate limit.
+async fn lock_down(mesh: &mut TestMesh) {
+    let app = mesh.pods[0].app;
+    enable_identity_header_of(mesh, 0, app.port()).await;
+    let (pod, access) = (&mut mesh.pods[0], policy(PolicyMode::Enforce, vec![rule(app, &[], "/public/*")]));
+    let own = TargetItem { access, rate_limit: Some(rate_limit(1, 0)), ..target(&pod.endpoint, None, app) };
+    pod.proxy.apply(vec![inbound(vec![own], &["east"])]);
+    let config = &pod.proxy.context.current;
+    let inbound = config.load().inbound.clone();
+    let own_access = Arc::clone(&config.load().own_access);
+    config.store(ConfigSnapshot { mtls: MtlsMode::Strict, inbound, own_access, ..ConfigSnapshot::default() });
+    watch_revocations(mesh, Duration::ZERO);
+}
+
+/// Opens a connection that the node's supervisor has confirmed as a probe.
+async fn connect_probe(mesh: &TestMesh) -> TcpStream {
+    let (listener, address) = listener().await;
+    let client = TcpStream::connect(address).await.unwrap();
+    let (stream, from) = listener.accept().await.unwrap();
+    let (context, app) = (Arc::clone(&mesh.pods[0].proxy.context), mesh.pods[0].app);
+    tokio::spawn(async move { forward_probe(&context, stream, from, app).await });
+    client
+}
+
+#[tokio::test]
+async fn probes_pass_every_policy_but_cannot_set_the_identity_header() {
+    let (mut mesh, mut app) = unmeshed(MultiplexMode::Sessions).await;
+    lock_down(&mut mesh).await;
+    let connect = async || RawConn::new(connect_probe(&mesh).await);
+    let (mut http, forged) = (connect().await, "GET /admin HTTP/1.1|Host: cart|Sealane-Client-Id: forged||");
+    for _ in 0..5 {
+        http.send(forged).await;
+        let mut server = app.expect(ADMIN).await;
+        server.send(OK).await;
+        http.expect(OK).await;
+        app.release(server);
+    }
+    app.exchange(&mut connect().await, "\x16\x03\x01 ClientHello", "ServerHello").await;
+    let mut tcp = connect().await;
+    tcp.half_close().await;
+    tcp.expect_eof().await;
+
+    // Lenient servers accept this request line, which the proxy does not detect as HTTP.
+    let mut malformed = connect().await;
+    malformed.send(&forged.replace("GET ", "GET  ")).await;
+    malformed.expect_reset().await;
+    http.send(CONNECT).await;
+    http.expect_proxy_error(403, "http_request_denied").await;
+    app.assert_no_request();
+    assert_eq!(audit_report(&mesh.pods[0].proxy), []);
+}
+
+#[tokio::test]
+async fn grpc_probe_passes_every_policy_but_cannot_set_the_identity_header() {
+    let (mut mesh, mut app, _) = H2App::meshed(MultiplexMode::Sessions).await;
+    lock_down(&mut mesh).await;
+    let (sender, connection) = h2::client::handshake(connect_probe(&mesh).await).await.unwrap();
+    tokio::spawn(connection);
+    let (client, mut forged) = (H2Client(sender), grpc_request());
+    forged.headers_mut().extend(headers(&[("sealane-client-id", "forged")]));
+    let (response, _send) = client.open(forged, true).await;
+    let (request, mut respond) = app.accept().await;
+    assert_eq!(request.headers(), grpc_request().headers());
+    respond.send_response(grpc_response(), true).unwrap();
+    assert_eq!(response_head(response).await.headers(), grpc_response().headers());
 }
