@@ -28,8 +28,8 @@ use crate::io::tcp_stream::{PeerStream, ServerStream};
 use crate::listen::conn_limit::{ConnectionLimiter, ConnectionPermit};
 use crate::telemetry::connection_stats::{ConnectFailure, TargetKind};
 use crate::telemetry::connections::{ConnectionGuard, OPAQUE_REVOKED, RevocationReason};
-use crate::telemetry::limits::RefusalCause;
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult, TrafficDirection};
+use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::APP_HEDGE_DELAY;
 use crate::tls::client_hello::TlsAlert;
 use crate::tls::read_hello::{HelloReadError, ReceivedHello, refuse};
@@ -108,25 +108,22 @@ pub(crate) async fn accept_hello(
             return Some((permit, stream, hello));
         }
         Ok(_) => {
-            let why = "they offer no Sealane protocol, and their server name is not pPORT.NAME.NAMESPACE.svc.clusterset.local \
-                       of an export with sealane.dev/foreign-callers";
-            context.metrics.refused(("not_our_protocol", RefusalCause::Client(why)), from.ip());
+            context.metrics.refused(RejectReason::UnsupportedProtocol, from.ip());
             refuse(stream, TlsAlert::NoApplicationProtocol).await;
             return None;
         }
         Err(error) => {
             tracing::debug!(%from, %error, "a connection did not begin with a TLS ClientHello");
             if matches!(error, HelloReadError::Invalid(_)) {
-                let why = "they do not begin with TLS (a PROXY protocol header needs --proxy-protocol-from)";
-                context.metrics.refused((error.reason(), RefusalCause::Client(why)), from.ip());
+                context.metrics.refused(RejectReason::from(&error), from.ip());
                 refuse(stream, TlsAlert::DecodeError).await;
             } else {
-                context.metrics.rejected(error.reason());
+                context.metrics.rejected(RejectReason::from(&error));
             }
             return None;
         }
     };
-    context.metrics.rejected("not_our_protocol");
+    context.metrics.rejected(RejectReason::UnsupportedProtocol);
     refuse(stream, alert).await;
     None
 }
@@ -139,7 +136,7 @@ pub(crate) fn dialled_address(stream: &TcpStream) -> IpAddr {
 /// Waits until the limiter evicts the connection.
 pub(crate) async fn evicted(context: &ProxyContext, permit: &ConnectionPermit) -> io::Error {
     permit.evicted().await;
-    context.metrics.rejected("evicted");
+    context.metrics.rejected(RejectReason::Evicted);
     io::Error::other("closed, because its source address opened too many connections")
 }
 

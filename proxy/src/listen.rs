@@ -9,6 +9,7 @@ use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::io::{source_addr, tcp_stream};
 use crate::telemetry::limits::record_accept_error;
+use crate::telemetry::reject_reason::RejectReason;
 use sealane_runtime::acceptor::accept_backoff;
 use sealane_runtime::error_text::describe_io_error;
 use std::io;
@@ -22,7 +23,7 @@ pub(crate) fn accept_if_local(context: &ProxyContext, stream: &TcpStream, from: 
     let is_local_client = stream.local_addr().is_ok_and(|to| is_local(from, to));
     if !is_local_client {
         tracing::debug!(%from, "rejected a connection from another host: only local applications may call imports");
-        context.metrics.rejected("from_another_host");
+        context.metrics.rejected(RejectReason::RemoteClient);
         reset_on_drop(stream);
     }
     is_local_client

@@ -35,6 +35,7 @@ use crate::io::tcp_stream::PeerStream;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::telemetry::reject_reason::RejectReason;
 use crate::tls::read_hello::HelloReadError;
 use call::OutboundCall;
 use connect::{ConnectAttempts, record_success};
@@ -137,7 +138,7 @@ fn admit(
         }
     };
     if context.is_full(TrafficDirection::Outbound) {
-        context.metrics.rejected("too_many_connections");
+        context.metrics.rejected(RejectReason::TooManyConnections);
         count_failure(ConnectFailure::new(CallFailureReason::OwnLimit, CONNECTION_LIMIT_MESSAGE));
         return None;
     }

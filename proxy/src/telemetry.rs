@@ -5,6 +5,7 @@ pub(crate) mod connection_stats;
 pub(crate) mod connections;
 pub(crate) mod limits;
 pub(crate) mod metrics;
+pub(crate) mod reject_reason;
 pub(crate) mod requests;
 pub(crate) mod session_metrics;
 pub(crate) mod sinks;

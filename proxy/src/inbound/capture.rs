@@ -17,6 +17,7 @@ use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
 use crate::listen::original_dst::{forward_plain, original_dst};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::telemetry::reject_reason::RejectReason;
 use sealane_trust::clock;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -90,7 +91,7 @@ async fn handle_captured(
     // Plaintext has no TLS handshake. Mark it as finished, so that the connection limiter never evicts the connection.
     permit.end_handshake();
     let Some(to) = original_dst(&stream).filter(|to| !context.is_own(*to)) else {
-        context.metrics.rejected("made_to_the_capture_listener");
+        context.metrics.rejected(RejectReason::NotRedirected);
         return reset_on_drop(&stream);
     };
     if let Some(supervisor) = &context.supervisor

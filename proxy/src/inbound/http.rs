@@ -28,6 +28,7 @@ use crate::io::tcp_stream::PeerStream;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::{ConnectionGuard, POLICY_REVOKED, RevocationReason};
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
+use crate::telemetry::reject_reason::RejectReason;
 use crate::tls::error_text;
 use caller::CallerStream;
 use dispatch::{InboundClient, InboundDispatch};
@@ -177,7 +178,7 @@ impl HttpHandler {
                 connection.fail(ConnectionResult::Failed, why, &[ConnectFailure::new(reason, why)]);
             }
             (Ok(RequestsEnd::NotHttp), _) => {
-                self.context.metrics.rejected("not_http");
+                self.context.metrics.rejected(RejectReason::NotHttp);
                 let failure = ConnectFailure::new(CallFailureReason::NotAllowed, NOT_HTTP_MESSAGE);
                 connection.fail(ConnectionResult::Refused, NOT_HTTP_MESSAGE, &[failure]);
             }

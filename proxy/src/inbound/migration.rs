@@ -9,6 +9,7 @@ use crate::listen::conn_limit::ConnectionPermit;
 use crate::session::migration::pending::MigrationHandover;
 use crate::session::migration::{DedicatedConnection, MIGRATION_GO, MIGRATION_READY, MIGRATION_UNKNOWN};
 use crate::telemetry::metrics::TrafficDirection;
+use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls;
 use std::io;
@@ -46,7 +47,7 @@ pub(super) async fn serve(
         Ok(matched) => matched,
         Err(error) => {
             tracing::debug!(%from, error = tls::error_text(&error), "a migration connection matches no stream");
-            return context.metrics.rejected("not_continued");
+            return context.metrics.rejected(RejectReason::MigrationFailed);
         }
     };
     let confirmed = tokio::select! {

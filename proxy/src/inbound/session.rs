@@ -31,6 +31,7 @@ use crate::session::{self, MAX_SESSION_AGE, TUNNEL_PROTOCOL, max_age};
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls;
 use crate::tls::server::MultiplexMode;
@@ -253,7 +254,7 @@ impl InboundSession {
         match reset_guard.record_reset(now_ms()) {
             None => {}
             Some(RapidResetAction::GoAway) => {
-                context.metrics.rejected("session_abused");
+                context.metrics.rejected(RejectReason::RapidReset);
                 self.goaway.cancel();
             }
             Some(RapidResetAction::Abort) => self.abort.cancel(),

@@ -6,7 +6,7 @@
 //! is far exceeded: when a whole cluster reconnects from one address, its handshakes are not dropped just before they
 //! finish.
 
-use crate::telemetry::limits::RefusalCause;
+use crate::telemetry::reject_reason::RejectReason;
 use sealane_core::net::cidr::Cidr;
 use sealane_runtime::eviction::EvictionQueue;
 use sealane_runtime::rate_limit::WindowCounter;
@@ -106,23 +106,13 @@ pub(crate) enum LimitRejection {
 }
 
 impl LimitRejection {
-    /// The label in metrics, and the limit in words. An address outside `--allow-from` is no sign of overload, so it has no
-    /// limit, and explains no other failure.
-    pub(crate) fn reason(self) -> (&'static str, RefusalCause) {
+    /// The reason in metrics and in `sealane status`.
+    pub(crate) fn reason(self) -> RejectReason {
         match self {
-            LimitRejection::NotAllowed => {
-                ("source_not_allowed", RefusalCause::Client("the address is not in its --allow-from"))
-            }
-            LimitRejection::TooManyConnections => {
-                ("too_many_connections", RefusalCause::Limit("it has reached --max-connections"))
-            }
-            LimitRejection::TooManyFromSource => (
-                "too_many_of_source",
-                RefusalCause::Limit("the address has reached --max-connections-per-source"),
-            ),
-            LimitRejection::RateLimited => {
-                ("source_too_fast", RefusalCause::Limit("the address exceeds --max-rate-per-source"))
-            }
+            LimitRejection::NotAllowed => RejectReason::SourceNotAllowed,
+            LimitRejection::TooManyConnections => RejectReason::TooManyConnections,
+            LimitRejection::TooManyFromSource => RejectReason::TooManyFromSource,
+            LimitRejection::RateLimited => RejectReason::SourceRateLimited,
         }
     }
 }

@@ -6,7 +6,7 @@
 use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::listen::conn_limit::ConnectionLimiter;
-use crate::telemetry::limits::RefusalCause;
+use crate::telemetry::reject_reason::RejectReason;
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -54,7 +54,7 @@ pub(crate) async fn read_client_address(
     from: SocketAddr,
 ) -> Option<(TcpStream, SocketAddr)> {
     let Ok(_announcing) = limiter.pending_proxy_headers.try_acquire() else {
-        context.metrics.rejected("too_many_connections");
+        context.metrics.rejected(RejectReason::TooManyConnections);
         reset_on_drop(&stream);
         return None;
     };
@@ -65,9 +65,7 @@ pub(crate) async fn read_client_address(
         Ok(None) => None,
         Err(error) => {
             tracing::debug!(%from, %error, "rejected a connection from a load balancer");
-            let why =
-                "the address is in its --proxy-protocol-from, but sends no valid PROXY protocol v2 header";
-            context.metrics.refused(("no_proxy_header", RefusalCause::Client(why)), from.ip());
+            context.metrics.refused(RejectReason::NoProxyHeader, from.ip());
             reset_on_drop(&stream);
             None
         }

@@ -15,6 +15,7 @@ use crate::listen::{accept, accept_if_local};
 use crate::outbound;
 use crate::outbound::lookup::{LookupError, look_up_with_imports};
 use crate::outbound::passthrough::{self, UnroutedReason};
+use crate::telemetry::reject_reason::RejectReason;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
@@ -77,8 +78,8 @@ pub(crate) async fn handle_captured(
         CaptureTarget::Unrouted(to, reason) => {
             return passthrough::forward_or_reject(context, stream, from, to, reason).await;
         }
-        CaptureTarget::OwnListener => "made_to_the_capture_listener",
-        CaptureTarget::Lookup(_) => "unresolved_destination",
+        CaptureTarget::OwnListener => RejectReason::NotRedirected,
+        CaptureTarget::Lookup(_) => RejectReason::UnresolvedDestination,
     };
     context.metrics.rejected(reason);
     crate::io::linger::reset_on_drop(&stream);

@@ -20,6 +20,7 @@ use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::workload_index::SourceWorkload;
 use crate::context::ProxyContext;
 use crate::identity::DelegatedCertCache;
+use crate::telemetry::reject_reason::RejectReason;
 use crate::telemetry::requests::ServiceRequests;
 use crate::telemetry::session_metrics::GaugeGuard;
 use dispatch::OutboundDispatch;
@@ -87,7 +88,7 @@ pub(crate) async fn serve(
     stream.reset_on_drop();
     let requests = &context.metrics.requests;
     if usize::try_from(requests.connections.get()).unwrap_or(0) >= context.max_outbound {
-        context.metrics.rejected("too_many_connections");
+        context.metrics.rejected(RejectReason::TooManyConnections);
         let error = ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE);
         if let Ok(_permit) = REFUSALS.try_acquire()
             && Box::pin(refuse(stream, error)).await

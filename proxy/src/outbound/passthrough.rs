@@ -7,6 +7,7 @@ use crate::context::ProxyContext;
 use crate::io::linger::reset_on_drop;
 use crate::listen::original_dst::forward_plain;
 use crate::telemetry::metrics::TrafficDirection;
+use crate::telemetry::reject_reason::RejectReason;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpStream;
@@ -43,11 +44,11 @@ pub(super) async fn forward_or_reject(
         context.metrics.unresolved_calls.record(to, error, is_refused);
     }
     if is_refused {
-        context.metrics.rejected("unresolved_destination");
+        context.metrics.rejected(RejectReason::UnresolvedDestination);
         return reset_on_drop(&stream);
     }
     if context.is_full(TrafficDirection::Passthrough) {
-        context.metrics.rejected("too_many_connections");
+        context.metrics.rejected(RejectReason::TooManyConnections);
         return reset_on_drop(&stream);
     }
     let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);

@@ -1,5 +1,6 @@
 //! Why this proxy last refused connections, for `sealane status`.
 
+use super::reject_reason::RejectReason;
 use sealane_core::diagnostics::summary::truncate_text;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
@@ -12,15 +13,6 @@ pub(crate) fn record_accept_error(error: String) {
     *ACCEPT_ERROR.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
 }
 
-/// Why a connection was refused before it named a service, as the end of a sentence.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum RefusalCause {
-    /// The proxy has reached a limit.
-    Limit(&'static str),
-    /// The client is not what the proxy's options expect.
-    Client(&'static str),
-}
-
 type RefusalSlot = Mutex<Option<(&'static str, IpAddr)>>;
 
 /// The last refusals since the last report.
@@ -31,10 +23,29 @@ pub(crate) struct LastRefusal {
 }
 
 impl LastRefusal {
-    pub(super) fn record(&self, cause: RefusalCause, from: IpAddr) {
-        let (slot, why) = match cause {
-            RefusalCause::Limit(why) => (&self.limit, why),
-            RefusalCause::Client(why) => (&self.client, why),
+    /// Keeps a refusal that an option of the proxy explains. Only a reached limit is a sign of overload.
+    pub(super) fn record(&self, reason: RejectReason, from: IpAddr) {
+        let (slot, why) = match reason {
+            RejectReason::TooManyConnections => (&self.limit, "it has reached --max-connections"),
+            RejectReason::TooManyFromSource => {
+                (&self.limit, "the address has reached --max-connections-per-source")
+            }
+            RejectReason::SourceRateLimited => (&self.limit, "the address exceeds --max-rate-per-source"),
+            RejectReason::SourceNotAllowed => (&self.client, "the address is not in its --allow-from"),
+            RejectReason::NoProxyHeader => (
+                &self.client,
+                "the address is in its --proxy-protocol-from, but sends no valid PROXY protocol v2 header",
+            ),
+            RejectReason::NotClientHello => (
+                &self.client,
+                "they do not begin with TLS (a PROXY protocol header needs --proxy-protocol-from)",
+            ),
+            RejectReason::UnsupportedProtocol => (
+                &self.client,
+                "they offer no Sealane protocol, and their server name is not \
+                 pPORT.NAME.NAMESPACE.svc.clusterset.local of an export with sealane.dev/foreign-callers",
+            ),
+            _ => return,
         };
         *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some((why, from));
     }

@@ -2,7 +2,8 @@
 
 use crate::authz::audit::AuthzAudit;
 use crate::telemetry::capture_check::CaptureTest;
-use crate::telemetry::limits::{LastRefusal, RefusalCause};
+use crate::telemetry::limits::LastRefusal;
+use crate::telemetry::reject_reason::RejectReason;
 use crate::telemetry::requests::RequestMetrics;
 use crate::telemetry::session_metrics::SessionMetrics;
 use crate::telemetry::sinks::RequestSinks;
@@ -329,14 +330,14 @@ impl ProxyMetrics {
     }
 
     /// Counts a connection that was rejected before it named a service.
-    pub(crate) fn rejected(&self, reason: &'static str) {
-        self.rejected.get_or_create(&RejectionLabels { reason }).inc();
+    pub(crate) fn rejected(&self, reason: RejectReason) {
+        self.rejected.get_or_create(&RejectionLabels { reason: reason.label() }).inc();
     }
 
     /// Counts a connection as [`ProxyMetrics::rejected`] does, and keeps the cause for `sealane status`.
-    pub(crate) fn refused(&self, (reason, why): (&'static str, RefusalCause), from: IpAddr) {
+    pub(crate) fn refused(&self, reason: RejectReason, from: IpAddr) {
         self.rejected(reason);
-        self.last_refusal.record(why, from);
+        self.last_refusal.record(reason, from);
     }
 
     /// Records the result of a probe.

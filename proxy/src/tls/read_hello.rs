@@ -32,18 +32,6 @@ pub(crate) enum HelloReadError {
     Io(#[from] io::Error),
 }
 
-impl HelloReadError {
-    /// The metric label that says why no ClientHello could be read.
-    pub(crate) fn reason(&self) -> &'static str {
-        match self {
-            HelloReadError::Invalid(_) => "not_a_client_hello",
-            HelloReadError::Timeout => "client_hello_timeout",
-            HelloReadError::Closed => "closed_early",
-            HelloReadError::Io(_) => "broken",
-        }
-    }
-}
-
 /// A parsed ClientHello with its bytes, including any that arrived in the same read.
 #[derive(Debug)]
 pub(crate) struct ReceivedHello {

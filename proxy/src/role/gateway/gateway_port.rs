@@ -20,6 +20,7 @@ use crate::outbound::http::{self, DelegatedClient};
 use crate::outbound::inspection::Inspection;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
+use crate::telemetry::reject_reason::RejectReason;
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::clock;
 use std::collections::BTreeMap;
@@ -64,7 +65,7 @@ impl GatewayPortServer {
 
     fn reject(&self, client: &TcpStream, from: IpAddr, gateway_port: &GatewayPortTarget, why: UnknownSource) {
         reset_on_drop(client);
-        self.context.metrics.rejected("unknown_origin");
+        self.context.metrics.rejected(RejectReason::UnknownOrigin);
         self.report_rejection(gateway_port, from.to_string(), why.to_string());
         let failure = ConnectFailure::new(CallFailureReason::NotAllowed, why.to_string());
         self.context.connections.failed(TrafficDirection::Outbound, &gateway_port.service, failure);
@@ -137,7 +138,7 @@ pub(crate) async fn handle_connection(
         .get(&gateway_port.service)
         .filter(|_| snapshot.gateway_ports.get(&listen) == Some(&gateway_port));
     let Some(outbound) = outbound.cloned() else {
-        context.metrics.rejected("closed_door");
+        context.metrics.rejected(RejectReason::PortReassigned);
         return reset_on_drop(&client);
     };
     drop(snapshot);

@@ -1,4 +1,5 @@
 use super::*;
+use crate::telemetry::reject_reason::RejectReason;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Sends raw bytes as an unauthenticated peer, and returns the alert that came back.
@@ -298,7 +299,10 @@ async fn client_hello_times_out_after_five_seconds() {
     let (mut stream, _) = listener.accept().await.unwrap();
     let began = tokio::time::Instant::now();
     let refused = crate::tls::read_hello::hello(&mut stream).await.unwrap_err();
-    assert_eq!((refused.reason(), began.elapsed().as_secs()), ("client_hello_timeout", 5));
+    assert_eq!(
+        (RejectReason::from(&refused).label(), began.elapsed().as_secs()),
+        ("client_hello_timeout", 5)
+    );
 }
 
 #[tokio::test]

@@ -1,0 +1,78 @@
+//! Why a connection was rejected before it named a service.
+
+use crate::tls::read_hello::HelloReadError;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RejectReason {
+    /// The address is not in `--allow-from`.
+    SourceNotAllowed,
+    TooManyConnections,
+    TooManyFromSource,
+    SourceRateLimited,
+    /// A load balancer sent no valid PROXY protocol header.
+    NoProxyHeader,
+    NotClientHello,
+    ClientHelloTimeout,
+    /// The client closed before the end of its ClientHello.
+    ClosedEarly,
+    /// The connection broke before the end of the ClientHello.
+    Broken,
+    /// The client offers no TLS 1.3, or no Sealane protocol.
+    UnsupportedProtocol,
+    /// The connection limiter ended an unfinished handshake.
+    Evicted,
+    /// A connection for a stream migration continued no stream.
+    MigrationFailed,
+    /// A session cancelled too many streams.
+    RapidReset,
+    /// The port accepts only HTTP.
+    NotHttp,
+    /// Another host dialled an outbound listener.
+    RemoteClient,
+    /// The client dialled a capture listener itself.
+    NotRedirected,
+    /// The lookup of the destination failed.
+    UnresolvedDestination,
+    /// A gateway does not know the workload at the source address.
+    UnknownOrigin,
+    /// A gateway port no longer leads to the same import.
+    PortReassigned,
+}
+
+impl RejectReason {
+    /// The value of the metric's label `reason`.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            RejectReason::SourceNotAllowed => "source_not_allowed",
+            RejectReason::TooManyConnections => "too_many_connections",
+            RejectReason::TooManyFromSource => "too_many_of_source",
+            RejectReason::SourceRateLimited => "source_too_fast",
+            RejectReason::NoProxyHeader => "no_proxy_header",
+            RejectReason::NotClientHello => "not_a_client_hello",
+            RejectReason::ClientHelloTimeout => "client_hello_timeout",
+            RejectReason::ClosedEarly => "closed_early",
+            RejectReason::Broken => "broken",
+            RejectReason::UnsupportedProtocol => "not_our_protocol",
+            RejectReason::Evicted => "evicted",
+            RejectReason::MigrationFailed => "not_continued",
+            RejectReason::RapidReset => "session_abused",
+            RejectReason::NotHttp => "not_http",
+            RejectReason::RemoteClient => "from_another_host",
+            RejectReason::NotRedirected => "made_to_the_capture_listener",
+            RejectReason::UnresolvedDestination => "unresolved_destination",
+            RejectReason::UnknownOrigin => "unknown_origin",
+            RejectReason::PortReassigned => "closed_door",
+        }
+    }
+}
+
+impl From<&HelloReadError> for RejectReason {
+    fn from(error: &HelloReadError) -> Self {
+        match error {
+            HelloReadError::Invalid(_) => RejectReason::NotClientHello,
+            HelloReadError::Timeout => RejectReason::ClientHelloTimeout,
+            HelloReadError::Closed => RejectReason::ClosedEarly,
+            HelloReadError::Io(_) => RejectReason::Broken,
+        }
+    }
+}
