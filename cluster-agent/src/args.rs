@@ -9,7 +9,7 @@ use sealane_agent_identity::ca::ExternalCaDir;
 use sealane_agent_identity::enroll::ProjectedTokenConfig;
 use sealane_agent_inject::InjectArgs;
 use sealane_agent_k8s::Kubernetes;
-use sealane_agent_model::catalog::{annotation_error, label_error};
+use sealane_agent_model::catalog::{MetadataError, annotation_error, label_error};
 use sealane_agent_model::index::NamespaceSelector;
 use sealane_agent_model::ip_allocator::AddressRange;
 use sealane_agent_sink::kubernetes::objects::derived::ExtraServiceMetadata;
@@ -455,7 +455,7 @@ fn parse_annotation(text: &str) -> Result<(String, String), String> {
 /// Parses KEY=VALUE. The validator `flaw` returns the reason if the pair is invalid.
 fn parse_key_value(
     text: &str,
-    flaw: fn(&str, &str) -> Option<&'static str>,
+    flaw: fn(&str, &str) -> Option<MetadataError>,
 ) -> Result<(String, String), String> {
     let (key, value) =
         text.split_once('=').ok_or_else(|| format!("{text:?} has no value: write KEY=VALUE"))?;

@@ -190,9 +190,11 @@ impl BundleFetcher {
     ) {
         // A refused bundle is a problem at once. An unreachable endpoint may come back.
         let warn_at = if result.is_ok() { now } else { record.warning_time(&self.endpoint, now) };
-        match result
-            .and_then(|bundle| record.update(&self.endpoint, &bundle, inputs.has_own_key(&bundle.roots), now))
-        {
+        let updated = result.and_then(|bundle| {
+            let has_own_key = inputs.has_own_key(&bundle.roots);
+            record.update(&self.endpoint, &bundle, has_own_key, now).map_err(|error| error.to_string())
+        });
+        match updated {
             Ok(()) => {
                 self.backoff.reset();
                 (self.due, self.failure) = (Instant::now() + record.refresh_interval(&self.endpoint), None);

@@ -23,7 +23,7 @@ pub(super) fn wait_patch(
     if let Some(reason) =
         PodNodeState::of(&metadata, &spec.unwrap_or_default(), &Default::default()).unsupported
     {
-        return Err(reason.to_owned());
+        return Err(reason.to_string());
     }
     if workload_api_volume(pod)?.is_some() {
         return Err(format!("{WORKLOAD_API_VOLUME} needs a sidecar"));

@@ -8,7 +8,7 @@ mod labels;
 
 pub use endpoints::{ExportBackend, endpoint_id, locality_of};
 pub use labels::is_exportable;
-pub use labels::{annotation_error, label_error};
+pub use labels::{MetadataError, annotation_error, label_error};
 
 use crate::gateway_state::{GatewayLiveness, GatewayState};
 use crate::index::RoutingObjects;

@@ -2,12 +2,14 @@
 //!
 //! Invariant: a foreign mesh never has a trust domain, a name or a root key of the federation.
 
+mod rejection;
 mod services;
 pub mod trust;
 
 use crate::catalog::{ExportShard, LocalCatalog, LocalCluster};
 use crate::index::foreign::{ForeignMeshSpec, IndexedForeign};
 use crate::view::CachedView;
+use rejection::MeshRejection;
 use sealane_core::diagnostics::foreign::{ForeignHealth, ForeignKind, ForeignReport};
 use sealane_core::diagnostics::summary::truncate_text;
 use sealane_core::model::endpoint::GatewayHost;
@@ -18,7 +20,7 @@ use sealane_core::view::Import;
 use sealane_trust::bundle::{Bundle, key_hash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use trust::MeshTrust;
+use trust::{BundleRejection, MeshTrust};
 
 /// The limit on a cluster's ForeignMeshes. Every proxy holds the roots of each.
 pub const MAX_FOREIGN_MESHES: usize = 64;
@@ -28,11 +30,20 @@ pub const MAX_FOREIGN_MESHES: usize = 64;
 pub struct ForeignConfig {
     /// The accepted meshes, with their trusted roots.
     pub meshes: BTreeMap<ClusterName, (TrustDomain, ForeignRoots)>,
-    /// The accepted ForeignServices, each in the form of an import from its mesh.
-    pub services: BTreeMap<ServiceKey, (Arc<Import>, ForeignUpstream)>,
+    /// The accepted ForeignServices.
+    pub services: BTreeMap<ServiceKey, ForeignImport>,
     /// The names whose imports are hidden, so that no export can take over the calls to a ForeignService. One that is not
     /// accepted counts too, unless a Service has its name.
     pub hidden_imports: BTreeSet<ServiceKey>,
+}
+
+/// An accepted ForeignService.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForeignImport {
+    /// The service, in the form of an import from its mesh.
+    pub import: Arc<Import>,
+    /// How proxies address it.
+    pub upstream: ForeignUpstream,
 }
 
 /// The cluster and its federation, against which foreign objects are checked.
@@ -98,7 +109,7 @@ impl<'a> ForeignInputs<'a> {
                         key,
                         name,
                         ForeignHealth::NotAccepted,
-                        &reason,
+                        &reason.to_string(),
                     ));
                 }
             }
@@ -111,47 +122,43 @@ impl<'a> ForeignInputs<'a> {
         key: &ServiceKey,
         mesh: &'a IndexedForeign<ForeignMeshSpec>,
         accepted: &BTreeMap<ClusterName, &ForeignMeshSpec>,
-    ) -> Result<(ClusterName, &'a ForeignMeshSpec), String> {
+    ) -> Result<(ClusterName, &'a ForeignMeshSpec), MeshRejection> {
         if key.namespace != *self.system_namespace() {
-            return Err(format!("a ForeignMesh counts only in the namespace {}", self.system_namespace()));
+            return Err(MeshRejection::OutsideSystemNamespace(self.system_namespace().clone()));
         }
-        let name =
-            ClusterName::parse(key.name.as_str()).map_err(|error| format!("metadata.name: {error}"))?;
-        let spec = mesh.spec.as_ref().map_err(ToString::to_string)?;
+        let name = ClusterName::parse(key.name.as_str()).map_err(MeshRejection::InvalidName)?;
+        let spec = mesh.spec.as_ref().map_err(Clone::clone)?;
         let (domain, federation) = (&spec.trust_domain, self.federation.trust_domain());
         if domain == federation || domain.as_str().ends_with(&format!(".{federation}")) {
-            return Err(format!("the trust domain {domain} is the federation's own, or below it"));
+            return Err(MeshRejection::DomainOfFederation(domain.clone()));
         }
         let peers = self.cached_view.peers().map(|peer| (&peer.name, &peer.trust_domain));
         for (member, member_domain) in peers.chain([(&self.own.cluster, &self.own.trust_domain)]) {
             if member_domain == domain {
-                return Err(format!("the trust domain {domain} belongs to the member {member}"));
+                return Err(MeshRejection::DomainOfMember { domain: domain.clone(), member: member.clone() });
             }
             if *member == name {
-                return Err(format!("a member is named {name}: give the ForeignMesh another name"));
+                return Err(MeshRejection::NameOfMember(name));
             }
         }
         if let Some((other, _)) = accepted.iter().find(|(_, other)| other.trust_domain == *domain) {
-            return Err(format!("the trust domain {domain} belongs to the ForeignMesh {other}"));
+            return Err(MeshRejection::DomainOfOlderMesh { domain: domain.clone(), other: other.clone() });
         }
         let is_rival = |(other, rival): &(&ServiceKey, &IndexedForeign<ForeignMeshSpec>)| {
             (other.namespace == key.namespace && *other != key && rival.created == mesh.created)
                 && rival.spec.as_ref().is_ok_and(|rival| rival.trust_domain == *domain)
         };
         if let Some((other, _)) = self.catalog.foreign.meshes.iter().find(is_rival) {
-            return Err(format!(
-                "the ForeignMesh {} has the trust domain {domain} too: delete one of them",
-                other.name
-            ));
+            return Err(MeshRejection::DuplicateDomain { domain: domain.clone(), other: other.name.clone() });
         }
         if self.has_own_key(spec.first_roots()) {
-            return Err(format!("spec.bundle.roots: {}", trust::OWN_KEY_MESSAGE));
+            return Err(MeshRejection::Roots(BundleRejection::OwnRootKey));
         }
         if let Some(gateway) = spec.gateways.iter().find(|gateway| self.is_node_local(&gateway.host)) {
-            return Err(format!("spec.gateways: {gateway} is an address of each caller's own node"));
+            return Err(MeshRejection::NodeLocalGateway(gateway.clone()));
         }
         if accepted.len() >= MAX_FOREIGN_MESHES {
-            return Err(format!("a cluster can have {MAX_FOREIGN_MESHES} ForeignMeshes"));
+            return Err(MeshRejection::TooManyMeshes);
         }
         Ok((name, spec))
     }
@@ -187,7 +194,7 @@ impl<'a> ForeignInputs<'a> {
                     config.services.insert(key.clone(), accepted);
                     state
                 }
-                Err(reason) => (ForeignHealth::NotAccepted, reason),
+                Err(reason) => (ForeignHealth::NotAccepted, reason.to_string()),
             };
             reports.push(report(ForeignKind::Service, key, mesh, health, &message));
         }

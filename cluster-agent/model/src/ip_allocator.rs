@@ -4,7 +4,7 @@
 //! before it is published. A deleted import keeps its address until the range is exhausted, so an import that returns gets
 //! the same address.
 
-use sealane_core::name::ServiceKey;
+use sealane_core::name::{NameError, ServiceKey};
 use sealane_proto::service_errors::IMPORT_NOT_READY_PREFIX;
 use sealane_runtime::error_text::describe_io_error;
 use sealane_runtime::file::{self, FileAccess, FileError};
@@ -60,11 +60,25 @@ impl AddressRange {
     }
 }
 
-impl FromStr for AddressRange {
-    type Err = String;
+/// Why a text is not an [`AddressRange`]. Each variant holds the text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AddressRangeError {
+    /// It is not in CIDR notation.
+    #[error("{0:?} is not a range such as 240.0.0.0/16")]
+    Malformed(String),
+    /// The range has no usable address.
+    #[error("{0:?} is too small: it must leave at least two bits, such as /30")]
+    TooSmall(String),
+    /// The address is not the first of its range.
+    #[error("{0:?} has bits set beyond its prefix")]
+    HostBitsSet(String),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let refusal = || format!("{text:?} is not a range such as 240.0.0.0/16");
+impl FromStr for AddressRange {
+    type Err = AddressRangeError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let refusal = || AddressRangeError::Malformed(text.to_owned());
         let (base, prefix) = text.split_once('/').ok_or_else(refusal)?;
         let base: IpAddr = base.parse().map_err(|_| refusal())?;
         let prefix: u8 = prefix.parse().map_err(|_| refusal())?;
@@ -73,7 +87,7 @@ impl FromStr for AddressRange {
             return Err(refusal());
         }
         if prefix > range.bits() - 2 {
-            return Err(format!("{text:?} is too small: it must leave at least two bits, such as /30"));
+            return Err(AddressRangeError::TooSmall(text.to_owned()));
         }
         let host = u32::from(range.bits() - prefix);
         let aligned = match base {
@@ -82,7 +96,7 @@ impl FromStr for AddressRange {
             }
             IpAddr::V6(v6) => v6.to_bits().trailing_zeros() >= host,
         };
-        if aligned { Ok(range) } else { Err(format!("{text:?} has bits set beyond its prefix")) }
+        if aligned { Ok(range) } else { Err(AddressRangeError::HostBitsSet(text.to_owned())) }
     }
 }
 
@@ -104,8 +118,31 @@ pub enum AddressError {
         /// The path of the damaged address file.
         path: PathBuf,
         /// The parse error.
-        reason: String,
+        reason: AddressFileDamage,
     },
+}
+
+/// What is wrong with the content of the address file.
+#[derive(Debug, thiserror::Error)]
+pub enum AddressFileDamage {
+    /// It is not the expected JSON.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// The name of a service is invalid.
+    #[error(transparent)]
+    Service(#[from] NameError),
+}
+
+/// Why the address file could not be saved.
+#[derive(Debug, thiserror::Error)]
+enum AddressSaveError {
+    #[error(transparent)]
+    Encode(#[from] serde_json::Error),
+    /// Omits the temporary file's name, which differs on each attempt.
+    #[error("{}", describe_io_error(.0))]
+    Io(std::io::Error),
+    #[error(transparent)]
+    File(FileError),
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -144,11 +181,10 @@ impl AddressAllocator {
             save_error: None,
         };
         let Some(bytes) = file::read_if_exists(path, MAX_FILE_BYTES)? else { return Ok(addresses) };
-        let damaged = |reason: String| AddressError::Damaged { path: path.to_owned(), reason };
-        let records: Vec<AddressRecord> =
-            serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
+        let damaged = |reason: AddressFileDamage| AddressError::Damaged { path: path.to_owned(), reason };
+        let records: Vec<AddressRecord> = serde_json::from_slice(&bytes).map_err(|e| damaged(e.into()))?;
         for AddressRecord { service, address } in records {
-            let service = ServiceKey::parse(&service).map_err(|e| damaged(e.to_string()))?;
+            let service = ServiceKey::parse(&service).map_err(|e| damaged(e.into()))?;
             if range.contains(address) {
                 addresses.by_address.insert(address, service.clone());
                 addresses.by_service.insert(service, address);
@@ -198,6 +234,7 @@ impl AddressAllocator {
         if !assigned.is_empty()
             && let Err(error) = next.write()
         {
+            let error = format!("cannot write {}: {error}", self.path.display());
             if self.save_error.as_ref() != Some(&error) {
                 tracing::error!(
                     error,
@@ -263,18 +300,16 @@ impl AddressAllocator {
         self.by_address.iter().find(|(_, owner)| !self.live.contains(*owner)).map(|(address, _)| *address)
     }
 
-    fn write(&self) -> Result<(), String> {
+    fn write(&self) -> Result<(), AddressSaveError> {
         let records = |(service, address): (&ServiceKey, &IpAddr)| AddressRecord {
             service: service.to_string(),
             address: *address,
         };
         let records: Vec<AddressRecord> = self.by_service.iter().map(records).collect();
-        let failed = |why: String| format!("cannot write {}: {why}", self.path.display());
-        let text = serde_json::to_vec_pretty(&records).map_err(|error| failed(error.to_string()))?;
-        file::write(&self.path, &text, FileAccess::Public).map_err(|error| match &error {
-            // Leave the temporary file's name out of the error message, because it differs on each attempt.
-            FileError::Io { source, .. } => failed(describe_io_error(source)),
-            _ => failed(error.to_string()),
+        let text = serde_json::to_vec_pretty(&records)?;
+        file::write(&self.path, &text, FileAccess::Public).map_err(|error| match error {
+            FileError::Io { source, .. } => AddressSaveError::Io(source),
+            other => AddressSaveError::File(other),
         })
     }
 }
@@ -366,7 +401,7 @@ mod tests {
 
     #[test]
     fn malformed_range_is_rejected() {
-        let refused = |text: &str| text.parse::<AddressRange>().unwrap_err();
+        let refused = |text: &str| text.parse::<AddressRange>().unwrap_err().to_string();
         for none in ["10.0.0.0", "10.0.0.0/33", "10.0.0.0/x", "fd00::/129"] {
             assert!(refused(none).contains("is not a range"), "{none}");
         }

@@ -46,13 +46,17 @@ impl ProbeReporterId {
     pub const AGENT: ProbeReporterId = ProbeReporterId(0);
 }
 
+/// Why a probe failed, in the words of its reporter. Gateways send it as text, so it is only displayed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProbeFailure(pub String);
+
 /// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LaneProbeResult {
     /// The cluster that was probed.
     pub cluster: ClusterName,
     /// The round-trip time in microseconds, or the probe's error.
-    pub result: Result<u32, String>,
+    pub result: Result<u32, ProbeFailure>,
 }
 
 /// The health check state of one lane (the path from this cluster to a peer cluster).
@@ -137,7 +141,7 @@ impl LaneTracker {
                 lane.round.good = true;
                 lane.rtt_us = Some(lane.rtt_us.map_or(rtt, |old| smooth(old, rtt)));
             }
-            Err(error) => lane.error = Some(error),
+            Err(ProbeFailure(error)) => lane.error = Some(error),
         }
         if reporter == ProbeReporterId::AGENT || self.reporters.is_subset(&lane.round.reporters) {
             out.extend(lane.close(&probe.cluster, now));
@@ -250,7 +254,7 @@ mod tests {
                 'P' => (2, true),
                 _ => (2, false),
             };
-            let result = if good { Ok(100) } else { Err("no".to_owned()) };
+            let result = if good { Ok(100) } else { Err(ProbeFailure("no".to_owned())) };
             let all = lanes.report(
                 ProbeReporterId(reporter),
                 LaneProbeResult { cluster: west(), result },
@@ -287,7 +291,7 @@ mod tests {
     fn agent_report_does_not_wait_for_gateways() {
         let mut lanes = LaneTracker::default();
         lanes.join(ProbeReporterId(1));
-        let is_stale = || LaneProbeResult { cluster: west(), result: Err("silent".to_owned()) };
+        let is_stale = || LaneProbeResult { cluster: west(), result: Err(ProbeFailure("silent".to_owned())) };
         let mut say = || lanes.report(ProbeReporterId::AGENT, is_stale(), moment(0));
         let down = LaneTransition { cluster: west(), verdict: Some(LaneVerdict::Down), rtt_us: None };
         assert_eq!([say(), say(), say()], [vec![], vec![], vec![down]]);
@@ -298,7 +302,7 @@ mod tests {
         let mut lanes = LaneTracker::default();
         lanes.join(ProbeReporterId(1));
         lanes.join(ProbeReporterId(2));
-        let failed = || LaneProbeResult { cluster: west(), result: Err("refused".to_owned()) };
+        let failed = || LaneProbeResult { cluster: west(), result: Err(ProbeFailure("refused".to_owned())) };
         assert_eq!(lanes.report(ProbeReporterId(1), failed(), moment(0)), []);
         assert_eq!(lanes.tick(moment(999)), []);
         assert_eq!(lanes.tick(moment(1_000)), []);

@@ -20,7 +20,7 @@ pub use source_workloads::{OriginsSyncState, WorkloadOrigins};
 pub use status::{OutdatedProxies, ProxyStatus};
 
 use crate::catalog::{ExportBackend, ExportShard, LocalCatalog, LocalCluster};
-use crate::foreign::ForeignConfig;
+use crate::foreign::{ForeignConfig, ForeignImport};
 use crate::gateway_ports::GatewayPortMap;
 use crate::index::service::AFFINITY_TIMEOUT_RANGE_S;
 use crate::label_syntax::is_protocol;
@@ -295,7 +295,7 @@ impl SharedProxyConfig {
         };
         let mut differs = self.revision != cached_view.revision || !Arc::ptr_eq(&self.catalog, catalog);
         for service in &changed.outbound {
-            if let Some((import, upstream)) = foreign.services.get(service) {
+            if let Some(ForeignImport { import, upstream }) = foreign.services.get(service) {
                 let made = OutboundService::of(import.clone(), assigned(service), TrafficPolicy::Spread);
                 let made = OutboundService { foreign: Some(upstream.clone()), ..made };
                 differs |= shared_map::set(&mut next.outbound, service, Some(made));

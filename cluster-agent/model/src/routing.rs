@@ -8,11 +8,12 @@ mod facts;
 mod federated;
 mod inspect;
 mod parent;
+mod reason;
 mod status;
 mod wire;
 
 pub use coverage::ENFORCED_CONDITION;
-pub use federated::FEDERATED_CONDITION;
+pub use federated::{FEDERATED_CONDITION, ObjectsTooLarge};
 pub use inspect::ReceivedStatus;
 pub use parent::ReceivedEffect;
 pub use status::{RouteStatuses, RouteSupport};

@@ -160,9 +160,15 @@ pub enum ViewError {
         /// The revision of the agent's cached view.
         held: Revision,
     },
-    /// A message violated the view stream protocol.
-    #[error("unexpected message: {0}")]
-    Protocol(&'static str),
+    /// The server refused to send the whole view.
+    #[error("unexpected message: a resync was refused")]
+    ResyncRefused,
+    /// The view exceeds the limit on items.
+    #[error("unexpected message: the view has too many items")]
+    TooManyItems,
+    /// The server has not identified itself yet.
+    #[error("unexpected message: the server sent data before its hello")]
+    DataBeforeHello,
     /// A message failed validation.
     #[error(transparent)]
     Invalid(#[from] InvalidMessage),
@@ -270,7 +276,7 @@ impl ViewReceiver {
         match kind {
             Kind::Subscribed(subscribed) => self.on_subscribed(subscribed),
             Kind::ResumeRefused(refused) if !self.resync => Ok(ViewReceiverStep::Resubscribe(refused.reason)),
-            Kind::ResumeRefused(_) => Err(ViewError::Protocol("a resync was refused")),
+            Kind::ResumeRefused(_) => Err(ViewError::ResyncRefused),
             Kind::Delta(delta) => self.on_delta(delta),
             Kind::Checkpoint(checkpoint) => {
                 self.checkpoint = Some(Arc::new(checkpoint));
@@ -346,7 +352,7 @@ impl ViewReceiver {
             self.upserts.insert(field::inner(key, &format!("deletes[{at}]"))?, None);
         }
         if self.upserts.len() > MAX_ITEMS {
-            return Err(ViewError::Protocol("the view has too many items"));
+            return Err(ViewError::TooManyItems);
         }
         if delta.more || self.resync {
             return Ok(ViewReceiverStep::Wait);
@@ -356,7 +362,7 @@ impl ViewReceiver {
 
     fn check_revision(&self, found: Revision) -> Result<(), ViewError> {
         if self.scope.is_none() {
-            return Err(ViewError::Protocol("the server sent data before its hello"));
+            return Err(ViewError::DataBeforeHello);
         }
         let held = self.cached_view.revision;
         if found < held { Err(ViewError::Backwards { found, held }) } else { Ok(()) }

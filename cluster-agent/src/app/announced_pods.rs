@@ -16,7 +16,7 @@ pub(super) fn restore(index: &mut ClusterIndex, path: &Path) {
     match announced::load(path) {
         Ok(pods) => index.restore_announced_pods(pods),
         Err(error) => tracing::error!(
-            error, path = %path.display(),
+            error = error.to_string(), path = %path.display(),
             "cannot read the list of meshed pods: a pod counts as meshed only after its sidecar reconnects"
         ),
     }
@@ -41,7 +41,10 @@ pub(super) async fn persist(
         let pods = index.read().unwrap_or_else(PoisonError::into_inner).announced_pods().clone();
         let path = path.clone();
         let written = tokio::task::spawn_blocking(move || announced::store(&path, pods)).await;
-        let error = written.unwrap_or_else(|panic| Err(panic.to_string())).err();
+        let error = match written {
+            Ok(stored) => stored.err().map(|error| error.to_string()),
+            Err(panic) => Some(panic.to_string()),
+        };
         if error.is_some() && error != last_error {
             tracing::warn!(error, "cannot store the list of meshed pods");
         }

@@ -20,7 +20,7 @@ pub use state::ProbeHistory;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use sealane_agent_identity::state_dir::StateDir;
-use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeReporterId};
+use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeFailure, ProbeReporterId};
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::view::{CachedView, ViewOrigin};
 use sealane_core::name::ClusterName;
@@ -110,7 +110,8 @@ impl ProbedClusters {
         let Some(verdict) = witness.and_then(|witness| witness.evaluate(round.lease, &round.answers)) else {
             return Vec::new();
         };
-        vec![LaneProbeResult { cluster: round.cluster.clone(), result: verdict.result }; verdict.rounds]
+        let result = verdict.result.map_err(ProbeFailure);
+        vec![LaneProbeResult { cluster: round.cluster.clone(), result }; verdict.rounds]
     }
 
     fn histories(&self) -> impl Iterator<Item = (&ClusterName, &ProbeHistory)> {

@@ -30,7 +30,9 @@ pub(crate) fn faults(index: &ClusterIndex) -> Vec<SidecarFault> {
             faults.push(fault(key.to_string(), SidecarFaultKind::InvalidAnnotation, &error));
         }
         match pod.worker_error().filter(|_| is_installed) {
-            Some(reason) => faults.push(fault(key.to_string(), SidecarFaultKind::WorkerMissing, reason)),
+            Some(reason) => {
+                faults.push(fault(key.to_string(), SidecarFaultKind::WorkerMissing, &reason.to_string()))
+            }
             None if is_installed && pod.mesh.node.has_wait_container => {}
             None => by_namespace.entry(&key.namespace).or_default().add(&key.name),
         }

@@ -9,7 +9,7 @@ use crate::connection_stats::{ProxyStatsCollector, ReportingProxy};
 use sealane_agent_model::catalog::{LocalCluster, locality_of};
 use sealane_agent_model::index::policy::PodMtlsMode;
 use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, MeshChanges, PolicyKey};
-use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeReporterId};
+use sealane_agent_model::lanes::{LaneEvent, LaneProbeResult, ProbeFailure, ProbeReporterId};
 use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::proxy_config::{
     OriginsSyncState, ProxyConfigRole, ProxyStatus, SentPodAccess, SharedProxyConfig, WorkloadOrigins, authz,
@@ -630,8 +630,11 @@ impl ConfigService {
             if !known(&cluster) || cluster == self.own.cluster {
                 continue;
             }
-            let result =
-                if result.ok { Ok(result.rtt_us) } else { Err(result.error.chars().take(200).collect()) };
+            let result = if result.ok {
+                Ok(result.rtt_us)
+            } else {
+                Err(ProbeFailure(result.error.chars().take(200).collect()))
+            };
             merge(&mut probes, LaneProbeResult { cluster, result });
         }
         let event = LaneEvent::Report(ProbeReporterId(proxy.id), probes);

@@ -18,6 +18,23 @@ pub(super) enum MetadataField {
     Annotations,
 }
 
+/// Why a label or an annotation may not be set on a managed object. The message follows the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum MetadataError {
+    /// A deployment tool uses the key to track its own objects.
+    #[error("is an ownership marker of a tool in this cluster")]
+    OwnershipKey,
+    /// The key is in a reserved domain.
+    #[error("is reserved")]
+    ReservedKey,
+    /// An API server would reject the key.
+    #[error("is not a valid key")]
+    InvalidKey,
+    /// An API server would reject the value.
+    #[error("has a value that is not valid for a label")]
+    InvalidLabelValue,
+}
+
 /// Drops and reports keys that are not exportable, entries that an API server would reject, and entries beyond the size
 /// limit. One such label would otherwise break the whole ServiceImport in every importer. `bytes_left` is the remaining
 /// budget.
@@ -47,7 +64,7 @@ pub(super) fn filter_exported(
             },
             // Report a dropped ownership label as a note, not as an error, because Helm charts put such labels on every
             // object.
-            Some(OWNERSHIP_KEY_MESSAGE) => diagnostics.notes.push(format!("spec.{name}: {key} {OWNERSHIP_KEY_MESSAGE}, so it is left out")),
+            Some(flaw @ MetadataError::OwnershipKey) => diagnostics.notes.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
             Some(flaw) => diagnostics.errors.push(format!("spec.{name}: {key} {flaw}, so it is left out")),
         }
     }
@@ -55,21 +72,21 @@ pub(super) fn filter_exported(
 }
 
 /// Why this label may not be set on a managed object; `None` if it may.
-pub fn label_error(key: &str, value: &str) -> Option<&'static str> {
+pub fn label_error(key: &str, value: &str) -> Option<MetadataError> {
     metadata_error(MetadataField::Labels, key, value)
 }
 
 /// Why this annotation may not be set on a managed object; `None` if it may.
-pub fn annotation_error(key: &str, value: &str) -> Option<&'static str> {
+pub fn annotation_error(key: &str, value: &str) -> Option<MetadataError> {
     metadata_error(MetadataField::Annotations, key, value)
 }
 
-fn metadata_error(field: MetadataField, key: &str, value: &str) -> Option<&'static str> {
+fn metadata_error(field: MetadataField, key: &str, value: &str) -> Option<MetadataError> {
     if is_ownership_key(key) {
-        return Some(OWNERSHIP_KEY_MESSAGE);
+        return Some(MetadataError::OwnershipKey);
     }
     if is_reserved(key) {
-        return Some("is reserved");
+        return Some(MetadataError::ReservedKey);
     }
     let well_named = match field {
         MetadataField::Labels => is_key(key),
@@ -77,16 +94,13 @@ fn metadata_error(field: MetadataField, key: &str, value: &str) -> Option<&'stat
         MetadataField::Annotations => is_key(&key.to_lowercase()),
     };
     match field {
-        _ if !well_named => Some("is not a valid key"),
+        _ if !well_named => Some(MetadataError::InvalidKey),
         MetadataField::Labels if !value.is_empty() && !is_name_segment(value) => {
-            Some("has a value that is not valid for a label")
+            Some(MetadataError::InvalidLabelValue)
         }
         MetadataField::Labels | MetadataField::Annotations => None,
     }
 }
-
-/// The message for a label or annotation key that a deployment tool uses to track its own objects.
-const OWNERSHIP_KEY_MESSAGE: &str = "is an ownership marker of a tool in this cluster";
 
 /// The domains of label and annotation keys that deployment tools use to track their own objects. Kustomize's are under
 /// `kubernetes.io`.

@@ -13,6 +13,35 @@ use std::net::IpAddr;
 
 const MAX_LISTED_ADDRESSES: usize = 10;
 
+/// The reason of an export's condition, which decides its type and status. The reasons of conflicts come from the servers.
+#[derive(Debug, Clone, Copy)]
+enum ExportReason {
+    Valid,
+    NoService,
+    InvalidServiceType,
+    NotValid,
+    Failed,
+    Exported,
+    Unconfirmed,
+    NoConflicts,
+}
+
+impl ExportReason {
+    fn draft(self, message: String) -> ConditionDraft {
+        let (kind, status, reason) = match self {
+            Self::Valid => ("Valid", "True", "Valid"),
+            Self::NoService => ("Valid", "False", "NoService"),
+            Self::InvalidServiceType => ("Valid", "False", "InvalidServiceType"),
+            Self::NotValid => ("Ready", "False", "Pending"),
+            Self::Failed => ("Ready", "False", "Failed"),
+            Self::Exported => ("Ready", "True", "Exported"),
+            Self::Unconfirmed => ("Ready", "Unknown", "Pending"),
+            Self::NoConflicts => ("Conflict", "False", "NoConflicts"),
+        };
+        ConditionDraft::new(kind, status, reason, message)
+    }
+}
+
 /// The condition message for an export that the servers rejected.
 #[must_use]
 pub fn refusal(why: &str) -> String {
@@ -65,13 +94,13 @@ pub fn validities(service: &ServiceKey) -> [ConditionDraft; 3] {
 /// recognize that a released agent wrote it.
 fn valid(service: &ServiceKey, validity: Result<(), InvalidExportReason>) -> ConditionDraft {
     match validity {
-        Ok(()) => ConditionDraft::new("Valid", "True", "Valid", format!("Service {service} can be exported")),
+        Ok(()) => ExportReason::Valid.draft(format!("Service {service} can be exported")),
         Err(InvalidExportReason::NoService) => {
-            ConditionDraft::new("Valid", "False", "NoService", format!("there is no Service {service}"))
+            ExportReason::NoService.draft(format!("there is no Service {service}"))
         }
         Err(InvalidExportReason::InvalidServiceType) => {
             let message = format!("Service {service} is of a type that can not be exported");
-            ConditionDraft::new("Valid", "False", "InvalidServiceType", message)
+            ExportReason::InvalidServiceType.draft(message)
         }
     }
 }
@@ -85,10 +114,10 @@ fn ready(
     // Append the export's notes to the message: a configuration error may be why the export is not ready.
     let noted = |message: String| with_notes(message, &shard.notes);
     if validity(shard).is_err() {
-        return ConditionDraft::new("Ready", "False", "Pending", noted("the export is not valid".to_owned()));
+        return ExportReason::NotValid.draft(noted("the export is not valid".to_owned()));
     }
     if let Some(refusal) = sources.refused.get(service) {
-        return ConditionDraft::new("Ready", "False", "Failed", noted(refusal.message.clone()));
+        return ExportReason::Failed.draft(noted(refusal.message.clone()));
     }
     match status.map(|s| &s.ready) {
         Some(Ok(())) => {
@@ -98,12 +127,12 @@ fn ready(
                 message.extend(stray_endpoints_note(sources, shard));
             }
             message.extend(non_tcp_ports_note(shard));
-            ConditionDraft::new("Ready", "True", "Exported", noted(message))
+            ExportReason::Exported.draft(noted(message))
         }
         // Report the export as pending, not failed: the servers rejected an older, invalid version of the Service, and the
         // corrected one is on its way to them.
         Some(Err(refusal)) if refusal.code == RefusalCode::Invalid => pending(),
-        Some(Err(refusal)) => ConditionDraft::new("Ready", "False", "Failed", refusal.message.clone()),
+        Some(Err(refusal)) => ExportReason::Failed.draft(refusal.message.clone()),
         None => pending(),
     }
 }
@@ -140,17 +169,12 @@ fn non_tcp_ports_note(shard: &ExportShard) -> Option<String> {
 }
 
 fn pending() -> ConditionDraft {
-    ConditionDraft::new("Ready", "Unknown", "Pending", "the federation has not confirmed it yet".to_owned())
+    ExportReason::Unconfirmed.draft("the federation has not confirmed it yet".to_owned())
 }
 
 fn conflict(conflicts: &[Conflict]) -> ConditionDraft {
     if conflicts.is_empty() {
-        return ConditionDraft::new(
-            "Conflict",
-            "False",
-            "NoConflicts",
-            "all exports of this service agree".to_owned(),
-        );
+        return ExportReason::NoConflicts.draft("all exports of this service agree".to_owned());
     }
     let mut reasons: Vec<&str> = conflicts.iter().map(|c| c.field.reason()).collect();
     reasons.dedup();

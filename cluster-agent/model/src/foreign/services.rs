@@ -1,6 +1,7 @@
 //! Checks a ForeignService, and turns it into an import whose candidates are its mesh's gateways.
 
-use super::{ForeignConfig, ForeignInputs};
+use super::rejection::ServiceRejection;
+use super::{ForeignConfig, ForeignImport, ForeignInputs};
 use crate::index::foreign::{ForeignMeshSpec, ForeignServiceSpec, IndexedForeign};
 use sealane_core::diagnostics::foreign::ForeignHealth;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost, Locality};
@@ -21,35 +22,32 @@ pub(super) fn accept(
     key: &ServiceKey,
     service: &IndexedForeign<ForeignServiceSpec>,
     meshes: &BTreeMap<ClusterName, &ForeignMeshSpec>,
-) -> Result<(Arc<Import>, ForeignUpstream), String> {
-    let spec = service.spec.as_ref().map_err(ToString::to_string)?;
-    let mesh = meshes.get(&spec.mesh).ok_or_else(|| {
-        format!(
-            "spec.mesh: the namespace {} has no accepted ForeignMesh {}",
-            inputs.system_namespace(),
-            spec.mesh
-        )
+) -> Result<ForeignImport, ServiceRejection> {
+    let spec = service.spec.as_ref().map_err(Clone::clone)?;
+    let mesh = meshes.get(&spec.mesh).ok_or_else(|| ServiceRejection::UnknownMesh {
+        namespace: inputs.system_namespace().clone(),
+        mesh: spec.mesh.clone(),
     })?;
     if inputs.catalog.taken_foreign_names.contains(key)
         || key.name.as_str().starts_with(DERIVED_SERVICE_PREFIX)
     {
-        return Err(format!("the name is taken by a Service {key}: rename one of them"));
+        return Err(ServiceRejection::NameTaken(key.clone()));
     }
     if let Some(id) = spec.identities.iter().find(|id| *id.trust_domain() != mesh.trust_domain) {
-        return Err(format!(
-            "spec.identities: {id} is outside the mesh's trust domain {}",
-            mesh.trust_domain
-        ));
+        return Err(ServiceRejection::IdentityOutsideMesh {
+            id: id.clone(),
+            domain: mesh.trust_domain.clone(),
+        });
     }
     let (host, is_direct) = (&spec.host, mesh.gateways.is_empty());
     if mesh.dialect == Dialect::Istio && matches!(host, GatewayHost::Ip(_)) {
-        return Err("spec.host: Istio routes by name, so write the service's DNS name there".to_owned());
+        return Err(ServiceRejection::IstioHostIsAddress);
     }
     let own_name = format!("{}.{}", key.name, key.namespace);
     let is_itself =
         host.to_string() == own_name || format!("{host}.").starts_with(&format!("{own_name}.svc."));
     if is_direct && (inputs.is_node_local(host) || inputs.own.on_kubernetes && is_itself) {
-        return Err(format!("spec.host: {host} leads back into this cluster: give the ForeignMesh gateways"));
+        return Err(ServiceRejection::LocalHost(host.clone()));
     }
     let direct = spec
         .ports
@@ -57,7 +55,8 @@ pub(super) fn accept(
         .filter(|_| is_direct)
         .map(|port| GatewayAddress { host: host.clone(), port: *port });
     let import = import(key, spec, mesh.gateways.iter().cloned().chain(direct));
-    Ok((Arc::new(import), ForeignUpstream { host: host.clone(), dialect: mesh.dialect, is_direct }))
+    let upstream = ForeignUpstream { host: host.clone(), dialect: mesh.dialect, is_direct };
+    Ok(ForeignImport { import: Arc::new(import), upstream })
 }
 
 fn import(
@@ -106,7 +105,7 @@ fn import(
 pub(super) fn health(
     inputs: &ForeignInputs<'_>,
     config: &ForeignConfig,
-    (import, upstream): &(Arc<Import>, ForeignUpstream),
+    ForeignImport { import, upstream }: &ForeignImport,
     error: Option<&String>,
 ) -> (ForeignHealth, String) {
     if let Some(error) = error {

@@ -251,9 +251,19 @@ fn refused_bundle_leaves_the_last_one_and_an_empty_one_ends_trust() {
     let last = record.clone();
     assert_eq!(record.endpoint_roots(&spec), std::slice::from_ref(&second));
     assert!(
-        record.update(&endpoint, &bundle(&[&first], 4), false, now).unwrap_err().contains("fell from 5 to 4")
+        record
+            .update(&endpoint, &bundle(&[&first], 4), false, now)
+            .unwrap_err()
+            .to_string()
+            .contains("fell from 5 to 4")
     );
-    assert!(record.update(&endpoint, &bundle(&[&first], 6), true, now).unwrap_err().contains("root key"));
+    assert!(
+        record
+            .update(&endpoint, &bundle(&[&first], 6), true, now)
+            .unwrap_err()
+            .to_string()
+            .contains("root key")
+    );
     assert_eq!(record, last);
     assert!(record.is_of(&spec) && !record.is_of(&followed(&second, LEDGER).0), "editing roots starts anew");
     assert!(
@@ -309,5 +319,7 @@ fn roots_of_an_endpoint_in_another_domain_vouch_for_no_workload() {
 fn stored_format_1_is_read_and_written() {
     let stored = r#"{"version":1,"meshes":{"legacy":{"specHash":"00","roots":["AQ=="],"sequence":7,"refreshHintS":60,"fetched":true,"confirmedAtMs":5}}}"#;
     assert_eq!(trust::encode(&trust::decode(stored.as_bytes()).unwrap()).unwrap(), stored.as_bytes());
-    assert!(trust::decode(stored.replace(":1,", ":2,").as_bytes()).unwrap_err().contains("version 2"));
+    assert!(
+        trust::decode(stored.replace(":1,", ":2,").as_bytes()).unwrap_err().to_string().contains("version 2")
+    );
 }

@@ -14,8 +14,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(super) const OWN_KEY_MESSAGE: &str = "the bundle holds a root key of this federation";
-
 /// The version of the stored format.
 const FORMAT_VERSION: u32 = 1;
 const DEFAULT_REFRESH_HINT_S: u64 = 300;
@@ -52,6 +50,35 @@ struct StoredRecords {
     meshes: BTreeMap<String, BundleRecord>,
 }
 
+/// Why the stored records cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum RecordsDecodeError {
+    /// They are not the expected JSON.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// A newer agent wrote them.
+    #[error("format version {0} is not known to this agent")]
+    UnknownVersion(u32),
+}
+
+/// Why a foreign mesh's bundle is not trusted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BundleRejection {
+    /// One of its roots has a key of the federation or of a member.
+    #[error("the bundle holds a root key of this federation")]
+    OwnRootKey,
+    /// It is older than a bundle that was accepted.
+    #[error(
+        "the bundle's sequence number fell from {last} to {new}: if that is intended, edit spec.bundle.roots"
+    )]
+    SequenceDecreased {
+        /// The highest sequence number so far.
+        last: u64,
+        /// The bundle's sequence number.
+        new: u64,
+    },
+}
+
 /// Why the last fetch changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchFailure {
@@ -85,11 +112,10 @@ pub fn encode(records: &BundleRecords) -> serde_json::Result<Vec<u8>> {
 ///
 /// # Errors
 /// Fails if they are damaged, or of a newer version.
-pub fn decode(bytes: &[u8]) -> Result<BundleRecords, String> {
-    let StoredRecords { version, meshes } =
-        serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+pub fn decode(bytes: &[u8]) -> Result<BundleRecords, RecordsDecodeError> {
+    let StoredRecords { version, meshes } = serde_json::from_slice(bytes)?;
     if version != FORMAT_VERSION {
-        return Err(format!("format version {version} is not known to this agent"));
+        return Err(RecordsDecodeError::UnknownVersion(version));
     }
     Ok(meshes.into_iter().filter_map(|(name, record)| Some((name.parse().ok()?, record))).collect())
 }
@@ -157,14 +183,12 @@ impl BundleRecord {
         fetched: &SpiffeBundle,
         has_own_key: bool,
         now: Millis,
-    ) -> Result<(), String> {
+    ) -> Result<(), BundleRejection> {
         if has_own_key {
-            return Err(OWN_KEY_MESSAGE.to_owned());
+            return Err(BundleRejection::OwnRootKey);
         }
         if let Some((last, new)) = self.sequence.zip(fetched.sequence).filter(|(last, new)| new < last) {
-            return Err(format!(
-                "the bundle's sequence number fell from {last} to {new}: if that is intended, edit spec.bundle.roots"
-            ));
+            return Err(BundleRejection::SequenceDecreased { last, new });
         }
         let roots: Vec<String> = fetched.roots.iter().map(|root| BASE64.encode(root)).collect();
         let is_due =

@@ -10,7 +10,7 @@ use sealane_core::model::service::{IpFamily, Port, Protocol};
 use sealane_core::name::{
     Hostname, NameError, Namespace, PodKey, PortName, ServiceKey, ServiceName, TopologyName,
 };
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The label that names the Service of an EndpointSlice.
 pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -135,7 +135,7 @@ impl SliceInfo {
         let ports = collect_valid(object.ports.unwrap_or_default(), field_errors, |at, p, _| port(at, p))?;
         let endpoints = object.endpoints.unwrap_or_default();
         let endpoints = collect_valid(endpoints, field_errors, |at, e, field_errors| {
-            endpoint(at, e, (&key.namespace, family), field_errors)
+            endpoint(at, e, &key.namespace, family, field_errors)
         })?;
         let slice = SliceInfo { service, family, ports: ports.into_iter().flatten().collect(), endpoints };
         Ok(Some((key, slice)))
@@ -164,7 +164,8 @@ fn port(at: usize, raw: discovery_v1::EndpointPort) -> Result<Option<SlicePort>,
 fn endpoint(
     at: usize,
     raw: discovery_v1::Endpoint,
-    (namespace, family): (&Namespace, IpFamily),
+    namespace: &Namespace,
+    family: IpFamily,
     field_errors: &mut FieldErrors,
 ) -> Result<SliceEndpoint, FieldError> {
     let field = |f: &str| format!("endpoints[{at}].{f}");
@@ -205,25 +206,37 @@ fn pod(namespace: &Namespace, named: ObjectReference) -> Result<Option<PodRef>, 
     Ok(Some(PodRef { key, uid: some(named.uid) }))
 }
 
-fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
+#[derive(Debug, thiserror::Error)]
+enum EndpointAddressError {
+    #[error("{0:?} is not an IP address")]
+    Malformed(String),
+    #[error("{0:?} is not an IP address: write its numbers without leading zeros")]
+    LeadingZeros(String),
+    #[error("{0} does not match the addressType")]
+    WrongFamily(IpAddr),
+    #[error("{address} is an IPv4 address: write {v4}")]
+    Ipv4Mapped { address: Ipv6Addr, v4: Ipv4Addr },
+    #[error("{0} is not a routable endpoint address")]
+    NotRoutable(IpAddr),
+}
+
+fn address(text: &str, family: IpFamily) -> Result<IpAddr, EndpointAddressError> {
     let address: IpAddr = text.parse().map_err(|_| {
         let has_leading_zero = |part: &str| part.len() > 1 && part.starts_with('0');
-        let why = if text.split('.').any(has_leading_zero) {
-            ": write its numbers without leading zeros"
-        } else {
-            ""
-        };
-        format!("{text:?} is not an IP address{why}")
+        match text.split('.').any(has_leading_zero) {
+            true => EndpointAddressError::LeadingZeros(text.to_owned()),
+            false => EndpointAddressError::Malformed(text.to_owned()),
+        }
     })?;
     if address.is_ipv4() != (family == IpFamily::V4) {
-        return Err(format!("{address} does not match the addressType"));
+        return Err(EndpointAddressError::WrongFamily(address));
     }
     // Reject IPv4-mapped IPv6 addresses: an API server would reject the whole EndpointSlice for one, whatever the slice's IP
     // family.
     if let IpAddr::V6(address) = address
         && let Some(v4) = address.to_ipv4_mapped()
     {
-        return Err(format!("{address} is an IPv4 address: write {v4}"));
+        return Err(EndpointAddressError::Ipv4Mapped { address, v4 });
     }
     // The servers reject unspecified and multicast addresses, and the whole export with them. An API server also rejects
     // link-local ones. Canonicalize first, so that IPv4-mapped forms are caught.
@@ -233,7 +246,7 @@ fn address(text: &str, family: IpFamily) -> Result<IpAddr, String> {
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
     if canonical.is_unspecified() || canonical.is_multicast() || is_link_scoped {
-        return Err(format!("{address} is not a routable endpoint address"));
+        return Err(EndpointAddressError::NotRoutable(address));
     }
     Ok(address)
 }
@@ -282,7 +295,7 @@ mod tests {
     #[test]
     fn an_ipv4_address_is_none_of_the_other_family() {
         assert!(address("fd00::1", IpFamily::V6).is_ok());
-        let message = address("::ffff:10.0.0.1", IpFamily::V6).unwrap_err();
+        let message = address("::ffff:10.0.0.1", IpFamily::V6).unwrap_err().to_string();
         assert!(message.contains("write 10.0.0.1"), "{message}");
     }
 
@@ -324,7 +337,7 @@ mod tests {
         for (conditions, expected) in conditions {
             let raw = json!({ "addresses": ["10.0.0.1"], "conditions": conditions });
             let raw = serde_json::from_value(raw).unwrap();
-            let found = endpoint(0, raw, (&shop, IpFamily::V4), &mut FieldErrors::new()).unwrap();
+            let found = endpoint(0, raw, &shop, IpFamily::V4, &mut FieldErrors::new()).unwrap();
             assert_eq!([found.ready, found.draining], expected, "{conditions}");
         }
     }

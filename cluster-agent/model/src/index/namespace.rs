@@ -82,18 +82,22 @@ impl NamespaceSelector {
     }
 }
 
-impl FromStr for NamespaceSelector {
-    type Err = String;
+/// A term of a [`NamespaceSelector`] that cannot be parsed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not KEY or KEY=VALUE (other selectors are not supported)")]
+pub struct InvalidSelectorTerm(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for NamespaceSelector {
+    type Err = InvalidSelectorTerm;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let term = |t: &str| {
             let (key, value) = match t.split_once('=') {
                 Some((key, value)) => (key.trim(), Some(value.trim().to_owned())),
                 None => (t, None),
             };
             let good = is_key(key) && value.as_deref().is_none_or(|v| v.is_empty() || is_name(v));
-            good.then(|| (key.to_owned(), value))
-                .ok_or_else(|| format!("{t:?} is not KEY or KEY=VALUE (other selectors are not supported)"))
+            good.then(|| (key.to_owned(), value)).ok_or_else(|| InvalidSelectorTerm(t.to_owned()))
         };
         text.split(',')
             .map(str::trim)
@@ -160,7 +164,7 @@ mod tests {
             "a=b/c",
             "a=-",
         ] {
-            assert!(parse(bad).unwrap_err().contains("is not KEY or KEY=VALUE"), "{bad}");
+            assert!(parse(bad).unwrap_err().to_string().contains("is not KEY or KEY=VALUE"), "{bad}");
         }
     }
 }

@@ -40,6 +40,49 @@ pub struct WorkerCondition {
     pub message: String,
 }
 
+/// Why the node proxy cannot serve a pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum NoWorkerReason {
+    /// The pod has no network namespace of its own.
+    #[error("the pod uses the network of its node (hostNetwork)")]
+    HostNetwork,
+    /// The API server has only a mirror of the pod.
+    #[error("the pod is a static pod")]
+    StaticPod,
+    /// A container declares one of [`WORKER_PORTS`].
+    #[error("a container has one of the worker's ports: 15001, 15006, 15008 or 15020")]
+    PortConflict,
+    /// The node proxy needs Linux.
+    #[error("the pod runs on Windows")]
+    Windows,
+    /// The pod's node has no supervisor.
+    #[error("the pod runs on Fargate, which has no DaemonSets")]
+    Fargate,
+    /// The pod sets `hostUsers: false`.
+    #[error("the pod has its own user namespace (hostUsers: false)")]
+    UserNamespace,
+    /// The pod runs in gVisor or Kata.
+    #[error("the pod's RuntimeClass gives it a kernel of its own")]
+    SandboxedRuntime,
+    /// A pod keeps its sidecar.
+    #[error("the pod has a sidecar that does not serve calls inside the cluster: replace the pod")]
+    HasSidecar,
+    /// The pod has no SPIFFE ID.
+    #[error("the name of the pod's ServiceAccount is too long for an identity")]
+    NoIdentity,
+}
+
+/// Why a pod has no working worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum WorkerError<'a> {
+    /// The pod cannot get one.
+    #[error("{0}")]
+    Unsupported(NoWorkerReason),
+    /// The supervisor's message in the pod's condition.
+    #[error("{0}")]
+    Reported(&'a str),
+}
+
 /// What node mode needs to know of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PodNodeState {
@@ -48,7 +91,7 @@ pub struct PodNodeState {
     /// The ports of the pod's probes and lifecycle hooks, sorted.
     pub probe_ports: Box<[u16]>,
     /// Why the node proxy cannot serve the pod.
-    pub unsupported: Option<&'static str>,
+    pub unsupported: Option<NoWorkerReason>,
     /// Whether the pod's first init container is [`WAIT_CONTAINER`].
     pub has_wait_container: bool,
     /// The pod's condition.
@@ -103,26 +146,23 @@ impl PodNodeState {
     }
 }
 
-fn unsupported_reason(metadata: &ObjectMeta, spec: &PodSpec) -> Option<&'static str> {
+fn unsupported_reason(metadata: &ObjectMeta, spec: &PodSpec) -> Option<NoWorkerReason> {
     let runtime = spec.runtime_class_name.as_str().unwrap_or_default();
     let is_mirror =
         metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(MIRROR_ANNOTATION));
     let reasons = [
-        (spec.host_network == Some(true), "the pod uses the network of its node (hostNetwork)"),
-        (is_mirror, "the pod is a static pod"),
+        (spec.host_network == Some(true), NoWorkerReason::HostNetwork),
+        (is_mirror, NoWorkerReason::StaticPod),
         (
             WORKER_PORTS
                 .into_iter()
                 .any(|port| spec.containers.declares_port(port) || spec.init_containers.declares_port(port)),
-            "a container has one of the worker's ports: 15001, 15006, 15008 or 15020",
+            NoWorkerReason::PortConflict,
         ),
-        (spec.os["name"] == "windows", "the pod runs on Windows"),
-        (spec.scheduler_name == "fargate-scheduler", "the pod runs on Fargate, which has no DaemonSets"),
-        (spec.host_users == false, "the pod has its own user namespace (hostUsers: false)"),
-        (
-            SANDBOXED_RUNTIMES.iter().any(|name| runtime.contains(name)),
-            "the pod's RuntimeClass gives it a kernel of its own",
-        ),
+        (spec.os["name"] == "windows", NoWorkerReason::Windows),
+        (spec.scheduler_name == "fargate-scheduler", NoWorkerReason::Fargate),
+        (spec.host_users == false, NoWorkerReason::UserNamespace),
+        (SANDBOXED_RUNTIMES.iter().any(|name| runtime.contains(name)), NoWorkerReason::SandboxedRuntime),
     ];
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
@@ -130,22 +170,21 @@ fn unsupported_reason(metadata: &ObjectMeta, spec: &PodSpec) -> Option<&'static 
 impl PodInfo {
     /// Why the pod cannot get a worker, whatever its labels say.
     #[must_use]
-    pub fn no_worker_reason(&self) -> Option<&'static str> {
-        let sidecar = "the pod has a sidecar that does not serve calls inside the cluster: replace the pod";
-        let account = "the name of the pod's ServiceAccount is too long for an identity";
+    pub fn no_worker_reason(&self) -> Option<NoWorkerReason> {
         let state = &self.mesh.node;
         state
             .has_sidecar()
-            .then_some(sidecar)
+            .then_some(NoWorkerReason::HasSidecar)
             .or(state.unsupported)
-            .or(self.account.is_none().then_some(account))
+            .or(self.account.is_none().then_some(NoWorkerReason::NoIdentity))
     }
 
     /// Why the pod cannot get a worker, or why its worker fails.
     #[must_use]
-    pub fn worker_error(&self) -> Option<&str> {
+    pub fn worker_error(&self) -> Option<WorkerError<'_>> {
         let reported = self.mesh.node.condition.as_ref().map(|condition| condition.message.as_str());
-        self.no_worker_reason().or(reported.filter(|message| !message.is_empty()))
+        let reported = reported.filter(|message| !message.is_empty()).map(WorkerError::Reported);
+        self.no_worker_reason().map(WorkerError::Unsupported).or(reported)
     }
 }
 

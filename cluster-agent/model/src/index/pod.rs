@@ -188,24 +188,26 @@ fn is_ready(conditions: &[core_v1::PodCondition]) -> bool {
 
 /// Parses the network annotation of a pod or a node.
 pub(super) fn network(metadata: &ObjectMeta, field_errors: &mut FieldErrors) -> Option<NetworkName> {
-    annotation(metadata, NETWORK_ANNOTATION, field_errors, |text| {
-        NetworkName::parse(text).map_err(|e| e.to_string())
-    })
+    annotation(metadata, NETWORK_ANNOTATION, field_errors, NetworkName::parse)
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not a port (1 to 65535)")]
+struct InvalidPort(String);
 
 fn inbound_port(metadata: &ObjectMeta, field_errors: &mut FieldErrors) -> Option<u16> {
     annotation(metadata, INBOUND_PORT, field_errors, |text| match text.parse::<u16>() {
         Ok(port) if port != 0 => Ok(port),
-        _ => Err(format!("{text:?} is not a port (1 to 65535)")),
+        _ => Err(InvalidPort(text.to_owned())),
     })
 }
 
 /// Parses an annotation. An invalid value is recorded as an error and yields `None`.
-fn annotation<T>(
+fn annotation<T, E: std::fmt::Display>(
     metadata: &ObjectMeta,
     name: &str,
     field_errors: &mut FieldErrors,
-    parse: impl Fn(&str) -> Result<T, String>,
+    parse: impl Fn(&str) -> Result<T, E>,
 ) -> Option<T> {
     let text = metadata.annotations.as_ref()?.get(name)?;
     let record_error =

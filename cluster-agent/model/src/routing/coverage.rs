@@ -1,6 +1,7 @@
 //! The conditions that say for which callers an accepted object holds, in this cluster and in the importers.
 
 use super::RoutingInputs;
+use super::reason::RouteReason;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteGap};
 use sealane_core::name::ClusterName;
 use sealane_core::text::name_list;
@@ -13,15 +14,15 @@ pub const ENFORCED_CONDITION: &str = "sealane.dev/Enforced";
 pub(super) const IMPORTERS_CONDITION: &str = "sealane.dev/EnforcedInImporters";
 
 pub(super) fn importers_condition(coverage: &ImporterCoverage) -> RouteCondition {
-    let (is_true, reason) = match coverage.worst {
-        None => (true, "AllCallers"),
-        Some(RouteGap::CallersWithoutProxy | RouteGap::Overridden) => (true, "SomeCallers"),
-        Some(RouteGap::NotReported) => (false, "Pending"),
-        Some(RouteGap::NotApplied) => (false, "NotApplied"),
-        Some(RouteGap::OutdatedProxies) => (false, "OutdatedProxies"),
-        Some(RouteGap::OutdatedAgent) => (false, "OutdatedAgents"),
+    let reason = match coverage.worst {
+        None => RouteReason::AllCallers,
+        Some(RouteGap::CallersWithoutProxy | RouteGap::Overridden) => RouteReason::SomeCallers,
+        Some(RouteGap::NotReported) => RouteReason::Pending,
+        Some(RouteGap::NotApplied) => RouteReason::NotApplied,
+        Some(RouteGap::OutdatedProxies) => RouteReason::OutdatedProxies,
+        Some(RouteGap::OutdatedAgent) => RouteReason::OutdatedAgents,
     };
-    RouteCondition { kind: IMPORTERS_CONDITION, is_true, reason, message: coverage.message.clone() }
+    reason.condition(IMPORTERS_CONDITION, coverage.message.clone())
 }
 
 /// The callers that `object` applies to. `in_gateways` says whether this cluster's gateways get it.
@@ -34,9 +35,10 @@ pub(super) fn coverage_condition(
     let sidecars = if parent.kind == TargetKind::Service { "meshed pods" } else { "pods with a sidecar" };
     let import = inputs.imports.get(&parent.service).filter(|_| parent.kind == TargetKind::Import);
     let (reason, message) = match import {
-        _ if object.namespace != parent.service.namespace => {
-            ("SidecarsOnly", format!("Applies only to {sidecars} in the namespace {}", object.namespace))
-        }
+        _ if object.namespace != parent.service.namespace => (
+            RouteReason::SidecarsOnly,
+            format!("Applies only to {sidecars} in the namespace {}", object.namespace),
+        ),
         Some(import) if in_gateways && import.clusters != import.direct_clusters => {
             let mut message =
                 format!("Applies to {sidecars}, and to calls that cross this cluster's gateways");
@@ -44,13 +46,16 @@ pub(super) fn coverage_condition(
                 let direct = name_list(import.direct_clusters.iter().map(ClusterName::as_str));
                 message += &format!("; other pods call the endpoints in {direct} without a proxy");
             }
-            ("SidecarsAndGateways", message)
+            (RouteReason::SidecarsAndGateways, message)
         }
         Some(import) if import.clusters != import.direct_clusters => (
-            "SidecarsOnly",
+            RouteReason::SidecarsOnly,
             format!("Applies only to {sidecars}: a gateway cannot forward to a backend in its own network"),
         ),
-        _ => ("SidecarsOnly", format!("Applies only to {sidecars}: calls of other pods cross no proxy")),
+        _ => (
+            RouteReason::SidecarsOnly,
+            format!("Applies only to {sidecars}: calls of other pods cross no proxy"),
+        ),
     };
-    RouteCondition { kind: ENFORCED_CONDITION, is_true: true, reason, message }
+    reason.condition(ENFORCED_CONDITION, message)
 }

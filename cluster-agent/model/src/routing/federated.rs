@@ -2,6 +2,7 @@
 //!
 //! Invariant: a received object has only the import that carried it as a parent, and only backends in that import's namespace.
 
+use super::reason::RouteReason;
 use super::{RoutingInputs, import_target};
 use crate::index::{RoutingObjects, is_object_name};
 use sealane_core::diagnostics::requests::{MAX_SUMMARY_ENTRIES, RoutingObjectSummary};
@@ -23,6 +24,12 @@ use std::sync::Arc;
 pub const FEDERATED_CONDITION: &str = "sealane.dev/Federated";
 /// The longest summary of an object, in bytes.
 const MAX_SUMMARY_BYTES: usize = 200;
+
+/// The objects of one export exceed [`MAX_FEDERATED_BYTES`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ObjectsTooLarge {
+    bytes: usize,
+}
 
 /// Whether an object asks to travel with the export of `parent`, and may do so.
 pub(super) fn travels_with(object: &RoutingObject, parent: &Target) -> bool {
@@ -52,7 +59,7 @@ impl RoutingObjects {
     /// # Errors
     /// Fails with their size if it exceeds [`MAX_FEDERATED_BYTES`]. Then none travels, because a part of the routes would
     /// answer the other requests with 404.
-    pub fn federated(&self, service: &ServiceKey) -> Result<Vec<FederatedObject>, usize> {
+    pub fn federated(&self, service: &ServiceKey) -> Result<Vec<FederatedObject>, ObjectsTooLarge> {
         let parent = import_target(service);
         let objects = self.of_parent(&parent).filter(|o| travels_with(o, &parent) && o.content.is_ok());
         let encode = |object: &RoutingObject| FederatedObject {
@@ -66,7 +73,7 @@ impl RoutingObjects {
         let mut objects: Vec<FederatedObject> = objects.map(encode).collect();
         objects.sort();
         let bytes = objects.iter().map(FederatedObject::size).sum();
-        if bytes > MAX_FEDERATED_BYTES { Err(bytes) } else { Ok(objects) }
+        if bytes > MAX_FEDERATED_BYTES { Err(ObjectsTooLarge { bytes }) } else { Ok(objects) }
     }
 }
 
@@ -167,39 +174,44 @@ pub(super) fn own_backends(object: &RoutingObject) -> impl Iterator<Item = &Targ
     object.backends().filter(|backend| backend.service.namespace == object.meta.key.namespace)
 }
 
-fn federated(is_true: bool, reason: &'static str, message: String) -> RouteCondition {
-    RouteCondition { kind: FEDERATED_CONDITION, is_true, reason, message }
+fn federated(reason: RouteReason, message: String) -> RouteCondition {
+    reason.condition(FEDERATED_CONDITION, message)
 }
 
 /// The condition of an object that asks to travel, but whose parent is not an import of its own namespace.
 pub(super) fn wrong_parent_condition() -> RouteCondition {
     let message =
         "Holds only in this cluster: to travel, its parent must be a ServiceImport in its own namespace";
-    federated(false, "UnsupportedParent", message.to_owned())
+    federated(RouteReason::UnsupportedParent, message.to_owned())
 }
 
 /// The condition of the objects that ask to travel with the export of `parent`.
 pub(super) fn export_condition(inputs: &RoutingInputs, parent: &Target) -> RouteCondition {
-    let local = |reason, why: String| federated(false, reason, format!("Holds only in this cluster: {why}"));
+    let local = |reason, why: String| federated(reason, format!("Holds only in this cluster: {why}"));
     let service = &parent.service;
     let Some(export) = inputs.exports.get(service) else {
-        return local("NotExported", format!("this cluster does not export {service}"));
+        return local(RouteReason::NotExported, format!("this cluster does not export {service}"));
     };
     if let Some(owner) = export.other_owner() {
-        return federated(false, "Conflicted", conflict_message(service, owner));
+        return federated(RouteReason::Conflicted, conflict_message(service, owner));
     }
-    if let Err(bytes) = inputs.objects.federated(service) {
+    if let Err(ObjectsTooLarge { bytes }) = inputs.objects.federated(service) {
         let why = format!(
             "the objects for {service} have {bytes} bytes, and at most {MAX_FEDERATED_BYTES} can travel"
         );
-        return local("TooLarge", why);
+        return local(RouteReason::TooLarge, why);
     }
     if let Some(Err(refusal)) = export.status.as_ref().map(|status| &status.ready) {
-        return local("NotExported", format!("the export of {service} is not ready: {}", refusal.message));
+        return local(
+            RouteReason::NotExported,
+            format!("the export of {service} is not ready: {}", refusal.message),
+        );
     }
     match export.status.as_ref().filter(|status| status.routing_owner.is_some()) {
-        Some(_) => federated(true, "Federated", format!("Travels to the clusters that import {service}")),
-        None => local("Pending", "the servers have not stored it".to_owned()),
+        Some(_) => {
+            federated(RouteReason::Federated, format!("Travels to the clusters that import {service}"))
+        }
+        None => local(RouteReason::Pending, "the servers have not stored it".to_owned()),
     }
 }
 
@@ -219,13 +231,13 @@ pub(super) fn backend_condition(inputs: &RoutingInputs, parent: &Target) -> Opti
         let Some(status) = status.filter(|status| status.ready.is_ok()) else {
             let message =
                 format!("Holds in no other cluster: this cluster does not export the backend {backend}");
-            return (!is_shared).then(|| federated(false, "BackendNotExported", message));
+            return (!is_shared).then(|| federated(RouteReason::BackendNotExported, message));
         };
         let missing = importers.difference(&status.importers).filter(|cluster| **cluster != export.cluster);
         let names = name_list(missing.map(ClusterName::as_str));
         let message =
             format!("May not hold in {names}: the export of the backend {backend} does not admit them");
-        (!names.is_empty()).then(|| federated(false, "BackendNotImported", message))
+        (!names.is_empty()).then(|| federated(RouteReason::BackendNotImported, message))
     })
 }
 

@@ -3,6 +3,7 @@
 use super::RoutingInputs;
 use super::coverage::coverage_condition;
 use super::federated::{self, own_backends, travels_with};
+use super::reason::RouteReason;
 use sealane_core::model::service::{Port, Protocol, ServiceKind};
 use sealane_core::name::{ClusterName, Namespace, ServiceKey};
 use sealane_route::compile::{CompiledRouting, ParentStatus, RouteCondition, compile};
@@ -121,9 +122,7 @@ struct ParentCompiler<'a> {
 fn check_port(backend: &Target, ports: &[Port], number: u16) -> Result<(), RouteCondition> {
     match ports.iter().any(|port| port.port == number && port.protocol == Protocol::Tcp) {
         true => Ok(()),
-        false => {
-            Err(RouteCondition::unresolved("BackendNotFound", format!("{backend} has no TCP port {number}")))
-        }
+        false => Err(RouteReason::BackendNotFound.unresolved(format!("{backend} has no TCP port {number}"))),
     }
 }
 
@@ -153,9 +152,9 @@ impl<'a> ParentCompiler<'a> {
         match found {
             Some((true, ports)) => Ok(ports),
             Some((false, _)) => {
-                Err(RouteCondition::rejected("UnsupportedValue", format!("{parent} has no cluster IP")))
+                Err(RouteReason::UnsupportedValue.rejected(format!("{parent} has no cluster IP")))
             }
-            None => Err(RouteCondition::rejected("NoMatchingParent", format!("{parent} does not exist"))),
+            None => Err(RouteReason::NoMatchingParent.rejected(format!("{parent} does not exist"))),
         }
     }
 
@@ -169,7 +168,7 @@ impl<'a> ParentCompiler<'a> {
         let mut compiled = self.compile_own(objects);
         if let Some(owner) = owner {
             let conflict =
-                RouteCondition::rejected("Conflicted", federated::conflict_message(&parent.service, owner));
+                RouteReason::Conflicted.rejected(federated::conflict_message(&parent.service, owner));
             let resolve =
                 |object: &RoutingObject, backend: &Target, port| self.resolve(object, backend, port);
             compiled.statuses.extend(compile(parent, Err(&conflict), conflicted, resolve).statuses);
@@ -266,7 +265,7 @@ impl<'a> ParentCompiler<'a> {
         if needs_grant && !inputs.objects.is_granted(key, backend) {
             let message =
                 format!("{backend} is in another namespace, and no ReferenceGrant there permits it");
-            return Err(RouteCondition::unresolved("RefNotPermitted", message));
+            return Err(RouteReason::RefNotPermitted.unresolved(message));
         }
         if backend.kind == TargetKind::Import {
             return self.resolve_import(backend, port, None);
@@ -348,13 +347,13 @@ fn check_own_namespace(route: &RoutingObject, backend: &Target) -> Result<(), Ro
         return Ok(());
     }
     let message = format!("{backend} is in another namespace, which a route that travels may not name");
-    Err(RouteCondition::unresolved("RefNotPermitted", message))
+    Err(RouteReason::RefNotPermitted.unresolved(message))
 }
 
 fn not_found(backend: &Target) -> RouteCondition {
-    RouteCondition::unresolved("BackendNotFound", format!("{backend} does not exist"))
+    RouteReason::BackendNotFound.unresolved(format!("{backend} does not exist"))
 }
 
 fn no_cluster_ip(backend: &Target) -> RouteCondition {
-    RouteCondition::unresolved("InvalidKind", format!("{backend} has no cluster IP"))
+    RouteReason::InvalidKind.unresolved(format!("{backend} has no cluster IP"))
 }

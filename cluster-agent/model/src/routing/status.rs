@@ -3,6 +3,7 @@
 use super::coverage::{ENFORCED_CONDITION, IMPORTERS_CONDITION, importers_condition};
 use super::federated::FEDERATED_CONDITION;
 use super::parent::ParentRoutes;
+use super::reason::RouteReason;
 use super::{ReceivedEffect, RouteTables};
 use crate::condition::{Condition, ConditionDraft, shorten};
 use crate::shared_map;
@@ -88,20 +89,21 @@ impl RouteStatuses {
             }
             let consumer = Some(&key.namespace).filter(|own| **own != parent.target.service.namespace);
             for condition in &mut status.conditions {
-                let outdated = match (condition.kind, condition.reason) {
-                    (ENFORCED_CONDITION, _) => self
+                let is_pending = condition.reason == RouteReason::Pending.as_str();
+                let outdated = match condition.kind {
+                    ENFORCED_CONDITION => self
                         .support
                         .outdated_callers(&parent.target, consumer)
-                        .map(|m| ("OutdatedProxies", m)),
-                    (FEDERATED_CONDITION, "Pending") if self.support.are_servers_outdated => Some((
-                        "OutdatedServers",
+                        .map(|m| (RouteReason::OutdatedProxies, m)),
+                    FEDERATED_CONDITION if is_pending && self.support.are_servers_outdated => Some((
+                        RouteReason::OutdatedServers,
                         "Holds only in this cluster: upgrade all federation servers to let it travel"
                             .to_owned(),
                     )),
                     _ => None,
                 };
                 if let Some((reason, message)) = outdated {
-                    *condition = RouteCondition { kind: condition.kind, is_true: false, reason, message };
+                    *condition = reason.condition(condition.kind, message);
                 }
             }
             if status.conditions.iter().any(|c| c.kind == FEDERATED_CONDITION && c.is_true) {
@@ -132,7 +134,7 @@ impl RouteStatuses {
         if key.kind == ObjectKind::TrafficPolicy {
             let conditions = match (parents.pop(), &object.content) {
                 (Some((_, conditions)), _) => conditions,
-                (None, Err(error)) => vec![RouteCondition::rejected("UnsupportedValue", error)],
+                (None, Err(error)) => vec![RouteReason::UnsupportedValue.rejected(error)],
                 (None, Ok(_)) => Vec::new(),
             };
             return Some(json!({"conditions": stamp(conditions, before)}));
@@ -213,8 +215,9 @@ impl RouteStatuses {
         for condition in self.conditions(object).into_iter().flat_map(|(_, conditions)| conditions) {
             // An importer reports its own problems, unless its agent is too old for that.
             let is_listed = problems.iter().any(|problem| condition.message.ends_with(problem))
-                || condition.kind == IMPORTERS_CONDITION && condition.reason != "OutdatedAgents";
-            if condition.is_problem() && condition.reason != "Pending" && !is_listed {
+                || condition.kind == IMPORTERS_CONDITION
+                    && condition.reason != RouteReason::OutdatedAgents.as_str();
+            if condition.is_problem() && condition.reason != RouteReason::Pending.as_str() && !is_listed {
                 problems.push(condition.message);
             }
         }

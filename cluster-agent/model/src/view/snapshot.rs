@@ -58,12 +58,32 @@ pub enum ViewFileError {
     Damaged {
         /// The path of the damaged view file.
         path: PathBuf,
-        /// Why the file is corrupt: unknown format, truncation, checksum mismatch or decode error.
-        reason: String,
+        /// Why the file is corrupt.
+        reason: ViewFileDamage,
     },
     /// The view belongs to another federation.
     #[error("{path} holds the view of another federation", path = .0.display())]
     WrongFederation(PathBuf),
+}
+
+/// What is wrong with the content of a view file.
+#[derive(Debug, thiserror::Error)]
+pub enum ViewFileDamage {
+    /// The header is missing.
+    #[error("it has an unknown format")]
+    UnknownFormat,
+    /// The file ends inside its checksum.
+    #[error("it is truncated")]
+    Truncated,
+    /// The body is not what was written.
+    #[error("its checksum does not match")]
+    ChecksumMismatch,
+    /// The body is not a protobuf message.
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    /// The message has an invalid field.
+    #[error(transparent)]
+    Invalid(#[from] InvalidMessage),
 }
 
 /// Saves a snapshot of the view.
@@ -126,19 +146,19 @@ fn revision_path(view: &Path) -> PathBuf {
 /// Fails if the file is unreadable, corrupt, or belongs to another federation.
 pub fn load(path: &Path, federation: FederationId) -> Result<Option<CachedView>, ViewFileError> {
     let Some(bytes) = file::read_if_exists(path, MAX_SNAPSHOT_BYTES)? else { return Ok(None) };
-    let damaged = |reason: &str| ViewFileError::Damaged { path: path.to_owned(), reason: reason.to_owned() };
-    let rest = bytes.strip_prefix(FORMAT_HEADER).ok_or_else(|| damaged("it has an unknown format"))?;
+    let damaged = |reason: ViewFileDamage| ViewFileError::Damaged { path: path.to_owned(), reason };
+    let rest = bytes.strip_prefix(FORMAT_HEADER).ok_or_else(|| damaged(ViewFileDamage::UnknownFormat))?;
     let (check, body) =
-        rest.split_at_checked(CHECKSUM_HEX_LEN + 1).ok_or_else(|| damaged("it is truncated"))?;
+        rest.split_at_checked(CHECKSUM_HEX_LEN + 1).ok_or_else(|| damaged(ViewFileDamage::Truncated))?;
     let sum = data_encoding::HEXLOWER.encode(&sealane_trust::sha256(body));
     if check != [sum.as_bytes(), b"\n"].concat() {
-        return Err(damaged("its checksum does not match"));
+        return Err(damaged(ViewFileDamage::ChecksumMismatch));
     }
-    let snapshot = ViewSnapshotFile::decode(body).map_err(|e| damaged(&e.to_string()))?;
+    let snapshot = ViewSnapshotFile::decode(body).map_err(|e| damaged(e.into()))?;
     if snapshot.federation != federation.0 {
         return Err(ViewFileError::WrongFederation(path.to_owned()));
     }
-    let mut cached_view = from_snapshot(snapshot).map_err(|e| damaged(&e.to_string()))?;
+    let mut cached_view = from_snapshot(snapshot).map_err(|e| damaged(e.into()))?;
     cached_view.revision =
         cached_view.revision.max(advanced_revision(path, sum.as_bytes()).unwrap_or(cached_view.revision));
     journal::replay(path, sum.as_bytes(), &mut cached_view);

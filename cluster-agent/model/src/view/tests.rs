@@ -156,7 +156,7 @@ fn wrong_federation_cluster_or_old_revision_is_rejected() {
     let cluster = start().on(subscribed(FEDERATION, "west")).unwrap_err();
     assert_eq!(cluster, ViewError::WrongCluster("west".to_owned()));
     let mut stream = start();
-    assert!(matches!(stream.on(synced(5, false)), Err(ViewError::Protocol(_))), "no identity is known");
+    assert!(matches!(stream.on(synced(5, false)), Err(ViewError::DataBeforeHello)), "no identity is known");
     stream.on(subscribed(FEDERATION, "east")).unwrap();
     let backwards = ViewError::Backwards { found: at(4), held: at(5) };
     assert_eq!(stream.on(delta(4, &[], &[], false)), Err(backwards.clone()));

@@ -317,7 +317,7 @@ mod tests {
             .into(),
         };
         std::sync::Arc::make_mut(&mut expected.mesh.node).unsupported =
-            Some("the pod uses the network of its node (hostNetwork)");
+            Some(index::NoWorkerReason::HostNetwork);
         assert_eq!(part::<SlimPod>(pod("Running")), Ok(Some(IndexedObject::Pod(key, expected))));
         for ended in ["Succeeded", "Failed"] {
             assert_eq!(part::<SlimPod>(pod(ended)), Ok(None));

@@ -198,7 +198,7 @@ impl ClusterSnapshot {
         };
         if has_worker {
             ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name))?;
-            return pod.worker_error().map_or_else(|| Ok(worker()), |reason| Err(reason.to_owned()));
+            return pod.worker_error().map_or_else(|| Ok(worker()), |reason| Err(reason.to_string()));
         }
         // In node mode, a pod that has a sidecar keeps it.
         let keeps_sidecar = index.mesh_mode(key, pod) == Ok(Some(MeshMode::Node));
