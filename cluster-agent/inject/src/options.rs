@@ -3,7 +3,7 @@
 use super::resources::{ResourceAmounts, SidecarResources};
 use super::uid::ProxyUid;
 use super::{OUTBOUND_CAPTURE_PORT, SIDECAR_ADMIN_PORT, SIDECAR_INBOUND_PORT, identity_header, patch};
-use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS};
+use sealane_agent_model::index::{INBOUND_PORT, OPEN_PORTS, annotation_list};
 use sealane_core::labels::{
     IDENTITY_HEADER_PORTS, MIRROR_ANNOTATION, MeshMode, PROXY_LIMITS, PROXY_UID, UnknownMeshMode,
     WORKLOAD_API_VOLUME,
@@ -21,9 +21,6 @@ const EXCLUDE_PORTS_ANNOTATION: &str = "sealane.dev/exclude-ports";
 const EXCLUDE_CIDRS_ANNOTATION: &str = "sealane.dev/exclude-cidrs";
 const PROXY_REQUESTS_ANNOTATION: &str = "sealane.dev/proxy-requests";
 const PROXY_LIMITS_ANNOTATION: &str = "sealane.dev/proxy-limits";
-
-/// Limit on the items of one annotation. Each becomes a sidecar argument or a kernel rule.
-const MAX_LIST_ITEMS: usize = 64;
 
 /// The labels and annotations of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -163,8 +160,7 @@ impl ProxyOptions {
     /// # Errors
     /// Fails with the name of an invalid annotation, and the reason.
     pub fn parse<'a>(annotation: impl Fn(&str) -> &'a str) -> Result<Self, String> {
-        let port = |text: &str| text.parse::<NonZeroU16>().map_err(|_| format!("{text:?} is not a port"));
-        let ports = |name: &str| list(name, annotation(name), port);
+        let ports = |name: &str| list(name, annotation(name), annotation_list::port);
         Ok(ProxyOptions {
             excluded_ports: ports(EXCLUDE_PORTS_ANNOTATION)?,
             open_ports: ports(OPEN_PORTS)?,
@@ -294,11 +290,7 @@ fn list<T, E: Display>(
     text: &str,
     read: impl Fn(&str) -> Result<T, E>,
 ) -> Result<Vec<T>, String> {
-    let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
-    if parts.len() > MAX_LIST_ITEMS {
-        return Err(format!("{name} lists {} items: at most {MAX_LIST_ITEMS} are allowed", parts.len()));
-    }
-    parts.into_iter().map(|part| read(part).map_err(|error| format!("{name}: {error}"))).collect()
+    annotation_list::parse(name, text, read).map_err(|error| error.to_string())
 }
 
 fn outbound(text: &str) -> Result<ExplicitOutboundPort, String> {

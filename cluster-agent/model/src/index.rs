@@ -3,6 +3,7 @@
 //! An update that changes none of those fields is a no-op: [`ClusterIndex::apply`] reports no affected service, and nothing
 //! wakes up. A failed conversion names the field and the reason.
 
+pub mod annotation_list;
 mod containers;
 mod endpoint_slice;
 mod endpoints;

@@ -1,6 +1,8 @@
 use super::assignments::NodeAssignments;
 use super::faults;
-use sealane_agent_model::index::{ClusterIndex, INBOUND_PORT, NamespacePart, NodeProxyInstallation, PodInfo};
+use sealane_agent_model::index::{
+    ClusterIndex, INBOUND_PORT, NamespacePart, NodeProxyInstallation, OPEN_PORTS, PodInfo,
+};
 use sealane_core::labels::{IDENTITY_HEADER_PORTS, INJECTED_MESH, MESH_LABEL};
 use sealane_core::node_mode::{WAIT_CONTAINER, WORKER_ANNOTATION, WORKER_CONDITION};
 use sealane_proto::agent::v1::WorkerState;
@@ -136,4 +138,19 @@ fn plaintext_is_captured_after_callers_encrypt_and_released_before_they_stop() {
     );
     assert_eq!(state("disabled", announced()), (false, 1));
     assert_eq!(state("nodes", announced()), (true, 0));
+}
+
+#[test]
+fn capture_rules_and_callers_exclude_the_same_inbound_ports() {
+    let too_many = Vec::from_iter((1..=65).map(|port| port.to_string())).join(",");
+    for (annotation, expected) in [("8080, 9090", vec![8080, 9090]), ("8080,x", vec![]), (&too_many, vec![])]
+    {
+        let mut pod = announced();
+        pod["metadata"]["annotations"][OPEN_PORTS] = json!(annotation);
+        let index = index("node", &[("shop/cart", "n1", pod)]);
+        let settings = NodeAssignments::of(&index).nodes["n1"][0].message.settings.clone().unwrap();
+        assert_eq!(settings.excluded_inbound_ports, expected, "capture rules: {annotation}");
+        let direct = index.pods.iter().flat_map(|(key, pod)| index.excluded_inbound_ports(key, pod));
+        assert_eq!(Vec::from_iter(direct.map(u32::from)), expected, "callers: {annotation}");
+    }
 }

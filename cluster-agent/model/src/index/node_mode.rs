@@ -2,7 +2,7 @@
 //!
 //! Invariant: a label alone never makes callers encrypt. The pod's condition does, which says that its worker has been ready.
 
-use super::pod_mesh::excluded_ports;
+use super::annotation_list;
 use super::{ClusterIndex, INBOUND_PORT, OPEN_PORTS, PodInfo, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::diagnostics::summary::truncate_text;
@@ -217,10 +217,12 @@ impl ClusterIndex {
         }
     }
 
-    /// The application ports that callers dial directly if the pod has a worker.
+    /// The application ports that callers dial directly if the pod has a worker, sorted. An invalid annotation excludes none.
     #[must_use]
     pub fn worker_excluded_ports(&self, key: &PodKey, pod: &PodInfo) -> Box<[u16]> {
-        excluded_ports(self.inherited_annotation(key, pod, OPEN_PORTS), &mut Vec::new())
+        let text = self.inherited_annotation(key, pod, OPEN_PORTS);
+        let ports = annotation_list::parse(OPEN_PORTS, text, annotation_list::port).unwrap_or_default();
+        ports.iter().map(|port| port.get()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// A pod's annotation `sealane.dev/…`, or else its namespace's; empty if neither has it.

@@ -68,8 +68,8 @@ pub(super) fn mesh_label_error(UnknownMeshMode(value): &UnknownMeshMode) -> Fiel
     )
 }
 
-/// Parses a comma-separated list of ports. Reports the first invalid entry.
-pub(super) fn excluded_ports(list: &str, field_errors: &mut FieldErrors) -> Box<[u16]> {
+/// Parses the excluded ports of a pod with a sidecar. Reports the first invalid entry.
+fn excluded_ports(list: &str, field_errors: &mut FieldErrors) -> Box<[u16]> {
     let (mut ports, mut error) = (BTreeSet::new(), None);
     for entry in list.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
         match entry.parse::<NonZeroU16>() {
