@@ -94,12 +94,7 @@ impl ParentRoutes {
                 consumers.extend(table.map(|table| (namespace.clone(), table)));
             }
         }
-        let has_pods = parent.kind == TargetKind::Service || inputs.exports.contains_key(&parent.service);
-        // A rate limit also acts on local callers, and refuses what is not HTTP. So another cluster may not set one.
-        let is_own =
-            statuses.iter().any(|s| s.object.kind == ObjectKind::TrafficPolicy && s.conditions[0].is_true);
-        let rate_limit_policy =
-            routing.policy.clone().filter(|policy| is_own && has_pods && policy.spec.rate_limit.is_some());
+        let rate_limit_policy = compiler.rate_limit_policy();
         let producer = Table::of(routing);
         let gateway =
             producer.as_ref().filter(|_| import.is_some()).and_then(|table| compiler.for_gateways(table));
@@ -162,11 +157,10 @@ impl<'a> ParentCompiler<'a> {
     fn producer(&self, objects: Vec<&RoutingObject>) -> (CompiledRouting, Option<ReceivedOutcome>) {
         let ParentCompiler { inputs, parent } = *self;
         let export = inputs.exports.get(&parent.service);
-        let owner = export.and_then(|export| export.other_owner());
         let (conflicted, objects): (Vec<_>, Vec<_>) =
-            objects.into_iter().partition(|object| owner.is_some() && travels_with(object, parent));
+            objects.into_iter().partition(|object| self.is_conflicted(object));
         let mut compiled = self.compile_own(objects);
-        if let Some(owner) = owner {
+        if let Some(owner) = self.other_owner() {
             let conflict =
                 RouteReason::Conflicted.rejected(federated::conflict_message(&parent.service, owner));
             let resolve =
@@ -183,6 +177,35 @@ impl<'a> ParentCompiler<'a> {
             policy.unready.retain(|_, count| *count > 0);
         }
         (compiled, received)
+    }
+
+    /// The other cluster that has the oldest export of the parent.
+    fn other_owner(&self) -> Option<&'a ClusterName> {
+        self.inputs.exports.get(&self.parent.service)?.other_owner()
+    }
+
+    /// Whether an object is federation-wide, although only another cluster may send such objects.
+    fn is_conflicted(&self, object: &RoutingObject) -> bool {
+        self.other_owner().is_some() && travels_with(object, self.parent)
+    }
+
+    /// The policy that limits the requests to the parent's pods in this cluster.
+    ///
+    /// A rate limit also acts on local callers, and refuses what is not HTTP. So only the cluster's own policies count. It
+    /// affects no other cluster, so it holds even if the rest of its policy is conflicted.
+    fn rate_limit_policy(&self) -> Option<ActivePolicy> {
+        let ParentCompiler { inputs, parent } = *self;
+        if parent.kind == TargetKind::Import && !inputs.exports.contains_key(&parent.service) {
+            return None;
+        }
+        let is_policy = |key: &ObjectKey| {
+            key.kind == ObjectKind::TrafficPolicy && key.namespace == parent.service.namespace
+        };
+        let all: Vec<_> =
+            inputs.objects.of_parent(parent).filter(|object| is_policy(&object.meta.key)).collect();
+        let unconflicted = all.iter().copied().filter(|object| !self.is_conflicted(object)).collect();
+        let oldest = |policies| self.compile_own(policies).routing.policy;
+        [unconflicted, all].into_iter().filter_map(oldest).find(|policy| policy.spec.rate_limit.is_some())
     }
 
     fn compile_own(&self, objects: Vec<&RoutingObject>) -> CompiledRouting {

@@ -166,3 +166,29 @@ fn too_many_received_expressions_are_not_compiled() {
     cluster.receive("shop/cart", &[route_spec(CART, &["Service shop/v1"]), many]);
     assert_eq!(cluster.routing(CART, "web"), None);
 }
+
+#[test]
+fn the_rate_limit_of_a_conflicted_policy_holds_in_its_own_cluster() {
+    let mut cluster = importer();
+    cluster.service("shop/cart", "10.96.0.1");
+    cluster.export("shop/cart");
+    let ViewItem::Export(status) = exported("shop/cart", &["west"]) else { unreachable!() };
+    let status = ExportStatus { routing_owner: Some(name("west")), ..ExportStatus::clone(&status) };
+    cluster.view(ViewItem::Export(Arc::new(status)));
+    let spec = |rate: u32| {
+        policy_spec(
+            CART,
+            json!({"clusters": [{"name": "west", "weight": 3}], "rateLimit": {"requestsPerSecond": rate}}),
+        )
+    };
+    let rate = |cluster: &Cluster| {
+        let limit = cluster.common.routes.rate_limit(&name("shop/cart"), 80, TargetKind::Import);
+        limit.map(|limit| limit.requests_per_second)
+    };
+    let policy = cluster.put_object("shop/p", &spec(2), "federation");
+    assert_eq!(rate(&cluster), Some(2));
+    assert_eq!(policy_name(&cluster), Some("shop/sent-1"), "the oldest export steers the callers");
+    assert_eq!(cluster.problems(&policy), ["Conflicted", "Conflicted"]);
+    cluster.put_object("shop/q", &spec(5), "cluster");
+    assert_eq!(rate(&cluster), Some(5), "an accepted policy takes precedence");
+}
