@@ -46,6 +46,8 @@ pub struct RouteTables {
     parents: SharedMap<Target, ParentRoutes>,
     /// The parents whose routes name a Service or an import as a backend.
     dependents: MultiMap<ServiceKey, Target>,
+    /// The parents that have a rate limit.
+    rate_limited: MultiMap<Namespace, Target>,
 }
 
 pub(crate) fn import_target(service: &ServiceKey) -> Target {
@@ -133,6 +135,10 @@ impl RouteTables {
             for backend in routes.iter().flat_map(|new| &new.backends) {
                 next.dependents.insert(backend.clone(), target.clone());
             }
+            match routes.as_ref().is_some_and(|routes| routes.rate_limit_policy.is_some()) {
+                true => next.rate_limited.insert(target.service.namespace.clone(), target.clone()),
+                false => next.rate_limited.remove(&target.service.namespace, &target),
+            }
             shared_map::set(&mut next.parents, &target, routes);
         }
         next
@@ -156,6 +162,21 @@ impl RouteTables {
             affected.extend(backends.flat_map(|backend| self.dependents.get(backend)).cloned());
         }
         affected
+    }
+
+    /// The Services of a namespace that have a rate limit, directly or through their import.
+    pub(crate) fn rate_limited_services(&self, namespace: &Namespace) -> impl Iterator<Item = &ServiceKey> {
+        self.rate_limited.get(namespace).map(|parent| &parent.service)
+    }
+
+    /// The Services whose rate limit differs from that in `before`.
+    pub(crate) fn changed_rate_limits<'a>(
+        &'a self,
+        before: &'a RouteTables,
+    ) -> impl Iterator<Item = &'a ServiceKey> {
+        shared_map::changed(&before.parents, &self.parents)
+            .filter(|parent| before.rate_limit_policy(parent) != self.rate_limit_policy(parent))
+            .map(|parent| &parent.service)
     }
 
     /// The parents whose tables, or whose local backends' endpoints, may differ from those in `before`.

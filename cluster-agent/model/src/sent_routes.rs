@@ -1,5 +1,7 @@
 //! Adds routes and rate limits to the imports and exports that one proxy receives.
 
+mod rate_limit;
+
 use crate::catalog::LocalCluster;
 use crate::index::ClusterIndex;
 use crate::mesh::{Caller, sidecar_routes};
@@ -11,6 +13,7 @@ use crate::proxy_config::{
 use crate::routing::import_target;
 use crate::shared_map;
 use prost::Message;
+use rate_limit::{export_rate_limit, namespaces_with_changed_limits};
 use sealane_core::name::{Namespace, PodKey, ServiceKey};
 use sealane_proto::agent::v1 as wire;
 use sealane_proto::agent::v1::proxy_item::Kind;
@@ -41,6 +44,8 @@ pub struct SentRoutes {
     common: Arc<SharedProxyConfig>,
     /// The SHA-256 of the routes that each import was last sent with.
     digests: BTreeMap<ServiceKey, [u8; 32]>,
+    /// The rate limits of the ports of each export that was last sent with any.
+    rate_limits: BTreeMap<ServiceKey, Vec<Option<wire::RateLimit>>>,
     /// For a gateway: the imports with gateway ports whose routes name an import as a backend.
     backend_users: MultiMap<ServiceKey, ServiceKey>,
     /// For a gateway: the imports without gateway ports that it has as backends.
@@ -72,6 +77,7 @@ impl SentRoutes {
             },
             common: Arc::default(),
             digests: BTreeMap::new(),
+            rate_limits: BTreeMap::new(),
             backend_users: MultiMap::default(),
             backend_imports: BTreeMap::new(),
         }
@@ -91,12 +97,9 @@ impl SentRoutes {
             true => BTreeSet::new(),
             false => now.routes.changed_parents(&before.routes),
         };
-        for parent in &parents {
-            let limit = |config: &'_ SharedProxyConfig| config.routes.rate_limit_policy(parent).cloned();
-            if self.supports_rate_limits && limit(&before) != limit(now) {
-                let inbound = self.config.inbound(&self.role, &parent.service);
-                upserts.extend(inbound.map(|item| (item.key(), item)));
-            }
+        if self.supports_rate_limits {
+            let exports = self.update_rate_limits(index, &before, upserts.keys().chain(&deletes));
+            upserts.extend(exports.into_iter().map(|item| (item.key(), item)));
         }
         let imports = parents.into_iter().filter(|parent| parent.kind == TargetKind::Import);
         let mut imports: BTreeSet<ServiceKey> = imports.map(|parent| parent.service).collect();
@@ -130,6 +133,43 @@ impl SentRoutes {
         (upserts.collect(), deletes.iter().map(convert::key).collect())
     }
 
+    /// Recomputes the rate limits of the `changed` items, and of the exports that another Service's limit may affect. Returns
+    /// the exports whose limits changed.
+    fn update_rate_limits<'a>(
+        &mut self,
+        index: &ClusterIndex,
+        before: &SharedProxyConfig,
+        changed: impl Iterator<Item = &'a ProxyConfigItemKey>,
+    ) -> Vec<ProxyConfigItem> {
+        let now = &self.common;
+        let mut exports = BTreeSet::new();
+        for key in changed {
+            if let ProxyConfigItemKey::Inbound(service) = key {
+                exports.insert(service);
+            }
+        }
+        for namespace in namespaces_with_changed_limits(before, now) {
+            let services = now.inbound.range(ServiceKey::first_of(namespace)..).map(|(service, _)| service);
+            exports.extend(services.take_while(|service| service.namespace == *namespace));
+        }
+        let mut items = Vec::new();
+        for service in exports {
+            let sent = self.rate_limits.remove(service);
+            let Some(ProxyConfigItem::Inbound(export)) = self.config.inbound(&self.role, service) else {
+                continue;
+            };
+            let limit = |port| export_rate_limit(&now.routes, index, &self.role, service, port);
+            let limits: Vec<_> = export.ports.iter().map(limit).collect();
+            if limits.iter().any(Option::is_some) {
+                self.rate_limits.insert(service.clone(), limits);
+            }
+            if self.rate_limits.get(service) != sent.as_ref() {
+                items.push(ProxyConfigItem::Inbound(export));
+            }
+        }
+        items
+    }
+
     fn routing(&self, index: &ClusterIndex, own: &LocalCluster, parent: &Target) -> Option<wire::Routing> {
         let routes = &self.common.routes;
         match &self.receiver {
@@ -150,12 +190,10 @@ impl SentRoutes {
                 outbound.routing = routing;
             }
             (Some(Kind::Outbound(outbound)), _) => outbound.routing = routing,
-            (Some(Kind::Inbound(inbound)), ProxyConfigItem::Inbound(service))
-                if self.supports_rate_limits =>
-            {
-                for (message, port) in inbound.ports.iter_mut().zip(&service.ports) {
-                    message.rate_limit =
-                        self.common.routes.rate_limit(&service.service, port.port, TargetKind::Import);
+            (Some(Kind::Inbound(inbound)), ProxyConfigItem::Inbound(service)) => {
+                let limits = self.rate_limits.get(&service.service).into_iter().flatten();
+                for (port, limit) in inbound.ports.iter_mut().zip(limits) {
+                    port.rate_limit.clone_from(limit);
                 }
             }
             _ => {}

@@ -3,15 +3,18 @@
 use super::RoutingInputs;
 use super::reason::RouteReason;
 use sealane_core::diagnostics::route_coverage::{ImporterCoverage, RouteGap};
-use sealane_core::name::ClusterName;
+use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::text::name_list;
 use sealane_route::compile::RouteCondition;
 use sealane_route::object::{ObjectKey, Target, TargetKind};
+use std::collections::BTreeSet;
 
 /// The type of the condition that says which callers an object applies to.
 pub const ENFORCED_CONDITION: &str = "sealane.dev/Enforced";
 /// The type of the condition that says which callers of other clusters a travelling object misses.
 pub(super) const IMPORTERS_CONDITION: &str = "sealane.dev/EnforcedInImporters";
+/// The type of the condition that says which pods a rate limit protects.
+const RATE_LIMITED_CONDITION: &str = "sealane.dev/RateLimited";
 
 pub(super) fn importers_condition(coverage: &ImporterCoverage) -> RouteCondition {
     let reason = match coverage.worst {
@@ -58,4 +61,19 @@ pub(super) fn coverage_condition(
         ),
     };
     reason.condition(ENFORCED_CONDITION, message)
+}
+
+/// The condition of the policy whose rate limit holds for `target`. `backends` are those of the target's routes.
+pub(super) fn rate_limit_condition(target: &ServiceKey, backends: &BTreeSet<ServiceKey>) -> RouteCondition {
+    let holds = format!("The rate limit holds for this cluster's pods of {target}");
+    let others: Vec<String> =
+        backends.iter().filter(|backend| *backend != target).map(ToString::to_string).collect();
+    if others.is_empty() {
+        return RouteReason::TargetPods.condition(RATE_LIMITED_CONDITION, holds);
+    }
+    let others = name_list(others.iter().map(String::as_str));
+    let message = format!(
+        "{holds}. Routes send requests to {others}: a backend with other pods needs its own rateLimit"
+    );
+    RouteReason::OtherBackends.condition(RATE_LIMITED_CONDITION, message)
 }

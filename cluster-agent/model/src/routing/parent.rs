@@ -1,7 +1,7 @@
 //! Compiles the routes and the policy of one Service or import, for each group of callers.
 
 use super::RoutingInputs;
-use super::coverage::coverage_condition;
+use super::coverage::{coverage_condition, rate_limit_condition};
 use super::federated::{self, own_backends, travels_with};
 use super::reason::RouteReason;
 use sealane_core::model::service::{Port, Protocol, ServiceKind};
@@ -101,6 +101,11 @@ impl ParentRoutes {
         compiler.add_coverage_conditions(&mut statuses, gateway.as_deref());
         compiler.add_federated_conditions(&mut statuses);
         let backends = all.iter().flat_map(|object| object.backends()).map(|b| b.service.clone()).collect();
+        if let Some(policy) = &rate_limit_policy
+            && let Some(status) = statuses.iter_mut().find(|status| is_key_of(&status.object, policy))
+        {
+            status.conditions.push(rate_limit_condition(&parent.service, &backends));
+        }
         Some(ParentRoutes { producer, consumers, gateway, rate_limit_policy, statuses, received, backends })
     }
 
@@ -363,6 +368,10 @@ impl<'a> ParentCompiler<'a> {
             }
         }
     }
+}
+
+fn is_key_of(key: &ObjectKey, policy: &ActivePolicy) -> bool {
+    key.kind == ObjectKind::TrafficPolicy && policy.name == format!("{}/{}", key.namespace, key.name)
 }
 
 fn check_own_namespace(route: &RoutingObject, backend: &Target) -> Result<(), RouteCondition> {

@@ -15,6 +15,7 @@ pub(super) enum RouteReason {
     NoMatchingParent,
     NotApplied,
     NotExported,
+    OtherBackends,
     OutdatedAgents,
     OutdatedProxies,
     OutdatedServers,
@@ -23,6 +24,7 @@ pub(super) enum RouteReason {
     SidecarsAndGateways,
     SidecarsOnly,
     SomeCallers,
+    TargetPods,
     TooLarge,
     UnsupportedParent,
     UnsupportedValue,
@@ -41,6 +43,7 @@ impl RouteReason {
             RouteReason::NoMatchingParent => "NoMatchingParent",
             RouteReason::NotApplied => "NotApplied",
             RouteReason::NotExported => "NotExported",
+            RouteReason::OtherBackends => "OtherBackends",
             RouteReason::OutdatedAgents => "OutdatedAgents",
             RouteReason::OutdatedProxies => "OutdatedProxies",
             RouteReason::OutdatedServers => "OutdatedServers",
@@ -49,6 +52,7 @@ impl RouteReason {
             RouteReason::SidecarsAndGateways => "SidecarsAndGateways",
             RouteReason::SidecarsOnly => "SidecarsOnly",
             RouteReason::SomeCallers => "SomeCallers",
+            RouteReason::TargetPods => "TargetPods",
             RouteReason::TooLarge => "TooLarge",
             RouteReason::UnsupportedParent => "UnsupportedParent",
             RouteReason::UnsupportedValue => "UnsupportedValue",
@@ -74,6 +78,8 @@ impl RouteReason {
                 | Self::SidecarsAndGateways
                 | Self::SidecarsOnly
                 | Self::SomeCallers
+                | Self::TargetPods
+                | Self::OtherBackends
         );
         RouteCondition { kind, is_true, reason: self.as_str(), message }
     }

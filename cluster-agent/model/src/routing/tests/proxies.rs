@@ -171,3 +171,48 @@ fn only_an_own_rate_limit_reaches_the_pods_of_the_export() {
     cluster.put_object("shop/p", &limit("Service shop/cart", 7), "cluster");
     assert_eq!(limits(&cluster), (Some(7), "inbound Some(7)".to_owned()));
 }
+
+#[test]
+fn a_rate_limit_follows_its_pods_into_other_exports() {
+    for parent in ["Service shop/cart", CART] {
+        let (mut cluster, _) = meshed(true);
+        let with_sidecar = json!({"addresses": ["10.1.0.1"], "targetRef": {"kind": "Pod", "name": "cart-0"}});
+        let object = json!({"metadata": metadata("shop/cart-1"), "status": {"podIP": "10.1.0.2"}});
+        let (key, info) =
+            PodInfo::reduce(from_value(object).unwrap(), &mut FieldErrors::new()).unwrap().unwrap();
+        cluster.put(IndexedObject::Pod(key, info));
+        let without_sidecar = json!({"addresses": ["10.1.0.2"]});
+        cluster.service("shop/v1", "10.96.0.2");
+        cluster.endpoints("shop/v1", json!([with_sidecar, without_sidecar]));
+        cluster.export("shop/v1");
+        if parent == CART {
+            cluster.export("shop/cart");
+            cluster.import("shop/cart", &["east"]);
+        }
+        let roles = [ProxyConfigRole::Sidecar(Some(pod("cart-0"))), ProxyConfigRole::Gateway];
+        let mut proxies = roles.map(|role| (SentRoutes::new(role, None, &hello(true)), None));
+        let mut limits_of_v1 = |cluster: &Cluster| {
+            proxies.each_mut().map(|(sent, limit)| {
+                for item in sent.next_delta(&cluster.index, &own(), &cluster.common).0 {
+                    if let Some(proxy_item::Kind::Inbound(export)) = item.kind
+                        && export.service.as_ref().unwrap().name == "v1"
+                    {
+                        *limit = export.ports[0].rate_limit.as_ref().map(|limit| limit.per_caller);
+                    }
+                }
+                *limit
+            })
+        };
+        assert_eq!(limits_of_v1(&cluster), [None, None]);
+        let spec = |target, rate: u32| policy_spec(target, json!({"rateLimit": {"perCaller": rate}}));
+        let policy = cluster.put_object("shop/p", &spec(parent, 6), "cluster");
+        assert_eq!(limits_of_v1(&cluster), [Some(6), None], "{parent}");
+        cluster.endpoints("shop/cart", json!([without_sidecar]));
+        assert_eq!(limits_of_v1(&cluster), [None, Some(6)], "{parent}");
+        let own_policy = cluster.put_object("shop/q", &spec("Service shop/v1", 9), "cluster");
+        assert_eq!(limits_of_v1(&cluster), [Some(9), Some(9)], "{parent}");
+        cluster.remove(&own_policy);
+        cluster.remove(&policy);
+        assert_eq!(limits_of_v1(&cluster), [None, None], "{parent}");
+    }
+}

@@ -119,3 +119,18 @@ fn an_importer_reports_received_routes_that_do_not_apply() {
         RouteSupport { outdated_gateways: ["gateway-0".to_owned()].into(), ..RouteSupport::default() };
     assert!(problems(&statuses(&cluster, support))[0].ends_with("ignore it: gateway-0"));
 }
+
+#[test]
+fn a_rate_limit_names_the_backends_that_it_may_not_cover() {
+    let mut cluster = Cluster::new();
+    cluster.service("shop/cart", "10.96.0.1");
+    let policy =
+        cluster.put_object("shop/p", &policy_spec(CART, json!({"rateLimit": {"perCaller": 1}})), "cluster");
+    let last =
+        |cluster: &Cluster| cluster.common.routes.statuses(&policy).remove(0).conditions.pop().unwrap();
+    assert_eq!(last(&cluster).reason, "TargetPods");
+    cluster.route("shop/p", CART, &[CART, "Service shop/v1"]);
+    let condition = last(&cluster);
+    assert_eq!((condition.kind, condition.reason), ("sealane.dev/RateLimited", "OtherBackends"));
+    assert!(condition.message.contains("Routes send requests to shop/v1:"), "{condition:?}");
+}
