@@ -2,7 +2,10 @@
 //! are required, because others may write either one.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
-use sealane_core::labels::MANAGER_NAME;
+use sealane_core::labels::{MANAGER_NAME, SLICE_SERVICE};
+
+/// The annotation that a client-side `kubectl apply` always writes.
+const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Whether a `managedFields` entry comes from the agent's server-side apply.
 #[must_use]
@@ -34,10 +37,25 @@ pub fn has_label(meta: &ObjectMeta, label: &str, value: &str) -> bool {
     meta.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|found| found == value)
 }
 
-/// Whether the agent manages an object: the agent applied the object, and `label` has the agent's manager name as its value.
+/// Whether a user applied a Service over the one that the agent made for a ForeignService, or changed its `spec`. It then
+/// belongs to the user. Only such a Service is named after its service: the others have generated names, and are repaired.
+#[must_use]
+pub fn is_adopted(meta: &ObjectMeta) -> bool {
+    let is_spec_of_user = |entry: &ManagedFieldsEntry| {
+        entry.manager.as_deref() != Some(MANAGER_NAME)
+            && entry.fields_v1.as_ref().is_some_and(|fields| fields.0.get("f:spec").is_some())
+    };
+    let is_written_by_user = meta.managed_fields.iter().flatten().any(is_spec_of_user)
+        || meta.annotations.as_ref().is_some_and(|all| all.contains_key(LAST_APPLIED_ANNOTATION));
+    let is_named_after_service = meta.name.as_ref().is_some_and(|name| has_label(meta, SLICE_SERVICE, name));
+    is_named_after_service && is_applied_by_agent(meta) && is_written_by_user
+}
+
+/// Whether the agent manages an object: the agent applied the object, `label` has the agent's manager name as its value, and
+/// no user has adopted it.
 #[must_use]
 pub fn is_managed(meta: &ObjectMeta, label: &str) -> bool {
-    has_label(meta, label, MANAGER_NAME) && is_applied_by_agent(meta)
+    has_label(meta, label, MANAGER_NAME) && is_applied_by_agent(meta) && !is_adopted(meta)
 }
 
 #[cfg(test)]

@@ -33,6 +33,8 @@ pub enum SinkEffect {
         /// or their Service, fails, the delete is skipped.
         endpoints_move: bool,
     },
+    /// Remove the agent's metadata from a Service that a user has adopted.
+    Release(ObjectKey),
     /// Check whether a conflicting unmanaged object still exists. No watch covers it.
     CheckUnmanaged(ObjectKey),
     /// Reports how an object that another writer keeps changing differs from this pending apply. Writes nothing.
@@ -78,7 +80,9 @@ impl SinkEffect {
     pub fn target(&self) -> Option<WriteTarget> {
         match self {
             SinkEffect::Apply(apply) => Some(apply.target()),
-            SinkEffect::Delete { key, .. } => Some((key.clone(), ObjectPart::Main)),
+            SinkEffect::Delete { key, .. } | SinkEffect::Release(key) => {
+                Some((key.clone(), ObjectPart::Main))
+            }
             SinkEffect::CheckUnmanaged(_) | SinkEffect::Compare(_) | SinkEffect::RecordEvent(_) => None,
         }
     }
@@ -89,6 +93,7 @@ impl SinkEffect {
         match self {
             SinkEffect::Apply(apply) => Some(apply.content),
             SinkEffect::Delete { .. }
+            | SinkEffect::Release(_)
             | SinkEffect::CheckUnmanaged(_)
             | SinkEffect::Compare(_)
             | SinkEffect::RecordEvent(_) => None,
@@ -100,7 +105,10 @@ impl SinkEffect {
     #[must_use]
     pub fn waits_for(&self, unwritten: &BTreeSet<WriteTarget>) -> bool {
         match self {
-            SinkEffect::Apply(_) | SinkEffect::CheckUnmanaged(_) | SinkEffect::Compare(_) => false,
+            SinkEffect::Apply(_)
+            | SinkEffect::Release(_)
+            | SinkEffect::CheckUnmanaged(_)
+            | SinkEffect::Compare(_) => false,
             SinkEffect::Delete { endpoints_move, .. } => {
                 *endpoints_move
                     && unwritten

@@ -1,5 +1,6 @@
 //! Builds the derived Services and EndpointSlices of an import.
 
+pub(crate) mod adopted;
 pub mod backends;
 pub mod derived;
 pub mod remote_networks;

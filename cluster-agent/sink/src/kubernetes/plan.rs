@@ -120,7 +120,9 @@ pub fn plan(
         conflict,
         listening,
     };
+    let is_adopted = planner.release_adopted_service();
     let import_error = match sources.import(service) {
+        Some(outbound) if outbound.foreign.is_some() && is_adopted => None,
         Some(outbound) if outbound.foreign.is_some() => {
             planner.plan_foreign_service(outbound);
             None
@@ -262,7 +264,8 @@ impl ServicePlanner<'_> {
             pinned.clear();
         }
         let owner = self.reference(SinkKind::Import, self.service.name.as_str(), &import.uid);
-        let body = derived::body(outbound, &readiness.families, &pinned, owner, &self.context.extra_metadata);
+        let body =
+            derived::body(outbound, &readiness.families, &pinned, Some(owner), &self.context.extra_metadata);
         self.plan_apply(key, current, body);
         current.map(|current| current.uid.clone())
     }

@@ -8,10 +8,12 @@ use super::effect::{ApplyRequest, SinkEffect, WriteTarget};
 use super::events::SinkEventRecorder;
 use super::messages::diff::difference;
 use super::messages::mutation::DriftReport;
+use super::objects::adopted::release_patch;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::core::Status;
 use sealane_agent_k8s::leader_election::Leadership;
 use sealane_agent_k8s::object::LenientObject;
+use sealane_agent_k8s::ownership::is_adopted;
 use sealane_core::labels::MANAGER_NAME;
 use sealane_core::name::ServiceKey;
 use serde_json::json;
@@ -24,7 +26,7 @@ use std::time::Duration;
 pub(super) enum EffectOutcome {
     /// The current state of an object.
     Observed(Box<ObservedEntry>),
-    /// An object no longer exists.
+    /// An object no longer exists, or was released to a user.
     Deleted(ObjectKey),
     /// An unmanaged object has the key of a desired one.
     Unmanaged(ObjectKey, Vec<String>),
@@ -114,6 +116,7 @@ impl SinkEffectExecutor {
                     let preconditions = Preconditions { uid: Some(uid), resource_version: Some(version) };
                     self.delete(key, preconditions, &mut outcomes).await
                 }
+                SinkEffect::Release(key) => self.release(key, &mut outcomes).await,
                 SinkEffect::CheckUnmanaged(key) => {
                     self.check_owner(&(key, ObjectPart::Main), &mut outcomes).await
                 }
@@ -257,6 +260,23 @@ impl SinkEffectExecutor {
         }
         outcomes.push(EffectOutcome::Conflict);
         EffectFlow::Failed
+    }
+
+    /// Removes the agent's metadata from an adopted Service. The source then indexes it like any other Service.
+    async fn release(&self, key: ObjectKey, outcomes: &mut Vec<EffectOutcome>) -> EffectFlow {
+        let (api, target) = (self.resources.namespaced(&key), (key.clone(), ObjectPart::Main));
+        let patch = match with_write_timeout(api.get_opt(&key.name)).await {
+            Ok(Some(object)) if is_adopted(&object.metadata) => release_patch(&object.metadata),
+            Ok(_) => return self.refresh(&target, outcomes).await,
+            Err(error) => return fail(&target, &error, outcomes),
+        };
+        let params = PatchParams { field_manager: Some(MANAGER_NAME.to_owned()), ..PatchParams::default() };
+        if let Err(error) = with_write_timeout(api.patch(&key.name, &params, &Patch::Merge(&patch))).await {
+            return fail(&target, &error, outcomes);
+        }
+        tracing::warn!(object = %key, "a user overwrote the Service of a ForeignService: the agent no longer manages it");
+        outcomes.push(EffectOutcome::Deleted(key));
+        EffectFlow::Done
     }
 
     async fn delete(

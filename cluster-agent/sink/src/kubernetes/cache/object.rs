@@ -116,6 +116,8 @@ pub enum ObjectOwnership {
     Managed,
     /// The agent applied the object, but its label was removed. It is still reconciled, but never deleted.
     Unlabelled,
+    /// A user wrote over the Service of a ForeignService. The agent releases it, and never applies or deletes it.
+    Adopted,
     /// The agent did not apply the object. Holds the field managers that wrote it.
     Unmanaged(Vec<String>),
 }
@@ -331,6 +333,8 @@ fn owner(kind: SinkKind, meta: &ObjectMeta, entries: &[ManagedFieldsEntry]) -> O
     let label = if kind == SinkKind::Slice { SLICE_MANAGER } else { MANAGED_BY };
     if ownership::is_managed(meta, label) {
         ObjectOwnership::Managed
+    } else if kind == SinkKind::Service && ownership::is_adopted(meta) {
+        ObjectOwnership::Adopted
     } else if ownership::is_applied_by_agent(meta) {
         ObjectOwnership::Unlabelled
     } else {

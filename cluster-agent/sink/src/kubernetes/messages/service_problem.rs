@@ -39,7 +39,7 @@ fn import(service: &ServiceKey, seen: &ObservedObject, feedback: Option<&WriteFe
         ObjectOwnership::Unmanaged(writers) => {
             Some(unmanaged_object_message(&ObjectKey::of_service(SinkKind::Import, service), writers))
         }
-        ObjectOwnership::Managed | ObjectOwnership::Unlabelled => {
+        ObjectOwnership::Managed | ObjectOwnership::Unlabelled | ObjectOwnership::Adopted => {
             // An older ServiceImport CRD has no status conditions, so fall back to the errors from the agent's API writes.
             failed(seen).map(str::to_owned).or_else(|| feedback?.import_error())
         }

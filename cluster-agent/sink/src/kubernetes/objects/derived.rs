@@ -61,7 +61,7 @@ pub fn body(
     outbound: &OutboundService,
     families: &[IpFamily],
     addresses: &[IpAddr],
-    owner: Value,
+    owner: Option<Value>,
     extra_metadata: &ExtraServiceMetadata,
 ) -> Value {
     let import = &outbound.import;
@@ -115,25 +115,33 @@ pub fn body_of_endpoint(
         "sessionAffinity": SessionAffinity::None.as_str(),
         "internalTrafficPolicy": InternalTrafficPolicy::Cluster.as_str(),
     });
-    let mut body = service(import, &spec, owner, extra_metadata);
+    let mut body = service(import, &spec, Some(owner), extra_metadata);
     body["metadata"]["annotations"][ENDPOINT_ANNOTATION] = json!(endpoint.as_str());
     body
 }
 
-fn service(import: &Import, spec: &Value, owner: Value, extra_metadata: &ExtraServiceMetadata) -> Value {
+fn service(
+    import: &Import,
+    spec: &Value,
+    owner: Option<Value>,
+    extra_metadata: &ExtraServiceMetadata,
+) -> Value {
     let mut labels = extra_metadata.labels.clone();
     labels.insert(MANAGED_BY.to_owned(), MANAGER_NAME.to_owned());
     labels.insert(SLICE_SERVICE.to_owned(), import.service.name.to_string());
-    json!({
+    let mut body = json!({
         "apiVersion": "v1",
         "kind": SinkKind::Service.as_str(),
         "metadata": {
             "labels": labels,
             "annotations": extra_metadata.annotations,
-            "ownerReferences": [owner],
         },
         "spec": spec,
-    })
+    });
+    if let Some(owner) = owner {
+        body["metadata"]["ownerReferences"] = json!([owner]);
+    }
+    body
 }
 
 fn port(port: &Port) -> Value {

@@ -1,18 +1,25 @@
 //! Plans the objects of a ForeignService: a Service of its own name, whose slices lead to this cluster's gateways.
 
 use super::ServicePlanner;
-use crate::kubernetes::cache::object::SinkKind;
+use crate::kubernetes::cache::object::{ObjectOwnership, SinkKind};
+use crate::kubernetes::effect::SinkEffect;
 use crate::kubernetes::objects::slices::slices;
 use crate::kubernetes::objects::{derived, remote_networks};
 use sealane_agent_model::proxy_config::OutboundService;
-use serde_json::json;
 
 impl ServicePlanner<'_> {
+    /// Plans the release of the Service if a user has adopted it, also after its ForeignService is gone. Returns whether it did.
+    pub(super) fn release_adopted_service(&mut self) -> bool {
+        let key = self.key(SinkKind::Service, self.service.name.as_str());
+        let is_adopted =
+            self.observed.get(&key).is_some_and(|current| current.owner == ObjectOwnership::Adopted);
+        self.effects.extend(is_adopted.then_some(SinkEffect::Release(key)));
+        is_adopted
+    }
+
     pub(super) fn plan_foreign_service(&mut self, outbound: &OutboundService) {
         let (name, observed) = (self.service.name.as_str(), self.observed);
         let key = self.key(SinkKind::Service, name);
-        let object = self.sources.common.catalog.foreign.services.get(self.service);
-        let Some(uid) = object.and_then(|object| object.uid.as_ref()) else { return };
         let readiness = self.readiness(outbound, &key);
         let (Some(family), None) = (readiness.families.first(), self.unmanaged_conflict(&key)) else {
             return;
@@ -20,9 +27,8 @@ impl ServicePlanner<'_> {
         let current = observed.get(&key);
         // The address of a hidden import is not taken over.
         let pinned = if current.is_some() { readiness.addresses.as_slice() } else { &[] };
-        let owner =
-            json!({"apiVersion": "sealane.dev/v1alpha1", "kind": "ForeignService", "name": name, "uid": uid});
-        let body = derived::body(outbound, &readiness.families, pinned, owner, &self.context.extra_metadata);
+        // Set no owner reference: the garbage collector would delete the Service even after a user has adopted it.
+        let body = derived::body(outbound, &readiness.families, pinned, None, &self.context.extra_metadata);
         self.plan_apply(&key, current, body);
         let Some(current) = current else { return };
         let owner = self.reference(SinkKind::Service, name, &current.uid);

@@ -1,3 +1,4 @@
+mod adopted;
 mod api;
 mod conflicts;
 mod denied;
@@ -134,6 +135,7 @@ fn short(effect: &SinkEffect) -> String {
             }
         }
         SinkEffect::Delete { key, .. } => format!("delete {}", key.kind.as_str()),
+        SinkEffect::Release(key) => format!("release {}", key.kind.as_str()),
         SinkEffect::CheckUnmanaged(key) => format!("look at {}", key.kind.as_str()),
         SinkEffect::Compare(apply) => format!("compare {}", apply.key.kind.as_str()),
         SinkEffect::RecordEvent(note) => format!("tell {}", note.reason),

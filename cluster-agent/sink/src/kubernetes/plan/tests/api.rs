@@ -3,6 +3,7 @@
 use super::super::*;
 use crate::kubernetes::cache::by_service::ObservedObjects;
 use crate::kubernetes::cache::object::service_of;
+use crate::kubernetes::objects::adopted::release_patch;
 use crate::kubernetes::objects::slices::KUBE_PROXY_SERVICE_LABEL;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_agent_k8s::object::LenientObject;
@@ -73,6 +74,14 @@ impl InMemoryApiServer {
                 assert_eq!((&metadata["uid"], &metadata["resourceVersion"]), (&json!(uid), &json!(version)));
                 self.objects.remove(&key);
                 self.owned.retain(|(owned, _), _| *owned != key);
+            }
+            SinkEffect::Release(key) => {
+                let mut object = self.objects[&key].clone();
+                merge_json(&mut object, release_patch(&self.object(&key).unwrap().metadata));
+                for map in ["labels", "annotations"] {
+                    object["metadata"][map].as_object_mut().unwrap().retain(|_, value| !value.is_null());
+                }
+                self.store(&key, object);
             }
             SinkEffect::Apply(apply) => return self.apply(apply),
         }
