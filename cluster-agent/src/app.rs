@@ -24,6 +24,7 @@ use crate::connection_stats::SummarySources;
 use crate::dns;
 use crate::health::gateways::{self, ExternalAddressChannels, GatewayPortProber, PodInfoPublisher};
 use crate::health::peer_probe;
+use crate::health::proxy_reconnect;
 use crate::node_mode::{NodeModeController, NodeService};
 use crate::proxy_api::config_service::{ConfigService, PROBE_QUEUE_CAPACITY};
 use crate::proxy_api::listener::proxy_acceptor;
@@ -497,6 +498,7 @@ impl Agent {
                     others: c.other_replica_proxies.clone(),
                 };
                 tasks.spawn(replica_reports::run_report_exchange(client.clone(), exchange, stop.clone()));
+                let proxies_reconnected = self.spawn_reconnect_wait(tasks, stop, parts.index.clone());
                 let policies = sealane_agent_sink::kubernetes::policies::PolicyStatusInputs {
                     index: parts.index,
                     catalog: c.catalog.subscribe(),
@@ -541,12 +543,32 @@ impl Agent {
                     service_errors: c.service_errors.clone(),
                     metrics: self.metrics.sink.clone(),
                     restored: restored.subscribe(),
+                    proxies_reconnected,
                     removed: false,
                 };
                 let run = sealane_agent_sink::kubernetes::run(client, inputs, parts.leadership, stop.clone());
                 tasks.spawn(writers.track_future(run));
             }
         }
+    }
+
+    /// Returns a token that is cancelled once the proxies have had their time to reconnect.
+    fn spawn_reconnect_wait(
+        &self,
+        tasks: &TaskSupervisor,
+        stop: &CancellationToken,
+        index: Arc<RwLock<ClusterIndex>>,
+    ) -> CancellationToken {
+        let wait =
+            proxy_reconnect::wait(index, self.channels.common.subscribe(), self.channels.proxies.subscribe());
+        let reconnected = CancellationToken::new();
+        let (signal, stop) = (reconnected.clone(), stop.clone());
+        tasks.spawn(async move {
+            if stop.run_until_cancelled(wait).await.is_some() {
+                signal.cancel();
+            }
+        });
+        reconnected
     }
 
     /// Spawns the loops that record Events from proxy reports. They need no Lease: each proxy reports to one replica.

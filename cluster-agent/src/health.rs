@@ -2,4 +2,5 @@
 
 pub mod gateways;
 pub mod peer_probe;
+pub(crate) mod proxy_reconnect;
 pub mod sidecar_audit;

@@ -123,6 +123,8 @@ pub struct KubernetesSinkInputs {
     pub metrics: Arc<SinkMetrics>,
     /// Changes when the API server may have been restored from a backup, which triggers a relist.
     pub restored: channel::Receiver<u64>,
+    /// Cancelled once the proxies have had their time to reconnect after the agent's start.
+    pub proxies_reconnected: CancellationToken,
     /// Whether the last view said that the cluster was removed from the federation.
     pub removed: bool,
 }
@@ -273,6 +275,7 @@ enum SinkWakeup {
     Sources,
     Gateways,
     Leadership,
+    ProxiesReconnected,
     Time,
 }
 
@@ -301,6 +304,7 @@ impl KubernetesSink {
                 ..KnownGateways::default()
             },
             address_budget: service_cidrs::remote_endpoint_budget(&inputs.ranges.borrow()),
+            awaits_proxies: !inputs.proxies_reconnected.is_cancelled(),
         };
         KubernetesSink {
             client,
@@ -386,6 +390,7 @@ impl KubernetesSink {
                 SinkWakeup::Sources => self.update_sources(),
                 SinkWakeup::Gateways => self.update_open_ports(),
                 SinkWakeup::Leadership => self.reconciler.requeue_all(),
+                SinkWakeup::ProxiesReconnected => self.stop_awaiting_proxies(),
                 SinkWakeup::Time => {}
             }
         }
@@ -418,8 +423,16 @@ impl KubernetesSink {
             Ok(()) = self.inputs.acknowledged.changed() => SinkWakeup::Sources,
             Ok(()) = self.inputs.listening.changed() => SinkWakeup::Gateways,
             () = self.leadership.writable(), if !is_leader => SinkWakeup::Leadership,
+            () = self.inputs.proxies_reconnected.cancelled(), if self.plan_context.awaits_proxies => {
+                SinkWakeup::ProxiesReconnected
+            }
             () = sleep_until(wakes) => SinkWakeup::Time,
         }
+    }
+
+    fn stop_awaiting_proxies(&mut self) {
+        self.plan_context.awaits_proxies = false;
+        self.reconciler.requeue_all();
     }
 
     fn update_sources(&mut self) {
@@ -573,6 +586,7 @@ mod tests {
             service_errors: channel::Sender::default(),
             metrics: Arc::default(),
             restored: channel::channel(0).1,
+            proxies_reconnected: CancellationToken::new(),
             removed: false,
         };
         let (sources, _) = inputs.sources().unwrap();

@@ -171,7 +171,11 @@ impl SidecarAudit {
 
 /// The fault of a pod whose proxy is not connected to the agent; `None` if it need not be. Excludes pods on unreachable nodes:
 /// they stay ready in the index, but their proxies are not at fault.
-fn disconnection_kind(index: &ClusterIndex, key: &PodKey, pod: &PodInfo) -> Option<SidecarFaultKind> {
+pub(super) fn disconnection_kind(
+    index: &ClusterIndex,
+    key: &PodKey,
+    pod: &PodInfo,
+) -> Option<SidecarFaultKind> {
     let kind = match pod.injection {
         PodInjectionState::Injected { .. } => pod.ready.then_some(SidecarFaultKind::Disconnected),
         _ => node_mode::should_have_worker(index, key, pod).then_some(SidecarFaultKind::WorkerDisconnected),

@@ -117,6 +117,8 @@ impl SinkFixture {
     fn start_with(&mut self, client: Client) -> Result<()> {
         let assigned = watch::Sender::new(kubernetes::ImportAddresses::new());
         self.assigned = assigned.subscribe();
+        let proxies_reconnected = CancellationToken::new();
+        proxies_reconnected.cancel();
         let inputs = KubernetesSinkInputs {
             cluster: "east".parse()?,
             federation: FederationId([7; 16]),
@@ -136,6 +138,7 @@ impl SinkFixture {
             ranges: watch::Sender::default().subscribe(),
             metrics: self.metrics.clone(),
             restored: watch::Sender::new(0).subscribe(),
+            proxies_reconnected,
             removed: false,
         };
         let stop = CancellationToken::new();

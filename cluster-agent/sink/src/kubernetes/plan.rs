@@ -73,6 +73,8 @@ pub struct PlanContext {
     pub gateways: KnownGateways,
     /// The maximum number of headless import endpoints that may get a local address.
     pub address_budget: usize,
+    /// Whether proxies may still be reconnecting after the agent's start.
+    pub awaits_proxies: bool,
 }
 
 /// The planning state of one service.
@@ -132,7 +134,18 @@ pub fn plan(
     };
     planner.export(import_error);
     planner.plan_deletions();
+    if context.awaits_proxies {
+        defer_service_applies(&mut planner.effects);
+    }
     planner.effects
+}
+
+/// Removes the applies of Services, and what depends on them. A Service makes an address or a port callable, and a proxy that
+/// has not learned of it forwards such a call in plaintext. The endpoints of existing Services are still updated.
+fn defer_service_applies(effects: &mut Vec<SinkEffect>) {
+    let is_service = |effect: &mut SinkEffect| matches!(effect, SinkEffect::Apply(apply) if apply.key.kind == SinkKind::Service);
+    let deferred = effects.extract_if(.., is_service).filter_map(|effect| effect.target()).collect();
+    effects.retain(|effect| !effect.waits_for(&deferred));
 }
 
 impl ServicePlanner<'_> {

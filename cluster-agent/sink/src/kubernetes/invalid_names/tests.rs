@@ -22,6 +22,7 @@ fn setting() -> PlanContext {
         extra_metadata: ExtraServiceMetadata::default(),
         gateways: KnownGateways::default(),
         address_budget: 0,
+        awaits_proxies: false,
     }
 }
 

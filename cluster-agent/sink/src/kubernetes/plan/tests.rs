@@ -6,6 +6,7 @@ mod families;
 mod foreign_objects;
 mod mutations;
 mod networks;
+mod reconnect;
 mod refused;
 mod restored;
 
@@ -48,6 +49,7 @@ fn setting() -> PlanContext {
         extra_metadata: ExtraServiceMetadata::default(),
         gateways: KnownGateways::default(),
         address_budget: 512,
+        awaits_proxies: false,
     }
 }
 
