@@ -5,9 +5,9 @@
 
 use crate::field::{Field, InputObject};
 use crate::inventory::Inventory;
-use crate::labels::Labels;
 use crate::manifest::{SEALANE_VERSION, check_manifest, manifest};
 use crate::matches::{RequestMatch, TextMatch};
+use crate::scope::PodScope;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -16,29 +16,6 @@ const MAX_RULES_PER_POLICY: usize = 64;
 pub(crate) const MAX_RULES: usize = 1024;
 /// An empty list of rules is invalid, so a policy that admits nobody names this identity. No cluster can have its domain.
 const NOBODY: &str = "spiffe://nobody.invalid/nobody";
-
-/// The pods that a policy applies to.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct PodScope {
-    /// `None` for all namespaces.
-    pub(crate) namespace: Option<String>,
-    pub(crate) labels: Labels,
-    pub(crate) expressions: Vec<Value>,
-}
-
-impl PodScope {
-    pub(crate) fn new(namespace: &str, labels: Labels) -> Self {
-        PodScope { namespace: Some(namespace.to_owned()), labels, expressions: Vec::new() }
-    }
-
-    pub(crate) fn may_overlap(&self, other: &PodScope) -> bool {
-        self.namespace.as_ref().zip(other.namespace.as_ref()).is_none_or(|(own, others)| own == others)
-            && self
-                .labels
-                .iter()
-                .all(|(name, value)| other.labels.get(name).is_none_or(|others| others == value))
-    }
-}
 
 /// The identity of a ServiceAccount in any cluster. Either part may have a wildcard.
 pub(crate) fn identity(namespace: &str, account: &str) -> String {
@@ -193,6 +170,16 @@ impl<'a> AccessPolicies<'a> {
         self.mtls.push((field.clone(), scope, is_strict));
     }
 
+    fn check_selectors(&mut self, inventory: &Inventory<'_>) {
+        let policies = self.policies.iter_mut().map(|policy| (&policy.field, &mut policy.scope));
+        let closed = self.closed.iter_mut().map(|(field, scope)| (&*field, scope));
+        let mtls = self.mtls.iter_mut().map(|(field, scope, _)| (&*field, scope));
+        for (field, scope) in policies.chain(closed).chain(mtls) {
+            scope.reject_mesh_labels(field);
+            scope.warn_if_unmatched(field, inventory);
+        }
+    }
+
     pub(crate) fn finish(mut self, inventory: &Inventory<'_>) -> Vec<Value> {
         let is_movable = |field: &Field<'_>, scope: &PodScope| {
             let is_reserved = scope.namespace.as_ref() == Some(&inventory.options.agent_namespace);
@@ -203,6 +190,7 @@ impl<'a> AccessPolicies<'a> {
         };
         self.policies.retain(|policy| is_movable(&policy.field, &policy.scope));
         self.mtls.retain(|(field, scope, _)| is_movable(field, scope));
+        self.check_selectors(inventory);
         let mut objects = Vec::new();
         for policy in &mut self.policies {
             let mut denials = self

@@ -75,6 +75,11 @@ impl InputObject {
         self.root().get("metadata").get("annotations")
     }
 
+    /// A key that sorts the oldest object first, and last those that are not created yet.
+    pub(crate) fn creation_order(&self) -> &str {
+        self.value["metadata"]["creationTimestamp"].as_str().unwrap_or("~")
+    }
+
     pub(crate) fn is_converted(&self) -> bool {
         self.unread_severity.get().is_some()
     }
@@ -161,6 +166,41 @@ impl<'a> Field<'a> {
 
     pub(crate) fn is_set(&self) -> bool {
         !self.value.is_null()
+    }
+
+    fn is_empty(&self) -> bool {
+        match self.value {
+            Value::Null | Value::Bool(false) => true,
+            Value::String(text) => text.is_empty(),
+            Value::Array(items) => items.is_empty(),
+            Value::Object(fields) => fields.is_empty(),
+            _ => false,
+        }
+    }
+
+    /// Gets a list of alternatives in an access rule, whose absence means "any". Reports a list that is written but empty or null,
+    /// as a template renders it without values: its author meant "none".
+    pub(crate) fn alternatives(&self, name: &str) -> Self {
+        let list = self.get(name);
+        if self.value.get(name).is_some() && list.is_empty() {
+            list.fail(
+                "is empty, which would match everything: list the values, or remove the field to allow any",
+            );
+        }
+        list.reject_null_items();
+        list
+    }
+
+    /// Reports the null items of a list, which would be read as items without conditions.
+    pub(crate) fn reject_null_items(&self) {
+        self.list_items().filter(|item| !item.is_set()).for_each(|item| item.fail("is required"));
+    }
+
+    /// Reports a part of an access rule that is missing, or has only empty fields.
+    pub(crate) fn require_condition(&self) {
+        if self.entries().iter().all(|(_, field)| field.is_empty()) {
+            self.fail("has no condition, so it would match everything");
+        }
     }
 
     /// The value, which stays unread.
@@ -281,14 +321,7 @@ impl<'a> Field<'a> {
 
     /// The outermost parts of the value that were not read. An empty or false one has no effect, and does not count.
     pub(crate) fn unread(&self) -> Vec<Self> {
-        let is_empty = match self.value {
-            Value::Null | Value::Bool(false) => true,
-            Value::String(text) => text.is_empty(),
-            Value::Array(items) => items.is_empty(),
-            Value::Object(fields) => fields.is_empty(),
-            _ => false,
-        };
-        if is_empty || self.object.read.borrow().contains(&self.path) {
+        if self.is_empty() || self.object.read.borrow().contains(&self.path) {
             return Vec::new();
         }
         if !self.object.entered.borrow().contains(&self.path) {

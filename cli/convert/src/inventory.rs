@@ -129,7 +129,7 @@ impl<'a> Inventory<'a> {
     pub(crate) fn all(&self, group: &'a str, kind: &'a str) -> Vec<&'a InputObject> {
         let mut all: Vec<_> =
             self.objects.get(&(group, kind)).into_iter().flat_map(BTreeMap::values).copied().collect();
-        all.sort_by_key(|object| object.value["metadata"]["creationTimestamp"].as_str().unwrap_or("~"));
+        all.sort_by_key(|object| object.creation_order());
         all
     }
 
@@ -186,6 +186,10 @@ impl<'a> Inventory<'a> {
 
     pub(crate) fn workloads(&self, namespace: Option<&str>) -> impl Iterator<Item = &Workload<'a>> {
         self.contents(namespace).flat_map(|content| &content.workloads)
+    }
+
+    pub(crate) fn services(&self, namespace: Option<&str>) -> impl Iterator<Item = &Service<'a>> {
+        self.contents(namespace).flat_map(|content| content.services.values())
     }
 
     fn contents(&self, namespace: Option<&str>) -> impl Iterator<Item = &NamespaceContent<'a>> {

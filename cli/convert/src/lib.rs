@@ -14,6 +14,7 @@ mod manifest;
 mod matches;
 mod output;
 mod routes;
+mod scope;
 mod smi;
 
 #[cfg(test)]

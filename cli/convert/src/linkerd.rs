@@ -2,6 +2,7 @@
 
 mod annotations;
 mod authorization;
+mod server;
 mod service_profile;
 
 use crate::output::Output;

@@ -1,12 +1,13 @@
 //! The Service Mesh Interface: a TrafficSplit becomes routes, and a TrafficTarget an AccessPolicy.
 
-use crate::access::{AccessPolicy, AccessRule, MAX_RULES, PodScope, identity};
+use crate::access::{AccessPolicy, AccessRule, MAX_RULES, identity};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
 use crate::labels::selects;
 use crate::matches::{RequestMatch, TextMatch, read_methods};
 use crate::output::Output;
 use crate::routes::{RouteParent, Rule, set_weights};
+use crate::scope::PodScope;
 use serde_json::Value;
 
 const SPECS: &str = "specs.smi-spec.io";
@@ -166,16 +167,16 @@ fn convert_target<'a>(output: &mut Output<'a>, object: &'a InputObject) {
     callers.ports.extend(spec.get("destination").get("port").integer::<u16>());
     let (mut references, mut requests, mut has_groups) = (Vec::new(), Vec::new(), false);
     for rule in [spec.get("rules").items(), spec.get("specs").items()].concat() {
-        let names = rule.get("matches").texts();
+        let names = rule.alternatives("matches").texts();
         let Some(found) = referenced(inventory, &rule) else { continue };
         references.push(found);
         let found_spec = found.access_spec();
         if found.kind == "TCPRoute" {
-            for ports in found_spec.get("matches").one_or_many() {
+            for ports in found_spec.alternatives("matches").one_or_many() {
                 let is_named =
                     ports.get("name").text().is_none_or(|name| names.is_empty() || names.contains(&name));
                 let numbers: Vec<u16> =
-                    ports.get("ports").items().iter().filter_map(Field::integer).collect();
+                    ports.alternatives("ports").items().iter().filter_map(Field::integer).collect();
                 if !is_named || spec.get("destination").get("port").is_set() {
                     rule.fail("its ports must be named once, in the matches of the TCPRoute");
                 }
@@ -184,6 +185,10 @@ fn convert_target<'a>(output: &mut Output<'a>, object: &'a InputObject) {
             continue;
         }
         has_groups = true;
+        found_spec.get("matches").reject_null_items();
+        for matched in found_spec.get("matches").items() {
+            matched.alternatives("methods");
+        }
         let all = group_matches(&found_spec);
         if let Some(name) = names.iter().find(|name| !all.iter().any(|(known, _)| known == &Some(**name))) {
             rule.fail(format!("{found} has no match {name}"));

@@ -1,11 +1,12 @@
 //! ServiceIntentions become an AccessPolicy. Callers without an intention are refused, as with Consul's `default_policy = deny`.
 
 use super::{GROUP, http_matches, service_named};
-use crate::access::{AccessPolicy, AccessRule, MAX_RULES, PodScope, identity};
+use crate::access::{AccessPolicy, AccessRule, MAX_RULES, identity};
 use crate::field::{Field, InputObject};
 use crate::inventory::Inventory;
 use crate::matches::RequestMatch;
 use crate::output::Output;
+use crate::scope::PodScope;
 
 const MAX_PERMISSIONS: usize = 128;
 const NO_EXCEPTIONS: &str = "an AccessPolicy has no exceptions";
@@ -122,11 +123,14 @@ fn intention<'a>(
         source.get("permissions").reject(format!("has more than {MAX_PERMISSIONS} items"));
     }
     for permission in permissions.iter().take(MAX_PERMISSIONS) {
-        let matches = http_matches(&permission.get("http"));
+        let http = permission.get("http");
+        let matches = http_matches(&http);
         if !is_allowed(&permission.get("action")) {
             denied.extend(matches);
             continue;
         }
+        http.require_condition();
+        http.alternatives("methods");
         if matches.iter().any(|matched| denied.iter().any(|earlier| earlier.may_overlap(matched))) {
             permission
                 .fail(format!("an earlier permission denies some of these requests, and {NO_EXCEPTIONS}"));

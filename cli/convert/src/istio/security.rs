@@ -1,10 +1,11 @@
 //! An AuthorizationPolicy or a PeerAuthentication becomes an AccessPolicy.
 
-use crate::access::{AccessPolicy, AccessRule, MAX_RULES, PodScope, identity, path_patterns};
+use crate::access::{AccessPolicy, AccessRule, MAX_RULES, identity, path_patterns};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
 use crate::matches::TextMatch;
 use crate::output::Output;
+use crate::scope::PodScope;
 
 fn scope(inventory: &Inventory<'_>, spec: &Field<'_>) -> PodScope {
     let mut scope = PodScope::new(&spec.object.namespace, spec.get("selector").get("matchLabels").labels());
@@ -82,6 +83,10 @@ pub(super) fn convert_authorization<'a>(output: &mut Output<'a>, object: &'a Inp
     let scopes = scopes(output.inventory, &spec);
     match action.text().unwrap_or("ALLOW") {
         "ALLOW" => {
+            rules.reject_null_items();
+            if !spec.get("selector").is_set() && !spec.get("targetRef").is_set() {
+                spec.alternatives("targetRefs");
+            }
             let trust_domain = &output.inventory.options.trust_domain;
             let rules: Vec<_> = rules
                 .items()
@@ -127,10 +132,14 @@ pub(super) fn convert_authorization<'a>(output: &mut Output<'a>, object: &'a Inp
 fn allow_rules(rule: &Field<'_>, trust_domain: &str) -> Vec<AccessRule> {
     let or_any = |rules: Vec<AccessRule>| if rules.is_empty() { vec![AccessRule::default()] } else { rules };
     let callers = or_any(
-        rule.get("from").items().iter().map(|from| callers(&from.get("source"), trust_domain)).collect(),
+        rule.alternatives("from")
+            .items()
+            .iter()
+            .map(|from| callers(&from.get("source"), trust_domain))
+            .collect(),
     );
     let operations =
-        or_any(rule.get("to").items().iter().map(|to| operation(&to.get("operation"))).collect());
+        or_any(rule.alternatives("to").items().iter().map(|to| operation(&to.get("operation"))).collect());
     let pairs = callers.iter().flat_map(|caller| operations.iter().map(move |operation| (caller, operation)));
     let combine = |(caller, operation): (&AccessRule, &AccessRule)| AccessRule {
         identities: caller.identities.clone(),
@@ -140,12 +149,21 @@ fn allow_rules(rule: &Field<'_>, trust_domain: &str) -> Vec<AccessRule> {
     pairs.take(MAX_RULES + 1).map(combine).collect()
 }
 
+/// Reports the empty lists of a source or an operation. An empty list of exceptions, such as `notPorts`, widens nothing.
+fn reject_empty_conditions(field: &Field<'_>) {
+    field.require_condition();
+    for (name, _) in field.entries().iter().filter(|(name, _)| !name.starts_with("not")) {
+        field.alternatives(name);
+    }
+}
+
 /// Whether a wildcard is only at one end. Elsewhere Istio takes it literally.
 fn has_valid_wildcard(text: &str) -> bool {
     !text.strip_prefix('*').or(text.strip_suffix('*')).unwrap_or(text).contains('*')
 }
 
 fn callers(source: &Field<'_>, trust_domain: &str) -> AccessRule {
+    reject_empty_conditions(source);
     let principal = |field: &Field<'_>| {
         let text = field.required_text()?;
         // Istio reads cluster.local as the mesh's own trust domain.
@@ -196,6 +214,7 @@ fn callers(source: &Field<'_>, trust_domain: &str) -> AccessRule {
 }
 
 fn operation(field: &Field<'_>) -> AccessRule {
+    reject_empty_conditions(field);
     let patterns = |path: &Field<'_>| {
         let text = path.required_text().unwrap_or_default();
         let condition = match text.strip_suffix("{**}").or(text.strip_suffix('*')) {

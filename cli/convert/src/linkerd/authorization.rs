@@ -1,12 +1,14 @@
 //! A Server with its routes and authorizations becomes one AccessPolicy. So does a default inbound policy.
 
+use super::server::{Server, read_servers};
 use super::{POLICY, ROUTE_KINDS};
-use crate::access::{AccessPolicy, AccessRule, MAX_RULES, PodScope, identity};
+use crate::access::{AccessPolicy, AccessRule, MAX_RULES, identity};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, list};
 use crate::labels::{Labels, labels, selects};
 use crate::matches::{RequestMatch, TextMatch};
 use crate::output::Output;
+use crate::scope::PodScope;
 use std::collections::BTreeMap;
 
 const DEFAULT_POLICY: &str = "config.linkerd.io/default-inbound-policy";
@@ -68,13 +70,14 @@ pub(super) fn convert(output: &mut Output<'_>) {
             routes.entry((&route.namespace, name)).or_default().push(route);
         }
     }
-    for server in inventory.all(POLICY, "Server") {
-        let routes = routes.get(&(&server.namespace, &server.name)).map_or(&[][..], Vec::as_slice);
+    for server in read_servers(inventory) {
+        let InputObject { namespace, name, .. } = server.object;
+        let routes = routes.get(&(namespace, name)).map_or(&[][..], Vec::as_slice);
         convert_server(
             output,
             server,
             routes,
-            authorizations.get(server.namespace.as_str()).map_or(&[], Vec::as_slice),
+            authorizations.get(namespace.as_str()).map_or(&[], Vec::as_slice),
         );
     }
     let mut closed = Vec::new();
@@ -119,33 +122,13 @@ fn convert_default_policy<'a>(output: &mut Output<'a>, annotations: &Field<'a>, 
 
 fn convert_server<'a>(
     output: &mut Output<'a>,
-    server: &'a InputObject,
+    server: Server<'a>,
     routes: &[&'a InputObject],
     authorizations: &[Authorization<'a>],
 ) {
-    let (spec, inventory) = (server.access_spec(), output.inventory);
-    let (selector, port, default) = (spec.get("podSelector"), spec.get("port"), spec.get("accessPolicy"));
-    spec.get("proxyProtocol").accept();
-    if !selector.is_set() {
-        return selector.fail("is required: only pods can get an AccessPolicy");
-    }
-    let mut scope = PodScope::new(&server.namespace, selector.get("matchLabels").labels());
-    scope.expressions =
-        selector.get("matchExpressions").items().iter().map(|it| it.accept().clone()).collect();
-    let ports: Vec<u16> = match port.accept().as_str().filter(|name| name.parse::<u16>().is_err()) {
-        Some(name) => inventory.named_ports(&server.namespace, &scope.labels, name).into_iter().collect(),
-        None => port.integer().into_iter().collect(),
-    };
-    if ports.len() != 1 {
-        port.fail("needs one number: write it, or add the Deployment that names the port to the input");
-    }
-    if inventory
-        .pod_ports(Some(&server.namespace), &scope.labels)
-        .iter()
-        .any(|(other, _)| !ports.contains(other))
-    {
-        port.warn("the pods have other ports. Those without a Server now admit nobody");
-    }
+    let Server { object: server, scope, ports, .. } = server;
+    let spec = server.access_spec();
+    let default = spec.get("accessPolicy");
     let mut policy = AccessPolicy::new(&spec, scope, Vec::new());
     let default_callers = match default.text().unwrap_or("deny") {
         "all-unauthenticated" => Some(AccessRule::default()),
@@ -213,6 +196,7 @@ fn route_matches(route: &InputObject) -> Vec<(Field<'_>, RequestMatch)> {
     let spec = route.access_spec();
     spec.get("parentRefs").accept();
     let mut found = Vec::new();
+    spec.get("rules").reject_null_items();
     for rule in spec.get("rules").items() {
         rule.get("name").accept();
         if !rule.get("filters").items().is_empty() {
@@ -220,7 +204,7 @@ fn route_matches(route: &InputObject) -> Vec<(Field<'_>, RequestMatch)> {
             rule.get("filters")
                 .warn("are left out: Sealane applies filters at the caller, in a route of the Service");
         }
-        let alternatives = rule.get("matches").items();
+        let alternatives = rule.alternatives("matches").items();
         found.extend(alternatives.is_empty().then(|| (rule.clone(), RequestMatch::default())));
         found.extend(alternatives.into_iter().map(|field| {
             (field.clone(), if route.kind == "GRPCRoute" { grpc_match(&field) } else { http_match(&field) })
@@ -252,7 +236,12 @@ fn grpc_match(field: &Field<'_>) -> RequestMatch {
 fn authorization_policy<'a>(inventory: &Inventory<'a>, object: &'a InputObject) -> Option<Authorization<'a>> {
     let spec = object.access_spec();
     let (mut references, mut callers) = (Vec::new(), Some(AccessRule::default()));
-    for required in spec.get("requiredAuthenticationRefs").items() {
+    // An empty list is how Linkerd admits unauthenticated callers. A missing or null one is invalid.
+    let authentications = spec.get("requiredAuthenticationRefs");
+    if !authentications.is_set() {
+        authentications.fail("is required: list the authentications, or write [] to admit every caller");
+    }
+    for required in authentications.items() {
         required.get("group").accept();
         let namespace = required.get("namespace").text().unwrap_or(&object.namespace);
         let (Some(kind), Some(name)) =
@@ -290,7 +279,7 @@ fn authorization_policy<'a>(inventory: &Inventory<'a>, object: &'a InputObject) 
 fn server_authorization<'a>(inventory: &Inventory<'a>, object: &'a InputObject) -> Option<Authorization<'a>> {
     let spec = object.access_spec();
     let (client, server) = (spec.get("client"), spec.get("server"));
-    if client.get("networks").is_set() {
+    if client.alternatives("networks").is_set() {
         require_all_networks(&client.get("networks"));
     }
     let mut identities = identities(inventory, &client.get("meshTLS"), "serviceAccounts");

@@ -217,3 +217,173 @@ fn a_policy_keeps_to_its_own_pods_and_namespace() {
         assert!(converted(&[object]).assert_findings(&[finding]).objects.is_empty());
     }
 }
+
+fn deployment(name: &str, labels: &str) -> String {
+    format!("Deployment {name} {{template: {{metadata: {{labels: {{{labels}}}}}}}}}")
+}
+
+#[test]
+fn a_selector_with_a_label_of_the_other_mesh_closes_the_pods_of_its_other_labels() {
+    let open_server = SERVER.replace("8080", "8080, accessPolicy: all-authenticated");
+    let with_label =
+        |object: &str, label: &str| object.replace("app: cart", &format!("app: cart, {label}: a"));
+    let expression = "matchExpressions: [{key: linkerd.io/proxy-job, operator: DoesNotExist}], matchLabels";
+    let service = "Service till {selector: {app: cart}}";
+    for objects in [
+        vec![with_label(&istio("rules: [{}]"), "service.istio.io/canonical-name")],
+        vec![with_label(&istio("action: DENY, rules: [{}]"), "istio.io/rev")],
+        vec![with_label(&open_server, "linkerd.io/proxy-deployment")],
+        vec![open_server.replace("matchLabels", expression)],
+        vec![
+            with_label(service, "consul.hashicorp.com/connect-inject-status"),
+            "consul:ServiceIntentions cart {destination: {name: till}, sources: [{name: cart, action: allow}]}".to_owned(),
+        ],
+        vec![
+            with_label(service, "osm-proxy-uuid"),
+            "TrafficTarget cart {destination: {name: till}, sources: [{name: web}], rules: [{kind: TCPRoute, name: a}]}".to_owned(),
+            "TCPRoute a {}".to_owned(),
+        ],
+    ] {
+        let conversion = converted(&objects.iter().map(String::as_str).collect::<Vec<_>>());
+        let closed = format!("{{mtls: Strict, podSelector: {{matchLabels: {{app: cart}}}}, rules: {NOBODY}}}");
+        assert_eq!(*conversion.spec("AccessPolicy", "cart"), yaml(&closed), "{objects:?}");
+        assert!(conversion.findings.iter().any(|it| it.severity == Severity::Error), "{objects:?}");
+    }
+    let mtls = "PeerAuthentication a {selector: {matchLabels: {security.istio.io/tlsMode: istio}}, mtls: {mode: STRICT}}";
+    assert_eq!(
+        *converted(&[mtls]).assert_findings(&["!spec"]).spec("AccessPolicy", "a"),
+        yaml("mtls: Strict")
+    );
+    let own_label =
+        [istio("rules: []"), deployment("a", "app: cart")].map(|it| with_label(&it, "my-istio.io/a"));
+    converted(&[&own_label[0], &own_label[1]]).assert_findings(&[]);
+}
+
+#[test]
+fn a_selector_without_a_workload_gets_a_warning() {
+    let (policy, cart) = (istio("rules: []"), deployment("cart", "app: cart"));
+    converted(&[&policy, &cart]).assert_findings(&[]);
+    converted(&[&policy, &deployment("till", "app: till")]).assert_findings(&["spec"]);
+    converted(&[&policy.replace("app: cart", "app: crat")]).assert_findings(&["spec"]);
+    for (requirement, findings) in [
+        ("In, values: [cart]", &[][..]),
+        ("Exists", &[]),
+        ("NotIn, values: [cart]", &["spec"]),
+        ("DoesNotExist", &["spec"]),
+    ] {
+        let selector = format!("matchExpressions: [{{key: app, operator: {requirement}}}]");
+        converted(&[&SERVER.replace("matchLabels: {app: cart}", &selector), &cart]).assert_findings(findings);
+    }
+}
+
+#[test]
+fn only_the_oldest_linkerd_server_of_a_port_admits_callers() {
+    let server = |name: &str, created: &str, labels: &str| {
+        format!(
+            "{{apiVersion: policy.linkerd.io/v1beta3, kind: Server, metadata: {{name: {name}, creationTimestamp: {created}}},
+              spec: {{podSelector: {{matchLabels: {{{labels}}}}}, port: 8080, accessPolicy: all-authenticated}}}}"
+        )
+    };
+    let admitting = |objects: &[&str]| {
+        let conversion = converted(objects);
+        let names = ["old", "new"].into_iter();
+        names
+            .filter(|name| conversion.spec("AccessPolicy", name)["rules"] != yaml(NOBODY))
+            .collect::<Vec<_>>()
+    };
+    let old = server("old", "'2024-05-01T00:00:00Z'", "app: cart");
+    let new = |labels| server("new", "'2024-06-01T00:00:00Z'", labels);
+    assert_eq!(admitting(&[&new(""), &old]), ["old"]);
+    assert_eq!(admitting(&[&server("new", "null", ""), &old]), ["old"]);
+    assert_eq!(admitting(&[&new("app: till"), &old]), ["old", "new"]);
+    assert_eq!(admitting(&[&new("").replace("8080", "9090"), &old]), ["old", "new"]);
+
+    // Only the workloads show whether selectors with different keys share a pod.
+    let (by_tier, cart) = (new("tier: db"), deployment("cart", "app: cart"));
+    assert_eq!(admitting(&[&by_tier, &old]), ["old"]);
+    assert_eq!(admitting(&[&by_tier, &old, &cart, &deployment("db", "tier: db")]), ["old", "new"]);
+    assert_eq!(admitting(&[&by_tier, &old, &deployment("db", "app: cart, tier: db")]), ["old"]);
+
+    assert_fails_closed(&[&server("old", "null", "app: cart"), &server("new", "null", "")], "spec.port");
+    assert_fails_closed(&[&new(""), &old.replace("8080", "unknown-name")], "spec.port");
+}
+
+#[test]
+fn an_empty_list_of_istio_does_not_mean_any() {
+    for empty in ["[]", "null"] {
+        for (rule, field) in [
+            ("from: EMPTY", "from"),
+            ("to: EMPTY", "to"),
+            ("from: [{source: {principals: EMPTY}}]", "from[0].source.principals"),
+            ("from: [{source: {namespaces: EMPTY}}]", "from[0].source.namespaces"),
+            ("from: [{source: {namespaces: [a], serviceAccounts: EMPTY}}]", "from[0].source.serviceAccounts"),
+            ("from: [{source: {namespaces: [a], ipBlocks: EMPTY}}]", "from[0].source.ipBlocks"),
+            ("from: [{source: {notNamespaces: EMPTY}}]", "from[0].source"),
+            ("from: [{}]", "from[0].source"),
+            ("to: [{operation: {}}]", "to[0].operation"),
+            ("to: [{operation: {ports: EMPTY}}]", "to[0].operation.ports"),
+            ("to: [{operation: {methods: [GET], paths: EMPTY}}]", "to[0].operation.paths"),
+        ] {
+            let policy = istio(&format!("rules: [{{{}}}]", rule.replace("EMPTY", empty)));
+            assert_fails_closed(&[&policy], &format!("spec.rules[0].{field}"));
+        }
+        assert_fails_closed(
+            &[&format!("AuthorizationPolicy a {{targetRefs: {empty}, rules: [{{}}]}}")],
+            "spec.targetRefs",
+        );
+    }
+    assert_fails_closed(&[&istio("rules: [null]")], "spec.rules[0]");
+    let no_exceptions = istio("rules: [{from: [{source: {namespaces: [a], notPrincipals: []}}], when: []}]");
+    assert_rules(&[&no_exceptions], "[{namespaces: [a]}]");
+}
+
+#[test]
+fn an_empty_list_of_linkerd_smi_or_consul_does_not_mean_any() {
+    let to_route = linkerd_policy("a", ("HTTPRoute", "a"), "{kind: ServiceAccount, name: web}");
+    let target = |rule: &str| {
+        format!(
+            "TrafficTarget a {{destination: {{name: cart}}, sources: [{{name: web}}], rules: [{{name: a, {rule}}}]}}"
+        )
+    };
+    let permission = |http: &str| {
+        format!(
+            "consul:ServiceIntentions a {{destination: {{name: cart}}, sources: [{{name: web, permissions: [{{action: allow, http: {http}}}]}}]}}"
+        )
+    };
+    let (tcp, http) = (target("kind: TCPRoute"), target("kind: HTTPRouteGroup"));
+    for empty in ["[]", "null"] {
+        let route = linkerd_route("a", "").replace("[]", empty);
+        assert_fails_closed(&[SERVER, &route, &to_route], "spec.rules[0].matches");
+        let networks = format!(
+            "linkerd:ServerAuthorization a {{server: {{name: cart}}, client: {{unauthenticated: true, networks: {empty}}}}}"
+        );
+        assert_fails_closed(&[SERVER, &networks], "spec.client.networks");
+        let no_names = target(&format!("kind: HTTPRouteGroup, matches: {empty}"));
+        assert_fails_closed(
+            &[&no_names, "HTTPRouteGroup a {matches: [{name: all}]}"],
+            "spec.rules[0].matches",
+        );
+        assert_fails_closed(
+            &[&http, &format!("HTTPRouteGroup a {{matches: [{{methods: {empty}}}]}}")],
+            "spec.matches[0].methods",
+        );
+        assert_fails_closed(&[&tcp, &format!("TCPRoute a {{matches: {empty}}}")], "spec.matches");
+        assert_fails_closed(
+            &[&tcp, &format!("TCPRoute a {{matches: {{ports: {empty}}}}}")],
+            "spec.matches.ports",
+        );
+        assert_fails_closed(
+            &[&permission(&format!("{{methods: {empty}}}"))],
+            "spec.sources[0].permissions[0].http.methods",
+        );
+    }
+    assert_fails_closed(&[&tcp, "TCPRoute a {matches: {ports: [null]}}"], "spec.matches.ports[0]");
+    assert_fails_closed(&[&permission("{}")], "spec.sources[0].permissions[0].http");
+
+    let unauthenticated = linkerd_policy("a", ("Server", "cart"), "");
+    assert_fails_closed(&[SERVER, &unauthenticated.replace("[]", "null")], "spec.requiredAuthenticationRefs");
+    assert_eq!(
+        converted(&[SERVER, &unauthenticated]).spec("AccessPolicy", "cart")["rules"],
+        yaml("[{identities: ['*'], ports: [8080]}]")
+    );
+}

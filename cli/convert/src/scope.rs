@@ -1,0 +1,84 @@
+//! The pods that a policy selects. A pod that no policy selects admits everybody, so a selector must still match once the other
+//! mesh is gone.
+
+use crate::field::Field;
+use crate::inventory::{Inventory, Workload, list};
+use crate::labels::{Labels, is_mesh_label, selects};
+use serde_json::Value;
+
+/// The pods that a policy applies to.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PodScope {
+    /// `None` for all namespaces.
+    pub(crate) namespace: Option<String>,
+    pub(crate) labels: Labels,
+    pub(crate) expressions: Vec<Value>,
+}
+
+impl PodScope {
+    pub(crate) fn new(namespace: &str, labels: Labels) -> Self {
+        PodScope { namespace: Some(namespace.to_owned()), labels, expressions: Vec::new() }
+    }
+
+    pub(crate) fn may_overlap(&self, other: &PodScope) -> bool {
+        self.namespace.as_ref().zip(other.namespace.as_ref()).is_none_or(|(own, others)| own == others)
+            && self
+                .labels
+                .iter()
+                .all(|(name, value)| other.labels.get(name).is_none_or(|others| others == value))
+    }
+
+    /// Whether the selector matches a workload of its namespace.
+    pub(crate) fn selects(&self, workload: &Workload<'_>) -> bool {
+        self.matches(if workload.labels.is_empty() { &workload.selector } else { &workload.labels })
+    }
+
+    fn matches(&self, labels: &Labels) -> bool {
+        selects(&self.labels, labels) && self.expressions.iter().all(|it| expression_matches(it, labels))
+    }
+
+    /// Removes the conditions on labels of the other mesh, and reports each as an error. The policy then admits nobody, at all pods
+    /// that it may have selected.
+    pub(crate) fn reject_mesh_labels(&mut self, field: &Field<'_>) {
+        let keep = |name: &str| {
+            let is_rejected = is_mesh_label(name);
+            if is_rejected {
+                field.fail(format!(
+                    "selects pods by the label {name}, which they lose when they leave the other mesh: use a label of the \
+                     application. The printed selector omits this label, so it may match more pods"
+                ));
+            }
+            !is_rejected
+        };
+        self.labels.retain(|name, _| keep(name));
+        self.expressions.retain(|expression| expression["key"].as_str().is_none_or(keep));
+    }
+
+    /// Warns of a selector that matches no workload. If the input has none, the selectors of its Services stand for the pods' labels.
+    pub(crate) fn warn_if_unmatched(&self, field: &Field<'_>, inventory: &Inventory<'_>) {
+        if self.labels.is_empty() && self.expressions.is_empty() || field.object.has_errors() {
+            return;
+        }
+        let namespace = self.namespace.as_deref();
+        let is_matched = match inventory.workloads(namespace).next() {
+            Some(_) => inventory.workloads(namespace).any(|workload| self.selects(workload)),
+            None => inventory.services(namespace).any(|service| self.matches(&service.selector)),
+        };
+        if !is_matched {
+            field.warn("selects no workload of the input, so it may protect no pod: check the selector, or add the workload");
+        }
+    }
+}
+
+/// Evaluates one item of `matchExpressions`.
+fn expression_matches(expression: &Value, labels: &Labels) -> bool {
+    let value = expression["key"].as_str().and_then(|name| labels.get(name));
+    let is_listed = value.is_some_and(|value| list(&expression["values"]).any(|listed| listed == value));
+    match expression["operator"].as_str() {
+        Some("In") => is_listed,
+        Some("NotIn") => !is_listed,
+        Some("Exists") => value.is_some(),
+        Some("DoesNotExist") => value.is_none(),
+        _ => false,
+    }
+}
