@@ -90,7 +90,8 @@ pub async fn uninstall(args: UninstallArgs) -> Result<()> {
     for (kind, name, proof) in &FIXED_NAME_OBJECTS {
         cleaner.delete_named(kind, name, *proof).await?;
     }
-    Ok(())
+    // This comes last, because a retry of the steps above may have to release pods.
+    cleaner.remove_node_rbac().await
 }
 
 struct Uninstaller {
@@ -122,6 +123,11 @@ impl Uninstaller {
         println!("nothing was removed; with --yes, the command removes these objects:");
         if let Some(daemon_set) = self.find_node_proxy().await? {
             println!("{:24} {}", kinds::DAEMON_SET.kind, display_name(&daemon_set));
+        }
+        for kind in &kinds::CLUSTER_RBAC_KINDS {
+            if let Some(object) = self.find_node_rbac(kind).await? {
+                println!("{:24} {}", kind.kind, display_name(&object));
+            }
         }
         for (kind, label) in &LABELLED_KINDS {
             let Some(resource) = kind.served(&self.client).await? else { continue };

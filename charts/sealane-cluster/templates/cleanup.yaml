@@ -44,6 +44,37 @@ subjects:
   - {kind: ServiceAccount, name: sealane-agent, namespace: {{ .Release.Namespace }}}
 ---
 {{- end }}
+{{- if include "sealane.mayHaveNodeRole" . }}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: sealane-cleanup
+  labels: {{- include "sealane.labels" $cleanup | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+rules:
+  # Helm keeps the agent's right to patch pods. The Job removes it after it has released the pods in node mode.
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterroles, clusterrolebindings]
+    resourceNames: [sealane-node]
+    verbs: [get, delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: sealane-cleanup
+  labels: {{- include "sealane.labels" $cleanup | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: sealane-cleanup}
+subjects:
+  - {kind: ServiceAccount, name: sealane-agent, namespace: {{ .Release.Namespace }}}
+---
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:

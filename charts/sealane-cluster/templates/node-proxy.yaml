@@ -5,6 +5,18 @@ true
 {{- end -}}
 {{- end -}}
 
+{{- /*
+Whether the ClusterRole sealane-node may exist. It outlives `nodeProxy.enabled`, and `helm template` cannot look it up. So injection,
+which node mode needs, counts too.
+*/}}
+{{- define "sealane.mayHaveNodeRole" -}}
+{{- if .Values.rbac.create -}}
+{{- if or (include "sealane.injection" .) (lookup "rbac.authorization.k8s.io/v1" "ClusterRole" "" "sealane-node") -}}
+true
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- if include "sealane.nodeProxy" . }}
 {{- if not (include "sealane.injection" .) }}
 {{- fail "nodeProxy.enabled needs injection.enabled=true: the webhook adds the init container that waits for a pod's worker" }}
@@ -132,7 +144,8 @@ spec:
           hostPath: {path: /run/sealane-node, type: DirectoryOrCreate}
 {{- if .Values.rbac.create }}
 ---
-# It stays after node mode is turned off, because the agent then still has to release the pods.
+# It stays after node mode is turned off, because the agent then still has to release the pods. The admission policy
+# sealane-node limits it, and the pre-delete Job deletes it.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

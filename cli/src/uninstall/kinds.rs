@@ -43,6 +43,11 @@ const ENDPOINT_SLICE: UninstallKind = v1("discovery.k8s.io", "EndpointSlice", "e
 pub(super) const POD: UninstallKind = v1("", "Pod", "pods");
 pub(super) const STATEFUL_SET: UninstallKind = v1("apps", "StatefulSet", "statefulsets");
 pub(super) const DAEMON_SET: UninstallKind = v1("apps", "DaemonSet", "daemonsets");
+/// The kinds that grant a cluster-wide right.
+pub(super) const CLUSTER_RBAC_KINDS: [UninstallKind; 2] = [
+    v1("rbac.authorization.k8s.io", "ClusterRoleBinding", "clusterrolebindings"),
+    v1("rbac.authorization.k8s.io", "ClusterRole", "clusterroles"),
+];
 const LEASE: UninstallKind = v1("coordination.k8s.io", "Lease", "leases");
 const SECRET: UninstallKind = v1("", "Secret", "secrets");
 pub(super) const CLUSTER_PROPERTY: UninstallKind = UninstallKind {

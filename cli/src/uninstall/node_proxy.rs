@@ -1,8 +1,9 @@
 //! Removes the node proxy while the agents still run, so that they can take its pods out of the mesh without a failed call.
 
-use super::kinds::{DAEMON_SET, POD, UninstallKind};
+use super::kinds::{CLUSTER_RBAC_KINDS, DAEMON_SET, POD, UninstallKind};
+use super::ownership::OwnershipCheck;
 use super::pagination::PagedList;
-use super::{POLL_INTERVAL, Uninstaller, api_call, delete};
+use super::{POLL_INTERVAL, Uninstaller, api_call, delete, warn_skipped};
 use crate::access_review;
 use anyhow::{Result, anyhow};
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
@@ -21,14 +22,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
 impl Uninstaller {
     /// The node proxy's DaemonSet. The chart grants the right to read it only with the node proxy.
     pub(super) async fn find_node_proxy(&self) -> Result<Option<ObjectMeta>> {
-        let request = ResourceAttributes {
-            group: Some(DAEMON_SET.group.to_owned()),
-            resource: Some(DAEMON_SET.plural.to_owned()),
-            verb: Some("get".to_owned()),
-            namespace: Some(NODE_PROXY.to_owned()),
-            name: Some(NODE_PROXY.to_owned()),
-            ..ResourceAttributes::default()
-        };
+        let request =
+            ResourceAttributes { namespace: Some(NODE_PROXY.to_owned()), ..get_request(&DAEMON_SET) };
         let read = async {
             if !access_review::is_allowed(&self.client, request).await? && !self.has_supervisors().await? {
                 return Ok(None);
@@ -72,8 +67,40 @@ impl Uninstaller {
         Ok(())
     }
 
+    /// The ClusterRole that lets the agents patch pods, or its binding. The chart grants the right to read them only if they may exist.
+    pub(super) async fn find_node_rbac(&self, kind: &UninstallKind) -> Result<Option<ObjectMeta>> {
+        let read = async {
+            if !access_review::is_allowed(&self.client, get_request(kind)).await? {
+                return Ok(None);
+            }
+            self.cluster_api(kind).get_metadata_opt(NODE_PROXY).await
+        };
+        let Some(found) = api_call(&format!("get {} {NODE_PROXY}", kind.kind), read).await? else {
+            return Ok(None);
+        };
+        if !OwnershipCheck::NodeProxyChart.holds(&found.metadata) {
+            warn_skipped(kind, NODE_PROXY, OwnershipCheck::NodeProxyChart.failure_message());
+            return Ok(None);
+        }
+        Ok(Some(found.metadata))
+    }
+
+    /// Removes the agents' right to patch pods, which Helm keeps.
+    pub(super) async fn remove_node_rbac(&self) -> Result<()> {
+        for kind in &CLUSTER_RBAC_KINDS {
+            if let Some(object) = self.find_node_rbac(kind).await? {
+                delete(&self.cluster_api(kind), kind, &object).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn cluster_api(&self, kind: &UninstallKind) -> Api<LenientObject> {
+        Api::all_with(self.client.clone(), &kind.resource(kind.versions[0]))
+    }
+
     async fn enrolled_pods(&self) -> Result<Vec<ObjectMeta>> {
-        let pods: Api<LenientObject> = Api::all_with(self.client.clone(), &POD.resource(POD.versions[0]));
+        let pods: Api<LenientObject> = self.cluster_api(&POD);
         let (mut pages, mut enrolled) = (PagedList::new(&pods, &POD, None), Vec::new());
         while let Some(page) = pages.next().await? {
             let all = page.into_iter().map(|pod| pod.metadata);
@@ -82,5 +109,16 @@ impl Uninstaller {
             }));
         }
         Ok(enrolled)
+    }
+}
+
+/// The access review for reading the node proxy's object of this kind.
+fn get_request(kind: &UninstallKind) -> ResourceAttributes {
+    ResourceAttributes {
+        group: Some(kind.group.to_owned()),
+        resource: Some(kind.plural.to_owned()),
+        verb: Some("get".to_owned()),
+        name: Some(NODE_PROXY.to_owned()),
+        ..ResourceAttributes::default()
     }
 }

@@ -6,6 +6,7 @@ use sealane_core::labels::{MANAGED_BY, MANAGER_NAME};
 
 /// The labels that the chart gives the agents and their pods.
 pub(super) const AGENT_SELECTOR: &str = "app.kubernetes.io/name=sealane,app.kubernetes.io/component=agent";
+const NODE_PROXY_SELECTOR: &str = "app.kubernetes.io/name=sealane,app.kubernetes.io/component=node-proxy";
 
 /// The evidence required to treat an object as managed by Sealane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,17 +17,23 @@ pub(super) enum OwnershipCheck {
     Labelled,
     /// The object has the labels that the chart gives the agents.
     Chart,
+    /// The object has the labels that the chart gives the node proxy.
+    NodeProxyChart,
 }
 
 impl OwnershipCheck {
     pub(super) fn holds(self, meta: &ObjectMeta) -> bool {
+        let has_labels = |selector: &str| {
+            selector
+                .split(',')
+                .filter_map(|label| label.split_once('='))
+                .all(|(label, value)| has_label(meta, label, value))
+        };
         match self {
             OwnershipCheck::Written => is_managed(meta, MANAGED_BY),
             OwnershipCheck::Labelled => has_label(meta, MANAGED_BY, MANAGER_NAME),
-            OwnershipCheck::Chart => AGENT_SELECTOR
-                .split(',')
-                .filter_map(|label| label.split_once('='))
-                .all(|(label, value)| has_label(meta, label, value)),
+            OwnershipCheck::Chart => has_labels(AGENT_SELECTOR),
+            OwnershipCheck::NodeProxyChart => has_labels(NODE_PROXY_SELECTOR),
         }
     }
 
@@ -37,7 +44,9 @@ impl OwnershipCheck {
                  Sealane's agents"
             }
             OwnershipCheck::Labelled => "it has the name of a Sealane object, but lacks Sealane's label",
-            OwnershipCheck::Chart => "it has the name of a Sealane object, but lacks the chart's labels",
+            OwnershipCheck::Chart | OwnershipCheck::NodeProxyChart => {
+                "it has the name of a Sealane object, but lacks the chart's labels"
+            }
         }
     }
 }

@@ -203,6 +203,10 @@ async fn a_reboot_starts_no_new_pod_uncaptured(environment: &mut Environment) ->
 
 async fn uninstalling_leaves_no_rule(shop: &Shop<'_>) -> Result<()> {
     shop.0.helm(CLUSTER, &["uninstall", "sealane-cluster"]).await?;
+    let roles =
+        ["get", "clusterrole,clusterrolebinding", "sealane-node", "--ignore-not-found", "--output=name"];
+    let left = shop.0.kubectl(CLUSTER, &roles).await?;
+    ensure!(left.trim().is_empty(), "the uninstall left {left}");
     eventually("the supervisors have ended", async || {
         Ok(shop
             .0

@@ -1,5 +1,8 @@
 //! The chart's RBAC permissions: each is used, none is missing, and an agent survives losing them.
 
+#[path = "rbac/pod_patches.rs"]
+mod pod_patches;
+
 use super::history::{self, AuditLog};
 use super::member::MemberCluster;
 use anyhow::{Context, Result, ensure};
@@ -188,7 +191,7 @@ fn every_rbac_permission_is_used_and_none_is_missing() {
         let mut unused: Vec<RbacPermission> = granted_permissions()?.into_iter().collect();
         unused.retain(|right| !seldom(right) && !used.iter().any(|u| right.covers(u)));
         ensure!(unused.is_empty(), "given and not used: {unused:#?}");
-        Ok(())
+        pod_patches::are_limited_and_end_with_the_uninstall(lab, &west.plane).await
     });
 }
 
