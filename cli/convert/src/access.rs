@@ -8,6 +8,7 @@ use crate::inventory::Inventory;
 use crate::manifest::{SEALANE_VERSION, check_manifest, manifest};
 use crate::matches::{RequestMatch, TextMatch};
 use crate::scope::PodScope;
+use sealane_route::access::{AccessRule, PathPattern};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -22,52 +23,31 @@ pub(crate) fn identity(namespace: &str, account: &str) -> String {
     format!("*/ns/{namespace}/sa/{account}")
 }
 
-/// A rule that admits callers. An empty list matches everything.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct AccessRule {
-    pub(crate) identities: Vec<String>,
-    pub(crate) namespaces: Vec<String>,
-    pub(crate) ports: Vec<u16>,
-    pub(crate) methods: Vec<String>,
-    pub(crate) paths: Vec<String>,
+/// Limits a rule to the requests of one match. Reports a match that an AccessPolicy cannot express.
+pub(crate) fn for_requests(rule: &AccessRule, field: &Field<'_>, matched: &RequestMatch) -> AccessRule {
+    if !matched.headers.is_empty() || !matched.query.is_empty() {
+        field.fail("an AccessPolicy cannot depend on headers or query parameters");
+    }
+    AccessRule {
+        methods: matched.method.iter().cloned().collect(),
+        paths: path_patterns(field, &matched.path),
+        ..rule.clone()
+    }
 }
 
-impl AccessRule {
-    pub(crate) fn for_identities(identities: Vec<String>) -> Self {
-        AccessRule { identities, ..AccessRule::default() }
-    }
-
-    /// Limits the rule to the requests of one match. Reports a match that an AccessPolicy cannot express.
-    pub(crate) fn for_requests(&self, field: &Field<'_>, matched: &RequestMatch) -> Self {
-        if !matched.headers.is_empty() || !matched.query.is_empty() {
-            field.fail("an AccessPolicy cannot depend on headers or query parameters");
-        }
-        AccessRule {
-            methods: matched.method.iter().cloned().collect(),
-            paths: path_patterns(field, &matched.path),
-            ..self.clone()
-        }
-    }
-
-    fn is_http(&self) -> bool {
-        !self.methods.is_empty() || !self.paths.is_empty()
-    }
-
-    fn admits_plaintext(&self) -> bool {
-        self.identities.is_empty() && self.namespaces.is_empty()
-    }
-
-    fn to_json(&self) -> Value {
-        let identities = if self.admits_plaintext() { vec!["*".to_owned()] } else { self.identities.clone() };
-        let AccessRule { namespaces, ports, methods, paths, .. } = self;
-        let rule = json!({"identities": identities, "namespaces": namespaces, "ports": ports, "methods": methods, "paths": paths});
-        if self.is_http() { json!({"http": rule}) } else { rule }
-    }
+fn rule_json(rule: &AccessRule) -> Value {
+    let AccessRule { identities, clusters, namespaces, ports, methods, paths } = rule;
+    let identities = if rule.names_callers() { json!(identities) } else { json!(["*"]) };
+    let paths: Vec<String> = paths.iter().map(ToString::to_string).collect();
+    let fields = json!({
+        "identities": identities, "clusters": clusters, "namespaces": namespaces, "ports": ports, "methods": methods, "paths": paths,
+    });
+    if rule.is_http() { json!({"http": fields}) } else { fields }
 }
 
 /// The patterns for the paths that meet a condition, or for a part of them. No pattern means every path.
-pub(crate) fn path_patterns(field: &Field<'_>, path: &TextMatch) -> Vec<String> {
-    match path {
+pub(crate) fn path_patterns(field: &Field<'_>, path: &TextMatch) -> Vec<PathPattern> {
+    let texts = match path {
         TextMatch::Exact(path) if !path.contains('*') => vec![path.clone()],
         TextMatch::Prefix(prefix) | TextMatch::Segments(prefix) if prefix.is_empty() => Vec::new(),
         TextMatch::Prefix(prefix) if prefix.ends_with('/') => vec![format!("{prefix}*")],
@@ -81,7 +61,13 @@ pub(crate) fn path_patterns(field: &Field<'_>, path: &TextMatch) -> Vec<String> 
             field.fail("an AccessPolicy can name only a whole path or a prefix");
             Vec::new()
         }
-    }
+    };
+    let parse = |text: &String| {
+        PathPattern::parse(text)
+            .inspect_err(|error| field.fail(format!("a path in an AccessPolicy {error}")))
+            .ok()
+    };
+    texts.iter().map_while(parse).collect()
 }
 
 #[derive(Debug)]
@@ -127,7 +113,7 @@ impl<'a> AccessPolicy<'a> {
         let rules = if self.rules.is_empty() { &nobody[..] } else { &self.rules };
         // Only Strict keeps plaintext callers from bypassing the rules.
         let (mode, mtls) = (self.is_audit.then_some("Audit"), self.is_restrictive().then_some("Strict"));
-        let spec = |rules: &[AccessRule]| json!({"mode": mode, "mtls": mtls, "rules": rules.iter().map(AccessRule::to_json).collect::<Value>()});
+        let spec = |rules: &[AccessRule]| json!({"mode": mode, "mtls": mtls, "rules": rules.iter().map(rule_json).collect::<Value>()});
         rules
             .chunks(MAX_RULES_PER_POLICY)
             .map(|rules| policy_manifest(inventory, self.field.object, &self.scope, spec(rules)))
@@ -253,7 +239,7 @@ fn finish_policy(policy: &mut AccessPolicy<'_>, inventory: &Inventory<'_>) -> Ve
     if !policy.field.object.has_errors() {
         let manifests = policy.manifests(inventory);
         if manifests.iter().all(|manifest| check_manifest(&policy.field, manifest)) {
-            if policy.is_restrictive() && policy.rules.iter().any(AccessRule::admits_plaintext) {
+            if policy.is_restrictive() && !policy.rules.iter().all(AccessRule::names_callers) {
                 policy.field.warn("gets mtls: Strict, so plaintext callers are refused");
             }
             return manifests;

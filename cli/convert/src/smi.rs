@@ -1,6 +1,6 @@
 //! The Service Mesh Interface: a TrafficSplit becomes routes, and a TrafficTarget an AccessPolicy.
 
-use crate::access::{AccessPolicy, AccessRule, MAX_RULES, identity};
+use crate::access::{AccessPolicy, MAX_RULES, for_requests, identity};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
 use crate::labels::selects;
@@ -8,6 +8,7 @@ use crate::matches::{RequestMatch, TextMatch, read_methods};
 use crate::output::Output;
 use crate::routes::{RouteParent, Rule, set_weights};
 use crate::scope::PodScope;
+use sealane_route::access::AccessRule;
 use serde_json::Value;
 
 const SPECS: &str = "specs.smi-spec.io";
@@ -203,7 +204,7 @@ fn convert_target<'a>(output: &mut Output<'a>, object: &'a InputObject) {
         (false, true) => requests
             .iter()
             .take(MAX_RULES + 1)
-            .map(|(field, matched)| callers.for_requests(field, matched))
+            .map(|(field, matched)| for_requests(&callers, field, matched))
             .collect(),
         (false, false) => vec![callers],
     };

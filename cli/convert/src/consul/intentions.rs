@@ -1,12 +1,13 @@
 //! ServiceIntentions become an AccessPolicy. Callers without an intention are refused, as with Consul's `default_policy = deny`.
 
 use super::{GROUP, http_matches, service_named};
-use crate::access::{AccessPolicy, AccessRule, MAX_RULES, identity};
+use crate::access::{AccessPolicy, MAX_RULES, for_requests, identity};
 use crate::field::{Field, InputObject};
 use crate::inventory::Inventory;
 use crate::matches::RequestMatch;
 use crate::output::Output;
 use crate::scope::PodScope;
+use sealane_route::access::AccessRule;
 
 const MAX_PERMISSIONS: usize = 128;
 const NO_EXCEPTIONS: &str = "an AccessPolicy has no exceptions";
@@ -135,7 +136,7 @@ fn intention<'a>(
             permission
                 .fail(format!("an earlier permission denies some of these requests, and {NO_EXCEPTIONS}"));
         }
-        rules.extend(matches.iter().map(|matched| callers.for_requests(permission, matched)));
+        rules.extend(matches.iter().map(|matched| for_requests(&callers, permission, matched)));
     }
     if name != "*" && stated.is_none() && inventory.service(&service).is_none() && !rules.is_empty() {
         source.warn(format!(

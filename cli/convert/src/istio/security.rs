@@ -1,11 +1,12 @@
 //! An AuthorizationPolicy or a PeerAuthentication becomes an AccessPolicy.
 
-use crate::access::{AccessPolicy, AccessRule, MAX_RULES, identity, path_patterns};
+use crate::access::{AccessPolicy, MAX_RULES, identity, path_patterns};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, ServiceRef};
 use crate::matches::TextMatch;
 use crate::output::Output;
 use crate::scope::PodScope;
+use sealane_route::access::{AccessRule, PathPattern};
 
 fn scope(inventory: &Inventory<'_>, spec: &Field<'_>) -> PodScope {
     let mut scope = PodScope::new(&spec.object.namespace, spec.get("selector").get("matchLabels").labels());
@@ -223,7 +224,7 @@ fn operation(field: &Field<'_>) -> AccessRule {
         };
         Some(path_patterns(path, &condition))
             .filter(|patterns| !patterns.is_empty())
-            .unwrap_or_else(|| vec!["/*".to_owned()])
+            .unwrap_or_else(|| vec![PathPattern::all()])
     };
     let mut rule = AccessRule {
         ports: field.get("ports").items().iter().filter_map(|port| port.require(port.integer())).collect(),
@@ -234,7 +235,7 @@ fn operation(field: &Field<'_>) -> AccessRule {
     // Any method still means HTTP.
     if rule.methods.iter().any(|method| method == "*") {
         rule.methods.clear();
-        rule.paths.extend(rule.paths.is_empty().then(|| "/*".to_owned()));
+        rule.paths.extend(rule.paths.is_empty().then(PathPattern::all));
     }
     rule
 }

@@ -2,13 +2,14 @@
 
 use super::server::{Server, read_servers};
 use super::{POLICY, ROUTE_KINDS};
-use crate::access::{AccessPolicy, AccessRule, MAX_RULES, identity};
+use crate::access::{AccessPolicy, MAX_RULES, for_requests, identity};
 use crate::field::{Field, InputObject};
 use crate::inventory::{Inventory, list};
 use crate::labels::{Labels, labels, selects};
 use crate::matches::{RequestMatch, TextMatch};
 use crate::output::Output;
 use crate::scope::PodScope;
+use sealane_route::access::AccessRule;
 use std::collections::BTreeMap;
 
 const DEFAULT_POLICY: &str = "config.linkerd.io/default-inbound-policy";
@@ -186,7 +187,7 @@ fn route_rules(server: &Field<'_>, routes: &[RouteAccess<'_>]) -> Vec<AccessRule
             {
                 field.fail(format!("{} admits fewer callers to some of these requests, and an AccessPolicy has no exceptions", other.object));
             }
-            rules.extend(callers.iter().map(|caller| caller.for_requests(field, matched)));
+            rules.extend(callers.iter().map(|caller| for_requests(caller, field, matched)));
         }
     }
     rules
