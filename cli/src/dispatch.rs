@@ -144,7 +144,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
         let servers = ServerAccess::Kubernetes(&hub);
         match &command {
             Command::Cluster(ClusterCommand::Add(args)) => {
-                return install::cluster_add::run(servers, args, global.output).await;
+                return install::add_cluster(servers, args, global.output).await;
             }
             Command::Upgrade(args) => return commands::upgrade::run(servers, *args, global.output).await,
             Command::WhatIf(what_if_args) => {
@@ -181,7 +181,7 @@ async fn administer(global: GlobalArgs, command: Command) -> Result<()> {
             commands::remove::cluster(&context, &name, format).await
         }
         Command::Cluster(ClusterCommand::Add(args)) => {
-            install::cluster_add::run(ServerAccess::Direct(&context), &args, format).await
+            install::add_cluster(ServerAccess::Direct(&context), &args, format).await
         }
         Command::Upgrade(args) => commands::upgrade::run(ServerAccess::Direct(&context), args, format).await,
         Command::Cluster(ClusterCommand::ExpireLeases) => {

@@ -6,12 +6,13 @@
 
 use super::lanes::{FIELD_MANAGER, is_managed};
 use super::membership::get_optional;
-use super::{print_progress, step};
+use super::steps::step;
 use crate::install::cluster_add::AddArgs;
 use crate::k8s::hub::{HubCluster, ServerAccess};
 use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::{Result, bail, ensure};
 use sealane_api::Clusters;
+use sealane_client::output::print_progress;
 use sealane_core::labels::MANAGED_BY;
 use sealane_core::name::ClusterName;
 use sealane_core::state::NamespaceGrant;
@@ -221,7 +222,7 @@ fn manifest(args: &AddArgs, issuer: &Issuer, clusters: &Clusters) -> Result<Valu
 mod tests {
     use super::*;
     use crate::install::cluster_add::DEFAULT_SUBJECT;
-    use crate::install::lanes::tests::member;
+    use crate::install::fixtures::member;
     use anyhow::anyhow;
     use clap::Parser;
     use sealane_api::{Added, Freshness};

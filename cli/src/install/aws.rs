@@ -3,12 +3,11 @@
 //! Only a new load balancer gets Sealane's defaults. Changing the scheme or the type would make the controller replace an
 //! existing one under a new host name, and could make an internal one public.
 
-use super::expose::load_balancer_services;
 use super::membership::get_optional;
-use super::print_progress;
-use super::release::ChartRelease;
+use super::release::{ChartRelease, load_balancer_services};
 use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::Result;
+use sealane_client::output::print_progress;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 

@@ -8,6 +8,13 @@ use tempfile::TempDir;
 
 include!(concat!(env!("OUT_DIR"), "/charts.rs"));
 
+/// The name of the chart with the CRDs.
+pub(super) const CRD_CHART: &str = "sealane-crds";
+/// The gateways' Service.
+pub(super) const GATEWAY_SERVICE: &str = "sealane-gateway";
+/// The agent's StatefulSet.
+pub(super) const AGENT_STATEFULSET: &str = "sealane-agent";
+
 /// The temporary directory with the charts.
 #[derive(Debug)]
 pub(super) struct UnpackedCharts(TempDir);

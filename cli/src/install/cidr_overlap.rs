@@ -4,7 +4,7 @@
 //! The check runs twice: before any change, from the cluster's nodes and the servers' data; and at the end, from the
 //! servers' problems, because two clusters may enter a network at the same time.
 
-use super::step;
+use super::steps::step;
 use crate::k8s::hub::ServerAccess;
 use crate::k8s::tools::KubectlCluster;
 use anyhow::{Result, bail};
@@ -171,7 +171,7 @@ fn problem_text(problem: &Problem) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install::lanes::tests::member;
+    use crate::install::fixtures::member;
     use serde_json::json;
 
     fn in_network(name: &str, network: &str) -> Member {

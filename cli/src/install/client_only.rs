@@ -1,6 +1,6 @@
 //! Detects clusters that only call others and cannot be called, and why. The decision is in [`of`].
 
-use super::expose::GATEWAY_SERVICE;
+use super::charts::{AGENT_STATEFULSET, GATEWAY_SERVICE};
 use crate::k8s::hub::ServerAccess;
 use crate::k8s::tools::KubectlCluster;
 use anyhow::Result;
@@ -9,9 +9,6 @@ use sealane_core::state::NamespaceGrant;
 use serde::Serialize;
 use serde_json::Value;
 use std::fmt;
-
-/// The agent's StatefulSet.
-pub(super) const AGENT_STATEFULSET: &str = "sealane-agent";
 
 /// Why other clusters cannot call a cluster, although it has gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -3,20 +3,19 @@
 use super::aws::{self, MetadataMap};
 use super::charts::UnpackedCharts;
 use super::client_only::{self, NotCallableReason};
-use super::expose::{self, Expose};
+use super::dry_run::print_plan;
 use super::membership::MembershipState;
+use super::options::{Expose, InstallOptions};
 use super::platform::Platform;
 use super::release::ChartRelease;
-use super::{
-    InstallOptions, admission, cidr_overlap, crds, dns_setup, ensure_namespace, lanes, orphaned_gateways,
-    print_plan, print_progress, rollout, step,
-};
+use super::steps::{ensure_namespace, step};
+use super::{admission, cidr_overlap, crds, dns_setup, expose, lanes, orphaned_gateways, rollout};
 use crate::install::cluster_add::{self, AddArgs, JoinValues};
 use crate::k8s::hub::ServerAccess;
 use crate::k8s::tools::KubectlCluster;
 use crate::k8s::tools::selector;
 use anyhow::{Context, Result, bail};
-use sealane_client::output::{self, OutputFormat};
+use sealane_client::output::{self, OutputFormat, print_progress};
 use sealane_core::name::NetworkName;
 use sealane_core::node_mode::NODE_PROXY;
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer};
@@ -45,7 +44,7 @@ struct ClusterAddOutput {
 /// # Errors
 /// The error names the failed step. Also fails if pod addresses overlap within the network; if that is known in advance,
 /// nothing is changed.
-pub async fn run(
+pub(super) async fn run(
     servers: ServerAccess<'_>,
     context: &str,
     args: &AddArgs,

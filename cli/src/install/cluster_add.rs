@@ -1,13 +1,12 @@
-//! `sealane cluster add`.
+//! The arguments of `sealane cluster add`, and its request to the servers. The installation is in `cluster`.
 
-use super::InstallOptions;
+use super::options::InstallOptions;
 use crate::k8s::hub::{HubCluster, OTHER_VERSION_MESSAGE, ServerAccess};
 use crate::options::pattern;
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 use sealane_client::admin;
 use sealane_client::credentials::Context as AdminContext;
-use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
 use sealane_core::identity::FederationId;
 use sealane_core::name::{ClusterName, IssuerName, NetworkName, Subject, TrustDomain};
@@ -103,18 +102,6 @@ pub(crate) struct JoinValues {
     pub(crate) root: String,
     pub(crate) servers: Vec<String>,
     pub(crate) trust_domain: String,
-}
-
-/// Runs `sealane cluster add`.
-///
-/// # Errors
-/// Fails if a file is unusable, or the write is refused.
-pub async fn run(servers: ServerAccess<'_>, args: &AddArgs, format: OutputFormat) -> Result<()> {
-    if let Some(context) = &args.kube_context {
-        return super::cluster(servers, context, args, format).await;
-    }
-    let added = admit(servers, args, issuer(args)?).await?;
-    output::print(format, &added, |added| format_values(added, args.common.dry_run))
 }
 
 /// Allows a cluster to join with tokens from this issuer.
@@ -277,7 +264,7 @@ fn root_pin(context: &AdminContext) -> Result<String> {
 }
 
 /// Formats the settings as values for the chart.
-fn format_values(added: &JoinValues, dry_run: bool) -> String {
+pub(super) fn format_values(added: &JoinValues, dry_run: bool) -> String {
     let may = if dry_run { "was not changed. It could join" } else { "may join" };
     let mut text = format!(
         "# Cluster {} {may}, with the trust domain {}. These are values for the chart sealane-cluster; none of them \

@@ -1,19 +1,18 @@
 //! Sealane's CRDs. They are a separate Helm release in every cluster, because they outlive an uninstall, and another product
 //! may have installed some of them.
 
+use super::admission;
+use super::charts::CRD_CHART;
 use super::membership::get_optional;
 use super::release::ChartRelease;
-use super::{admission, print_progress};
 use crate::k8s::tools::KubectlCluster;
 use anyhow::Result;
+use sealane_client::output::print_progress;
 use serde_json::{Value, json};
-
-/// The CRD chart.
-pub(super) const CHART: &str = "sealane-crds";
 
 /// The Helm release of the CRD chart, in the same cluster as the release `other`.
 pub(super) fn release_for<'a>(other: &ChartRelease<'a>) -> ChartRelease<'a> {
-    ChartRelease { chart: CHART, files: &[], ..*other }
+    ChartRelease { chart: CRD_CHART, files: &[], ..*other }
 }
 
 /// Installs the CRDs in the servers' cluster. The servers use only the Admission CRD and also run without it, so a user who
@@ -54,7 +53,7 @@ fn missing_permission_message(context: &str) -> String {
     format!(
         "  you lack permission to create CRDs in the context {context}. Without them, Terraform and GitOps \
          cannot admit clusters with Admission objects, but `sealane cluster add` still works. If you need \
-         Admissions, ask an administrator to install the chart {CHART} there"
+         Admissions, ask an administrator to install the chart {CRD_CHART} there"
     )
 }
 

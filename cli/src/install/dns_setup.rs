@@ -1,11 +1,11 @@
 //! DNS setup for `clusterset.local` in a cluster that joined. Self-managed DNS servers, as with kubeadm and kind, are
 //! configured automatically. Otherwise the command to run is printed.
 
-use super::print_progress;
 use crate::dns::{Distribution, DnsCluster as Dns, DnsPlan};
 use crate::k8s::KubeconfigArgs;
 use crate::k8s::tools::{KubectlCluster, NAMESPACE};
 use anyhow::{Context, Result};
+use sealane_client::output::print_progress;
 use sealane_core::name::Namespace;
 use std::io::Write;
 use tempfile::NamedTempFile;

@@ -1,11 +1,12 @@
 //! How other clusters reach this cluster's servers and gateways. Servers advertise their addresses to each other, so their
 //! addresses are determined before the installation. The agent discovers the gateways' addresses.
 
+use super::charts::GATEWAY_SERVICE;
+use super::options::Expose;
 use super::platform::Platform;
-use super::release::ChartRelease;
+use super::release::{ChartRelease, load_balancer_services};
 use crate::k8s::tools::KubectlCluster;
 use anyhow::{Context, Result, ensure};
-use clap::ValueEnum;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -26,19 +27,6 @@ const SERVER_PORTS: (u16, u16) = (7443, 7444);
 
 /// The node port of the gateways.
 const GATEWAY_NODE_PORT: u16 = 31_443;
-/// The gateways' Service.
-pub(super) const GATEWAY_SERVICE: &str = "sealane-gateway";
-
-/// How other clusters reach the installed programs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Expose {
-    /// Through load balancers of the cluster's cloud.
-    LoadBalancer,
-    /// Use NodePort Services.
-    NodePort,
-    /// Use the settings in the --values files.
-    None,
-}
 
 /// The addresses at which a cluster's nodes are dialled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,22 +165,6 @@ pub(super) async fn create_load_balancers(release: &ChartRelease<'_>, values: &V
     Ok(hosts)
 }
 
-/// The LoadBalancer Services in rendered manifests, with Helm's ownership annotations.
-pub(super) fn load_balancer_services(rendered: &str, release: &str) -> Result<Vec<Value>> {
-    let mut found = Vec::new();
-    for document in rendered.split("\n---\n").filter(|text| text.contains("\nkind: Service\n")) {
-        let mut object: Value = serde_saphyr::from_str(document.trim_start_matches("---\n"))
-            .context("cannot parse the manifests that helm rendered")?;
-        if object["spec"]["type"] == "LoadBalancer" {
-            let marks = &mut object["metadata"]["annotations"];
-            marks["meta.helm.sh/release-name"] = json!(release);
-            marks["meta.helm.sh/release-namespace"] = json!(crate::k8s::tools::NAMESPACE);
-            found.push(object);
-        }
-    }
-    Ok(found)
-}
-
 /// Waits for the host of a Service's load balancer.
 async fn wait_for_load_balancer(cluster: &KubectlCluster, name: &str) -> Result<String> {
     let deadline = Instant::now() + LOAD_BALANCER_TIMEOUT;
@@ -268,19 +240,5 @@ mod tests {
         let at_nodes = values(json!({"type": "NodePort", "nodePort": 31443}));
         assert_eq!(gateway(Expose::NodePort), at_nodes);
         assert_eq!(gateway(Expose::LoadBalancer), values(json!({"type": "LoadBalancer"})));
-    }
-
-    #[test]
-    fn only_load_balancer_services_are_created_in_advance() {
-        let rendered = "---\n# Source: a\napiVersion: v1\nkind: Service\nmetadata:\n  name: a\nspec:\n  type: LoadBalancer\n\
-                        ---\napiVersion: v1\nkind: Service\nmetadata:\n  name: b\nspec:\n  type: ClusterIP\n\
-                        ---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: c\n";
-        let found = load_balancer_services(rendered, "sealane-cluster").unwrap();
-        assert_eq!(found.len(), 1);
-        let marks = json!({
-            "meta.helm.sh/release-name": "sealane-cluster",
-            "meta.helm.sh/release-namespace": "sealane-system",
-        });
-        assert_eq!(found[0]["metadata"], json!({"name": "a", "annotations": marks}));
     }
 }

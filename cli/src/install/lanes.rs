@@ -10,6 +10,7 @@ use crate::k8s::hub::ServerAccess;
 use crate::k8s::tools::KubectlCluster;
 use anyhow::{Context, Result, bail};
 use sealane_api::{Cluster as Member, LaneVerdict, Standing};
+use sealane_client::output::print_progress;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -165,7 +166,7 @@ async fn wait(
                         "no cluster is allowed to share one in the namespace default"
                     }
                 };
-                super::print_progress(&format!(
+                print_progress(&format!(
                     "  not tested: the clusters begin to probe each other when they share a service, and {unshared} ({why})"
                 ));
                 return Ok(Vec::new());
@@ -249,24 +250,9 @@ fn lane(from: &Member, to: &Member) -> Option<LaneVerdict> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-
-    /// Builds a live member cluster with a gateway. `lanes` holds its probe verdict (up or down) for each peer cluster.
-    pub(in crate::install) fn member(name: &str, lanes: &[(&str, &str)]) -> Member {
-        let lane =
-            |(to, verdict): &(&str, &str)| json!({"to": to, "verdict": verdict, "since": "", "rtt_us": null});
-        let lanes: Vec<Value> = lanes.iter().map(lane).collect();
-        let gateway = json!({"address": "a:1", "network": name, "locality": {}, "weight": 1, "ready": true});
-        let member = json!({
-            "name": name, "id": 1, "trust_domain": "a.test", "uid": null, "standing": "live",
-            "lease": {"state": "live", "since_ms": null, "since": null}, "last_heard_ms": null, "joined": "",
-            "certificate_not_after": "", "session": null, "network": name, "locality": {}, "gateways": [gateway],
-            "probes": [], "interest": [], "bundle_sequence": null, "exports": 0, "imports": 0, "lanes": lanes,
-            "witnesses": [], "view": null,
-        });
-        serde_json::from_value(member).unwrap()
-    }
+    use crate::install::fixtures::member;
 
     fn not_up(why: &[&str], probes: ProbeProgress) -> LaneCheck {
         LaneCheck::NotUp { why: why.iter().map(|text| (*text).to_owned()).collect(), probes }

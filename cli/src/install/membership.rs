@@ -1,7 +1,7 @@
 //! Checks whether a cluster is already a member of a federation, so that a wrong context is reported before anything
 //! changes.
 
-use super::client_only::AGENT_STATEFULSET;
+use super::charts::AGENT_STATEFULSET;
 use crate::k8s::hub::ServerAccess;
 use crate::k8s::tools::{KubectlCluster, ProgramFailure};
 use anyhow::{Result, bail, ensure};
@@ -167,7 +167,7 @@ fn check_name(name: &str, context: &str, own: &ClusterSelfIdentity, members: &[M
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::install::lanes::tests::member;
+    use crate::install::fixtures::member;
     use serde_json::json;
 
     #[test]

@@ -2,7 +2,7 @@
 //! agent creates a new root. These gateways stay ready, but trust the old root until the kubelet delivers the new one, about
 //! a minute later. No peer accepts their certificates during that minute, so they are replaced.
 
-use super::client_only::AGENT_STATEFULSET;
+use super::charts::AGENT_STATEFULSET;
 use super::membership::get_optional;
 use crate::k8s::tools::{KubectlCluster, selector};
 use anyhow::Result;

@@ -4,10 +4,11 @@
 //! counts as absent.
 
 use super::aws::AwsPlatform;
-use super::print_progress;
+use super::options::InstallOptions;
 use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
+use sealane_client::output::print_progress;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -149,7 +150,7 @@ impl Platform {
     }
 
     /// Detects the platform with kubectl. With `--skip-platform-check`, a path that cannot be read counts as absent.
-    pub(super) async fn of(cluster: &KubectlCluster, common: &super::InstallOptions) -> Result<Self> {
+    pub(super) async fn of(cluster: &KubectlCluster, common: &InstallOptions) -> Result<Self> {
         let get = async |path: &str| -> Result<Option<Value>> {
             let text = none_if_absent_or_forbidden(cluster.kubectl(&["get", "--raw", path], b"").await)?;
             text.map(|text| serde_json::from_str(&text).with_context(|| format!("{path} is not JSON")))
@@ -191,7 +192,7 @@ impl Platform {
 
     /// Prints the platform's limitations, and fails if one blocks a first installation. Upgrades and `--skip-platform-check`
     /// continue.
-    pub(super) fn ensure_supported(&self, common: &super::InstallOptions, is_installed: bool) -> Result<()> {
+    pub(super) fn ensure_supported(&self, common: &InstallOptions, is_installed: bool) -> Result<()> {
         for limitation in &self.limitations {
             let (cause, remedy) = (limitation.cause(), limitation.remedy());
             if limitation.blocks_install() && !is_installed && !common.skip_platform_check && !common.dry_run

@@ -1,7 +1,6 @@
 //! A Helm release of one of the charts, named after its chart.
 
-use super::charts::UnpackedCharts;
-use super::crds;
+use super::charts::{CRD_CHART, UnpackedCharts};
 use crate::k8s::tools::{KubectlCluster, NAMESPACE, ProgramFailure};
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Value, json};
@@ -53,7 +52,7 @@ impl ChartRelease<'_> {
         let files = self.files(values)?;
         let chart = self.charts.path(self.chart);
         let mut args = vec!["template", self.chart, &chart];
-        if self.chart == crds::CHART {
+        if self.chart == CRD_CHART {
             // Skip schema validation: the user's values files belong to another chart, and would fail the CRD chart's
             // schema.
             args.push("--skip-schema-validation");
@@ -71,6 +70,22 @@ impl ChartRelease<'_> {
     async fn helm_json(&self, args: &[&str]) -> Result<Value> {
         serde_json::from_str(&self.cluster.helm(args).await?).context("helm did not print JSON")
     }
+}
+
+/// The LoadBalancer Services in rendered manifests, with Helm's ownership annotations.
+pub(super) fn load_balancer_services(rendered: &str, release: &str) -> Result<Vec<Value>> {
+    let mut found = Vec::new();
+    for document in rendered.split("\n---\n").filter(|text| text.contains("\nkind: Service\n")) {
+        let mut object: Value = serde_saphyr::from_str(document.trim_start_matches("---\n"))
+            .context("cannot parse the manifests that helm rendered")?;
+        if object["spec"]["type"] == "LoadBalancer" {
+            let marks = &mut object["metadata"]["annotations"];
+            marks["meta.helm.sh/release-name"] = json!(release);
+            marks["meta.helm.sh/release-namespace"] = json!(NAMESPACE);
+            found.push(object);
+        }
+    }
+    Ok(found)
 }
 
 /// Explains Helm's error for a concurrent installation, with advice. An installation that was killed causes the same error.
@@ -135,5 +150,19 @@ mod tests {
             );
         }
         assert_eq!(explain("Error: Unauthorized"), "helm: Error: Unauthorized");
+    }
+
+    #[test]
+    fn only_load_balancer_services_are_created_in_advance() {
+        let rendered = "---\n# Source: a\napiVersion: v1\nkind: Service\nmetadata:\n  name: a\nspec:\n  type: LoadBalancer\n\
+                        ---\napiVersion: v1\nkind: Service\nmetadata:\n  name: b\nspec:\n  type: ClusterIP\n\
+                        ---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: c\n";
+        let found = load_balancer_services(rendered, "sealane-cluster").unwrap();
+        assert_eq!(found.len(), 1);
+        let marks = json!({
+            "meta.helm.sh/release-name": "sealane-cluster",
+            "meta.helm.sh/release-namespace": "sealane-system",
+        });
+        assert_eq!(found[0]["metadata"], json!({"name": "a", "annotations": marks}));
     }
 }

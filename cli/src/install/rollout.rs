@@ -2,6 +2,7 @@
 
 use crate::k8s::tools::{KubectlCluster, ROLLOUT_TIMEOUT, selector};
 use anyhow::{Result, bail};
+use sealane_client::output::print_progress;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -84,7 +85,7 @@ async fn roll_out(cluster: &KubectlCluster, workload: &str, selector: &str, time
         let now =
             waiting.iter().map(|pod| format!("{}: {}", pod.name, pod.state)).collect::<Vec<_>>().join("; ");
         if now != last_status && !now.is_empty() {
-            super::print_progress(&format!("  {now}"));
+            print_progress(&format!("  {now}"));
         }
         last_status = now;
         let missing = waiting.iter().find_map(|pod| pod.missing_image.as_ref());

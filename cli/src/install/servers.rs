@@ -2,14 +2,18 @@
 
 use super::aws::{self, MetadataMap};
 use super::charts::UnpackedCharts;
-use super::expose::{self, Expose, NodeAddresses};
+use super::dry_run::print_plan;
+use super::expose::{self, NodeAddresses};
+use super::options::{Expose, InstallOptions};
 use super::platform::Platform;
 use super::release::ChartRelease;
-use super::{InstallOptions, crds, ensure_namespace, membership, print_plan, print_progress, rollout, step};
+use super::steps::{ensure_namespace, step};
+use super::{crds, membership, rollout};
 use crate::k8s::hub::HubCluster;
 use crate::k8s::tools::KubectlCluster;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use sealane_client::output::print_progress;
 use sealane_client::output::{self, OutputFormat};
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -1,5 +1,4 @@
 use super::*;
-use crate::install::InstallOptions;
 use serde_json::json;
 
 const EKS_ISSUER: &str = "https://oidc.eks.eu-west-1.amazonaws.com/id/0A";
