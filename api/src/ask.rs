@@ -62,6 +62,26 @@ pub struct TestedCall {
     pub proxy: String,
     /// The steps of the test call. The list ends at the first failed step.
     pub hops: Vec<Hop>,
+    /// Why the last step failed. Absent if the call succeeded, or if the proxy, its agent or the server predates this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_reason: Option<TestCallFailureReason>,
+}
+
+/// Why a test call failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TestCallFailureReason {
+    /// The called proxy accepted the connection, but did not finish the TLS handshake.
+    HandshakeTimeout,
+    /// The called proxy has another identity than the caller expects.
+    WrongPeerIdentity,
+    /// The called proxy rejected the caller's identity in the TLS handshake.
+    CallerDenied,
+    /// The response has the status 429.
+    RateLimited,
+    /// Any other reason, including those that only a newer version knows.
+    #[serde(other)]
+    Other,
 }
 
 /// One step of a test call.

@@ -15,7 +15,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use sealane_api as api;
 use sealane_api::ErrorCode;
-use sealane_api::ask::{AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestedCall};
+use sealane_api::ask::{
+    AnswerPart, Hop, LogPart, LogQuestion, Question, TestCall, TestCallFailureReason, TestedCall,
+};
 use sealane_core::diagnostics::summary::ClusterHealthSummary;
 use sealane_core::identity::ClusterId;
 use sealane_core::name::{ClusterName, NameError, ServiceKey};
@@ -243,14 +245,18 @@ fn describe_query(kind: &Asked) -> String {
 fn from_wire(reply: Said) -> AnswerPart {
     let stated = |text: String| Some(text).filter(|text| !text.is_empty());
     match reply {
-        Said::Hops(pb::Hops { proxy, hops }) => {
+        Said::Hops(pb::Hops { proxy, hops, failure_reason }) => {
             let hop = |hop: pb::Hop| Hop {
                 name: hop.name,
                 at: hop.at,
                 took_us: hop.took_us,
                 failed: stated(hop.failed),
             };
-            AnswerPart::Hops(TestedCall { proxy, hops: hops.into_iter().map(hop).collect() })
+            AnswerPart::Hops(TestedCall {
+                proxy,
+                hops: hops.into_iter().map(hop).collect(),
+                failure_reason: failure_reason_from_wire(failure_reason),
+            })
         }
         Said::Logs(pb::LogLines { lines, program, silent }) => {
             AnswerPart::Logs(LogPart { program, lines, silent: stated(silent) })
@@ -260,6 +266,18 @@ fn from_wire(reply: Said) -> AnswerPart {
         }
         Said::Refused(why) => AnswerPart::Refused(why),
     }
+}
+
+fn failure_reason_from_wire(number: i32) -> Option<TestCallFailureReason> {
+    use pb::TestCallFailureReason as Wire;
+    Some(match Wire::try_from(number) {
+        Ok(Wire::Unspecified) => return None,
+        Ok(Wire::HandshakeTimeout) => TestCallFailureReason::HandshakeTimeout,
+        Ok(Wire::WrongPeerIdentity) => TestCallFailureReason::WrongPeerIdentity,
+        Ok(Wire::CallerDenied) => TestCallFailureReason::CallerDenied,
+        Ok(Wire::RateLimited) => TestCallFailureReason::RateLimited,
+        Ok(Wire::Other) | Err(_) => TestCallFailureReason::Other,
+    })
 }
 
 #[cfg(test)]
@@ -340,7 +358,8 @@ mod tests {
     fn each_part_is_one_line_without_control_characters() {
         let hop =
             pb::Hop { name: "view".to_owned(), failed: "a\u{1b}[2J\nb".to_owned(), ..pb::Hop::default() };
-        let reply = from_wire(Said::Hops(pb::Hops { proxy: "p".to_owned(), hops: vec![hop] }));
+        let reply =
+            from_wire(Said::Hops(pb::Hops { proxy: "p".to_owned(), hops: vec![hop], ..pb::Hops::default() }));
         let text = line(&reply);
         assert_eq!(text.iter().filter(|byte| **byte == b'\n').count(), 1);
         assert!(!text.contains(&0x1b));

@@ -12,7 +12,7 @@ use sealane_proto::answer_chunks::{log, refused};
 use sealane_proto::convert::field;
 use sealane_proto::summary::v1::answer::Kind as Said;
 use sealane_proto::summary::v1::ask::Kind as Asked;
-use sealane_proto::summary::v1::{Answer, Ask, Call, Hops};
+use sealane_proto::summary::v1::{Answer, Ask, Call};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl ProxyQueryHandler {
             trail.failed("time", "", format!("the call timed out after {} s", TEST_CALL_TIMEOUT.as_secs()));
         }
         let proxy = self.context.identity.current().spiffe_id.to_string();
-        Answer { number, more: false, kind: Some(Said::Hops(Hops { proxy, hops: trail.hops() })) }
+        Answer { number, more: false, kind: Some(Said::Hops(trail.into_reply(proxy))) }
     }
 }
 

@@ -19,12 +19,13 @@ use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls::client::DialError;
 use crate::tls::{self, alert_of, is_cert_rejection};
-use rustls::AlertDescription;
+use rustls::{AlertDescription, CertificateError};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_core::name::{ClusterName, ServiceKey};
 use sealane_core::net::sni::CLUSTERSET_SUFFIX;
-use sealane_proto::summary::v1::Hop;
+use sealane_proto::summary::v1::{Hop, Hops, TestCallFailureReason};
 use sealane_trust::clock;
+use sealane_trust::verify::VerifyError;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -62,6 +63,7 @@ pub(crate) struct TestCallRequest {
 #[derive(Debug)]
 pub(crate) struct TestCallTrace {
     hops: Vec<Hop>,
+    failure_reason: TestCallFailureReason,
     since: Instant,
 }
 
@@ -104,12 +106,24 @@ enum TestCallerError {
 impl TestCallTrace {
     /// Creates an empty trace.
     pub(crate) fn new() -> Self {
-        TestCallTrace { hops: Vec::new(), since: Instant::now() }
+        TestCallTrace {
+            hops: Vec::new(),
+            failure_reason: TestCallFailureReason::Other,
+            since: Instant::now(),
+        }
     }
 
-    /// Returns all steps.
-    pub(crate) fn hops(self) -> Vec<Hop> {
-        self.hops
+    /// The reply of the proxy with this identity.
+    pub(crate) fn into_reply(self, proxy: String) -> Hops {
+        let has_failed = self.hops.last().is_some_and(|hop| !hop.failed.is_empty());
+        let reason = if has_failed { self.failure_reason } else { TestCallFailureReason::Unspecified };
+        Hops { proxy, hops: self.hops, failure_reason: reason.into() }
+    }
+
+    /// Sets the reason of the step that fails next.
+    fn with_reason(&mut self, reason: TestCallFailureReason) -> &mut Self {
+        self.failure_reason = reason;
+        self
     }
 
     fn passed(&mut self, name: &str, at: impl ToString) {
@@ -236,14 +250,14 @@ async fn try_candidates(
     attempts.candidate_timeout = HANDSHAKE_TIMEOUT;
 
     // The first candidate that finished the handshake and then refused.
-    let mut refused: Option<(String, String)> = None;
+    let mut refused = None;
     loop {
         let began = Instant::now();
         let Some((OpenedUpstream { mut upstream, reached, .. }, choice, _)) =
             attempts.next(context, connection).await
         else {
             return Err(match (refused, attempts.first_failure.take()) {
-                (Some((at, why)), _) => trace.failed("application", at, why),
+                (Some((at, why, reason)), _) => trace.with_reason(reason).failed("application", at, why),
                 (None, Some(first)) => record_failed_step(trace, &first, &attempts.reasons),
                 (None, None) => trace.failed("place", "", attempts.reasons),
             });
@@ -273,10 +287,10 @@ async fn try_candidates(
                     None if is_cert_rejection(&error) => FailureCause::CertRejected,
                     None => FailureCause::Peer,
                 };
-                let reason = tls::error_text(&error);
+                let (reason, why) = (tls_failure_reason(&error), tls::error_text(&error));
                 let message = match cause {
-                    FailureCause::CertRejected => format!("{address} refuses this caller: {reason}"),
-                    _ => format!("{address} ended the connection after the handshake: {reason}"),
+                    FailureCause::CertRejected => format!("{address} refuses this caller: {why}"),
+                    _ => format!("{address} ended the connection after the handshake: {why}"),
                 };
                 let decision = decide_retry(cause, replay);
                 if decision == RetryDecision::RetrySameEndpoint {
@@ -289,10 +303,10 @@ async fn try_candidates(
                     attempts.eject_and_record(context, choice, &message, failure);
                 }
                 if decision == RetryDecision::EjectAndRetry {
-                    refused.get_or_insert((application, message));
+                    refused.get_or_insert((application, message, reason));
                     continue;
                 }
-                return Err(trace.failed("application", application, message));
+                return Err(trace.with_reason(reason).failed("application", application, message));
             }
         };
         let others = match attempts.reasons.as_str() {
@@ -319,7 +333,11 @@ fn record_response(trace: &mut TestCallTrace, line: &str, took: Duration) -> Res
             "" => "the connection closed without a response".to_owned(),
             _ => format!("it answered: {line}"),
         };
-        trace.add("answer", "", took, why);
+        let reason = match status_code(line) {
+            Some(429) => TestCallFailureReason::RateLimited,
+            _ => TestCallFailureReason::Other,
+        };
+        trace.with_reason(reason).add("answer", "", took, why);
         return Err(TestCallFailed);
     }
     trace.note("answer", line, took);
@@ -355,8 +373,31 @@ fn record_failed_step(trace: &mut TestCallTrace, first: &FailedAttempt<'_>, reas
         }
         _ => "",
     };
-    trace.add(step, at, *took, format!("{reasons}{hint}"));
+    let reason = match error {
+        DialError::Handshake { source, .. } if source.kind() == io::ErrorKind::TimedOut => {
+            TestCallFailureReason::HandshakeTimeout
+        }
+        DialError::Handshake { source, .. } => tls_failure_reason(source),
+        DialError::Resolve { .. } | DialError::Connect { .. } => TestCallFailureReason::Other,
+    };
+    trace.with_reason(reason).add(step, at, *took, format!("{reasons}{hint}"));
     TestCallFailed
+}
+
+/// Finds out from a TLS error which side rejected the other's identity.
+fn tls_failure_reason(error: &io::Error) -> TestCallFailureReason {
+    use AlertDescription as A;
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::AlertReceived(
+            A::AccessDenied | A::BadCertificate | A::CertificateUnknown | A::UnsupportedCertificate,
+        )) => TestCallFailureReason::CallerDenied,
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(refusal)))
+            if matches!(refusal.0.downcast_ref(), Some(VerifyError::WrongIdentity(_))) =>
+        {
+            TestCallFailureReason::WrongPeerIdentity
+        }
+        _ => TestCallFailureReason::Other,
+    }
 }
 
 /// Waits for a refusal after the handshake. An application that sends first, or closes, counts as reached.
@@ -402,8 +443,11 @@ fn request(service: &ServiceKey, port: u16, path: &str) -> String {
 
 /// Whether a status line is invalid or reports a failure.
 fn is_bad(line: &str) -> bool {
-    let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)?.parse::<u16>().ok());
-    status.is_none_or(|status| !(200..400).contains(&status))
+    status_code(line).is_none_or(|status| !(200..400).contains(&status))
+}
+
+fn status_code(line: &str) -> Option<u16> {
+    line.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()
 }
 
 /// Closes gracefully, so that the peer records no broken connection.
@@ -436,7 +480,7 @@ mod tests {
     async fn steps(proxy: &TestProxy, target: &TestCallRequest) -> (Vec<String>, String) {
         let mut trace = TestCallTrace::new();
         let ended = call(&proxy.context, None, target, &mut trace).await;
-        let hops = trace.hops();
+        let hops = trace.hops;
         let failed = hops.last().unwrap().failed.clone();
         assert_eq!(ended.is_err(), !failed.is_empty(), "{hops:?}");
         (hops.into_iter().map(|hop| hop.name).collect(), failed)

@@ -186,6 +186,42 @@ async fn an_identity_outside_the_set_is_refused_by_the_caller() {
 }
 
 #[tokio::test]
+async fn a_test_call_reports_why_it_failed() {
+    use crate::outbound::test_call::{TestCallRequest, TestCallTrace, call};
+    use sealane_proto::summary::v1::TestCallFailureReason;
+    let reason = async |chain: &ProxyChain| {
+        let request = TestCallRequest {
+            service: service(),
+            port: None,
+            cluster: None,
+            http_path: Some("/".to_owned()),
+        };
+        let mut trace = TestCallTrace::new();
+        call(&chain.client.context, None, &request, &mut trace).await.unwrap_err();
+        trace.into_reply(String::new()).failure_reason()
+    };
+    let (listener, app) = listener().await;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            // A refused caller resets its connection.
+            drop(stream.write_all(b"HTTP/1.1 429 Too Many Requests\r\n\r\n").await);
+            tokio::spawn(async move { stream.read_to_end(&mut Vec::new()).await });
+        }
+    });
+    assert_eq!(reason(&ProxyChain::to(app).await).await, TestCallFailureReason::RateLimited);
+    assert_eq!(reason(&ProxyChain::to(closed_address()).await).await, TestCallFailureReason::Other);
+
+    let mut chain = ProxyChain::to(app).await;
+    chain.server.apply(vec![inbound(vec![target(ENDPOINT, None, app)], &["west"])]);
+    assert_eq!(reason(&chain).await, TestCallFailureReason::CallerDenied);
+
+    let mut chain = ProxyChain::to(app).await;
+    let via = by_gateway("west", Tier::Remote, chain.gateway_address, &[chain.west.id("ns/shop/sa/other")]);
+    chain.client.apply(vec![outbound(vec![via])]);
+    assert_eq!(reason(&chain).await, TestCallFailureReason::WrongPeerIdentity);
+}
+
+#[tokio::test]
 async fn identity_signed_by_another_ca_is_refused() {
     // Configure the caller with another CA's root for west's trust domain, so that the real server's certificate is not
     // trusted.
