@@ -104,11 +104,14 @@ impl PreflightArgs {
     }
 }
 
-fn target(text: &str) -> Result<EgressTarget, String> {
-    let refusal = || "expected HOST:PORT, such as s1.example.org:7443".to_owned();
-    let uri: http::Uri = format!("https://{text}").parse().map_err(|_| refusal())?;
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected HOST:PORT, such as s1.example.org:7443")]
+struct InvalidReachAddress;
+
+fn target(text: &str) -> Result<EgressTarget, InvalidReachAddress> {
+    let uri: http::Uri = format!("https://{text}").parse().map_err(|_| InvalidReachAddress)?;
     let is_whole = uri.port_u16().is_some() && uri.path() == "/" && uri.query().is_none();
-    EgressTarget::from_uri(&uri).filter(|_| is_whole).ok_or_else(refusal)
+    EgressTarget::from_uri(&uri).filter(|_| is_whole).ok_or(InvalidReachAddress)
 }
 
 /// Runs the checks. The exit code says whether any failed.
@@ -137,7 +140,8 @@ pub async fn run(global: GlobalArgs, args: CheckArgs) -> Result<ExitCode> {
     context.check_expiry()?;
     let mut client = StatusClient::new(context);
     client.refresh_members().await;
-    connectivity::run(&client, (&service, &from), &call, format).await
+    connectivity::run(&client, connectivity::TestCallEnds { service: &service, from: &from }, &call, format)
+        .await
 }
 
 #[cfg(test)]

@@ -74,11 +74,17 @@ fn group(name: &'static str, checks: Vec<CheckResult>) -> CheckGroup {
     CheckGroup { name, checks }
 }
 
-async fn answer<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, String> {
-    match with_api_timeout(request).await {
-        Ok(answer) => answer.map_err(|error| describe_api_error(&error)),
-        Err(late) => Err(format!("{late:#}")),
-    }
+#[derive(Debug, thiserror::Error)]
+enum ApiRequestError {
+    #[error("{}", describe_api_error(.0))]
+    Failed(Box<kube::Error>),
+    #[error("{0:#}")]
+    Timeout(anyhow::Error),
+}
+
+async fn answer<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, ApiRequestError> {
+    let answer = with_api_timeout(request).await.map_err(ApiRequestError::Timeout)?;
+    answer.map_err(|error| ApiRequestError::Failed(Box::new(error)))
 }
 
 fn check_version(version: &Info) -> CheckResult {
@@ -123,11 +129,7 @@ pub(super) fn check_clock_skew(subject: &str, theirs: Millis, ours: Millis) -> C
 async fn check_dns(client: &Client) -> CheckResult {
     let path = "/api/v1/namespaces/kube-system/services/kube-dns";
     let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError);
-    let found = match request {
-        Ok(request) => answer(client.request::<Value>(request)).await,
-        Err(error) => Err(describe_api_error(&error)),
-    };
-    match found {
+    match answer(async { client.request::<Value>(request?).await }).await {
         Ok(_) => CheckResult::passed("the cluster has a DNS server, behind the Service kube-system/kube-dns"),
         Err(why) => CheckResult::warning(
             format!("the cluster's DNS server is not found: {why}"),

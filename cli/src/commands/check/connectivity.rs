@@ -1,10 +1,13 @@
 //! `sealane check NAMESPACE/NAME --from CLUSTER`: a proxy of the calling cluster makes a test call, and reports each step.
 
+mod failure;
+
 use super::TestCallArgs;
 use super::report::CheckOutcome;
 use crate::commands::explain;
 use anyhow::{Result, bail};
-use sealane_api::ask::{AnswerPart, Hop, Question, TestCall};
+use failure::{TestCallFailure, TestCallStep};
+use sealane_api::ask::{AnswerPart, Hop, Question, TestCall, TestCallFailureReason};
 use sealane_api::{AgentMessage, Cause, ForeignObject};
 use sealane_client::output::{self, OutputFormat};
 use sealane_client::rest::StatusClient;
@@ -15,6 +18,13 @@ use sealane_diagnostics::problem::Code;
 use serde::Serialize;
 use std::process::ExitCode;
 use std::time::Duration;
+
+/// The called service, and the calling cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TestCallEnds<'a> {
+    pub(super) service: &'a ServiceKey,
+    pub(super) from: &'a ClusterName,
+}
 
 /// The result of a test call.
 #[derive(Debug, Serialize)]
@@ -41,7 +51,7 @@ struct TestCallReport {
 /// Fails if no proxy could make the call.
 pub(super) async fn run(
     client: &StatusClient,
-    (service, from): (&ServiceKey, &ClusterName),
+    TestCallEnds { service, from }: TestCallEnds<'_>,
     args: &TestCallArgs,
     format: OutputFormat,
 ) -> Result<ExitCode> {
@@ -62,10 +72,10 @@ pub(super) async fn run(
         }
     }
     let Some(called) = called else { bail!("{from} did not make the call, and gave no reason: try again") };
+    let failure = TestCallFailure::find(&called.hops, called.failure_reason);
     // Show the test call's steps even if the servers' `explain` query fails.
     let explained = client.explain(&service.to_string(), from.as_str()).await;
-    let foreign =
-        explained.as_ref().ok().and_then(|explained| foreign_advice(&called.hops, &explained.foreign));
+    let foreign = explained.as_ref().ok().and_then(|explained| foreign_advice(failure?, &explained.foreign));
     let (mut causes, no_route_reasons, access) = match explained {
         Ok(it) => (
             it.causes,
@@ -74,7 +84,7 @@ pub(super) async fn run(
         ),
         Err(_) => Default::default(),
     };
-    let ok = called.hops.iter().all(|hop| hop.failed.is_none()) && !called.hops.is_empty();
+    let ok = failure.is_none() && !called.hops.is_empty();
     // A test call that succeeds does not show that the application answers the other calls. It follows no route.
     let stands = |cause: &Cause| {
         // An older server marks no cause as intermittent.
@@ -90,8 +100,8 @@ pub(super) async fn run(
         service: service.to_string(),
         from: from.to_string(),
         hint: foreign
-            .or_else(|| denial(&called.hops, &access))
-            .or_else(|| advice(&called.hops, &causes, &no_route_reasons)),
+            .or_else(|| denial(failure?, &access))
+            .or_else(|| advice(failure?, &called.hops, &causes, &no_route_reasons)),
         proxy: called.proxy,
         hops: called.hops,
         causes,
@@ -126,7 +136,7 @@ fn text(report: &TestCallReport) -> String {
     if proxy.contains("/sealane/gateway") {
         text.push_str("\nA gateway made the call, which tests no sidecar of a caller. --proxy NAMESPACE/POD chooses a sidecar.");
     }
-    let is_answered = hops.last().is_some_and(|hop| hop.name == "answer");
+    let is_answered = hops.last().is_some_and(|hop| TestCallStep::of(hop) == TestCallStep::Answer);
     let has_passed = !hops.is_empty() && hops.iter().all(|hop| hop.failed.is_none());
     if has_passed && !is_answered {
         text.push_str("\nIt opened a connection, and sent no request. --http / also tests that the application responds.");
@@ -141,16 +151,12 @@ fn text(report: &TestCallReport) -> String {
 }
 
 fn went_to(hops: &[Hop], cluster: &str) -> bool {
-    hops.iter().any(|hop| hop.name == "place" && hop.at.split(' ').next() == Some(cluster))
-}
-
-fn is_denied(hop: &Hop) -> bool {
-    hop.failed.as_ref().is_some_and(|why| why.contains("the peer does not accept its identity"))
+    hops.iter()
+        .any(|hop| TestCallStep::of(hop) == TestCallStep::Place && hop.at.split(' ').next() == Some(cluster))
 }
 
 /// The advice for a failed call to a ForeignService.
-fn foreign_advice(hops: &[Hop], foreign: &[ForeignObject]) -> Option<String> {
-    let failed = hops.iter().find(|hop| hop.failed.is_some())?;
+fn foreign_advice(failure: TestCallFailure<'_>, foreign: &[ForeignObject]) -> Option<String> {
     foreign.iter().find(|object| object.kind == ForeignKind::Service.as_str())?;
     let mut unusable = foreign.iter().filter(|object| {
         [ForeignHealth::Untrusted, ForeignHealth::NotAccepted]
@@ -159,7 +165,7 @@ fn foreign_advice(hops: &[Hop], foreign: &[ForeignObject]) -> Option<String> {
     });
     Some(match unusable.next_back() {
         Some(ForeignObject { kind, name, message, .. }) => format!("{kind} {name}: {message}"),
-        None if failed.name == "connection" => "check the ForeignMesh's gateways, or without any the ForeignService's host".to_owned(),
+        None if failure.step == TestCallStep::Connection => "check the ForeignMesh's gateways, or without any the ForeignService's host".to_owned(),
         None => "check the ForeignService's host and identities, the ForeignMesh's dialect, and that the other mesh trusts this \
                  cluster (`sealane mesh show`) and admits this caller"
             .to_owned(),
@@ -167,8 +173,11 @@ fn foreign_advice(hops: &[Hop], foreign: &[ForeignObject]) -> Option<String> {
 }
 
 /// For a call that was denied, what the called cluster reports about its AccessPolicies.
-fn denial(hops: &[Hop], access: &[AgentMessage]) -> Option<String> {
-    let (_, cluster) = hops.iter().find(|hop| is_denied(hop))?.at.rsplit_once(" in ")?;
+fn denial(failure: TestCallFailure<'_>, access: &[AgentMessage]) -> Option<String> {
+    if failure.reason != TestCallFailureReason::CallerDenied {
+        return None;
+    }
+    let (_, cluster) = failure.at.rsplit_once(" in ")?;
     let there = access.iter().filter(|entry| entry.cluster == cluster);
     let messages: Vec<&str> = there.map(|entry| entry.message.as_str()).collect();
     (!messages.is_empty()).then(|| format!("the called cluster denied this caller: {}", messages.join("; ")))
@@ -176,72 +185,70 @@ fn denial(hops: &[Hop], access: &[AgentMessage]) -> Option<String> {
 
 /// The advice for the failed step of a test call. If the servers explain why there is no route, returns their explanation.
 /// Returns `None` if the call went to an exporter whose failure cause is already known.
-fn advice(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option<String> {
-    let broken = hops.iter().find(|hop| hop.failed.is_some())?;
-    if !no_route_reasons.is_empty() && matches!(broken.name.as_str(), "view" | "place") {
+fn advice(
+    failure: TestCallFailure<'_>,
+    hops: &[Hop],
+    causes: &[Cause],
+    no_route_reasons: &[String],
+) -> Option<String> {
+    if !no_route_reasons.is_empty() && matches!(failure.step, TestCallStep::View | TestCallStep::Place) {
         return Some(no_route_reasons.join(" "));
     }
     let explains = |cause: &Cause| cause.code != Code::CallsFail.as_str() && went_to(hops, &cause.cluster);
-    if causes.iter().any(explains) { None } else { hint(broken) }
+    if causes.iter().any(explains) { None } else { hint(failure) }
 }
 
 /// The advice for a call that failed at this step.
-fn hint(hop: &Hop) -> Option<String> {
-    let at = &hop.at;
-    // Match the calling proxy's TLS handshake timeout message only if it names the address of this test call step: the proxy
-    // may have tried other addresses too.
-    let timeout_text = format!("the TLS handshake with {at} failed: it did not answer in time");
-    if hop.name == "encryption" && hop.failed.as_ref().is_some_and(|why| why.contains(&timeout_text)) {
-        return Some(format!(
-            "the proxy at {at} takes connections, but does not answer: check whether the sidecar of that \
-             pod, or the gateway, hangs, and restart it"
-        ));
-    }
-    let is_wrong_identity = |why: &String| why.contains("which is not accepted here");
-    if hop.name == "encryption" && hop.failed.as_ref().is_some_and(is_wrong_identity) {
-        return Some(
+fn hint(failure: TestCallFailure<'_>) -> Option<String> {
+    Some(match failure.reason {
+        TestCallFailureReason::HandshakeTimeout => format!(
+            "the proxy at {} takes connections, but does not answer: check whether the sidecar of that \
+             pod, or the gateway, hangs, and restart it",
+            failure.at
+        ),
+        TestCallFailureReason::WrongPeerIdentity => {
             "the proxy that answered has a different identity than the exporter publishes for this pod: \
              compare the Pod's serviceAccountName with the identity of its sidecar, and check whether \
              another pod has this address now"
-                .to_owned(),
-        );
-    }
-    if is_denied(hop) {
-        return Some(
+                .to_owned()
+        }
+        TestCallFailureReason::CallerDenied => {
             "the called side denied this caller, probably by an AccessPolicy: `sealane explain` names the policy, and the \
              callers that it denied"
-                .to_owned(),
-        );
-    }
-    if hop.name == "answer" && hop.failed.as_ref().is_some_and(|why| why.contains(" 429")) {
-        return Some(
-            "a rate limit refused the request: that of a TrafficPolicy, or the application's own".to_owned(),
-        );
-    }
-    usual_hint(&hop.name).map(str::to_owned)
+                .to_owned()
+        }
+        TestCallFailureReason::RateLimited => {
+            "a rate limit refused the request: that of a TrafficPolicy, or the application's own".to_owned()
+        }
+        TestCallFailureReason::Other => usual_hint(failure.step)?.to_owned(),
+    })
 }
 
 /// The default troubleshooting hint for a failed step of a test call.
-fn usual_hint(step: &str) -> Option<&'static str> {
+fn usual_hint(step: TestCallStep) -> Option<&'static str> {
     Some(match step {
-        "view" => "`sealane explain` says why callers of this cluster have no route to the service",
-        "identity" => {
+        TestCallStep::View => {
+            "`sealane explain` says why callers of this cluster have no route to the service"
+        }
+        TestCallStep::Identity => {
             "the proxy needs a valid certificate: check that its cluster's agent runs, and read the proxy's log"
         }
-        "place" => "no exporting cluster is available: `sealane explain` lists them with the reasons",
-        "connection" => {
+        TestCallStep::Place => {
+            "no exporting cluster is available: `sealane explain` lists them with the reasons"
+        }
+        TestCallStep::Connection => {
             "check that the gateway or pod runs, and that no firewall or NetworkPolicy blocks its port"
         }
-        "encryption" => {
+        TestCallStep::Encryption => {
             "check that a proxy of that cluster runs at this address, and that nothing in between terminates TLS. If a \
              certificate was refused, compare their clocks"
         }
-        "application" => {
+        TestCallStep::Application => {
             "the call reaches the called cluster: check the application's pods, and the AccessPolicies \
              there"
         }
-        "answer" => "the call reaches the application, but the request fails: see its own log",
-        _ => return None,
+        TestCallStep::Answer => "the call reaches the application, but the request fails: see its own log",
+        TestCallStep::Other => return None,
     })
 }
 
@@ -258,6 +265,11 @@ mod tests {
         }
     }
 
+    /// The advice for the steps that a released proxy reports.
+    fn advice_for(hops: &[Hop], causes: &[Cause], no_route_reasons: &[String]) -> Option<String> {
+        advice(TestCallFailure::find(hops, None)?, hops, causes, no_route_reasons)
+    }
+
     #[test]
     fn the_first_broken_step_is_marked_with_reason_and_next_step() {
         let report = TestCallReport {
@@ -266,7 +278,7 @@ mod tests {
             from: "east".to_owned(),
             proxy: "spiffe://east.test/ns/shop/sa/web".to_owned(),
             hops: vec![hop("view", None), hop("connection", Some("refused\u{1b}[2J"))],
-            hint: hint(&hop("connection", None)),
+            hint: advice_for(&[hop("connection", Some("refused"))], &[], &[]),
             causes: Vec::new(),
         };
         let output = text(&report);
@@ -284,7 +296,7 @@ mod tests {
 
     #[test]
     fn unresponsive_proxy_is_distinguished_from_rejected_certificates() {
-        let hint_for = |why: &str| hint(&hop("encryption", Some(why))).unwrap();
+        let hint_for = |why: &str| advice_for(&[hop("encryption", Some(why))], &[], &[]).unwrap();
         let timeout_text = "west direct e-1: the TLS handshake with there failed: it did not answer in time";
         assert!(
             hint_for(timeout_text).starts_with("the proxy at there takes connections, but does not answer")
@@ -300,7 +312,7 @@ mod tests {
     fn servers_explain_missing_route() {
         let no_route_reasons = ["No gateway of west is ready.".to_owned()];
         assert_eq!(
-            advice(&[hop("place", Some("none"))], &[], &no_route_reasons).as_ref(),
+            advice_for(&[hop("place", Some("none"))], &[], &no_route_reasons).as_ref(),
             no_route_reasons.first()
         );
     }
@@ -312,7 +324,7 @@ mod tests {
         let to = |at: &str| {
             vec![Hop { at: at.to_owned(), ..hop("place", None) }, hop("connection", Some("refused"))]
         };
-        assert!(advice(&to("north directly"), &causes, &[]).unwrap().contains("firewall"));
+        assert!(advice_for(&to("north directly"), &causes, &[]).unwrap().contains("firewall"));
         let hops = to("west directly");
         let [service, from, proxy] = ["shop/pay", "east", "a proxy"].map(str::to_owned);
         let output = text(&TestCallReport {
@@ -320,7 +332,7 @@ mod tests {
             service,
             from,
             proxy,
-            hint: advice(&hops, &causes, &[]),
+            hint: advice_for(&hops, &causes, &[]),
             hops,
             causes,
         });

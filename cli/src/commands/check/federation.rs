@@ -22,16 +22,30 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// delay.
 const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 
+#[derive(Debug, thiserror::Error)]
+enum StatusQueryError {
+    #[error("no answer within {} s", SERVER_TIMEOUT.as_secs())]
+    Timeout,
+    #[error("{0:#}")]
+    Failed(anyhow::Error),
+}
+
+/// A server's time, and the local time at that moment.
+#[derive(Clone, Copy)]
+struct ClockSample {
+    theirs: Millis,
+    ours: Millis,
+}
+
 /// The servers' responses that `sealane check` evaluates: each server's status, one server's time, the clusters and the
 /// problems.
 struct FederationObservations {
     /// The status of each server, by address.
-    servers: Vec<(String, Result<Status, String>)>,
-    /// One server's time, and the local time at that moment.
-    time: Option<(Millis, Millis)>,
-    clusters: Result<Vec<Cluster>, String>,
+    servers: Vec<(String, Result<Status, StatusQueryError>)>,
+    time: Option<ClockSample>,
+    clusters: Result<Vec<Cluster>, StatusQueryError>,
     /// The federation's problems; `None` from servers too old to report problems.
-    problems: Result<Option<ProblemReport>, String>,
+    problems: Result<Option<ProblemReport>, StatusQueryError>,
 }
 
 impl FederationObservations {
@@ -52,34 +66,34 @@ pub(super) async fn groups(client: &StatusClient) -> Vec<CheckGroup> {
     let each = client.context().required_servers().into_iter().map(|server| async move {
         let server_client = client.clone().at(server.clone());
         let answer = match timeout(SERVER_TIMEOUT, server_client.status()).await {
-            Ok(answer) => answer.map_err(|error| format!("{error:#}")),
-            Err(_) => Err(format!("no answer within {} s", SERVER_TIMEOUT.as_secs())),
+            Ok(answer) => answer.map_err(StatusQueryError::Failed),
+            Err(_) => Err(StatusQueryError::Timeout),
         };
         (server.status.clone(), answer)
     });
     let (servers, clusters, problems) = tokio::join!(join_all(each), client.clusters(), client.problems());
-    let clusters = clusters.map(|all| all.clusters).map_err(|error| format!("{error:#}"));
-    let problems = problems.map_err(|error| format!("{error:#}"));
+    let clusters = clusters.map(|all| all.clusters).map_err(StatusQueryError::Failed);
+    let problems = problems.map_err(StatusQueryError::Failed);
     let observed = FederationObservations { servers, time, clusters, problems };
     evaluate(&observed, client.context().expiry_warning())
 }
 
 /// Fetches the clock time of the first server that responds, and returns it with the local time, to measure clock skew.
-async fn time(client: &StatusClient) -> Option<(Millis, Millis)> {
+async fn time(client: &StatusClient) -> Option<ClockSample> {
     let context = client.context();
     for server in context.servers() {
         if let Ok(Ok(theirs)) =
             timeout(SERVER_TIMEOUT, fetch_server_time(&server.grpc, context.tls_for_time())).await
         {
-            return Some((theirs, clock::now()));
+            return Some(ClockSample { theirs, ours: clock::now() });
         }
     }
     None
 }
 
 /// Compares the local clock with a server's, if one responded.
-fn check_clock_skew(time: Option<(Millis, Millis)>) -> Option<CheckResult> {
-    let (theirs, ours) = time?;
+fn check_clock_skew(time: Option<ClockSample>) -> Option<CheckResult> {
+    let ClockSample { theirs, ours } = time?;
     let off = theirs.0.abs_diff(ours.0);
     Some(if off <= CLOCK_SKEW_WINDOW_MS {
         CheckResult::passed("the clock of this machine is in sync with the servers")
@@ -300,8 +314,12 @@ mod tests {
         serde_json::from_value(status).unwrap()
     }
 
+    fn failure(message: &'static str) -> StatusQueryError {
+        StatusQueryError::Failed(anyhow::Error::msg(message))
+    }
+
     fn observations(
-        servers: Vec<Result<Status, String>>,
+        servers: Vec<Result<Status, StatusQueryError>>,
         problems: Option<Vec<Problem>>,
     ) -> FederationObservations {
         let problems = Ok(problems.map(|problems| ProblemReport { problems, unanswered: Vec::new() }));
@@ -362,7 +380,7 @@ mod tests {
             found(&evaluate(&observed, None), "services")[0].0
         };
         assert_eq!(
-            [services(Ok(Vec::new())), services(Err("busy".to_owned()))],
+            [services(Ok(Vec::new())), services(Err(failure("busy")))],
             [CheckOutcome::Passed, CheckOutcome::Warning]
         );
     }
@@ -370,7 +388,7 @@ mod tests {
     #[test]
     fn nothing_passes_if_problems_are_unavailable() {
         let observed = FederationObservations {
-            problems: Err("busy".to_owned()),
+            problems: Err(failure("busy")),
             ..observations(vec![Ok(status(Some(1), "1"))], None)
         };
         let found = found(&evaluate(&observed, None), "servers");
@@ -382,10 +400,10 @@ mod tests {
 
     #[test]
     fn servers_that_are_silent_or_cut_off_are_named() {
-        let all = evaluate(&observations(vec![Err("refused".to_owned())], None), None);
+        let all = evaluate(&observations(vec![Err(failure("refused"))], None), None);
         assert_eq!(names(&all), ["servers"]);
         assert_eq!(found(&all, "servers").len(), 1);
-        let some = vec![Ok(status(None, "1")), Err("refused".to_owned()), Ok(status(None, "2"))];
+        let some = vec![Ok(status(None, "1")), Err(failure("refused")), Ok(status(None, "2"))];
         let found = found(&evaluate(&observations(some, None), None), "servers");
         let begins =
             |result, text: &str| found.iter().any(|(r, found)| *r == result && found.starts_with(text));
@@ -397,7 +415,9 @@ mod tests {
 
     #[test]
     fn local_clock_is_compared() {
-        let off = |ours| check_clock_skew(Some((Millis(100_000), Millis(ours)))).unwrap();
+        let off = |ours| {
+            check_clock_skew(Some(ClockSample { theirs: Millis(100_000), ours: Millis(ours) })).unwrap()
+        };
         assert_eq!(off(109_000).result, CheckOutcome::Passed);
         assert!(off(160_000).found.contains("60 s ahead of that of a server"));
         assert!(off(40_000).found.contains("60 s behind that of a server"));

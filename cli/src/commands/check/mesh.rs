@@ -84,11 +84,11 @@ fn check_webhook(webhook: Webhook) -> CheckResult {
 fn check_pods(cluster: &ClusterSnapshot) -> Vec<CheckResult> {
     let (mut meshed, mut pending, mut uncaptured) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let mut enrolling = BTreeSet::new();
-    let mut skipped: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let mut skipped: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for workload in cluster.own_workloads() {
         let name = workload.name.as_str();
         match &workload.proxy {
-            Err(reason) => skipped.entry(reason).or_default().insert(name),
+            Err(reason) => skipped.entry(reason.to_string()).or_default().insert(name),
             Ok(proxy) if !proxy.captures => uncaptured.insert(name),
             Ok(_) if workload.has_worker && !workload.pod.mesh.node.is_announced() => enrolling.insert(name),
             Ok(_) if workload.has_worker || workload.pod.mesh.injected => meshed.insert(name),

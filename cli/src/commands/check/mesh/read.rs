@@ -1,7 +1,7 @@
 //! Reads the objects for `sealane check --mesh` from the API server.
 
 use super::CheckedMode;
-use super::snapshot::{ClusterSnapshot, Webhook};
+use super::snapshot::{ClusterIdentityError, ClusterSnapshot, Webhook};
 use crate::k8s::tools::NAMESPACE;
 use crate::k8s::with_api_timeout;
 use anyhow::{Context, Result, bail, ensure};
@@ -53,7 +53,7 @@ pub(super) async fn snapshot(
         namespace != system && !["kube-system", NODE_PROXY].contains(&namespace.as_str()),
         "the pods of {namespace} are never meshed: name the namespace of an application"
     );
-    let identity = identity(client, &system).await.map_err(|error| format!("{error:#}"));
+    let identity = identity(client, &system).await;
     let mut cluster = ClusterSnapshot::new(namespace, mode, system, webhook);
     cluster.identity = identity;
     for (path, add) in COLLECTIONS {
@@ -63,18 +63,25 @@ pub(super) async fn snapshot(
 }
 
 /// The cluster's name and trust domain, as its agent publishes them.
-async fn identity(client: &Client, system: &Namespace) -> Result<(ClusterName, TrustDomain)> {
+async fn identity(
+    client: &Client,
+    system: &Namespace,
+) -> Result<(ClusterName, TrustDomain), ClusterIdentityError> {
     let roots = get(client, &format!("/api/v1/namespaces/{system}/configmaps/{ROOTS_CONFIG_MAP}")).await?;
     let roots = roots.as_ref().and_then(|map| map["data"][ROOTS_KEY].as_str());
-    let roots = roots.with_context(|| format!("the ConfigMap {system}/{ROOTS_CONFIG_MAP} is missing"))?;
-    let bundle = Bundle::from_roots(pem::certificates(roots.as_bytes())?)?;
+    let roots = roots.ok_or_else(|| ClusterIdentityError::MissingRoots(system.clone()))?;
+    let trust_domain = trust_domain_of(roots)?;
     for version in ["v1beta1", "v1alpha1"] {
         let path = format!("/apis/about.k8s.io/{version}/clusterproperties/cluster.clusterset.k8s.io");
         if let Some(name) = get(client, &path).await?.unwrap_or_default()["spec"]["value"].as_str() {
-            return Ok((ClusterName::parse(name)?, bundle.trust_domain().clone()));
+            return Ok((ClusterName::parse(name).map_err(anyhow::Error::new)?, trust_domain));
         }
     }
-    bail!("the ClusterProperty cluster.clusterset.k8s.io is missing")
+    Err(ClusterIdentityError::MissingName)
+}
+
+fn trust_domain_of(roots: &str) -> Result<TrustDomain> {
+    Ok(Bundle::from_roots(pem::certificates(roots.as_bytes())?)?.trust_domain().clone())
 }
 
 /// Visits all objects of a collection, with one page in memory. A kind without its CRD has no objects.

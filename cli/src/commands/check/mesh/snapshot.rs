@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1 as core_v1;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use sealane_agent::injection_preview::{MeshProxy, ProxyOptions, mesh_sidecar};
+use sealane_agent::roots_config_map::ROOTS_CONFIG_MAP;
 use sealane_agent_model::index::policy::{AccessPolicyObject, PodLabels, header_errors};
 use sealane_agent_model::index::{
     ClusterIndex, FieldErrors, IndexedPolicy, NamespacePart, PodInfo, PodInjectionState, PodObject, service,
@@ -30,6 +31,31 @@ pub(super) enum Webhook {
     Off,
 }
 
+/// Why a workload gets no proxy. The messages are those that the webhook and the agent report.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotMeshedReason {
+    /// The pod has no proxy now, and the label does not affect it.
+    #[error("the pod is not meshed")]
+    Unaffected,
+    #[error("{message}")]
+    InjectionSkipped { message: String },
+    #[error("{message}")]
+    InvalidAnnotation { message: String },
+    #[error("{message}")]
+    NoWorker { message: String },
+}
+
+/// Why the cluster's name or trust domain is unknown.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClusterIdentityError {
+    #[error("the ConfigMap {0}/{ROOTS_CONFIG_MAP} is missing")]
+    MissingRoots(Namespace),
+    #[error("the ClusterProperty cluster.clusterset.k8s.io is missing")]
+    MissingName,
+    #[error("{0:#}")]
+    Unreadable(#[from] anyhow::Error),
+}
+
 /// The pods of one controller that have the same labels.
 #[derive(Debug)]
 pub(super) struct Workload {
@@ -41,7 +67,7 @@ pub(super) struct Workload {
     /// The TCP ports that the containers declare or that a Service targets, with their names.
     pub(super) ports: BTreeMap<u16, Option<String>>,
     /// The sidecar or worker once the checked namespace is meshed, or why the pods are not meshed then.
-    pub(super) proxy: Result<MeshProxy, String>,
+    pub(super) proxy: Result<MeshProxy, NotMeshedReason>,
     /// Whether `proxy` is a worker of the node proxy.
     pub(super) has_worker: bool,
 }
@@ -75,7 +101,7 @@ pub(super) struct ClusterSnapshot {
     /// Whether a pod of the agent is ready.
     pub(super) has_agent: bool,
     /// The cluster's name and trust domain, or why they are unknown.
-    pub(super) identity: Result<(ClusterName, TrustDomain), String>,
+    pub(super) identity: Result<(ClusterName, TrustDomain), ClusterIdentityError>,
     /// The Namespaces, Services and AccessPolicies.
     pub(super) index: ClusterIndex,
     pub(super) network_policies: Vec<NetworkPolicy>,
@@ -97,7 +123,7 @@ impl ClusterSnapshot {
             without_wait_container: BTreeSet::new(),
             invalid_annotations: BTreeMap::new(),
             has_agent: false,
-            identity: Err(String::new()),
+            identity: Err(ClusterIdentityError::MissingName),
             index: ClusterIndex::with_system_namespace(system),
             network_policies: Vec::new(),
             namespaces: BTreeMap::new(),
@@ -190,25 +216,30 @@ impl ClusterSnapshot {
         key: &PodKey,
         pod: &PodInfo,
         has_worker: bool,
-    ) -> Result<MeshProxy, String> {
+    ) -> Result<MeshProxy, NotMeshedReason> {
         let (index, state) = (&self.index, &pod.mesh.node);
         let worker = || MeshProxy {
             captures: true,
             excluded_inbound_ports: index.worker_excluded_ports(key, pod).to_vec(),
         };
         if has_worker {
-            ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name))?;
-            return pod.worker_error().map_or_else(|| Ok(worker()), |reason| Err(reason.to_string()));
+            ProxyOptions::parse_valid(|name| index.inherited_annotation(key, pod, name))
+                .map_err(|message| NotMeshedReason::InvalidAnnotation { message })?;
+            return pod.worker_error().map_or_else(
+                || Ok(worker()),
+                |reason| Err(NotMeshedReason::NoWorker { message: reason.to_string() }),
+            );
         }
         // In node mode, a pod that has a sidecar keeps it.
         let keeps_sidecar = index.mesh_mode(key, pod) == Ok(Some(MeshMode::Node));
         if let Some(own) =
             index.namespaces.get(&key.namespace).filter(|_| key.namespace == self.namespace && !keeps_sidecar)
         {
-            return mesh_sidecar(object, &own.labels, &own.annotations);
+            return mesh_sidecar(object, &own.labels, &own.annotations)
+                .map_err(|message| NotMeshedReason::InjectionSkipped { message });
         }
         if !index.is_meshed(key, pod, true) {
-            return Err("the pod is not meshed".to_owned());
+            return Err(NotMeshedReason::Unaffected);
         }
         if state.is_announced() {
             return Ok(worker());

@@ -142,8 +142,8 @@ fn enforced_policy_names_refused_callers_by_port() {
     cluster.add_access_policy(&policy("shop", spec("Enforce"))).unwrap();
     let refused = "AccessPolicy shop/p would refuse calls to shop/cart on port 9090 from: billing/report";
     assert_group(&cluster, "access policies", &[(Warning, refused)]);
-    cluster.identity = Err("it is missing".to_owned());
-    assert_group(&cluster, "access policies", &[(Failed, "it is missing")]);
+    cluster.identity = Err(snapshot::ClusterIdentityError::MissingName);
+    assert_group(&cluster, "access policies", &[(Failed, "cluster.clusterset.k8s.io is missing")]);
 }
 
 #[test]
