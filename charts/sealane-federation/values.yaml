@@ -161,8 +161,8 @@ networkPolicy:
   enabled: true
 
 backup:
-  # -- Whether a CronJob backs up the federation into a bucket. Backups hold no secret, and not the root key: keep a copy of the
-  # Secret `federation.secretName` elsewhere
+  # -- Whether a CronJob backs up the federation into a bucket. Backups hold the federation-wide routes unencrypted, but no private
+  # key: keep a copy of the Secret `federation.secretName` elsewhere
   enabled: false
   # -- The cron schedule, in UTC
   schedule: "17 */6 * * *"

@@ -38,7 +38,8 @@ Examples:
   sealane backup - --federation-context hub > federation.backup
 
 A backup holds the federation's whole state: clusters, their permissions and exports, and what may join. It \
-holds no secret. To restore it, you need the federation's root key, so keep a copy of that in another place.
+holds no private key and no join token, but it has the federation-wide routes with their header values, unencrypted. \
+To restore it, you need the federation's root key, so keep a copy of that in another place.
 
 The environment gives the credentials for a bucket, by the variables that the cloud's own tools use.";
 

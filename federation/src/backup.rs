@@ -4,8 +4,9 @@
 //! ". Its header gives the minimum version that can read it. After the records comes the seal: the signature of everything
 //! before it.
 //!
-//! Invariant: a backup contains no secret. The state holds only hashes of join tokens and public keys, and the root key
+//! Invariant: a backup contains no credential of Sealane. The state holds only hashes of join tokens and public keys, and the root key
 //! stays with its owners. A backup that no server of the federation signed, or that was modified, is refused as a whole.
+//! It does contain the federation-wide routes as users wrote them, and readers may download it.
 
 pub(crate) mod checkpoint;
 mod stream_check;

@@ -35,7 +35,8 @@ Examples:
   jq '.silent' incident.json                        who did not answer
 
 The file has what the status API answers, the metrics of the servers, and the last log lines of servers, agents and proxies. \
-It has no secrets, but it names your clusters, services and addresses. This needs the certificate of an administrator.";
+It has no private keys or join tokens, but it names your clusters, services and addresses, and error messages may quote your routes. \
+This needs the certificate of an administrator.";
 
 /// The format identifier in the support bundle.
 const BUNDLE_FORMAT: &str = "sealane-diagnosis/1";
