@@ -4,7 +4,7 @@
 //! import a new address or port.
 
 use super::sidecar_audit::disconnection_kind;
-use sealane_agent_model::index::ClusterIndex;
+use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState};
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -57,14 +57,21 @@ async fn wait_for_pods(index: &RwLock<ClusterIndex>, connected: impl Fn() -> BTr
 }
 
 fn count_missing(connected: &BTreeSet<String>, index: &ClusterIndex) -> usize {
-    let expected = index.pods.iter().filter(|(key, pod)| disconnection_kind(index, key, pod).is_some());
+    // A running pod makes calls even if it is not ready.
+    let is_unready = |pod: &PodInfo| {
+        !pod.ready && !pod.ips.is_empty() && matches!(pod.injection, PodInjectionState::Injected { .. })
+    };
+    let expected = index
+        .pods
+        .iter()
+        .filter(|(key, pod)| is_unready(pod) || disconnection_kind(index, key, pod).is_some());
     expected.filter(|(key, _)| !connected.contains(&key.to_string())).count()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sealane_agent_model::index::{INBOUND_PORT, PodInfo};
+    use sealane_agent_model::index::INBOUND_PORT;
     use sealane_core::labels::STATUS_ANNOTATION;
     use serde_json::{from_value, json};
 
@@ -72,18 +79,26 @@ mod tests {
     async fn the_wait_ends_when_the_proxies_are_back_or_at_the_timeout() {
         let mut index = ClusterIndex::default();
         let injected = json!({INBOUND_PORT: "15008", STATUS_ANNOTATION: "injected"});
-        for (name, annotations) in [("cart", injected), ("plain", json!({}))] {
+        for (name, ready, annotations) in
+            [("cart", "True", &injected), ("job", "False", &injected), ("plain", "True", &json!({}))]
+        {
             let metadata = json!({"namespace": "shop", "name": name, "annotations": annotations});
-            let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            let status = json!({"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": ready}]});
             let object = from_value(json!({"metadata": metadata, "status": status})).unwrap();
             let (key, pod) = PodInfo::reduce(object, &mut Vec::new()).unwrap().unwrap();
             index.pods.insert(key, pod);
         }
+        assert_eq!(count_missing(&BTreeSet::new(), &index), 2);
         let index = RwLock::new(index);
         for backoff in [0, 5, 600].map(Duration::from_secs) {
             let start = Instant::now();
-            let connected =
-                || BTreeSet::from_iter((start.elapsed() >= backoff).then(|| "shop/cart".to_owned()));
+            let connected = || {
+                ["shop/cart", "shop/job"]
+                    .into_iter()
+                    .filter(|_| start.elapsed() >= backoff)
+                    .map(str::to_owned)
+                    .collect()
+            };
             wait_for_pods(&index, connected).await;
             assert_eq!(start.elapsed().as_secs(), backoff.min(RECONNECT_TIMEOUT).as_secs());
         }

@@ -260,9 +260,10 @@ impl ServicePlanner<'_> {
             && !current.addresses.is_empty()
             && derived::matching_addresses(&current.addresses, &readiness.families).is_empty()
         {
-            // A Service's primary IP family is immutable, so recreate it.
+            // A Service's primary IP family is immutable, so recreate it, as soon as the apply need not wait.
             let (uid, version) = (current.uid.clone(), current.resource_version.clone());
-            self.effects.push(SinkEffect::Delete { key: key.clone(), uid, version, endpoints_move: false });
+            let delete = SinkEffect::Delete { key: key.clone(), uid, version, endpoints_move: false };
+            self.effects.extend((!self.context.awaits_proxies).then_some(delete));
             self.desired_objects.insert(key.clone());
             return None;
         }
