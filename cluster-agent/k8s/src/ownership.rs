@@ -7,6 +7,9 @@ use sealane_core::labels::{MANAGER_NAME, SLICE_SERVICE};
 /// The annotation that a client-side `kubectl apply` always writes.
 const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
+/// The fields of a Service's `spec` that say where it leads, as `managedFields` names them. Controllers often set the others.
+const DEFINING_FIELDS: [&str; 4] = ["f:selector", "f:ports", "f:type", "f:externalName"];
+
 /// Whether a `managedFields` entry comes from the agent's server-side apply.
 #[must_use]
 pub fn is_applied(entry: &ManagedFieldsEntry) -> bool {
@@ -37,13 +40,15 @@ pub fn has_label(meta: &ObjectMeta, label: &str, value: &str) -> bool {
     meta.labels.as_ref().and_then(|labels| labels.get(label)).is_some_and(|found| found == value)
 }
 
-/// Whether a user applied a Service over the one that the agent made for a ForeignService, or changed its `spec`. It then
+/// Whether a user applied a Service over the one that the agent made for a ForeignService, or changed where it leads. It then
 /// belongs to the user. Only such a Service is named after its service: the others have generated names, and are repaired.
 #[must_use]
 pub fn is_adopted(meta: &ObjectMeta) -> bool {
     let is_spec_of_user = |entry: &ManagedFieldsEntry| {
         entry.manager.as_deref() != Some(MANAGER_NAME)
-            && entry.fields_v1.as_ref().is_some_and(|fields| fields.0.get("f:spec").is_some())
+            && entry.fields_v1.as_ref().is_some_and(|fields| {
+                DEFINING_FIELDS.iter().any(|name| fields.0["f:spec"].get(name).is_some())
+            })
     };
     let is_written_by_user = meta.managed_fields.iter().flatten().any(is_spec_of_user)
         || meta.annotations.as_ref().is_some_and(|all| all.contains_key(LAST_APPLIED_ANNOTATION));

@@ -4,6 +4,7 @@ use crate::member::MemberCluster;
 use crate::rbac::{AGENT, grant, grant_for};
 use crate::sink::object;
 use anyhow::{Context, Result, ensure};
+use sealane_core::labels::MANAGED_BY;
 use sealane_demo::harness::LocalFederation;
 use sealane_demo::harness::wait::until_true;
 use sealane_tests::control_plane::{ControlPlane, Shape, with_plane};
@@ -86,13 +87,47 @@ fn foreign_objects_get_a_service_conditions_and_a_stored_bundle() {
         east.plane.kubectl(&["delete", "foreignservice/ledger", "--namespace=shop"]).await?;
         until_true("the Service is deleted", WAIT_TIMEOUT, async || Ok(uid(&east.plane).await.is_err()))
             .await?;
+        let users = apply_over_a_foreign_service(&east.plane).await?;
         east.agents.clear();
         grant_for(&east.plane, true).await?;
         lab.launcher().run(&["uninstall", "--kubeconfig", &kubeconfig.to_string_lossy(), "--yes"]).await?;
+        ensure!(
+            object(&east.plane, "service/moved").await?["metadata"]["uid"] == users,
+            "the user's Service was replaced"
+        );
         let left = east.plane.kubectl(&["get", "secrets,foreignmeshes", MESH[1], "--output=yaml"]).await?;
         ensure!(!left.contains("conditions") && !left.contains("foreign-bundles"), "{left}");
         Ok(())
     });
+}
+
+/// Applies a Service over that of a ForeignService, and then deletes the ForeignService. Returns the Service's UID.
+async fn apply_over_a_foreign_service(plane: &ControlPlane) -> Result<serde_json::Value> {
+    let foreign = ["foreignservice/moved", "--namespace=shop"];
+    plane.apply(&foreign_service("moved")).await?;
+    until_true("the Service exists", WAIT_TIMEOUT, async || {
+        object(plane, "service/moved").await.map(|_| true)
+    })
+    .await?;
+    let uid = object(plane, "service/moved").await?["metadata"]["uid"].take();
+    let (metadata, spec) = (
+        json!({"name": "moved", "namespace": "shop"}),
+        json!({"selector": {"app": "moved"}, "ports": [{"port": 80}]}),
+    );
+    plane
+        .apply(
+            &json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}).to_string(),
+        )
+        .await?;
+    expect_state(plane, foreign, "NotAccepted the name is taken").await?;
+    until_true("the agent has released the Service", WAIT_TIMEOUT, async || {
+        let service = object(plane, "service/moved").await?;
+        Ok(service["metadata"]["labels"][MANAGED_BY].is_null()
+            && service["spec"]["selector"] == spec["selector"])
+    })
+    .await?;
+    plane.kubectl(&["delete", foreign[0], foreign[1]]).await?;
+    Ok(uid)
 }
 
 async fn istio_accepts_the_printed_objects(federation: &LocalFederation, east: &MemberCluster) -> Result<()> {
