@@ -73,7 +73,8 @@ pub(super) fn rate_limit_condition(target: &ServiceKey, backends: &BTreeSet<Serv
     }
     let others = name_list(others.iter().map(String::as_str));
     let message = format!(
-        "{holds}. Routes send requests to {others}: a backend with other pods needs its own rateLimit"
+        "{holds}. Routes send requests to {others}: a backend with other pods needs its own rateLimit. Without one, the limit \
+         does not hold for those pods, and may not hold at gateways for any pod of that backend"
     );
     RouteReason::OtherBackends.condition(RATE_LIMITED_CONDITION, message)
 }
