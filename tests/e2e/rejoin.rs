@@ -1,9 +1,9 @@
 //! Clusters that wait for a valid join token, and clusters that rejoin after their certificates expired.
 
 use anyhow::{Context as _, Result, ensure};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use data_encoding::BASE64URL_NOPAD;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use sealane_client::rest::is_synced;
 use sealane_demo::harness::process::ProcessLauncher;
 use sealane_demo::harness::{
@@ -307,7 +307,7 @@ impl FakeTokenIssuer {
     fn new() -> Result<Self> {
         let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_FIXED_SIGNING);
         let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).ok().context("no key")?;
-        let pair = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &random);
+        let pair = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref());
         Ok(FakeTokenIssuer(pair.ok().context("no key")?))
     }
 

@@ -1,7 +1,8 @@
 //! P-256 keys.
 
 use crate::pem;
-use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
 use std::fmt;
@@ -88,9 +89,8 @@ impl PrivateKey {
     /// # Errors
     /// Fails if the OS provides no random bytes.
     pub fn generate() -> Result<Self, KeyError> {
-        let document =
-            EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &ring::rand::SystemRandom::new())
-                .map_err(|_| crate::RandomError)?;
+        let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new())
+            .map_err(|_| crate::RandomError)?;
         PrivateKey::from_pkcs8_der(document.as_ref())
     }
 
@@ -159,8 +159,7 @@ fn sec1_to_pkcs8(sec1: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
 }
 
 fn key_pair(pkcs8: &[u8]) -> Result<EcdsaKeyPair, KeyError> {
-    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8, &ring::rand::SystemRandom::new())
-        .map_err(|_| KeyError::NotP256)
+    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8).map_err(|_| KeyError::NotP256)
 }
 
 impl fmt::Debug for PrivateKey {
@@ -182,9 +181,8 @@ impl rcgen::PublicKeyData for PrivateKey {
 impl rcgen::SigningKey for PrivateKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         let pair = key_pair(&self.pkcs8).map_err(|_| rcgen::Error::CouldNotParseKeyPair)?;
-        let signature = pair
-            .sign(&ring::rand::SystemRandom::new(), message)
-            .map_err(|_| rcgen::Error::RingUnspecified)?;
+        let signature =
+            pair.sign(&SystemRandom::new(), message).map_err(|_| rcgen::Error::RingUnspecified)?;
         Ok(signature.as_ref().to_vec())
     }
 }
@@ -208,6 +206,20 @@ mod tests {
         for damaged in [&sec1[..60], &[0x30; 110]] {
             assert!(matches!(PrivateKey::from_pem(pem(damaged).as_bytes()), Err(KeyError::NotP256)));
         }
+    }
+
+    /// Released versions store and read keys with ring. An upgrade must read their keys, and a downgrade must read ours.
+    #[test]
+    fn keys_have_the_pkcs8_format_of_released_versions() {
+        let made_by_ring = b"MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQgHCBeddbwL6swwLQT\
+            T46r7z88j9oDncd+Y5honzIvXqahRANCAATlq+TWtC0tKXbsuzGPcykRY8Xr2w4L\
+            O4F0oIMi5EKeLLOJRB6Awhi3n+XpEtfVI9og1YqOo+/Q76bKS9liCuTl";
+        let released = data_encoding::BASE64.decode(made_by_ring).unwrap();
+        let (private, public) = (36..68, 73);
+        assert_eq!(PrivateKey::from_pkcs8_der(&released).unwrap().public().point(), &released[public..]);
+
+        let structure = |der: &[u8]| (der.len(), [&der[..private.start], &der[private.end..public]].concat());
+        assert_eq!(structure(&PrivateKey::generate().unwrap().to_pkcs8_der()), structure(&released));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::{OID_EC_P256, OID_NIST_EC_P384};
 use x509_parser::public_key::PublicKey;
 
-/// The sizes of an RSA modulus that ring verifies.
+/// The sizes of an RSA modulus that aws-lc-rs verifies.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 
 /// A certificate's public key, as a JWK states it (RFC 7518, section 6).

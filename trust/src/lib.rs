@@ -7,6 +7,7 @@
 
 pub mod bundle;
 pub mod clock;
+mod crypto_provider;
 pub mod csr;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
@@ -29,7 +30,7 @@ pub use rustls_pki_types::CertificateDer;
 #[must_use]
 pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     let mut out = [0u8; 32];
-    out.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
+    out.copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes).as_ref());
     out
 }
 
@@ -37,24 +38,25 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
 #[must_use]
 pub fn hmac_sha256(key: &[u8], bytes: &[u8]) -> [u8; 32] {
     let mut out = [0u8; 32];
-    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key);
-    out.copy_from_slice(ring::hmac::sign(&key, bytes).as_ref());
+    let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, key);
+    out.copy_from_slice(aws_lc_rs::hmac::sign(&key, bytes).as_ref());
     out
 }
 
 /// Verifies an HMAC-SHA256 in constant time.
 #[must_use]
 pub fn verify_hmac_sha256(key: &[u8], bytes: &[u8], code: &[u8]) -> bool {
-    ring::hmac::verify(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, key), bytes, code).is_ok()
+    aws_lc_rs::hmac::verify(&aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, key), bytes, code)
+        .is_ok()
 }
 
-/// Fills an array with random bytes from the operating system.
+/// Fills an array with random bytes from a cryptographic generator that the operating system seeds.
 ///
 /// # Errors
 /// Fails if the OS provides no random bytes.
 pub fn random<const N: usize>() -> Result<[u8; N], RandomError> {
     let mut out = [0u8; N];
-    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut out).map_err(|_| RandomError)?;
+    aws_lc_rs::rand::fill(&mut out).map_err(|_| RandomError)?;
     Ok(out)
 }
 

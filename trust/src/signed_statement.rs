@@ -90,7 +90,7 @@ impl SignedStatement {
         let leaf = self.chain.first().ok_or(VerifyError::Empty)?;
         let leaf = webpki::EndEntityCert::try_from(leaf).map_err(|_| StatementError::Signature)?;
         let message = message(purpose, &self.statement);
-        leaf.verify_signature(webpki::ring::ECDSA_P256_SHA256, &message, &self.signature)
+        leaf.verify_signature(webpki::aws_lc_rs::ECDSA_P256_SHA256, &message, &self.signature)
             .map_err(|_| StatementError::Signature)?;
         Ok(verified)
     }

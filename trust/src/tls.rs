@@ -6,43 +6,23 @@ mod policy;
 mod verifier;
 mod web;
 
+pub use crate::crypto_provider::{provider, web_client_provider};
 pub use identity::{IdentityError, TlsIdentity};
 pub use policy::{AcceptAnySvid, PeerPolicy, TrustDomainPolicy};
 pub use web::{WebCertificate, WebCertificateError, web_server_config};
 
 use crate::svid::Svid;
 use crate::verify::VerifiedSvid;
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring as tls_ring;
 use rustls::server::ResolvesServerCert;
 use rustls::{ClientConfig, CommonState, RootCertStore, ServerConfig};
 use rustls_pki_types::CertificateDer;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use verifier::{ClientVerifier, ServerVerifier};
 
 /// The ALPN ID of HTTP/2, which gRPC uses.
 pub const ALPN_H2: &[u8] = b"h2";
 /// The ALPN ID of HTTP/1.1.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
-
-/// The rustls crypto provider: *ring*, TLS 1.3 suites with AES-128-GCM first, and X25519 and P-256 key exchange. It is
-/// installed as the process default only for the agent's Kubernetes client, which accepts a provider in no other way.
-#[must_use]
-pub fn provider() -> Arc<CryptoProvider> {
-    static CRYPTO_PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    let provider = CRYPTO_PROVIDER.get_or_init(|| {
-        Arc::new(CryptoProvider {
-            cipher_suites: vec![
-                tls_ring::cipher_suite::TLS13_AES_128_GCM_SHA256,
-                tls_ring::cipher_suite::TLS13_AES_256_GCM_SHA384,
-                tls_ring::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-            ],
-            kx_groups: vec![tls_ring::kx_group::X25519, tls_ring::kx_group::SECP256R1],
-            ..tls_ring::default_provider()
-        })
-    });
-    Arc::clone(provider)
-}
 
 /// Whether a server requires client certificates.
 #[derive(Debug, Clone)]
@@ -119,8 +99,7 @@ pub fn web_client(roots: &[CertificateDer<'_>]) -> Result<ClientConfig, rustls::
     if store.is_empty() {
         return Err(rustls::Error::General("no certificate authority is known".to_owned()));
     }
-    // Use rustls's default TLS versions and cipher suites: some web servers support only TLS 1.2.
-    let builder = ClientConfig::builder_with_provider(Arc::new(tls_ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(web_client_provider()));
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(store).with_no_client_auth())
 }
 

@@ -5,6 +5,7 @@
 
 use crate::bundle::Bundle;
 use crate::clock;
+use crate::crypto_provider::EXTERNAL_SIGNATURE_ALGORITHMS;
 use crate::svid::{MAX_CERTIFICATE, Svid, SvidError};
 use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use sealane_core::name::TrustDomain;
@@ -17,10 +18,10 @@ pub const MAX_CHAIN: usize = 6;
 
 /// The signature algorithms allowed in a chain of the federation: ECDSA only.
 const SIGNATURE_ALGORITHMS: [&dyn SignatureVerificationAlgorithm; 4] = [
-    webpki::ring::ECDSA_P256_SHA256,
-    webpki::ring::ECDSA_P256_SHA384,
-    webpki::ring::ECDSA_P384_SHA256,
-    webpki::ring::ECDSA_P384_SHA384,
+    webpki::aws_lc_rs::ECDSA_P256_SHA256,
+    webpki::aws_lc_rs::ECDSA_P256_SHA384,
+    webpki::aws_lc_rs::ECDSA_P384_SHA256,
+    webpki::aws_lc_rs::ECDSA_P384_SHA384,
 ];
 
 /// The TLS role that a peer's certificate is verified for.
@@ -197,7 +198,8 @@ fn build_path(
         CertificateUsage::Client => webpki::KeyUsage::client_auth(),
         CertificateUsage::Server => webpki::KeyUsage::server_auth(),
     };
-    let algorithms = if bundle.is_foreign() { webpki::ALL_VERIFICATION_ALGS } else { &SIGNATURE_ALGORITHMS };
+    let algorithms =
+        if bundle.is_foreign() { EXTERNAL_SIGNATURE_ALGORITHMS.all } else { &SIGNATURE_ALGORITHMS };
     let anchors = bundle.anchors_at(time);
     let time = UnixTime::since_unix_epoch(Duration::from_millis(time.0));
     let leaf = webpki::EndEntityCert::try_from(leaf)?;

@@ -11,7 +11,7 @@ use object_store::buffered::BufWriter;
 use object_store::gcp::GoogleConfigKey;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt};
-use sealane_trust::rustls::crypto::ring;
+use sealane_trust::tls::web_client_provider;
 use std::io::{self, Read};
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
@@ -40,7 +40,7 @@ fn open(bucket: &BucketUrl, by_metadata: bool) -> Result<Arc<dyn ObjectStore>> {
         credentials::check(bucket.cloud, is_set)?;
     }
     // `object_store` uses only the process-wide TLS crypto provider. Ignore the error if one is already installed.
-    let _ = ring::default_provider().install_default();
+    let _ = web_client_provider().install_default();
     let timeout = ClientConfigKey::Timeout;
     let opened: Result<Arc<dyn ObjectStore>, object_store::Error> = match bucket.cloud {
         StorageProvider::Aws => open_s3(env_config::aws(), &bucket.name),
@@ -249,7 +249,7 @@ mod tests {
 
     #[tokio::test]
     async fn backups_are_pruned_in_an_s3_store_without_delete_objects() {
-        let _ = ring::default_provider().install_default();
+        let _ = web_client_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let builder = AmazonS3Builder::new()
             .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))

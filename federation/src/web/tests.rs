@@ -2,12 +2,12 @@
 
 use super::auth::WebAuthRejection;
 use super::*;
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
 use data_encoding::BASE64URL_NOPAD;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use sealane_core::state::{IssuerKey, SignatureAlgorithm};
 use sealane_trust::clock;
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ impl WebAuthFixture {
     fn new() -> Self {
         let (by, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
         let made = EcdsaKeyPair::generate_pkcs8(by, &random).unwrap();
-        let pair = EcdsaKeyPair::from_pkcs8(by, made.as_ref(), &random).unwrap();
+        let pair = EcdsaKeyPair::from_pkcs8(by, made.as_ref()).unwrap();
         let key = pair.public_key().as_ref().to_vec();
         let key = IssuerKey { kid: None, algorithm: SignatureAlgorithm::Es256, key };
         let source = JwksSource { url: ISSUER.to_owned(), authorities: Vec::new() };

@@ -109,7 +109,7 @@ pub fn cargo() -> Command {
 
 /// A command without the variables that Cargo and `./test` set for a test.
 ///
-/// The package variables that Cargo sets for a test would reach build scripts, and some (such as ring's) rerun when they
+/// The package variables that Cargo sets for a test would reach build scripts, and some rerun when they
 /// change. Half of all dependencies would be recompiled, and again at the next call from a shell.
 fn as_from_shell(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);

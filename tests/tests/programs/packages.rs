@@ -92,7 +92,7 @@ fn third_party_notices_are_current_and_hold_the_licence_texts() -> Result<()> {
     for (component, passage) in [
         ("tokio ", "Copyright (c) Tokio Contributors"),
         ("imbl ", "Mozilla Public License"),
-        ("ring ", "fiat-crypto"),
+        ("aws-lc-sys ", "fiat-crypto"),
         ("object_store ", "The Apache Software Foundation"),
         // These two crates are published without a licence file.
         ("tonic-prost ", "Permission is hereby granted"),

@@ -1,9 +1,9 @@
 use super::*;
-use data_encoding::BASE64URL_NOPAD;
-use ring::rand::SystemRandom;
-use ring::signature::{
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, KeyPair,
 };
+use data_encoding::BASE64URL_NOPAD;
 use sealane_core::state::{IssuerKey, SignatureAlgorithm};
 use sealane_core::time::Millis;
 use serde_json::{Value, json};
@@ -50,7 +50,7 @@ impl TestTokenSigner {
         };
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(by, &random).unwrap();
-        TestTokenSigner { pair: EcdsaKeyPair::from_pkcs8(by, key.as_ref(), &random).unwrap(), algorithm, kid }
+        TestTokenSigner { pair: EcdsaKeyPair::from_pkcs8(by, key.as_ref()).unwrap(), algorithm, kid }
     }
 
     fn p256() -> Self {

@@ -6,11 +6,11 @@ pub use id_token::{ExpectedIdClaims, IdTokenError, MAX_ID_TOKEN, OidcUser};
 
 use super::jwks::name;
 use crate::clock::humanize_seconds;
-use data_encoding::BASE64URL_NOPAD;
-use ring::signature::{
+use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey,
     VerificationAlgorithm,
 };
+use data_encoding::BASE64URL_NOPAD;
 use sealane_core::state::{IssuerKey, SignatureAlgorithm, TOKEN_CLOCK_SKEW_WINDOW_MS};
 use sealane_core::time::Millis;
 use serde::Deserialize;

@@ -45,7 +45,7 @@ impl CurrentCertificate {
         if svid.leaf_spki_hash != key.public().hash() {
             return Err(IdentityError::WrongKey);
         }
-        let signer = rustls::crypto::ring::sign::any_ecdsa_type(&key.to_rustls())
+        let signer = rustls::crypto::aws_lc_rs::sign::any_ecdsa_type(&key.to_rustls())
             .map_err(|e| IdentityError::Key(e.to_string()))?;
         Ok(CurrentCertificate {
             certified: Arc::new(CertifiedKey::new(chain, signer)),

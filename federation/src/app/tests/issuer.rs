@@ -1,9 +1,9 @@
 //! Tests of joining with OIDC tokens, using real servers and an issuer that serves its keys over TLS.
 
 use super::harness::{TestMember, TestServers, admin_key, eventually};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use data_encoding::BASE64URL_NOPAD;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use sealane_proto::federation::v1 as pb;
 use sealane_proto::federation::v1::add_cluster_request::{Discovery, GivenKeys, Issuer as Stated};
 use sealane_proto::federation::v1::enroll_client::EnrollClient;
@@ -32,7 +32,7 @@ impl TestTokenSigner {
     fn new(kid: &'static str) -> Self {
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
-        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.as_ref(), &random).unwrap();
+        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.as_ref()).unwrap();
         TestTokenSigner { pair, kid }
     }
 

@@ -16,7 +16,7 @@ struct AcceptAnyCertVerifier(Arc<CryptoProvider>);
 /// Fails if the crypto provider supports none of the default TLS versions.
 pub(super) fn config() -> Result<Arc<ClientConfig>, Error> {
     // Applications may speak TLS 1.2, which proxies never do with each other.
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(sealane_trust::tls::web_client_provider());
     let verifier = Arc::new(AcceptAnyCertVerifier(Arc::clone(&provider)));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
