@@ -89,6 +89,7 @@ fn third_party_notices_are_current_and_hold_the_licence_texts() -> Result<()> {
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let notices = std::fs::read_to_string(root().join("THIRD-PARTY-NOTICES"))?;
     ensure!(output.stdout == notices.as_bytes(), "outdated: run `packaging/notices > THIRD-PARTY-NOTICES`");
+    ensure!(!notices.contains("\nring 0."), "ring is listed, but no feature enables it");
     for (component, passage) in [
         ("tokio ", "Copyright (c) Tokio Contributors"),
         ("imbl ", "Mozilla Public License"),
