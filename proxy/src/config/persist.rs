@@ -43,23 +43,22 @@ impl ConfigStore {
         loaded
     }
 
-    /// Saves the configuration, and returns whether that worked. If not, the previous file is deleted, because it may admit callers
-    /// that are now excluded. It blocks on fsync, so do not call it on a runtime worker.
+    /// Saves the configuration, and returns whether that worked. It blocks on fsync, so do not call it on a runtime worker.
     pub(crate) fn save(&self, welcome: &ProxyWelcome, delta: &ProxyDelta) -> bool {
-        let Err(error) = file::write(&self.0, &encode(welcome, delta), FileAccess::Private) else {
-            return true;
-        };
-        tracing::warn!(%error, "cannot save the configuration");
-        if self.0.exists() {
-            match std::fs::remove_file(&self.0) {
-                Ok(()) => tracing::warn!(
-                    "deleted the saved configuration, which is outdated: a restart needs the agent"
-                ),
-                Err(error) => tracing::error!(path = %self.0.display(), error = describe_io_error(&error),
-                    "cannot delete the saved configuration: a restart without the agent would use outdated policies"),
-            }
+        let written = file::write(&self.0, &encode(welcome, delta), FileAccess::Private);
+        written.inspect_err(|error| tracing::warn!(%error, "cannot save the configuration")).is_ok()
+    }
+
+    /// Deletes a saved configuration that may admit callers who are now excluded.
+    pub(crate) fn delete(&self) {
+        match std::fs::remove_file(&self.0) {
+            Ok(()) => tracing::warn!(
+                "deleted the outdated saved configuration: until the next save, a restart needs the agent"
+            ),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => tracing::error!(path = %self.0.display(), error = describe_io_error(&error),
+                "cannot delete the saved configuration: a restart without the agent would use outdated policies"),
         }
-        false
     }
 }
 

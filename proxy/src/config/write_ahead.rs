@@ -24,6 +24,11 @@ impl SavedTargets {
             unproxied.map(|target| (target.address.clone(), target.pod().to_owned())).unzip();
         SavedTargets { addresses, pods }
     }
+
+    /// Whether an address is missing from `newer`, so that another pod may have it by now.
+    pub(crate) fn has_outdated_address(&self, newer: &SavedTargets) -> bool {
+        !self.addresses.is_subset(&newer.addresses)
+    }
 }
 
 /// The configuration in use, as the agent sent it.

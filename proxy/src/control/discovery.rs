@@ -62,6 +62,8 @@ const AUDIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const STATS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between saves of changes that exclude no caller.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before a failed save is retried, as on a full disk.
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The size limit of a delta. It must fit a full delta with many imports.
 const MAX_MESSAGE_SIZE: usize = 64 * 1024 * 1024;
 
@@ -127,7 +129,8 @@ pub(crate) struct DiscoveryClient {
     keeps_last_mesh: bool,
     welcome: wire::ProxyWelcome,
     applied: (u64, Revision),
-    unsaved_since: Option<Instant>,
+    /// When the next batch of changes is saved; `None` if there are none.
+    save_at: Option<Instant>,
     saved_targets: SavedTargets,
     welcomed: CancellationToken,
     initial_sync: watch::Sender<InitialSync>,
@@ -166,7 +169,7 @@ impl DiscoveryClient {
             keeps_last_mesh: false,
             welcome: wire::ProxyWelcome::default(),
             applied: (0, Revision::default()),
-            unsaved_since: None,
+            save_at: None,
             saved_targets: SavedTargets::default(),
             welcomed: CancellationToken::new(),
             initial_sync: watch::Sender::default(),
@@ -397,7 +400,7 @@ impl DiscoveryClient {
             if let Some(applied) = report.due(Instant::now()) {
                 send(&requests, Request::Applied(applied))?;
             }
-            let save_at = self.unsaved_since.map(|at| at + SAVE_INTERVAL);
+            let save_at = self.save_at;
             tokio::select! {
                 reply = replies.message() => match reply?.ok_or(ConfigStreamError::Ended)?.kind {
                     Some(Reply::Delta(delta)) => {
@@ -458,7 +461,7 @@ impl DiscoveryClient {
         let checked = self.check(delta)?;
         if let Some(mut saved) = write_ahead {
             saved.mesh = saved.mesh.or_else(|| self.mesh.clone().filter(|_| self.requires_mesh));
-            self.write(saved).await;
+            self.write(saved, true).await;
         }
         self.commit(checked)
     }
@@ -564,7 +567,7 @@ impl DiscoveryClient {
             return;
         }
         self.mesh = mesh;
-        self.unsaved_since.get_or_insert_with(Instant::now);
+        self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
         let error = change.mesh.as_ref().and_then(|mesh| mesh.error.as_ref());
         self.mesh_error = error.map(ToString::to_string).unwrap_or_default();
         if let Some(error) = error {
@@ -589,29 +592,38 @@ impl DiscoveryClient {
             || !change.deletes.is_empty()
             || !change.rejected.is_empty()
         {
-            self.unsaved_since.get_or_insert_with(Instant::now);
+            self.save_at.get_or_insert_with(|| Instant::now() + SAVE_INTERVAL);
         }
     }
 
     /// Saves the changes since the last batch.
     async fn save(&mut self) {
-        if self.store.is_some() && self.unsaved_since.take().is_some() {
+        if self.store.is_some() && self.save_at.take().is_some() {
             let upserts = self.items.values().cloned().collect();
-            self.write(wire::ProxyDelta { full: true, upserts, ..self.empty_delta() }).await;
+            self.write(wire::ProxyDelta { full: true, upserts, ..self.empty_delta() }, false).await;
         }
     }
 
-    async fn write(&mut self, delta: wire::ProxyDelta) {
+    /// Replaces the saved configuration. If that fails, it is retried later, and a file that may admit excluded callers is deleted.
+    async fn write(&mut self, delta: wire::ProxyDelta, excludes_callers: bool) {
         let Some(store) = self.store.clone() else { return };
-        let welcome = self.welcome.clone();
-        let save = move || store.save(&welcome, &delta).then(|| SavedTargets::of(&delta));
+        let (welcome, targets) = (self.welcome.clone(), SavedTargets::of(&delta));
+        let must_replace = excludes_callers || self.saved_targets.has_outdated_address(&targets);
+        let save = move || {
+            let is_saved = store.save(&welcome, &delta);
+            if must_replace && !is_saved {
+                store.delete();
+            }
+            is_saved
+        };
         match tokio::task::spawn_blocking(save).await {
-            Ok(Some(targets)) => self.saved_targets = targets,
+            Ok(true) => self.saved_targets = targets,
+            Ok(false) => self.save_at = Some(Instant::now() + SAVE_RETRY_DELAY),
             Err(error) if error.is_panic() => {
                 tracing::error!("the thread that saves the configuration failed")
             }
-            // The store has logged its error, or the runtime is shutting down.
-            Ok(None) | Err(_) => {}
+            // The runtime is shutting down.
+            Err(_) => {}
         }
     }
 }
@@ -717,6 +729,18 @@ mod tests {
         second.store = Some(ConfigStore::new(directory.path()));
         second.restore();
         assert_eq!(restarted.load().mtls, MtlsMode::Strict);
+    }
+
+    #[tokio::test]
+    async fn failed_save_is_retried() {
+        let (parent, mut discovery) = (tempfile::tempdir().unwrap(), discovery(&SharedConfig::new()));
+        let directory = parent.path().join("missing");
+        discovery.store = Some(ConfigStore::new(&directory));
+        discovery.receive(delta(7, true)).await.unwrap();
+        discovery.save().await;
+        std::fs::create_dir(&directory).unwrap();
+        discovery.save().await;
+        assert_eq!(ConfigStore::new(&directory).load().unwrap().1.version, 7);
     }
 
     #[tokio::test]
