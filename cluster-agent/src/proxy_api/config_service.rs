@@ -43,6 +43,8 @@ use tonic::{Response, Status as Refusal, Streaming};
 
 /// How long a proxy may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a sidecar waits for a starting agent to find its pod.
+const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Silence after which an ended stream counts as timed out rather than closed by the proxy. A live proxy answers a ping
 /// every 5 s, and its connection is closed after 10 s of silence.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(9);
@@ -153,7 +155,7 @@ impl Config for ConfigService {
             Ok(_) => return Err(Refusal::invalid_argument("the first message must be a hello")),
             Err(_) => return Err(Refusal::deadline_exceeded("the proxy did not send its hello within 5 s")),
         };
-        let proxy = self.admit(&svid, hello)?;
+        let proxy = self.admit_after_sync(&svid, hello).await?;
         self.proxies.connected(
             proxy.id,
             ProxyStatus {
@@ -188,6 +190,24 @@ impl Config for ConfigService {
 }
 
 impl ConfigService {
+    /// Admits a proxy. A pod counts as missing only once the agent has read the cluster.
+    async fn admit_after_sync(
+        &self,
+        svid: &Svid,
+        hello: wire::ProxyHello,
+    ) -> Result<ConnectedProxy, Refusal> {
+        let mut common = self.common.clone();
+        let is_synced = common.borrow().is_some();
+        match self.admit(svid, hello.clone()) {
+            Err(refusal) if !is_synced && refusal.code() == tonic::Code::NotFound => {}
+            decided => return decided,
+        }
+        if tokio::time::timeout(INITIAL_SYNC_TIMEOUT, common.wait_for(Option::is_some)).await.is_err() {
+            return Err(Refusal::unavailable("the agent is starting, and does not know the proxy's Pod yet"));
+        }
+        self.admit(svid, hello)
+    }
+
     fn admit(&self, svid: &Svid, hello: wire::ProxyHello) -> Result<ConnectedProxy, Refusal> {
         let proxy_hello = hello.hello.unwrap_or_default();
         hello::negotiate(&hello::hello(None), &proxy_hello)

@@ -244,11 +244,8 @@ impl DiscoveryClient {
             let began = Instant::now();
             self.set_initial_sync(InitialSync::Pending);
             let Err(error) = self.stream(&mut probes).await;
-            // An agent that rejects an expired certificate is reachable, and will renew it.
-            if !matches!(&error, ConfigStreamError::Rpc(status) if status.code() == tonic::Code::Unauthenticated)
-            {
-                self.set_initial_sync(InitialSync::Failed);
-            }
+            let code = if let ConfigStreamError::Rpc(status) = &error { Some(status.code()) } else { None };
+            self.set_initial_sync(InitialSync::after_failure(code, began.elapsed()));
             self.current.origins.agent_disconnected();
             self.builder.set_can_look_up(false);
             if self.current.load().can_look_up {

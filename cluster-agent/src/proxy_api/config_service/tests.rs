@@ -417,6 +417,15 @@ async fn sidecar_receives_its_zone_once_known() {
 }
 
 #[tokio::test]
+async fn starting_agent_does_not_deny_that_a_pod_exists() {
+    let agent = ConfigServiceFixture::start().await;
+    let identity = agent.identity(cart()).await;
+    agent.common.send_replace(None);
+    let refusal = agent.watch(Some(&identity), wire::Role::Sidecar, "cart-1").await.err();
+    assert_eq!(refusal.map(|refusal| refusal.code()), Some(Code::Unavailable));
+}
+
+#[tokio::test]
 async fn strict_mtls_persists_after_pod_deletion() {
     let mut agent = ConfigServiceFixture::start().await;
     let identity = agent.identity(cart()).await;
