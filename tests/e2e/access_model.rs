@@ -248,12 +248,7 @@ async fn run(lab: &LocalLab, has_sidecar: bool) -> Result<()> {
     let (mut random, mut model) = (StdRng::seed_from_u64(seed), Model::default());
     let mut target = Target { site, address, sidecar };
     while model.round < ROUNDS {
-        let generation = model.generation;
         model.change(&mut random);
-        if model.generation != generation {
-            // The connections of the former pod end with it.
-            callers.iter_mut().for_each(|caller| caller.open = None);
-        }
         let round = target.run_round(&mut callers, &model, &mut random).await;
         round.with_context(|| format!("PROPTEST_RNG_SEED={seed}, {model:?}"))?;
     }

@@ -93,7 +93,10 @@ pub(super) fn join(
                 !is_pod_address(slice_endpoint.address, key, pod) && !own.allows(slice_endpoint.address);
             let node = node_name(slice_endpoint, pod).cloned();
             let subject = match (pod, &slice_endpoint.pod) {
-                (Some((key, pod)), _) => PolicySubject::Pod(key, pod.uid.as_deref()),
+                // In a manifest directory, a new UID replaces no process.
+                (Some((key, pod)), _) => {
+                    PolicySubject::Pod(key, pod.uid.as_deref().filter(|_| own.on_kubernetes))
+                }
                 // The slice is ahead of its pod or behind it. Only a manifest directory may leave pods out for good.
                 (None, Some(named)) if own.on_kubernetes => {
                     PolicySubject::Pod(&named.key, named.uid.as_deref())
