@@ -199,7 +199,7 @@ impl<'a> Field<'a> {
     /// Reports a part of an access rule that is missing, or has only empty fields.
     pub(crate) fn require_condition(&self) {
         if self.entries().iter().all(|(_, field)| field.is_empty()) {
-            self.fail("has no condition, so it would match everything");
+            self.fail("has no condition, so it would match everything: add one, or remove the list that contains this entry");
         }
     }
 
