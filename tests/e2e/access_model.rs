@@ -190,6 +190,39 @@ impl Target {
         Ok(())
     }
 
+    async fn restart_without_agent(
+        &mut self,
+        callers: &mut [Caller],
+        model: &Model,
+        is_graceful: bool,
+    ) -> Result<()> {
+        self.stop_proxy(callers, is_graceful).await?;
+        self.site.kill_agent();
+        self.start_proxy().await?;
+        ensure_excluded_are_refused(callers, model).await.context("start without the agent")?;
+        if model.is_selected {
+            // An export with a policy is saved at once, so the other callers need no agent.
+            converge(callers, model).await.context("without the agent")?;
+        }
+        self.site.start_agent().await?;
+        converge(callers, model).await
+    }
+
+    /// Begins with a pod that admits everybody, and kills the proxy right after its first policy.
+    async fn lock_down(&mut self, callers: &mut [Caller]) -> Result<Model> {
+        let mut model = Model { is_exported: true, is_in_service: true, ..Model::default() };
+        self.apply(&model)?;
+        converge(callers, &model).await?;
+        // A proxy saves its configuration when it loses its agent.
+        self.site.kill_agent();
+        self.site.start_agent().await?;
+        model.is_selected = true;
+        self.apply(&model)?;
+        converge(callers, &model).await?;
+        self.restart_without_agent(callers, &model, false).await?;
+        Ok(model)
+    }
+
     async fn run_round(&mut self, callers: &mut [Caller], model: &Model, random: &mut StdRng) -> Result<()> {
         let misses_the_change = model.missed_round == model.round;
         if misses_the_change {
@@ -201,16 +234,7 @@ impl Target {
         }
         converge(callers, model).await?;
         if random.random_ratio(1, 4) {
-            self.stop_proxy(callers, random.random()).await?;
-            self.site.kill_agent();
-            self.start_proxy().await?;
-            ensure_excluded_are_refused(callers, model).await.context("start without the agent")?;
-            if model.is_selected {
-                // An export with a policy is saved at once, so the other callers need no agent.
-                converge(callers, model).await.context("without the agent")?;
-            }
-            self.site.start_agent().await?;
-            converge(callers, model).await?;
+            self.restart_without_agent(callers, model, random.random()).await?;
         }
         Ok(())
     }
@@ -245,8 +269,9 @@ async fn run(lab: &LocalLab, has_sidecar: bool) -> Result<()> {
         callers.push(Caller { account, connector, proxy, open: None });
     }
     let seed = std::env::var("PROPTEST_RNG_SEED").map_or(Ok(1), |seed| seed.parse())?;
-    let (mut random, mut model) = (StdRng::seed_from_u64(seed), Model::default());
+    let mut random = StdRng::seed_from_u64(seed);
     let mut target = Target { site, address, sidecar };
+    let mut model = target.lock_down(&mut callers).await?;
     while model.round < ROUNDS {
         model.change(&mut random);
         let round = target.run_round(&mut callers, &model, &mut random).await;
