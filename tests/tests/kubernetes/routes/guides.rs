@@ -46,7 +46,8 @@ fn canary_spill_over_and_ingress_work_across_networks() {
         routes.and(policy.context("spill-over.md"))?;
         roles::check_reaches_an_import_from_a_worker(environment).await?;
         roles::access_rules_and_rate_limits_hold_between_all_roles(environment).await?;
-        roles::a_worker_calls_a_new_import_without_an_agent(environment).await
+        roles::a_worker_calls_a_new_import_without_an_agent(environment).await?;
+        roles::an_export_during_the_outage_is_not_called_in_plaintext(environment).await
     });
 }
 

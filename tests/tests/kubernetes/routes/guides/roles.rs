@@ -1,24 +1,32 @@
 //! Access rules and rate limits for each pair of a calling and a called role, and a worker's lookups of imports.
 
 use super::load::HttpConnection;
+use super::workloads::service;
 use super::{CALLERS, connect, import_address, pod};
 use crate::clusters::POD_START_TIMEOUT;
 use anyhow::{Result, ensure};
 use sealane_core::net::ports::SIDECAR_ADMIN_PORT;
 use sealane_demo::harness::wait::until_true;
-use sealane_tests::clusters::Environment;
+use sealane_tests::clusters::{Environment, export};
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 
 /// The called imports: with a sidecar, in node mode, and with neither, so that a gateway enforces its policies.
 const CALLED: [&str; 3] = ["cart-primary", "cart-canary", "bare"];
 
+/// Reads a page of the admin endpoint of a caller's proxy.
+async fn admin_page(environment: &Environment, caller: &str, path: &str) -> Result<Value> {
+    let network = pod(environment, "east", caller).await?.network()?;
+    let (_, page) = HttpConnection::open(&network, (Ipv4Addr::LOCALHOST, SIDECAR_ADMIN_PORT).into())?
+        .request(path, "")?;
+    Ok(serde_json::from_str(&page)?)
+}
+
 /// Whether the worker of the pod `enrolled` holds an import.
 async fn worker_has(environment: &Environment, import: &str) -> Result<bool> {
-    let network = pod(environment, "east", "enrolled").await?.network()?;
-    let (_, dump) = HttpConnection::open(&network, (Ipv4Addr::LOCALHOST, SIDECAR_ADMIN_PORT).into())?
-        .request("/config", "")?;
-    Ok(serde_json::from_str::<Value>(&dump)?["outbound"].to_string().contains(&format!("shop/{import}")))
+    Ok(admin_page(environment, "enrolled", "/config").await?["outbound"]
+        .to_string()
+        .contains(&format!("shop/{import}")))
 }
 
 pub(super) async fn check_reaches_an_import_from_a_worker(environment: &Environment) -> Result<()> {
@@ -82,5 +90,27 @@ pub(super) async fn a_worker_calls_a_new_import_without_an_agent(environment: &E
         HttpConnection::open(&network, import_address(environment, "late").await?)?.get("")? == "west/stock"
     );
     ensure!(worker_has(environment, "late").await?, "the call bypassed the worker");
-    kubectl(&["scale", "statefulset/sealane-agent", "--replicas=1"]).await.map(drop)
+    Ok(())
+}
+
+/// The agent of `east` is down when this begins.
+pub(super) async fn an_export_during_the_outage_is_not_called_in_plaintext(
+    environment: &Environment,
+) -> Result<()> {
+    for object in [service("missed", "stock"), export("missed")] {
+        environment.apply("west", &object.to_string()).await?;
+    }
+    environment
+        .kubectl("east", &["-nsealane-system", "scale", "statefulset/sealane-agent", "--replicas=1"])
+        .await?;
+    let first_call = async |caller: &str| {
+        connect(environment, caller, "missed").await?;
+        let connections = admin_page(environment, caller, "/connections").await?.to_string();
+        ensure!(
+            connections.contains("shop/missed"),
+            "the first call of {caller} passed through: {connections}"
+        );
+        Ok(())
+    };
+    tokio::try_join!(first_call("meshed"), first_call("enrolled")).map(drop)
 }

@@ -31,7 +31,7 @@ fn pod(name: &str, labels: &Value, container: &Value) -> Value {
         "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]}})
 }
 
-fn service(name: &str, app: &str) -> Value {
+pub(super) fn service(name: &str, app: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": "shop"},
         "spec": {"selector": {"app": app}, "ports": [{"name": "http", "port": 80, "targetPort": 8080}]}})
 }
