@@ -595,7 +595,8 @@ impl DiscoveryClient {
 
     /// Saves the changes since the last batch.
     async fn save(&mut self) {
-        if self.store.is_some() && self.save_at.take().is_some() {
+        // Clear the deadline even without a store, or it would wake the stream forever.
+        if self.save_at.take().is_some() && self.store.is_some() {
             let upserts = self.items.values().cloned().collect();
             self.write(wire::ProxyDelta { full: true, upserts, ..self.empty_delta() }, false).await;
         }
@@ -726,6 +727,14 @@ mod tests {
         second.store = Some(ConfigStore::new(directory.path()));
         second.restore();
         assert_eq!(restarted.load().mtls, MtlsMode::Strict);
+    }
+
+    #[tokio::test]
+    async fn proxy_without_a_state_directory_clears_its_save_deadline() {
+        let mut discovery = discovery(&SharedConfig::new());
+        discovery.receive(delta(7, true)).await.unwrap();
+        discovery.save().await;
+        assert_eq!(discovery.save_at, None);
     }
 
     #[tokio::test]
