@@ -23,6 +23,13 @@ use tokio::time::{sleep_until, timeout};
 /// The shortest timeout of a kubelet's probe.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// What the kubelet sends to the port of a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProbeProtocol {
+    Plaintext,
+    PlaintextOrTls,
+}
+
 #[derive(Debug)]
 pub(crate) struct SupervisorLink {
     channel: DescriptorChannel,
@@ -85,11 +92,16 @@ impl SupervisorLink {
         timeout(QUERY_TIMEOUT, exchange).await.ok()?
     }
 
-    /// Whether a plaintext connection is a probe by the node's kubelet. Without an answer it is not.
-    pub(crate) async fn is_probe(&self, source: SocketAddr, destination: SocketAddr) -> bool {
+    /// The protocol of a probe by the node's kubelet; `None` for another connection, and without an answer.
+    pub(crate) async fn probe_protocol(
+        &self,
+        source: SocketAddr,
+        destination: SocketAddr,
+    ) -> Option<ProbeProtocol> {
         let source = SocketAddr::new(source.ip().to_canonical(), source.port()).to_string();
         let query = |id| Kind::Probe(ProbeQuery { id, source, destination: destination.to_string() });
-        self.query(query).await.is_some_and(|(answer, _)| answer.is_probe)
+        let (answer, _) = self.query(query).await.filter(|(answer, _)| answer.is_probe)?;
+        Some(if answer.is_plaintext_probe { ProbeProtocol::Plaintext } else { ProbeProtocol::PlaintextOrTls })
     }
 
     /// The supervisor's copies of the imports at an address; `None` if it cannot tell.

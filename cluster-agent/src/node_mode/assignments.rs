@@ -80,6 +80,9 @@ fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool)
     // The callers of a running pod must encrypt before their plaintext is refused. A pod that waits has no callers yet.
     let may_refuse = pod.mesh.node.is_announced() || pod.mesh.node.has_wait_container && !pod.ready;
     let numbers = |ports: &[NonZeroU16]| ports.iter().map(|port| port.get().into()).collect();
+    let probes = &pod.mesh.node.probe_ports;
+    let probe_ports = probes.chunk_by(|a, b| a.number == b.number);
+    let plaintext_probe_ports = probe_ports.clone().filter(|same| same.iter().all(|probe| !probe.uses_tls));
     EnrolledPod {
         namespace: key.namespace.to_string(),
         name: key.name.to_string(),
@@ -93,7 +96,8 @@ fn message(index: &ClusterIndex, key: &PodKey, pod: &PodInfo, is_enrolled: bool)
             excluded_inbound_ports: numbers(&options.open_ports),
         }),
         capture_inbound: is_enrolled && needs_inbound && may_refuse,
-        probe_ports: pod.mesh.node.probe_ports.iter().copied().map(u32::from).collect(),
+        probe_ports: probe_ports.map(|same| same[0].number.into()).collect(),
+        plaintext_probe_ports: plaintext_probe_ports.map(|same| same[0].number.into()).collect(),
     }
 }
 

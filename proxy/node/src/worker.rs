@@ -235,14 +235,21 @@ async fn answer_message(
     match WorkerMessage::decode(&message?[..])?.kind {
         Some(Kind::Ready(_)) => shared.set_phase(WorkerPhase::Ready),
         Some(Kind::Probe(query)) => {
-            let found =
-                probe_connection(pod, &query).map(|(from, to)| node.node_sockets.has_connection(from, to));
-            let answer = SupervisorAnswer { id: query.id, is_probe: matches!(found, Some(Ok(true))) };
+            let connection = probe_connection(pod, &query);
+            let found = connection.map(|(from, to)| node.node_sockets.has_connection(from, to));
+            let answer = SupervisorAnswer {
+                id: query.id,
+                is_probe: matches!(found, Some(Ok(true))),
+                is_plaintext_probe: connection
+                    .is_some_and(|(_, to)| pod.plaintext_probe_ports.contains(&to.port().into())),
+            };
             channel.send(&answer.encode_to_vec(), &[]).await?;
         }
         Some(Kind::Imports(query)) => {
-            let (answer, items) =
-                (SupervisorAnswer { id: query.id, is_probe: false }, node.imports.items_at(&query.address));
+            let (answer, items) = (
+                SupervisorAnswer { id: query.id, ..Default::default() },
+                node.imports.items_at(&query.address),
+            );
             let files: Vec<_> = items.iter().flatten().map(AsFd::as_fd).collect();
             channel.send(&answer.encode_to_vec(), &files).await?;
         }

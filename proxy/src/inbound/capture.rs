@@ -16,6 +16,7 @@ use crate::io::linger::reset_on_drop;
 use crate::listen::accept;
 use crate::listen::conn_limit::ConnectionLimiter;
 use crate::listen::original_dst::{forward_plain, original_dst};
+use crate::supervisor::ProbeProtocol;
 use crate::telemetry::metrics::{ConnectionResult, TrafficDirection};
 use crate::telemetry::reject_reason::RejectReason;
 use sealane_trust::clock;
@@ -95,9 +96,9 @@ async fn handle_captured(
         return reset_on_drop(&stream);
     };
     if let Some(supervisor) = &context.supervisor
-        && supervisor.is_probe(from, to).await
+        && let Some(protocol) = supervisor.probe_protocol(from, to).await
     {
-        return forward_probe(&context, stream, from, to).await;
+        return forward_probe(&context, stream, from, to, protocol).await;
     }
     forward_or_reject(&context, stream, from, to).await;
 }
@@ -109,9 +110,10 @@ pub(crate) async fn forward_probe(
     stream: TcpStream,
     from: SocketAddr,
     to: SocketAddr,
+    protocol: ProbeProtocol,
 ) {
     let connection = context.connections.begin(TrafficDirection::Passthrough, None, from);
-    match HttpHandler::for_probe(context, from.ip(), to) {
+    match HttpHandler::for_probe(context, from.ip(), to, protocol) {
         Some(http) => Box::pin(http.serve_plaintext(stream, connection)).await,
         None => forward_plain(context, stream, to, connection).await,
     }

@@ -25,6 +25,7 @@ use crate::io::poll_on_wake::until;
 use crate::io::relay::final_flush::CloseKind;
 use crate::io::relay::wait_client_reset;
 use crate::io::tcp_stream::PeerStream;
+use crate::supervisor::ProbeProtocol;
 use crate::telemetry::connection_stats::ConnectFailure;
 use crate::telemetry::connections::{ConnectionGuard, POLICY_REVOKED, RevocationReason};
 use crate::telemetry::metrics::{ConnectionPath, ConnectionResult};
@@ -125,9 +126,10 @@ impl HttpHandler {
         context: &Arc<ProxyContext>,
         from: IpAddr,
         application: SocketAddr,
+        protocol: ProbeProtocol,
     ) -> Option<Box<Self>> {
         context.identity_header_ports.contains(&application.port()).then(|| {
-            let enforcer = PolicyEnforcer::for_probe(context, from, application);
+            let enforcer = PolicyEnforcer::for_probe(context, from, application, protocol);
             let client = InboundClient::new(context, application, enforcer);
             Box::new(HttpHandler { context: Arc::clone(context), application, client })
         })

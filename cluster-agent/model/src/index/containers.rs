@@ -21,6 +21,15 @@ struct Container {
     lifecycle: Value,
 }
 
+/// A port to which the kubelet connects, for a probe or a lifecycle hook.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProbePort {
+    /// The port's number.
+    pub number: u16,
+    /// Whether the scheme is HTTPS.
+    pub uses_tls: bool,
+}
+
 impl ContainerList {
     pub(super) fn first_name(&self) -> Option<&str> {
         self.0.first()?.name.as_str()
@@ -34,8 +43,7 @@ impl ContainerList {
         })
     }
 
-    /// The ports to which the kubelet connects, for probes and lifecycle hooks.
-    pub(super) fn probe_ports(&self) -> impl Iterator<Item = u16> {
+    pub(super) fn probe_ports(&self) -> impl Iterator<Item = ProbePort> {
         self.0.iter().flat_map(|container| {
             let Container { liveness_probe, readiness_probe, startup_probe, lifecycle, .. } = container;
             let actions = [
@@ -45,10 +53,15 @@ impl ContainerList {
                 &lifecycle["postStart"],
                 &lifecycle["preStop"],
             ];
-            let ports = actions
+            let handlers = actions
                 .into_iter()
-                .flat_map(|action| ["httpGet", "tcpSocket", "grpc"].map(|kind| &action[kind]["port"]));
-            ports.filter_map(|port| container.port_number(port))
+                .flat_map(|action| ["httpGet", "tcpSocket", "grpc"].map(|kind| &action[kind]));
+            handlers.filter_map(|handler| {
+                Some(ProbePort {
+                    number: container.port_number(&handler["port"])?,
+                    uses_tls: handler["scheme"] == "HTTPS",
+                })
+            })
         })
     }
 }
@@ -121,11 +134,12 @@ mod tests {
     fn probe_ports_are_found_by_number_and_by_name() {
         let containers: ContainerList = serde_json::from_value(json!([
             {"name": "app", "ports": [{"name": "web", "containerPort": 8080}], "livenessProbe": {"httpGet": {"port": "web"}},
-             "readinessProbe": {"grpc": {"port": 9090}}, "lifecycle": {"preStop": {"httpGet": {"port": 8081}}}},
+             "readinessProbe": {"grpc": {"port": 9090}}, "lifecycle": {"preStop": {"httpGet": {"port": 8081, "scheme": "HTTPS"}}}},
             {"name": 7, "ports": 5, "startupProbe": {"tcpSocket": {"port": "web"}}, "livenessProbe": {"exec": {}}},
             "no container",
         ]))
         .unwrap();
-        assert_eq!(Vec::from_iter(containers.probe_ports()), [8080, 9090, 8081]);
+        let ports = containers.probe_ports().map(|port| (port.number, port.uses_tls));
+        assert_eq!(Vec::from_iter(ports), [(8080, false), (9090, false), (8081, true)]);
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: a label alone never makes callers encrypt. The pod's condition does, which says that its worker has been ready.
 
 use super::annotation_list;
+use super::containers::ProbePort;
 use super::{ClusterIndex, INBOUND_PORT, OPEN_PORTS, PodInfo, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sealane_core::diagnostics::summary::truncate_text;
@@ -89,7 +90,7 @@ pub struct PodNodeState {
     /// The pod's annotations that begin with `sealane.dev/`.
     pub annotations: BTreeMap<String, String>,
     /// The ports of the pod's probes and lifecycle hooks, sorted.
-    pub probe_ports: Box<[u16]>,
+    pub probe_ports: Box<[ProbePort]>,
     /// Why the node proxy cannot serve the pod.
     pub unsupported: Option<NoWorkerReason>,
     /// Whether the pod's first init container is [`WAIT_CONTAINER`].
@@ -110,7 +111,7 @@ impl PodNodeState {
     pub fn of(metadata: &ObjectMeta, spec: &PodSpec, status: &PodStatus) -> Self {
         let condition =
             status.conditions.iter().flatten().find(|condition| condition.type_ == WORKER_CONDITION);
-        let probe_ports: BTreeSet<u16> =
+        let probe_ports: BTreeSet<ProbePort> =
             spec.containers.probe_ports().chain(spec.init_containers.probe_ports()).collect();
         PodNodeState {
             annotations: own_annotations(metadata),

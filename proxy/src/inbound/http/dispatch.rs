@@ -4,6 +4,7 @@ use super::enforcer::PolicyEnforcer;
 use super::selector::AppSelector;
 use super::upstream::AppConnector;
 use crate::context::ProxyContext;
+use crate::supervisor::ProbeProtocol;
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
 use sealane_core::labels::IDENTITY_HEADER;
@@ -65,7 +66,7 @@ impl InboundClient {
             connector: Arc::new(AppConnector::new(application, context.mark)),
             pool: Arc::default(),
             bucket: PeerBucket::of(&enforcer.peer),
-            limiter: if enforcer.is_probe { &PROBE_LIMITER } else { &REQUEST_LIMITER },
+            limiter: if enforcer.probe.is_some() { &PROBE_LIMITER } else { &REQUEST_LIMITER },
             enforcer,
             owned_header,
             wants_identity,
@@ -80,9 +81,10 @@ impl InboundClient {
 
     /// Whether a connection that does not begin as HTTP may pass unchanged.
     pub(super) fn allows_opaque(&self, first_bytes: &[u8]) -> bool {
-        if self.enforcer.is_probe {
+        if let Some(protocol) = self.enforcer.probe {
             // An HTTPS probe must pass. Any other bytes could be a malformed request that the application accepts.
-            return first_bytes.starts_with(TLS_HANDSHAKE_PREFIX);
+            return protocol == ProbeProtocol::PlaintextOrTls
+                && first_bytes.starts_with(TLS_HANDSHAKE_PREFIX);
         }
         !self.wants_identity && self.enforcer.allows_opaque()
     }

@@ -9,6 +9,7 @@ use crate::authz::rate_limit::RateLimiter;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::context::ProxyContext;
 use crate::inbound::port_policy::{PolicyScope, PortPolicy};
+use crate::supervisor::ProbeProtocol;
 use crate::telemetry::connection_stats::StatsKey;
 use crate::telemetry::connections::ConnectionInfo;
 use crate::telemetry::metrics::TrafficDirection;
@@ -38,8 +39,8 @@ pub(super) struct PolicyEnforcer {
     from: IpAddr,
     /// The caller's name in the budgets and the limits.
     pub(super) peer: Arc<str>,
-    /// Whether the caller counts as the kubelet, to which no policy applies.
-    pub(super) is_probe: bool,
+    /// Set if the caller counts as the kubelet, to which no policy applies.
+    pub(super) probe: Option<ProbeProtocol>,
     state: Mutex<EnforcerState>,
 }
 
@@ -101,7 +102,7 @@ impl PolicyEnforcer {
             peer: caller.as_ref().map_or(PLAINTEXT_PEER, CallerIdentity::identity).into(),
             caller,
             from,
-            is_probe: false,
+            probe: None,
             state: Mutex::default(),
         };
         enforcer.set_policy(&mut enforcer.lock(), policy);
@@ -109,10 +110,15 @@ impl PolicyEnforcer {
     }
 
     /// The enforcer of a probe's connection. It never has access rules or a rate limit.
-    pub(super) fn for_probe(context: &Arc<ProxyContext>, from: IpAddr, application: SocketAddr) -> Self {
+    pub(super) fn for_probe(
+        context: &Arc<ProxyContext>,
+        from: IpAddr,
+        application: SocketAddr,
+        protocol: ProbeProtocol,
+    ) -> Self {
         let plaintext =
             Self::new(context, &ConnectionInfo::default(), from, application, PortPolicy::default());
-        PolicyEnforcer { peer: PROBE_PEER.into(), is_probe: true, ..plaintext }
+        PolicyEnforcer { peer: PROBE_PEER.into(), probe: Some(protocol), ..plaintext }
     }
 
     fn lock(&self) -> MutexGuard<'_, EnforcerState> {
@@ -123,7 +129,7 @@ impl PolicyEnforcer {
     /// The state for the current configuration.
     fn current(&self) -> MutexGuard<'_, EnforcerState> {
         let (snapshot, mut state) = (self.context.current.load(), self.lock());
-        if !self.is_probe && state.snapshot.as_ptr() != Arc::as_ptr(&snapshot) {
+        if self.probe.is_none() && state.snapshot.as_ptr() != Arc::as_ptr(&snapshot) {
             state.snapshot = Arc::downgrade(&snapshot);
             let last_known = state.policy.limiter.as_ref().map(|limiter| Arc::clone(&limiter.limit));
             let rate_limit = self.scope.rate_limit(&snapshot, self.application, last_known.as_ref());

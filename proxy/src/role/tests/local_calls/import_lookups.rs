@@ -81,7 +81,7 @@ async fn answer_queries(channel: DescriptorChannel, item: wire::ProxyItem) {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&wire::ImportItems { items: found.into_iter().collect() }.encode_to_vec(), 0)
             .unwrap();
-        let answer = wire::SupervisorAnswer { id: query.id, is_probe: false };
+        let answer = wire::SupervisorAnswer { id: query.id, ..Default::default() };
         channel.send(&answer.encode_to_vec(), &[file.as_fd()]).await.unwrap();
     }
 }

@@ -7,6 +7,7 @@ use crate::authz::rate_limit::RateLimit;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::inbound::capture::forward_probe;
 use crate::inbound::revocation::run_revocation;
+use crate::supervisor::ProbeProtocol;
 use crate::telemetry::connections::OPAQUE_REVOKED;
 use sealane_route::access::{AccessRule, PathPattern, PolicyMode};
 
@@ -419,12 +420,12 @@ async fn lock_down(mesh: &mut TestMesh) {
 }
 
 /// Opens a connection that the node's supervisor has confirmed as a probe.
-async fn connect_probe(mesh: &TestMesh) -> TcpStream {
+async fn connect_probe(mesh: &TestMesh, protocol: ProbeProtocol) -> TcpStream {
     let (listener, address) = listener().await;
     let client = TcpStream::connect(address).await.unwrap();
     let (stream, from) = listener.accept().await.unwrap();
     let (context, app) = (Arc::clone(&mesh.pods[0].proxy.context), mesh.pods[0].app);
-    tokio::spawn(async move { forward_probe(&context, stream, from, app).await });
+    tokio::spawn(async move { forward_probe(&context, stream, from, app, protocol).await });
     client
 }
 
@@ -432,7 +433,7 @@ async fn connect_probe(mesh: &TestMesh) -> TcpStream {
 async fn probes_pass_every_policy_but_cannot_set_the_identity_header() {
     let (mut mesh, mut app) = unmeshed(MultiplexMode::Sessions).await;
     lock_down(&mut mesh).await;
-    let connect = async || RawConn::new(connect_probe(&mesh).await);
+    let connect = async || RawConn::new(connect_probe(&mesh, ProbeProtocol::PlaintextOrTls).await);
     let (mut http, forged) = (connect().await, "GET /admin HTTP/1.1|Host: cart|Sealane-Client-Id: forged||");
     for _ in 0..5 {
         http.send(forged).await;
@@ -442,6 +443,9 @@ async fn probes_pass_every_policy_but_cannot_set_the_identity_header() {
         app.release(server);
     }
     app.exchange(&mut connect().await, "\x16\x03\x01 ClientHello", "ServerHello").await;
+    let mut tls = RawConn::new(connect_probe(&mesh, ProbeProtocol::Plaintext).await);
+    tls.send("\x16\x03\x01 ClientHello").await;
+    tls.expect_reset().await;
     let mut tcp = connect().await;
     tcp.half_close().await;
     tcp.expect_eof().await;
@@ -460,7 +464,8 @@ async fn probes_pass_every_policy_but_cannot_set_the_identity_header() {
 async fn grpc_probe_passes_every_policy_but_cannot_set_the_identity_header() {
     let (mut mesh, mut app, _) = H2App::meshed(MultiplexMode::Sessions).await;
     lock_down(&mut mesh).await;
-    let (sender, connection) = h2::client::handshake(connect_probe(&mesh).await).await.unwrap();
+    let (sender, connection) =
+        h2::client::handshake(connect_probe(&mesh, ProbeProtocol::PlaintextOrTls).await).await.unwrap();
     tokio::spawn(connection);
     let (client, mut forged) = (H2Client(sender), grpc_request());
     forged.headers_mut().extend(headers(&[("sealane-client-id", "forged")]));
