@@ -329,13 +329,13 @@ impl Agent {
             lines: self.channels.access.clone(),
         };
         tasks.spawn(uplink::run_access_reporter(access, stop.clone()));
+        self.spawn_dns(&tasks, &stop, dns, assigned.subscribe());
         let sink = SinkParts { platform, assigned, leadership: leadership.clone(), index: index.clone() };
         self.spawn_sink(&tasks, &writers, &stop, sink);
         writers.close();
         let gate = ProxyAuthenticator::new(&self.ca);
         self.spawn_roots(&tasks, &stop, &gate, (&leadership, &pods));
         self.spawn_services(&tasks, &stop, listener, &gate, (index, pods, node_mode));
-        self.spawn_dns(&tasks, &stop, dns);
         tasks.spawn(loops::persist_removal(
             self.state.clone(),
             self.channels.removal.subscribe(),
@@ -488,7 +488,10 @@ impl Agent {
     ) {
         let c = &self.channels;
         match parts.platform {
-            AgentPlatform::Files { out, writer, .. } => self.spawn_output(tasks, stop, &out, writer),
+            AgentPlatform::Files { out, writer, .. } => {
+                c.proxies_reconnected.cancel();
+                self.spawn_output(tasks, stop, &out, writer);
+            }
             AgentPlatform::Kubernetes { client, args, restored } => {
                 self.spawn_reports(tasks, stop, (&client, &args.replica), &parts.index);
                 let exchange = replica_reports::ReplicaReportExchange {
@@ -498,7 +501,7 @@ impl Agent {
                     others: c.other_replica_proxies.clone(),
                 };
                 tasks.spawn(replica_reports::run_report_exchange(client.clone(), exchange, stop.clone()));
-                let proxies_reconnected = self.spawn_reconnect_wait(tasks, stop, parts.index.clone());
+                self.spawn_reconnect_wait(tasks, stop, parts.index.clone());
                 let policies = sealane_agent_sink::kubernetes::policies::PolicyStatusInputs {
                     index: parts.index,
                     catalog: c.catalog.subscribe(),
@@ -543,7 +546,7 @@ impl Agent {
                     service_errors: c.service_errors.clone(),
                     metrics: self.metrics.sink.clone(),
                     restored: restored.subscribe(),
-                    proxies_reconnected,
+                    proxies_reconnected: c.proxies_reconnected.clone(),
                     removed: false,
                 };
                 let run = sealane_agent_sink::kubernetes::run(client, inputs, parts.leadership, stop.clone());
@@ -552,23 +555,20 @@ impl Agent {
         }
     }
 
-    /// Returns a token that is cancelled once the proxies have had their time to reconnect.
     fn spawn_reconnect_wait(
         &self,
         tasks: &TaskSupervisor,
         stop: &CancellationToken,
         index: Arc<RwLock<ClusterIndex>>,
-    ) -> CancellationToken {
+    ) {
         let wait =
             proxy_reconnect::wait(index, self.channels.common.subscribe(), self.channels.proxies.subscribe());
-        let reconnected = CancellationToken::new();
-        let (signal, stop) = (reconnected.clone(), stop.clone());
+        let (signal, stop) = (self.channels.proxies_reconnected.clone(), stop.clone());
         tasks.spawn(async move {
             if stop.run_until_cancelled(wait).await.is_some() {
                 signal.cancel();
             }
         });
-        reconnected
     }
 
     /// Spawns the loops that record Events from proxy reports. They need no Lease: each proxy reports to one replica.

@@ -27,6 +27,7 @@ pub use server::{DnsServer, DnsSockets, serve};
 pub use zone::DnsZone;
 
 use sealane_agent_model::proxy_config::SharedProxyConfig;
+use sealane_agent_sink::kubernetes::ImportAddresses;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -41,6 +42,10 @@ pub struct ZoneInputs {
     pub common: watch::Receiver<Option<Arc<SharedProxyConfig>>>,
     /// The known addresses of the name servers.
     pub nameservers: Vec<IpAddr>,
+    /// Cancelled once the proxies have reconnected after the agent's start. Until then, only the `published` imports resolve.
+    pub proxies_reconnected: CancellationToken,
+    /// The imports that have a ServiceImport.
+    pub published: watch::Receiver<ImportAddresses>,
 }
 
 /// DNS for `clusterset.local`, as `/status` shows it.
@@ -72,18 +77,23 @@ pub async fn run_zone_updater(
 ) {
     loop {
         let common = inputs.common.borrow_and_update().clone();
+        let awaits_proxies = !inputs.proxies_reconnected.is_cancelled();
+        let published = inputs.published.borrow_and_update().clone();
         if let Some(common) = common {
             let before = zone.borrow().clone();
             let next = match before {
                 Some(before) => before.next(common),
                 None => DnsZone::new(common, &inputs.nameservers),
             };
+            let next = next.only_published(awaits_proxies.then_some(published));
             report.send_if_modified(|dns| dns.as_mut().is_some_and(|dns| dns.set_imports(next.len())));
             zone.send_replace(Some(Arc::new(next)));
         }
         let changed = tokio::select! {
             () = stop.cancelled() => return,
             changed = inputs.common.changed() => changed,
+            () = inputs.proxies_reconnected.cancelled(), if awaits_proxies => Ok(()),
+            Ok(()) = inputs.published.changed(), if awaits_proxies => Ok(()),
         };
         if changed.is_err() {
             return;

@@ -31,6 +31,7 @@ use sealane_core::net::cidr::Cidr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 /// The senders of all channels between the agent's components.
 pub(super) struct AgentChannels {
@@ -60,6 +61,8 @@ pub(super) struct AgentChannels {
     pub(super) connection_stats: ProxyStatsCollector,
     /// The denied-caller reports of proxies that are connected to other agent replicas.
     pub(super) other_replica_proxies: watch::Sender<Vec<ProxyStatus>>,
+    /// Cancelled once the proxies have had their time to reconnect after the start.
+    pub(super) proxies_reconnected: CancellationToken,
     pub(super) gateways: watch::Sender<GatewayLiveness>,
     /// The addresses at which other clusters reach the gateways.
     pub(super) external_addresses: watch::Sender<ExternalGatewayAddresses>,
@@ -115,6 +118,7 @@ impl AgentChannels {
             subscriptions: SubscriptionRegistry::default(),
             connection_stats: ProxyStatsCollector::default(),
             other_replica_proxies: watch::Sender::default(),
+            proxies_reconnected: CancellationToken::new(),
             gateways: watch::Sender::default(),
             external_addresses: watch::Sender::default(),
             gateway_ports: watch::Sender::default(),

@@ -4,6 +4,7 @@ use super::Agent;
 use super::tasks::TaskSupervisor;
 use crate::dns;
 use anyhow::Context;
+use sealane_agent_sink::kubernetes::ImportAddresses;
 use std::net::SocketAddr;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +26,7 @@ impl Agent {
         tasks: &TaskSupervisor,
         stop: &CancellationToken,
         sockets: Vec<dns::DnsSockets>,
+        published: watch::Receiver<ImportAddresses>,
     ) {
         if sockets.is_empty() {
             return;
@@ -40,6 +42,8 @@ impl Agent {
         }
         let inputs = dns::ZoneInputs {
             common: self.channels.common.subscribe(),
+            proxies_reconnected: self.channels.proxies_reconnected.clone(),
+            published,
             nameservers: addresses.iter().map(SocketAddr::ip).filter(|ip| !ip.is_unspecified()).collect(),
         };
         tasks.spawn(dns::run_zone_updater(inputs, zone, self.channels.dns.clone(), stop.clone()));

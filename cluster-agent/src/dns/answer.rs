@@ -95,6 +95,9 @@ impl DnsZone {
         };
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let key = service(&labels);
+        if key.as_ref().is_some_and(|key| self.is_withheld(key)) {
+            return DnsAnswer::without_records(ResponseCode::ServFail);
+        }
         let Some(node) = self.find(&labels, key.as_ref()) else {
             return self.negative_answer(ResponseCode::NXDomain);
         };

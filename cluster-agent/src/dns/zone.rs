@@ -3,6 +3,7 @@
 use super::entry::ZoneEntry;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::shared_map::{self, SharedMap};
+use sealane_agent_sink::kubernetes::ImportAddresses;
 use sealane_core::name::{Namespace, ServiceKey};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,14 +15,19 @@ pub struct DnsZone {
     common: Arc<SharedProxyConfig>,
     entries: SharedMap<ServiceKey, ZoneEntry>,
     nameservers: Arc<[IpAddr]>,
+    published: Option<ImportAddresses>,
 }
 
 impl DnsZone {
     /// Builds a zone from scratch.
     #[must_use]
     pub fn new(common: Arc<SharedProxyConfig>, nameservers: &[IpAddr]) -> Self {
-        let empty =
-            DnsZone { common: Arc::default(), entries: SharedMap::new(), nameservers: nameservers.into() };
+        let empty = DnsZone {
+            common: Arc::default(),
+            entries: SharedMap::new(),
+            nameservers: nameservers.into(),
+            published: None,
+        };
         empty.next(common)
     }
 
@@ -32,7 +38,20 @@ impl DnsZone {
         for service in self.changed(&common) {
             shared_map::set(&mut entries, &service, entry(&common, &service));
         }
-        DnsZone { common, entries, nameservers: self.nameservers.clone() }
+        DnsZone { common, entries, ..self.clone() }
+    }
+
+    /// Limits the answers to these imports; `None` lifts the limit.
+    #[must_use]
+    pub fn only_published(self, published: Option<ImportAddresses>) -> Self {
+        DnsZone { published, ..self }
+    }
+
+    /// Whether an import's records are withheld, because proxies may not know its addresses yet.
+    #[must_use]
+    pub fn is_withheld(&self, service: &ServiceKey) -> bool {
+        self.published.as_ref().is_some_and(|published| !published.contains_key(service))
+            && self.entry(service).is_some()
     }
 
     fn changed(&self, now: &SharedProxyConfig) -> BTreeSet<ServiceKey> {

@@ -1,7 +1,7 @@
 //! Waits for the cluster's proxies to reconnect after the agent starts.
 //!
 //! A proxy without a config stream forwards a call to an unknown address unchanged. So until the wait ends, the sink gives no
-//! import a new address or port.
+//! import a new address or port, and DNS resolves no new import.
 
 use super::sidecar_audit::disconnection_kind;
 use sealane_agent_model::index::{ClusterIndex, PodInfo, PodInjectionState};

@@ -168,7 +168,11 @@ impl ServicePlanner<'_> {
         let derived = self.key(SinkKind::Service, &derived::name(self.service));
         let readiness = self.readiness(outbound, &derived);
         let body = self.import_body(outbound, &readiness, &derived.name);
-        self.plan_apply(&key, current, body);
+        // A headless import has no Service to defer. Its slices and its DNS records wait for the ServiceImport.
+        let is_headless = outbound.import.service_type == ServiceType::Headless;
+        if !(self.context.awaits_proxies && is_headless && current.is_none()) {
+            self.plan_apply(&key, current, body);
+        }
         let Some(current) = current else {
             // The ServiceImport does not exist now. Keep its derived Service and slices, so that its address stays.
             self.desired_objects.extend(observed.iter().map(|(key, _)| key.clone()));

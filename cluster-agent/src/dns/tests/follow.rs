@@ -100,8 +100,15 @@ async fn zone_updater_waits_for_inputs_and_tracks_them() {
     let (sender, common) = watch::channel(None);
     let (zone_sender, mut zone) = watch::channel(None);
     let (told, stop) = (watch::Sender::default(), CancellationToken::new());
+    let (proxies_reconnected, published) =
+        (CancellationToken::new(), watch::Sender::new(ImportAddresses::new()));
     let task = tokio::spawn(run_zone_updater(
-        ZoneInputs { common, nameservers: vec![] },
+        ZoneInputs {
+            common,
+            nameservers: vec![],
+            proxies_reconnected: proxies_reconnected.clone(),
+            published: published.subscribe(),
+        },
         zone_sender,
         told,
         stop.clone(),
@@ -110,7 +117,8 @@ async fn zone_updater_waits_for_inputs_and_tracks_them() {
     assert!(zone.borrow().is_none(), "nothing is known");
     let with = |addresses: &[&str]| {
         let cart = outbound("shop/cart", ServiceType::ClusterSetIp, ports(), vec![], addresses);
-        super::common(&["shop"], vec![cart])
+        let pets = vec![direct("west", Some("pet-0"), "10.2.0.1")];
+        super::common(&["shop"], vec![cart, outbound("shop/pets", ServiceType::Headless, ports(), pets, &[])])
     };
     let question = "cart.shop.svc.clusterset.local A";
     let answer =
@@ -118,9 +126,19 @@ async fn zone_updater_waits_for_inputs_and_tracks_them() {
     sender.send_replace(Some(with(&[])));
     zone.changed().await.unwrap();
     assert_eq!(answer(&zone), "ServFail");
+    published.send_modify(|imports| drop(imports.insert(name("shop/cart"), Arc::default())));
     sender.send_replace(Some(with(&["10.96.0.7"])));
     zone.changed().await.unwrap();
     assert_eq!(answer(&zone), "NoError\nan cart.shop.svc.clusterset.local. A 10.96.0.7");
+
+    // An import that was exported during the agent's outage resolves only after the proxies are back.
+    let questions = ["pets.shop.svc.clusterset.local A", "pet-0.west.pets.shop.svc.clusterset.local A"];
+    assert_eq!(questions.map(|question| ask(zone.borrow().as_ref().unwrap(), question)), ["ServFail"; 2]);
+    proxies_reconnected.cancel();
+    zone.changed().await.unwrap();
+    assert!(
+        questions.iter().all(|question| ask(zone.borrow().as_ref().unwrap(), question).ends_with("10.2.0.1"))
+    );
     stop.cancel();
     task.await.unwrap();
 }

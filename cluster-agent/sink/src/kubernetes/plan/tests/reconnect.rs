@@ -22,3 +22,13 @@ fn no_address_or_port_becomes_callable_before_the_proxies_are_back() {
     settle(&mut api, &changed, &setting(), feedback);
     assert_eq!(ports(&api), Some(2));
 }
+
+#[test]
+fn a_new_headless_import_waits_for_the_proxies() {
+    let (mut api, feedback) = (InMemoryApiServer::default(), &mut WriteFeedback::default());
+    let headless = sources(|web| web.service_type = ServiceType::Headless);
+    settle(&mut api, &headless, &PlanContext { awaits_proxies: true, ..setting() }, feedback);
+    assert!(api.objects.is_empty());
+    settle(&mut api, &headless, &setting(), feedback);
+    assert_eq!(slices_of(&api).len(), 1);
+}
