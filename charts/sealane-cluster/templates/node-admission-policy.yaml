@@ -1,7 +1,7 @@
-{{- if include "sealane.mayHaveNodeRole" . }}
+{{- if .Values.rbac.create }}
 {{- $labels := include "sealane.labels" (dict "root" . "component" "agent") }}
 # In node mode the agent may patch pods/status. RBAC cannot limit that to fields, so it includes every pod's labels, addresses and
-# readiness. This policy allows only what node mode writes.
+# readiness. This policy allows only what node mode writes. It exists without node mode too, because that role may stay behind.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
