@@ -44,6 +44,9 @@ pub struct TrafficPolicySpec {
     pub clusters: Vec<ClusterEntry>,
     /// Below this share of healthy endpoints, the next priority takes a growing share of the traffic.
     pub spill_below_healthy_percent: Option<u8>,
+    /// Whether failed requests may move traffic to the next priority. They may by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failover_on_errors: Option<bool>,
     /// What sends a client to the same endpoint each time.
     pub affinity: Option<Affinity>,
     /// The retry budget, and retries of gRPC calls.
@@ -80,6 +83,21 @@ pub struct Affinity {
     pub header: Option<String>,
     /// Whether the key is the client's address.
     pub client_address: bool,
+    /// A cookie that the proxy sets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session_cookie: Option<SessionCookie>,
+}
+
+/// A cookie that the proxy sets, and that names the endpoint which answered the client's first request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct SessionCookie {
+    /// The cookie's name.
+    pub name: String,
+    /// The attribute `Max-Age`. Without it, the cookie ends with the browser's session.
+    pub max_age_seconds: Option<u32>,
+    /// Whether the cookie has the attribute `Secure`.
+    pub secure: bool,
 }
 
 /// The retry budget, and retries of gRPC calls.
@@ -195,15 +213,19 @@ impl TrafficPolicySpec {
             )
         };
         percent(self.spill_below_healthy_percent.unwrap_or(0), "spec.spillBelowHealthyPercent")?;
-        if let Some(Affinity { cookie, header, client_address }) = &self.affinity {
-            let sources = cookie.iter().chain(header).count() + usize::from(*client_address);
+        if let Some(Affinity { cookie, header, client_address, session_cookie }) = &self.affinity {
+            let mut names =
+                cookie.iter().chain(header).chain(session_cookie.iter().map(|cookie| &cookie.name));
+            let sources = names.clone().count() + usize::from(*client_address);
             ensure(
                 sources == 1,
                 "spec.affinity",
-                "must have exactly one of cookie, header and clientAddress",
+                "must have exactly one of cookie, sessionCookie, header and clientAddress",
             )?;
-            let is_name = cookie.iter().chain(header).all(|name| is_token(name));
+            let is_name = names.all(|name| is_token(name));
             ensure(is_name, "spec.affinity", "must be the name of a cookie or a header")?;
+            let max_age = session_cookie.as_ref().and_then(|cookie| cookie.max_age_seconds);
+            positive(max_age, "spec.affinity.sessionCookie.maxAgeSeconds")?;
         }
         if let Some(retries) = &self.retries {
             percent(retries.budget_percent, "spec.retries.budgetPercent")?;
