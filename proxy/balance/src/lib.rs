@@ -2,4 +2,21 @@
 //!
 //! Invariant: no I/O, clock or async code. The caller passes the time and the random numbers.
 
+mod balancer;
+mod ejection;
+mod failure_run;
+pub mod hash;
+mod health;
+mod locality;
 pub mod outcome;
+mod peak_ewma;
+mod picker;
+mod pod;
+mod port_stats;
+
+pub use balancer::{Balancer, PodSpec};
+pub use health::{Attempt, NewEjections, PortHealth};
+pub use picker::PickRequest;
+
+#[cfg(test)]
+mod simulation;

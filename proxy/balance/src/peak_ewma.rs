@@ -1,4 +1,4 @@
-//! Load balancing by the request: power of two choices (P2C) over peak EWMA latency, with slow start. Pure.
+//! Load balancing by the request: power of two choices (P2C) over peak EWMA latency, with slow start.
 //!
 //! An endpoint's cost is its latency estimate times its requests in flight. The estimate jumps up to a slower response at
 //! once, and otherwise decays, so an endpoint that gets no traffic is tried again after some seconds.
@@ -12,9 +12,9 @@ const MAX_LATENCY_MS: f64 = 10_000.0;
 /// The second endpoint wins only if the first costs this many times as much. So similar endpoints keep their weights.
 const COST_TOLERANCE: f64 = 1.5;
 /// How long a new or recovered endpoint takes to reach its full share, in milliseconds.
-const SLOW_START_PERIOD_MS: f64 = 10_000.0;
+pub(crate) const SLOW_START_PERIOD_MS: f64 = 10_000.0;
 /// The part of its share that an endpoint gets at the start of its slow start.
-const MIN_SLOW_START_SHARE: f64 = 0.1;
+pub(crate) const MIN_SLOW_START_SHARE: f64 = 0.1;
 
 /// The load of one endpoint, as one caller sees it.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -24,18 +24,14 @@ pub(crate) struct EndpointLoad {
     updated: u64,
     /// When the slow start began.
     started: u64,
-    /// When the last failure was recorded.
-    failed: u64,
     /// The number of requests in flight.
     pub(crate) in_flight: u32,
-    /// The number of consecutive failed requests.
-    pub(crate) failures: u32,
 }
 
 impl EndpointLoad {
     /// The load of an endpoint that begins its slow start now.
     pub(crate) fn new(now: u64) -> Self {
-        EndpointLoad { latency_ms: 0.0, updated: now, started: now, failed: 0, in_flight: 0, failures: 0 }
+        EndpointLoad { latency_ms: 0.0, updated: now, started: now, in_flight: 0 }
     }
 
     fn decay(&self, now: u64) -> f64 {
@@ -49,22 +45,6 @@ impl EndpointLoad {
         (self.latency_ms, self.updated) = (average.max(latency_ms).min(MAX_LATENCY_MS), now);
     }
 
-    /// Records a failed request. It doubles the cost, so that a fast failure does not look like a fast endpoint.
-    ///
-    /// Requests that began before the last failure are ignored. They may share its cause, such as one broken connection.
-    pub(crate) fn record_failure(&mut self, began: u64, now: u64) {
-        if began < self.failed {
-            return;
-        }
-        (self.failures, self.failed) = (self.failures.saturating_add(1), now);
-        self.record_latency(2.0 * (self.latency_ms * self.decay(now) + LATENCY_FLOOR_MS), now);
-    }
-
-    /// Begins the slow start again, after an ejection.
-    pub(crate) fn restart(&mut self, now: u64) {
-        self.started = now;
-    }
-
     fn cost(&self, now: u64) -> f64 {
         (self.latency_ms * self.decay(now) + LATENCY_FLOOR_MS) * (f64::from(self.in_flight) + 1.0)
     }
@@ -76,10 +56,9 @@ impl EndpointLoad {
 
 /// Whether the second of two randomly drawn endpoints gets the request. `roll` is uniform between 0 and 1.
 pub(crate) fn prefers_second(first: &EndpointLoad, second: &EndpointLoad, now: u64, roll: f64) -> bool {
-    // An endpoint in slow start is idle, and so looks cheap. It competes only for a part of the requests, unless the other
-    // one fails.
+    // An endpoint in slow start is idle, and so looks cheap. It competes only for a part of the requests.
     let is_throttled = |one: &EndpointLoad, other: &EndpointLoad| {
-        other.failures == 0 && roll * other.slow_start_share(now) > one.slow_start_share(now)
+        roll * other.slow_start_share(now) > one.slow_start_share(now)
     };
     is_throttled(first, second)
         || !is_throttled(second, first) && first.cost(now) > COST_TOLERANCE * second.cost(now)
@@ -116,15 +95,6 @@ mod tests {
     }
 
     #[test]
-    fn fast_failure_does_not_attract_requests() {
-        let (mut healthy, mut failing) = (EndpointLoad::new(0), EndpointLoad::new(0));
-        healthy.record_latency(3.0, WARM);
-        failing.record_latency(0.1, WARM);
-        failing.record_failure(WARM, WARM);
-        assert_eq!(share_of_second(&healthy, &failing, WARM), 0);
-    }
-
-    #[test]
     fn endpoint_with_requests_in_flight_is_avoided() {
         let (idle, busy) = (EndpointLoad::new(0), EndpointLoad { in_flight: 1, ..EndpointLoad::new(0) });
         assert_eq!(share_of_second(&idle, &busy, WARM), 0);
@@ -136,9 +106,6 @@ mod tests {
         let shares = [0, 5_000, 10_000].map(|age| share_of_second(&old, &new, WARM + age));
         assert_eq!(shares, [5, 25, 50]);
         assert_eq!(share_of_second(&EndpointLoad { in_flight: 9, ..old }, &new, WARM), 10);
-        let mut failing = old;
-        failing.record_failure(WARM, WARM);
-        assert_eq!(share_of_second(&failing, &new, WARM), 100);
         assert_eq!(share_of_second(&new, &EndpointLoad::new(WARM), WARM), 50, "all start together");
     }
 }

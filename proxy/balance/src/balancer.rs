@@ -1,0 +1,115 @@
+//! The pods of one port, arranged by priority and locality for the picker.
+
+use crate::hash::mix;
+use crate::health::{LocalityId, PortHealth, Shared, lock};
+use crate::locality::LocalityState;
+use crate::pod::PodState;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+/// A pod that a port's requests may go to.
+#[derive(Debug, Clone, Copy)]
+pub struct PodSpec {
+    /// A hash that is the same in every proxy, and on every route to the pod.
+    pub id: u64,
+    /// A hash of the pod's cluster.
+    pub cluster: u64,
+    /// Lower values are used first.
+    pub priority: u64,
+    /// The weight within the priority.
+    pub weight: u64,
+    /// Whether the pod is used only if no other can be reached. Failed requests never move traffic to it.
+    pub is_last_resort: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Pod {
+    pub(crate) id: u64,
+    /// The position in the list that the balancer was built from.
+    pub(crate) position: usize,
+    /// The sum of the weights up to and including this pod, within its priority.
+    pub(crate) weight_sum: u64,
+    pub(crate) locality: Locality,
+    pub(crate) state: Shared<PodState>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Locality {
+    pub(crate) id: LocalityId,
+    pub(crate) is_last_resort: bool,
+    pub(crate) state: Shared<LocalityState>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Priority {
+    /// In a random but stable order, whose beginning is this caller's subset.
+    pub(crate) pods: Vec<Pod>,
+    pub(crate) localities: Vec<Locality>,
+}
+
+/// The request load balancer of one port.
+#[derive(Debug)]
+pub struct Balancer {
+    pub(crate) health: Arc<PortHealth>,
+    pub(crate) priorities: Vec<Priority>,
+}
+
+impl Balancer {
+    /// Pods that `health` does not know begin their slow start. `subset_seed` should differ between callers.
+    #[must_use]
+    pub fn new(health: &Arc<PortHealth>, specs: &[PodSpec], subset_seed: u64, now: u64) -> Self {
+        let (mut pod_states, mut locality_states) = (lock(&health.pods), lock(&health.localities));
+        let mut specs: Vec<_> = specs.iter().enumerate().collect();
+        specs.sort_by_key(|(_, spec)| (spec.priority, mix(spec.id ^ subset_seed)));
+        let mut priorities_of_cluster = BTreeMap::new();
+        let priorities = specs.chunk_by(|a, b| a.1.priority == b.1.priority).map(|specs| {
+            let (mut pods, mut localities, mut weight_sum) = (Vec::new(), BTreeMap::new(), 0);
+            for &(position, spec) in specs {
+                let locality = localities.entry(spec.cluster).or_insert_with(|| {
+                    let id = (
+                        spec.cluster,
+                        *priorities_of_cluster.entry(spec.cluster).and_modify(|n| *n += 1).or_insert(0),
+                    );
+                    let state = Arc::clone(locality_states.entry(id).or_default());
+                    Locality { id, is_last_resort: spec.is_last_resort, state }
+                });
+                let state =
+                    pod_states.entry(spec.id).or_insert_with(|| Arc::new(Mutex::new(PodState::new(now))));
+                weight_sum += spec.weight.max(1);
+                pods.push(Pod {
+                    id: spec.id,
+                    position,
+                    weight_sum,
+                    locality: locality.clone(),
+                    state: Arc::clone(state),
+                });
+            }
+            Priority { pods, localities: localities.into_values().collect() }
+        });
+        Balancer { health: Arc::clone(health), priorities: priorities.collect() }
+    }
+
+    pub(crate) fn pods(&self) -> impl Iterator<Item = &Pod> {
+        self.priorities.iter().flat_map(|priority| &priority.pods)
+    }
+
+    /// Removes the pods and clusters that this balancer does not have from the port's health.
+    pub fn prune_health(&self) {
+        let (pods, clusters): (BTreeSet<_>, BTreeSet<_>) =
+            self.pods().map(|pod| (pod.id, pod.locality.id.0)).unzip();
+        lock(&self.health.pods).retain(|id, _| pods.contains(id));
+        lock(&self.health.localities).retain(|(cluster, _), _| clusters.contains(cluster));
+    }
+
+    /// The position of each ejected pod, and the part of its normal traffic that it has regained.
+    pub fn ejected_pods(&self, now: u64) -> impl Iterator<Item = (usize, f64)> {
+        self.pods()
+            .filter_map(move |pod| Some((pod.position, lock(&pod.state).ejection.as_ref()?.share(now))))
+    }
+
+    /// The number of pods whose last attempt failed.
+    #[must_use]
+    pub fn failing_pods(&self) -> usize {
+        self.pods().filter(|pod| lock(&pod.state).run.len > 0).count()
+    }
+}

@@ -1,0 +1,93 @@
+//! An ejected pod or locality, and its way back: probes with a backoff, and then a slow start.
+//!
+//! The slow start advances only while requests do about as well as at the pods in use. So a cluster that fails a part of its
+//! requests stays ejected beside a healthy standby, and shares the traffic with one that sheds load.
+
+use crate::peak_ewma::{MIN_SLOW_START_SHARE, SLOW_START_PERIOD_MS};
+use crate::port_stats::{PortStats, Sample};
+
+const INITIAL_BACKOFF_MS: u64 = 1_000;
+const MAX_BACKOFF_MS: u64 = 30_000;
+/// The score is a log-likelihood ratio: of the baseline's failure rate, against failing this share of the other requests too.
+const EXCESS_FAILURE_RATE: f64 = 0.3;
+/// The lowest baseline that the score assumes. One failure then outweighs 22 successes.
+const MIN_BASELINE: f64 = 0.000_1;
+/// The score for the full share of the traffic: 28 successes. The ejection ends at twice this score.
+const FULL_SHARE_SCORE: f64 = 10.0;
+
+/// Whether a pod or a locality may get a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Admitted,
+    /// It may, and the request is charged to the budget for probes.
+    Probe,
+    Avoided,
+}
+
+#[derive(Debug)]
+pub(crate) struct Ejection {
+    /// The port's sequence number at the ejection. Attempts that began before it are ignored.
+    since: u64,
+    backoff_ms: u64,
+    next_probe_ms: u64,
+    /// The evidence of a recovery. It is above 0 during the slow start.
+    score: f64,
+    slow_start_ms: u64,
+}
+
+impl Ejection {
+    pub(crate) fn new(stats: &mut PortStats, now: u64) -> Self {
+        stats.record_ejection();
+        let (backoff_ms, next_probe_ms) = (INITIAL_BACKOFF_MS, now + INITIAL_BACKOFF_MS);
+        Ejection { since: stats.sequence, backoff_ms, next_probe_ms, score: 0.0, slow_start_ms: now }
+    }
+
+    fn slow_start_progress(&self, now: u64) -> f64 {
+        now.saturating_sub(self.slow_start_ms) as f64 / SLOW_START_PERIOD_MS
+    }
+
+    /// The part of its normal traffic that the pod or locality gets.
+    pub(crate) fn share(&self, now: u64) -> f64 {
+        if self.score == 0.0 {
+            return 0.0;
+        }
+        (self.score / FULL_SHARE_SCORE).min(self.slow_start_progress(now)).clamp(MIN_SLOW_START_SHARE, 1.0)
+    }
+
+    /// `roll` is uniform between 0 and 1.
+    pub(crate) fn admission(&self, stats: &PortStats, roll: f64, now: u64) -> Admission {
+        if roll < self.share(now) {
+            Admission::Admitted
+        } else if now >= self.next_probe_ms && stats.allows_probe() {
+            Admission::Probe
+        } else {
+            Admission::Avoided
+        }
+    }
+
+    pub(crate) fn begin_probe(&mut self, now: u64) {
+        self.backoff_ms = (2 * self.backoff_ms).min(MAX_BACKOFF_MS);
+        self.next_probe_ms = now + self.backoff_ms;
+    }
+
+    /// Returns whether the ejection is over.
+    pub(crate) fn record(&mut self, sample: &Sample, stats: &mut PortStats) -> bool {
+        if sample.began < self.since {
+            return false;
+        }
+        if !sample.is_failure {
+            if self.score == 0.0 {
+                self.slow_start_ms = sample.now;
+            }
+            self.score = (self.score - (1.0 - EXCESS_FAILURE_RATE).ln()).min(2.0 * FULL_SHARE_SCORE);
+            // With few affinity keys, the share may contain no request. Probes then keep the slow start going.
+            self.next_probe_ms = sample.now + INITIAL_BACKOFF_MS;
+        } else if self.score > 0.0 {
+            let baseline = stats.baseline.max(MIN_BASELINE);
+            self.score = (self.score - (EXCESS_FAILURE_RATE * (1.0 - baseline) / baseline).ln_1p()).max(0.0);
+            self.next_probe_ms = sample.now + self.backoff_ms;
+            stats.charge_probe();
+        }
+        self.score >= 2.0 * FULL_SHARE_SCORE && self.slow_start_progress(sample.now) >= 1.0
+    }
+}

@@ -1,0 +1,268 @@
+//! Picks the pod for one attempt: from the first priority with a locality that is not ejected, by affinity or by load.
+//!
+//! Only a subset of a large service is drawn from, so that a caller does not need a session for each of a thousand pods. If all
+//! pods of a priority are avoided, all are used (panic mode). Only a trial moves traffic to the next priority.
+
+use crate::balancer::{Balancer, Locality, Pod, Priority};
+use crate::ejection::Admission;
+use crate::hash::mix;
+use crate::health::{Attempt, AttemptKind, TrialEntry, lock};
+use crate::locality::TrialDraw;
+use crate::peak_ewma::prefers_second;
+use crate::port_stats::PortStats;
+use rand::Rng;
+use std::sync::Arc;
+
+/// The size of the subset while few requests are in flight.
+const MIN_SUBSET_SIZE: usize = 32;
+/// How many pods the subset has for each request in flight.
+const SUBSET_SIZE_PER_REQUEST: usize = 4;
+/// How many draws look for an eligible pod, before the pods are examined in order.
+const MAX_DRAWS: usize = 6;
+
+/// What the balancer needs to know about an attempt.
+#[derive(Clone, Copy)]
+pub struct PickRequest<'a> {
+    /// The hash of the affinity key.
+    pub key: Option<u64>,
+    /// The id of the pod that a session cookie names. It is used whatever its priority.
+    pub session_pod: Option<u64>,
+    /// The ids of the pods that the request has tried.
+    pub tried: &'a [u64],
+    /// Whether failed requests may move traffic to another cluster.
+    pub fails_over: bool,
+    /// Whether the pod at a position can be connected to.
+    pub is_reachable: &'a dyn Fn(usize) -> bool,
+}
+
+impl Default for PickRequest<'_> {
+    fn default() -> Self {
+        PickRequest { key: None, session_pod: None, tried: &[], fails_over: true, is_reachable: &|_| true }
+    }
+}
+
+struct Picker<'a> {
+    balancer: &'a Balancer,
+    stats: &'a PortStats,
+    request: PickRequest<'a>,
+    /// Uniform between 0 and 1, and constant for an affinity key. It decides whether the request is in a slow start's share.
+    roll: f64,
+    now: u64,
+}
+
+impl Balancer {
+    /// Begins an attempt; `None` if no pod is reachable.
+    pub fn pick(&self, request: PickRequest<'_>, now: u64, random: &mut impl Rng) -> Option<Attempt> {
+        let mut stats = lock(&self.health.stats);
+        let roll = request.key.map_or_else(|| random.random(), |key| mix(!key) as u32);
+        let roll = f64::from(roll) / (f64::from(u32::MAX) + 1.0);
+        let attempt = Picker { balancer: self, stats: &stats, request, roll, now }.pick(random)?;
+        stats.begin_attempt(now);
+        lock(&attempt.pod).load.in_flight += 1;
+        if attempt.is_probe() {
+            stats.charge_probe();
+        }
+        if attempt.is_diverted() {
+            lock(&attempt.locality).trial_requests += 1;
+        }
+        Some(attempt)
+    }
+}
+
+impl<'a> Picker<'a> {
+    fn pick(&self, random: &mut impl Rng) -> Option<Attempt> {
+        let allowed = (!self.request.fails_over).then(|| self.clusters_without_failover());
+        let is_allowed = |locality: &Locality| {
+            !locality.is_last_resort
+                && allowed.as_ref().is_none_or(|clusters| clusters.contains(&locality.id.0))
+        };
+        let first = self.session_pod().or_else(|| self.by_priority(&is_allowed, random))?;
+        let (mut pod, mut trial) = (first, None);
+        let share = lock(&first.locality.state).trial_share(self.stats, self.request.key);
+        if let Some(share) = share
+            && let Some(other) = self.trial_pod(&first.locality, &is_allowed, random)
+        {
+            let draw = TrialDraw { share, is_diverted: random.random_bool(share) };
+            pod = if draw.is_diverted { other } else { first };
+            trial = Some(TrialEntry {
+                position: first.position,
+                locality: Arc::clone(&first.locality.state),
+                draw,
+            });
+        }
+        Some(Attempt {
+            position: pod.position,
+            health: Arc::clone(&self.balancer.health),
+            pod: Arc::clone(&pod.state),
+            locality: Arc::clone(&pod.locality.state),
+            kind: self.claim(pod),
+            trial,
+            key: self.request.key,
+            began: self.stats.sequence,
+            has_failed: false,
+        })
+    }
+
+    /// The clusters of the first priority that can be reached.
+    fn clusters_without_failover(&self) -> Vec<u64> {
+        let mut priorities = self.balancer.priorities.iter();
+        let first = priorities.find(|priority| priority.pods.iter().any(|pod| self.is_open(pod, &[])));
+        first.iter().flat_map(|priority| &priority.localities).map(|locality| locality.id.0).collect()
+    }
+
+    fn is_open(&self, pod: &Pod, tried: &[u64]) -> bool {
+        !tried.contains(&pod.id) && (self.request.is_reachable)(pod.position)
+    }
+
+    fn pod_admission(&self, pod: &Pod) -> Admission {
+        lock(&pod.state).admission(self.stats, self.request.key, self.roll, self.now)
+    }
+
+    fn admits(&self, locality: &Locality, roll: f64) -> bool {
+        lock(&locality.state).admission(self.stats, roll, self.now) != Admission::Avoided
+    }
+
+    /// Classifies an attempt at this pod. If it is a probe, starts the backoff for the next one.
+    fn claim(&self, pod: &Pod) -> AttemptKind {
+        let of_pod = self.pod_admission(pod);
+        let (mut pod, mut locality) = (lock(&pod.state), lock(&pod.locality.state));
+        let is_ejected = pod.ejection.is_some() || locality.ejection.is_some();
+        let (kind, probed) = match (locality.admission(self.stats, self.roll, self.now), of_pod) {
+            (Admission::Probe, _) => (AttemptKind::LocalityProbe, &mut locality.ejection),
+            (_, Admission::Probe) if locality.ejection.is_none() => {
+                (AttemptKind::PodProbe, &mut pod.ejection)
+            }
+            (Admission::Admitted, _) if is_ejected => return AttemptKind::Recovery,
+            _ => return AttemptKind::Regular,
+        };
+        probed.iter_mut().for_each(|ejection| ejection.begin_probe(self.now));
+        kind
+    }
+
+    /// The pod of the request's session, unless it is avoided. A slow start limits only new sessions.
+    fn session_pod(&self) -> Option<&'a Pod> {
+        let id = self.request.session_pod?;
+        self.balancer.pods().find(|pod| {
+            pod.id == id
+                && !pod.locality.is_last_resort
+                && self.is_open(pod, self.request.tried)
+                && self.admits(&pod.locality, 0.0)
+                && lock(&pod.state).admission(self.stats, self.request.key, 0.0, self.now)
+                    != Admission::Avoided
+        })
+    }
+
+    fn by_priority(&self, is_allowed: &dyn Fn(&Locality) -> bool, random: &mut impl Rng) -> Option<&'a Pod> {
+        let is_admitted = |locality: &Locality| is_allowed(locality) && self.admits(locality, self.roll);
+        let is_recovering = |locality: &Locality| is_allowed(locality) && self.admits(locality, 0.0);
+        let preferred: [&dyn Fn(&Locality) -> bool; 3] = [&is_admitted, &is_recovering, is_allowed];
+        let untried_first = [self.request.tried, &[]];
+        untried_first
+            .iter()
+            .find_map(|tried| preferred.iter().find_map(|filter| self.among(filter, tried, random)))
+            .or_else(|| untried_first.iter().find_map(|tried| self.among(&|_| true, tried, random)))
+    }
+
+    /// A pod for a trial request: of the first other locality, unless a later one has had fewer failures in a row.
+    fn trial_pod(
+        &self,
+        own: &Locality,
+        is_allowed: &dyn Fn(&Locality) -> bool,
+        random: &mut impl Rng,
+    ) -> Option<&'a Pod> {
+        let own_failures = lock(&own.state).run.len;
+        let localities = self.balancer.priorities.iter().flat_map(|priority| &priority.localities);
+        let others = localities.filter(|other| other.id != own.id && is_allowed(other)).filter_map(|other| {
+            let state = lock(&other.state);
+            state.takes_trial_request(own_failures).then_some((state.run.len, other.id))
+        });
+        let mut others: Vec<_> = others.collect();
+        others.sort_by_key(|(failures, _)| *failures);
+        others
+            .iter()
+            .find_map(|(_, id)| self.among(&|locality| locality.id == *id, self.request.tried, random))
+    }
+
+    /// Picks from the first priority that has an open pod in one of these localities.
+    fn among(
+        &self,
+        filter: &dyn Fn(&Locality) -> bool,
+        tried: &[u64],
+        random: &mut impl Rng,
+    ) -> Option<&'a Pod> {
+        let mut priorities =
+            self.balancer.priorities.iter().filter(|priority| priority.localities.iter().any(filter));
+        priorities.find_map(|Priority { pods, localities }| {
+            let is_open =
+                |pod: &Pod| self.is_open(pod, tried) && (localities.len() == 1 || filter(&pod.locality));
+            let is_admitted = |pod: &Pod| is_open(pod) && self.pod_admission(pod) != Admission::Avoided;
+            match (&pods[..], self.request.key) {
+                ([only], _) => is_open(only).then_some(only),
+                (_, Some(key)) => {
+                    by_affinity(pods, key, &is_admitted).or_else(|| by_affinity(pods, key, &is_open))
+                }
+                (_, None) => {
+                    // An outage must not make the caller connect to every pod, in search of a good one.
+                    let searched = &pods[..pods.len().min(2 * self.subset_size())];
+                    let may_be_healthy = |pod: &Pod| is_open(pod) && lock(&pod.state).may_be_healthy();
+                    self.by_load(searched, &is_admitted, random)
+                        .or_else(|| self.by_load(searched, &may_be_healthy, random))
+                        .or_else(|| self.by_load(pods, &is_open, random))
+                }
+            }
+        })
+    }
+
+    fn subset_size(&self) -> usize {
+        MIN_SUBSET_SIZE.max(SUBSET_SIZE_PER_REQUEST * self.stats.in_flight)
+    }
+
+    /// Draws two eligible pods by weight, and picks the less loaded one.
+    fn by_load(
+        &self,
+        pods: &'a [Pod],
+        is_eligible: &dyn Fn(&Pod) -> bool,
+        random: &mut impl Rng,
+    ) -> Option<&'a Pod> {
+        let (subset, rest) = pods.split_at(pods.len().min(self.subset_size()));
+        let total = subset.last()?.weight_sum;
+        let mut draw = |except: Option<u64>| {
+            let is_wanted = |pod: &&Pod| Some(pod.id) != except && is_eligible(pod);
+            let mut at = 0;
+            for _ in 0..MAX_DRAWS {
+                let point = random.random_range(0..total);
+                at = subset.partition_point(|pod| pod.weight_sum <= point);
+                if is_wanted(&&subset[at]) {
+                    return Some(&subset[at]);
+                }
+            }
+            subset[at..].iter().chain(&subset[..at]).chain(rest).find(is_wanted)
+        };
+        let first = draw(None)?;
+        let Some(second) = draw(Some(first.id)) else { return Some(first) };
+        let [(first_load, first_fails), (second_load, second_fails)] = [first, second].map(|pod| {
+            let state = lock(&pod.state);
+            (state.load, state.run.len > 0)
+        });
+        // A pod that fails at once looks fast and idle, and one that has hung looks too slow for a probe.
+        let keeps_first =
+            second_fails && !first_fails || first_fails && self.pod_admission(first) == Admission::Probe;
+        Some(if !keeps_first && prefers_second(&first_load, &second_load, self.now, random.random()) {
+            second
+        } else {
+            first
+        })
+    }
+}
+
+/// Rendezvous hashing: adding or removing a pod moves only its own keys.
+fn by_affinity<'a>(pods: &'a [Pod], key: u64, is_eligible: &dyn Fn(&Pod) -> bool) -> Option<&'a Pod> {
+    let (mut best, mut best_score) = (None, 0);
+    for pod in pods {
+        let score = mix(key ^ pod.id);
+        if score >= best_score && is_eligible(pod) {
+            (best, best_score) = (Some(pod), score);
+        }
+    }
+    best
+}

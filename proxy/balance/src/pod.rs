@@ -1,0 +1,152 @@
+//! Outlier detection for one pod. A pod is ejected only if other pods do better.
+//!
+//! A pod whose last request failed gets only probes, until one succeeds. That takes many broken pods out at one failure each.
+
+use crate::ejection::{Admission, Ejection};
+use crate::failure_run::{FailureRun, KeySet};
+use crate::peak_ewma::EndpointLoad;
+use crate::port_stats::{PortStats, Sample, Tally};
+
+/// This many failures in a row eject a pod, if the port has no transient failures.
+const CONSECUTIVE_FAILURES: u32 = 3;
+/// A user with affinity leaves a pod only after this many failures in a row.
+const AFFINITY_FAILURES: u32 = 2;
+/// An ejection by failure rate needs this many failures, and this log-likelihood ratio (G-test). Chance reaches that about once
+/// in a million comparisons.
+const MIN_FAILURES: u64 = 5;
+const MIN_EVIDENCE: f64 = 12.0;
+
+#[derive(Debug)]
+pub(crate) struct PodState {
+    pub(crate) load: EndpointLoad,
+    pub(crate) run: FailureRun,
+    pub(crate) ejection: Option<Ejection>,
+    /// The port's number of successes at the pod's last failure.
+    successes_at_failure: u64,
+    comparison: Option<Box<Comparison>>,
+}
+
+/// Compares a pod with the others, from a failure until it no longer does worse.
+#[derive(Debug, Default)]
+struct Comparison {
+    own: Tally,
+    /// The part of the port's total that is not the other pods' since the start.
+    offset: Tally,
+    consecutive_failures: u32,
+    /// The port's sequence number at the last failure that counted.
+    last_failure: u64,
+    keys: KeySet,
+}
+
+impl Comparison {
+    fn others(&self, stats: &PortStats) -> Tally {
+        let (total, offset) = (stats.total, self.offset);
+        Tally { successes: total.successes - offset.successes, failures: total.failures - offset.failures }
+    }
+
+    /// Whether the pod fails so much more often than the others that an ejection would be worth it.
+    fn is_worse(&self, stats: &PortStats) -> bool {
+        let others = self.others(stats).failure_rate();
+        self.own.failure_rate() > (1.5 * others + 0.05).min(others.midpoint(1.0))
+    }
+
+    fn is_outlier(&self, stats: &PortStats) -> bool {
+        let (own, others) = (self.own, self.others(stats));
+        let both =
+            Tally { successes: own.successes + others.successes, failures: own.failures + others.failures };
+        own.failures >= MIN_FAILURES
+            && self.is_worse(stats)
+            && own.log_likelihood() + others.log_likelihood() - both.log_likelihood() >= MIN_EVIDENCE
+    }
+}
+
+impl PodState {
+    pub(crate) fn new(now: u64) -> Self {
+        let (load, run) = (EndpointLoad::new(now), FailureRun::default());
+        PodState { load, run, ejection: None, successes_at_failure: 0, comparison: None }
+    }
+
+    /// Whether another pod has succeeded since this one failed. Failures without a success between them may share one cause.
+    fn is_outdone(&self, stats: &PortStats) -> bool {
+        stats.total.successes > self.successes_at_failure
+    }
+
+    pub(crate) fn admission(&self, stats: &PortStats, key: Option<u64>, roll: f64, now: u64) -> Admission {
+        if let Some(ejection) = &self.ejection {
+            return ejection.admission(stats, roll, now);
+        }
+        let is_failing = key.map_or(self.run.len > 0, |key| self.run.affects(key, AFFINITY_FAILURES));
+        if !is_failing || stats.has_background_failures() {
+            Admission::Admitted
+        } else if stats.allows_probe() && (key.is_some() || self.is_outdone(stats)) {
+            Admission::Probe
+        } else {
+            Admission::Avoided
+        }
+    }
+
+    /// Whether panic mode prefers this pod, because it may only have had bad requests.
+    pub(crate) fn may_be_healthy(&self) -> bool {
+        self.ejection.is_none() && self.run.len < CONSECUTIVE_FAILURES
+    }
+
+    /// Records an outcome without comparing it with other pods.
+    pub(crate) fn record(&mut self, sample: &Sample, stats: &mut PortStats) {
+        self.ejection.take_if(|ejection| ejection.record(sample, stats));
+        if sample.is_failure {
+            self.run.push(sample.key);
+            self.successes_at_failure = stats.total.successes;
+        } else {
+            self.run = FailureRun::default();
+            self.comparison.iter_mut().for_each(|comparison| comparison.consecutive_failures = 0);
+        }
+    }
+
+    /// Compares an outcome with those of the other pods, before it is recorded. Returns whether it ejects the pod.
+    pub(crate) fn compare(
+        &mut self,
+        sample: &Sample,
+        stats: &mut PortStats,
+        consecutive_errors: Option<u32>,
+    ) -> bool {
+        if !sample.is_failure {
+            stats.record_success(sample.key, self.run.len);
+            self.comparison.take_if(|comparison| {
+                comparison.own.successes += 1;
+                comparison.offset.successes += 1;
+                comparison.offset.failures += u64::from(self.run.len);
+                !comparison.is_worse(stats)
+            });
+            return false;
+        }
+        if self.run.len > 0 && !self.is_outdone(stats) {
+            return false;
+        }
+        let comparison = self
+            .comparison
+            .get_or_insert_with(|| Box::new(Comparison { offset: stats.total, ..Comparison::default() }));
+        // A user's further failures count only if another pod serves that user.
+        let is_served_elsewhere = self.run.len > 0 && sample.key == stats.last_success_key;
+        if !comparison.keys.insert(sample.key) && !is_served_elsewhere {
+            return false;
+        }
+        // Clients also cancel long polls. So concurrent cancellations count once, and only their rate can eject a pod.
+        if sample.is_cancelled && sample.began < comparison.last_failure {
+            return false;
+        }
+        comparison.last_failure = stats.sequence;
+        comparison.own.failures += 1;
+        comparison.consecutive_failures += u32::from(!sample.is_cancelled);
+        let is_ejected = match consecutive_errors {
+            Some(limit) => comparison.consecutive_failures >= limit,
+            None => {
+                comparison.consecutive_failures >= CONSECUTIVE_FAILURES && stats.is_quiet()
+                    || comparison.is_outlier(stats)
+            }
+        };
+        if is_ejected {
+            (self.ejection, self.comparison) = (Some(Ejection::new(stats, sample.now)), None);
+        }
+        is_ejected
+    }
+}

@@ -1,0 +1,101 @@
+//! Failures that moving traffic cannot mend move no traffic.
+
+use super::scenario::{BadRequests, FailureKind, one_of};
+use super::world::share;
+use super::{check, ensure};
+use rand::Rng;
+use std::collections::BTreeMap;
+
+#[test]
+fn bad_requests_leave_the_whole_capacity_in_use() {
+    check(
+        |scenario, random| {
+            let (len, period) = one_of(random, &[(1, 2), (1, 3), (3, 10), (5, 100), (30, 100)]);
+            let bad_share = BadRequests::Share(one_of(random, &[0.01, 0.05, 0.3, 0.5, 0.9, 1.0]));
+            scenario.bad_requests =
+                Some(one_of(random, &[bad_share, bad_share, BadRequests::Bursts { len, period }]));
+            scenario.interval_ms = one_of(random, &[10, 100, 100, 60_000]);
+            let history = scenario.run(random);
+            let away = share(&history.requests[400..], |request| request.cluster != 0);
+            let mut load = BTreeMap::new();
+            history.requests[400..]
+                .iter()
+                .for_each(|request| *load.entry(request.pods[0]).or_insert(0.0) += 1.0 / 800.0);
+            let busiest = load.into_values().fold(0.0, f64::max);
+            let is_even = busiest < 0.15 + 1.5 / scenario.clusters[0].pods as f64;
+            let ejections = history.locality_ejections;
+            ensure(
+                ejections == 0 && away < 0.1 && is_even,
+                format!("{ejections} ejections, {away:.3} away, {busiest:.3} at one pod"),
+            )
+        },
+        &[],
+    );
+}
+
+#[test]
+fn a_bad_user_moves_no_other_user() {
+    check(
+        |scenario, random| {
+            (scenario.users, scenario.bad_requests) =
+                (50, Some(BadRequests::User(one_of(random, &[0.05, 0.3, 0.9]))));
+            let (history, mut pods) = (scenario.run(random), BTreeMap::new());
+            let good = history.requests.iter().filter(|request| !request.is_bad);
+            let moved = good
+                .filter(|request| *pods.entry(request.user).or_insert(&request.pods) != &request.pods)
+                .count();
+            ensure(moved == 0, format!("{moved} requests moved"))
+        },
+        &[],
+    );
+}
+
+#[test]
+fn long_polls_eject_nobody() {
+    check(
+        |scenario, random| {
+            (scenario.kind, scenario.timeout_ms) = (FailureKind::Abandoned, one_of(random, &[1_000, 30_000]));
+            scenario.bad_requests = Some(BadRequests::Share(one_of(random, &[0.05, 0.5, 0.9, 1.0])));
+            let history = scenario.run(random);
+            let (ejections, away) = (
+                (history.pod_ejections, history.locality_ejections),
+                share(&history.requests, |request| request.cluster != 0),
+            );
+            ensure(ejections == (0, 0) && away < 0.1, format!("{ejections:?} ejections, {away:.3} away"))
+        },
+        &[],
+    );
+}
+
+#[test]
+fn a_small_standby_gets_what_it_can_serve() {
+    check(
+        |scenario, random| {
+            let capacity = one_of(random, &[2.0, 5.0, 8.0]);
+            scenario.clusters.truncate(2);
+            (scenario.clusters[0].broken, scenario.clusters[1].capacity) = (usize::MAX, Some(capacity));
+            let history = scenario.run(random);
+            let served = 10.0 * share(history.after_first_failure(10_000), |request| !request.has_failed);
+            let ejections = history.locality_ejections;
+            ensure(
+                served > 0.9 * capacity && ejections <= 1,
+                format!("{served:.1} a second served, {ejections} ejections"),
+            )
+        },
+        &[],
+    );
+}
+
+#[test]
+fn an_excluded_cluster_gets_no_request() {
+    check(
+        |scenario, random| {
+            (scenario.clusters[0].broken, scenario.retries, scenario.requests) = (usize::MAX, 2, 300);
+            scenario.fails_over = random.random();
+            scenario.clusters[1..].iter_mut().for_each(|cluster| cluster.is_excluded = scenario.fails_over);
+            let away = share(&scenario.run(random).requests, |request| request.cluster != 0);
+            ensure(away == 0.0, format!("{away:.3} away"))
+        },
+        &[],
+    );
+}
