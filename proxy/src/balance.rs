@@ -1,9 +1,8 @@
-//! Load balancing: the endpoint picker, endpoint health and retries.
+//! Load balancing of connections: the endpoint picker, endpoint health and retries. Requests have the crate `sealane_balance`.
 
 pub(crate) mod address_health;
 pub(crate) mod circuit_breaker;
 mod outlier;
-pub(crate) mod peak_ewma;
 pub(crate) mod picker;
 mod preauth_limit;
 pub(crate) mod reprobe;

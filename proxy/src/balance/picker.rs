@@ -2,6 +2,7 @@
 //! affinity.
 
 use crate::balance::EjectionState;
+use sealane_balance::hash::mix;
 use sealane_core::model::service::FailoverPriority;
 
 /// The load balancer's input for one candidate.
@@ -15,7 +16,7 @@ pub(crate) struct CandidateState {
     pub(crate) state: EjectionState,
     /// Whether this connection has already tried the candidate.
     pub(crate) tried: bool,
-    /// The candidate's hash for session affinity: see [`stable_hash`].
+    /// The candidate's hash for session affinity, which is the same in every proxy.
     pub(crate) affinity_hash: u64,
 }
 
@@ -27,21 +28,6 @@ pub(crate) enum PickSeed {
     /// The hash of the client's address, for ClientIP session affinity. It selects the same endpoint each time, in every
     /// proxy.
     Client(u64),
-}
-
-/// A well-distributed hash that is the same in every process and version (FNV-1a, then mixed).
-pub(crate) fn stable_hash(bytes: &[u8]) -> u64 {
-    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    mix(hash)
-}
-
-/// The last step of SplitMix64: each bit of the result depends on every bit.
-pub(crate) fn mix(mut x: u64) -> u64 {
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
 }
 
 /// Picks the candidate for the next attempt: by weight, from the first priority that has a candidate that is not ejected. If
@@ -137,6 +123,7 @@ mod tests {
     use EjectionState::{Ejected, HalfOpen, Healthy};
     use FailoverPriority::{First, Last, Next};
     use proptest::prelude::*;
+    use sealane_balance::hash::stable_hash;
 
     fn candidate(
         priority: FailoverPriority,

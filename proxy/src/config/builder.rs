@@ -14,6 +14,7 @@ use crate::authz::peer::PeerCluster;
 use crate::authz::pod_access::PodAccess;
 use crate::authz::{CallerFilter, PeersByDomain};
 use crate::balance::{EndpointHealth, PreauthLimiter};
+use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::local::{LocalDestination, MeshConfig};
 use crate::config::snapshot::{
     Backend, ConfigSnapshot, DialConfig, ForeignInbound, InboundConfig, MtlsDial, OutboundConfig,
@@ -27,6 +28,7 @@ use access::AccessRegistry;
 use gateway_ports::GatewayPortTable;
 use imbl::OrdMap;
 use rustls::pki_types::CertificateDer;
+use sealane_balance::PortHealth;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::{GatewayAddress, Locality};
 use sealane_core::model::foreign::ForeignRoots;
@@ -91,6 +93,7 @@ pub(crate) struct SnapshotBuilder {
     /// Each session pool, with the TLS configuration that it was created for. New root certificates need a new pool.
     pools: BTreeMap<PoolCacheKey, (Weak<SessionPool>, Weak<rustls::ClientConfig>)>,
     health: BTreeMap<HealthKey, Weak<EndpointHealth>>,
+    port_health: BTreeMap<OutboundDestination, Weak<PortHealth>>,
     loads: BTreeMap<SocketAddr, Weak<AtomicU32>>,
     /// The pre-authentication connection limiters, keyed by application address.
     preauth: BTreeMap<SocketAddr, Weak<PreauthLimiter>>,
@@ -133,6 +136,7 @@ impl SnapshotBuilder {
             client_tls: BTreeMap::new(),
             pools: BTreeMap::new(),
             health: BTreeMap::new(),
+            port_health: BTreeMap::new(),
             loads: BTreeMap::new(),
             preauth: BTreeMap::new(),
             sweep_at: MIN_SWEEP_THRESHOLD,
@@ -365,12 +369,13 @@ impl SnapshotBuilder {
     /// sweep.
     fn sweep(&mut self) {
         let cached = |b: &SnapshotBuilder| {
-            let backends = b.health.len().max(b.loads.len()).max(b.preauth.len());
+            let backends = b.health.len().max(b.port_health.len()).max(b.loads.len()).max(b.preauth.len());
             backends.max(b.client_tls.len()).max(b.pools.len())
         };
         if cached(self) < self.sweep_at {
             return;
         }
+        self.port_health.retain(|_, health| health.strong_count() > 0);
         self.health.retain(|_, health| health.strong_count() > 0);
         self.loads.retain(|_, load| load.strong_count() > 0);
         self.preauth.retain(|_, preauth| preauth.strong_count() > 0);
@@ -569,6 +574,13 @@ impl SnapshotBuilder {
         let existing = self.health.get(&key).and_then(Weak::upgrade);
         let health = existing.unwrap_or_default();
         self.health.insert(key, Arc::downgrade(&health));
+        health
+    }
+
+    fn port_health(&mut self, destination: OutboundDestination) -> Arc<PortHealth> {
+        let entry = self.port_health.entry(destination).or_default();
+        let health = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&health);
         health
     }
 }

@@ -25,6 +25,7 @@ use imbl::OrdMap;
 use local::{LocalDestination, MeshConfig};
 use request_balancer::RequestBalancer;
 use routing::PortRouting;
+use sealane_balance::PortHealth;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::GatewayAddress;
 use sealane_core::model::service::{FailoverPriority, SessionAffinity, Tier};
@@ -122,6 +123,10 @@ pub(crate) struct OutboundPort {
     pub(crate) endpoints: BTreeMap<EndpointId, Vec<Arc<UpstreamChoice>>>,
     /// The request load balancer, which is built at the first HTTP request.
     balancer: OnceLock<Box<RequestBalancer>>,
+    /// What requests have shown about the pods. It survives config changes, and the port's views share it.
+    pub(crate) health: Arc<PortHealth>,
+    /// Whether this is a view of another port.
+    is_view: bool,
     /// The routes and the TrafficPolicy.
     pub(crate) routing: Option<Arc<PortRouting>>,
     /// The groups of clusters, if the TrafficPolicy orders them.
@@ -139,10 +144,32 @@ impl OutboundPort {
             choices,
             endpoints,
             balancer,
+            health: Arc::default(),
+            is_view: false,
             routing: None,
             cluster_groups: None,
             by_cluster,
         }
+    }
+
+    fn view(&self, choices: Vec<Arc<UpstreamChoice>>) -> Arc<Self> {
+        if !self.health.is_empty() {
+            // Only the whole port's balancer knows which pods are gone.
+            self.balancer();
+        }
+        Arc::new(OutboundPort {
+            health: Arc::clone(&self.health),
+            is_view: true,
+            ..OutboundPort::new(self.protocol, choices)
+        })
+    }
+
+    /// Whether the TrafficPolicy lets failed requests move traffic to another cluster.
+    pub(crate) fn fails_over_on_errors(&self) -> bool {
+        self.routing
+            .as_ref()
+            .and_then(|routing| routing.service.policy.as_ref()?.spec.failover_on_errors)
+            .unwrap_or(true)
     }
 
     /// The view of the port that has only one cluster's candidates.
@@ -151,7 +178,7 @@ impl OutboundPort {
         let mut views = self.by_cluster.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(views.entry(cluster.clone()).or_insert_with(|| {
             let choices = self.choices.iter().filter(|choice| choice.cluster == *cluster);
-            Arc::new(OutboundPort::new(self.protocol, choices.cloned().collect()))
+            self.view(choices.cloned().collect())
         }))
     }
 
@@ -166,7 +193,13 @@ impl OutboundPort {
 
     /// The request load balancer over the candidates.
     pub(crate) fn balancer(&self) -> &RequestBalancer {
-        self.balancer.get_or_init(|| Box::new(RequestBalancer::new(&self.choices)))
+        self.balancer.get_or_init(|| {
+            let balancer = RequestBalancer::new(&self.choices, &self.health);
+            if !self.is_view {
+                balancer.pods.prune_health();
+            }
+            Box::new(balancer)
+        })
     }
 }
 
@@ -190,7 +223,7 @@ pub(crate) struct UpstreamChoice {
     pub(crate) dial: Result<DialConfig, UndialableReason>,
     /// The outlier detection state.
     pub(crate) health: Arc<EndpointHealth>,
-    /// The hash for ClientIP affinity, which is the same in every proxy.
+    /// The hash for affinity. For a pod, it is the same in every proxy and on every route.
     pub(crate) affinity_hash: u64,
 }
 

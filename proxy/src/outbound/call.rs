@@ -1,7 +1,6 @@
 //! Who makes an outbound call, and with which identity. A gateway calls for pods without a proxy, with delegated certificates.
 
 use super::migration;
-use crate::balance::picker::{mix, stable_hash};
 use crate::config::snapshot::{DialConfig, MtlsDial, UpstreamChoice};
 use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
@@ -9,6 +8,7 @@ use crate::session::migration::MigrationRequest;
 use crate::session::pool::PoolKey;
 use crate::telemetry::connections::{ConnectionGuard, RevocationReason};
 use crate::tls;
+use sealane_balance::hash::{mix, stable_hash};
 use sealane_core::diagnostics::summary::CallFailureReason;
 use sealane_trust::tls::TlsIdentity;
 use std::net::IpAddr;

@@ -4,6 +4,8 @@
 //! and the gateways need not know HTTP, and may be of any version. The connection log and the connection metrics record
 //! these upstream connections, not the client's.
 
+mod affinity;
+mod attempt;
 mod dispatch;
 mod failure_summary;
 mod filters;

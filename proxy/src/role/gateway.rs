@@ -40,6 +40,7 @@ use crate::tls;
 use crate::tls::client_hello::TlsAlert;
 use crate::tls::expected_peer::TlsTerminator;
 use crate::tls::read_hello::refuse;
+use sealane_balance::hash::stable_hash;
 use sealane_core::net::sni::EndpointSlot;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::io;
@@ -176,7 +177,7 @@ fn picks_unproxied(proxied: &[Arc<Backend>], unproxied: &[Arc<Backend>]) -> bool
 /// The index of the endpoint that a slot number from the SNI maps to.
 fn slot_owner(slot: EndpointSlot, backends: &[Arc<Backend>]) -> Option<usize> {
     let hashes: Vec<u64> =
-        backends.iter().map(|backend| picker::stable_hash(backend.endpoint.as_str().as_bytes())).collect();
+        backends.iter().map(|backend| stable_hash(backend.endpoint.as_str().as_bytes())).collect();
     slots::slot_owner(slot, &hashes)
 }
 

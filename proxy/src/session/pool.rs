@@ -576,7 +576,7 @@ impl SessionPool {
     pub(crate) fn request_endpoints(&self, count: u16) -> Vec<Arc<RequestEndpoint>> {
         // Ignore poisoning: no update under this lock can be left half done.
         let mut endpoints = self.request_endpoints.lock().unwrap_or_else(PoisonError::into_inner);
-        endpoints.resize_with(count.into(), RequestEndpoint::new);
+        endpoints.resize_with(count.into(), Arc::default);
         endpoints.clone()
     }
 

@@ -5,7 +5,7 @@
 //! The caller's n is only informative; a slot keeps its endpoint when n changes.
 
 use super::DEFAULT_SLOTS;
-use crate::balance::picker::mix;
+use sealane_balance::hash::mix;
 use sealane_core::net::sni::EndpointSlot;
 
 /// The maximum number of gateway slots (endpoint selectors) that have a session at once. These sessions and their
@@ -101,8 +101,8 @@ pub(crate) fn choose(slots: &[SlotState], roll: usize) -> Option<SlotDecision> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::balance::picker::stable_hash;
     use proptest::prelude::*;
+    use sealane_balance::hash::stable_hash;
 
     fn slot(number: u16) -> EndpointSlot {
         EndpointSlot::new(number, EndpointSlot::MAX_SLOTS).unwrap()

@@ -227,7 +227,13 @@ impl ServiceLookup<'_> {
             .filter(|peer| !peer.direct_ports.contains(&app_port.into()))
             .map(|peer| wire::MeshedPeer { direct_ports: Vec::new(), ..peer });
         let address = field::address_bytes(endpoint.address);
-        let endpoint = wire::LocalEndpoint { address, app_port: app_port.into(), meshed, fallback: false };
+        // The UID is random, so the hash does not reveal the address.
+        let digest = pod.and_then(|(_, pod)| {
+            Some(sealane_trust::sha256(&[pod.uid.as_ref()?.as_bytes(), &address].concat()))
+        });
+        let pod_hash = digest.and_then(|digest| digest.first_chunk().copied().map(u64::from_be_bytes));
+        let endpoint =
+            wire::LocalEndpoint { address, app_port: app_port.into(), meshed, fallback: false, pod_hash };
         Some(Candidate { endpoint, ready, rank })
     }
 }

@@ -3,11 +3,11 @@
 use super::routing::RoutingBuilder;
 use super::{OutboundItem, SnapshotBuilder, TargetItem};
 use crate::authz::CallerFilter;
-use crate::balance::picker;
 use crate::config::app_protocol;
 use crate::config::items::local::{
     LocalItem, LocalPodItem, LocalServiceItem, MeshItem, MeshedPeer, RoutingItem,
 };
+use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::local::{LocalDestination, LocalPod, LocalService, MeshConfig, pod_endpoint_id};
 use crate::config::snapshot::{
     DialConfig, ENDPOINT_SHARE, InboundConfig, OutboundConfig, OutboundPort, UndialableReason,
@@ -15,6 +15,7 @@ use crate::config::snapshot::{
 };
 use crate::tls;
 use crate::tls::server::{CallerVerifier, MultiplexMode};
+use sealane_balance::hash::stable_hash;
 use sealane_core::model::endpoint::{GatewayAddress, GatewayHost};
 use sealane_core::model::service::{FailoverPriority, Port, Tier};
 use sealane_core::name::{ClusterName, EndpointId, ServiceKey};
@@ -148,11 +149,14 @@ impl SnapshotBuilder {
                     priority,
                     endpoint.application,
                     endpoint.meshed.as_ref(),
+                    endpoint.pod_hash,
                 ));
             }
             choices.sort_by_key(|choice| choice.priority);
+            let health = self.port_health(OutboundDestination::Local(SocketAddr::new(address, port.port)));
             let outbound = |choices| {
                 let mut outbound = OutboundPort::new(app_protocol::declared(port), choices);
+                outbound.health = Arc::clone(&health);
                 routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
                 Arc::new(outbound)
             };
@@ -175,7 +179,7 @@ impl SnapshotBuilder {
         for (port, service) in item.ports.iter().filter(|(port, _)| meshed.serves(port.port)) {
             let of = ServicePort { cluster: &cluster, service, port: port.port };
             let application = SocketAddr::new(address, port.port);
-            let choice = self.endpoint_choice(of, FailoverPriority::First, application, Some(meshed));
+            let choice = self.endpoint_choice(of, FailoverPriority::First, application, Some(meshed), None);
             let outbound = Arc::new(OutboundPort::new(app_protocol::declared(port), vec![choice]));
             ports.insert(port.port, (service.clone(), outbound));
         }
@@ -196,6 +200,7 @@ impl SnapshotBuilder {
         priority: FailoverPriority,
         application: SocketAddr,
         meshed: Option<&MeshedPeer>,
+        pod_hash: Option<u64>,
     ) -> Arc<UpstreamChoice> {
         let route = match meshed.filter(|meshed| meshed.serves(application.port())) {
             Some(meshed) => {
@@ -203,8 +208,8 @@ impl SnapshotBuilder {
             }
             None => (UpstreamRoute::Plaintext(application), Ok(plaintext_dial(application))),
         };
-        // Hash only the pod's address, so that a client reaches the same pod at every port of the Service.
-        let affinity_hash = picker::stable_hash(application.ip().to_string().as_bytes());
+        // Leave the port out, so that a client reaches the same pod at every port of the Service.
+        let affinity_hash = pod_hash.unwrap_or_else(|| stable_hash(application.ip().to_string().as_bytes()));
         self.local_choice(of, priority, route, affinity_hash)
     }
 

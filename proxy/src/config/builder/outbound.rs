@@ -2,14 +2,15 @@
 
 use super::SnapshotBuilder;
 use crate::authz::peer::PeerCluster;
-use crate::balance::picker;
 use crate::config::app_protocol::{self, AppProtocol};
 use crate::config::items::OutboundItem;
 use crate::config::snapshot::cluster_groups::ClusterGroups;
+use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::{
-    ENDPOINT_SHARE, OutboundConfig, OutboundPort, UndialableReason, UpstreamChoice, UpstreamRoute,
-    gateway_identity, share,
+    ENDPOINT_SHARE, ImportPort, OutboundConfig, OutboundPort, UndialableReason, UpstreamChoice,
+    UpstreamRoute, gateway_identity, share,
 };
+use sealane_balance::hash::stable_hash;
 use sealane_core::apply::MAX_PROBES;
 use sealane_core::compute::reachability::{self, EndpointIngress};
 use sealane_core::identity::SpiffeId;
@@ -62,6 +63,8 @@ impl SnapshotBuilder {
             let mut outbound = OutboundPort::new(protocol, choices);
             outbound.cluster_groups = self.cluster_groups(item, &outbound.choices);
             outbound.endpoints = endpoints;
+            let import = ImportPort { service: item.import.service.clone(), port: port.port };
+            outbound.health = self.port_health(OutboundDestination::Import(import));
             routing.iter().for_each(|routing| routing.apply(port, &mut outbound));
             ports.insert(port.port, Arc::new(outbound));
         }
@@ -299,11 +302,10 @@ impl SnapshotBuilder {
         let selector =
             via.endpoint().cloned().map_or(sni::EndpointSelector::Any, sni::EndpointSelector::Endpoint);
         let target = ServerName::Service(SniTarget { selector, port, service: service.clone() });
-        // Several gateways can reach one endpoint. Leave the gateway out of the hash, so that affinity holds through any of
-        // them.
+        // Leave the route out of an endpoint's hash, so that all callers agree on it. Released gateways hash this text too.
         let affinity_key =
-            if matches!(via, UpstreamRoute::GatewayTo(_)) { via.to_string() } else { named.clone() };
-        let affinity_hash = picker::stable_hash(format!("{cluster} {affinity_key}").as_bytes());
+            via.endpoint().map_or_else(|| named.clone(), |endpoint| format!("gateway to {endpoint}"));
+        let affinity_hash = stable_hash(format!("{cluster} {affinity_key}").as_bytes());
         let health = self.health(named, &cluster, service, port);
         let dial = address.and_then(|address| self.dial(&cluster, address, target, identities, &via));
         UpstreamChoice {

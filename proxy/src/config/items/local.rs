@@ -80,6 +80,8 @@ pub(crate) struct LocalEndpointItem {
     pub(crate) meshed: Option<MeshedPeer>,
     /// Whether `trafficDistribution` prefers the other endpoints.
     pub(crate) fallback: bool,
+    /// A hash of the pod's UID; `None` without a pod, and from an earlier agent.
+    pub(crate) pod_hash: Option<u64>,
 }
 
 /// The sidecar of a meshed pod.
@@ -207,6 +209,7 @@ fn endpoint(message: wire::LocalEndpoint) -> Result<LocalEndpointItem, InvalidMe
         application: SocketAddr::new(address, field::port(message.app_port, "app_port")?),
         meshed: message.meshed.as_ref().map(meshed_peer).transpose()?,
         fallback: message.fallback,
+        pod_hash: message.pod_hash,
     })
 }
 

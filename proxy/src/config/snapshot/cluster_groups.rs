@@ -5,7 +5,6 @@
 
 use super::{ENDPOINT_SHARE, OutboundPort, UpstreamChoice};
 use crate::balance::EjectionState;
-use crate::config::app_protocol::AppProtocol;
 use sealane_core::model::service::{FailoverPriority, Tier};
 use sealane_core::name::ClusterName;
 use sealane_route::policy::TrafficPolicySpec;
@@ -16,6 +15,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 /// How long the groups' shares are cached, in milliseconds.
 const SHARES_TTL_MS: u64 = 100;
+/// The rank of a cluster with weight 0. It gets calls only if no other ready one accepts connections.
+pub(super) const ZERO_WEIGHT_RANK: u32 = u32::MAX - 1;
+/// An ejected pod counts as this part of a healthy one, so that a group of only such pods still gets requests for its probes.
+const MIN_POD_HEALTH: f64 = 0.1;
 
 #[derive(Debug)]
 struct Group {
@@ -92,11 +95,11 @@ impl ClusterGroups {
         let mut health: Vec<_> = self.groups.iter().map(initial).collect();
         // For each candidate, the part of its endpoints that requests have not ejected.
         let mut available = vec![1.0; port.choices.len()];
-        if port.protocol == AppProtocol::Http {
-            let targets = port.balancer().targets.iter();
-            for target in targets.filter(|target| target.endpoint.health.state(now) == EjectionState::Ejected)
-            {
-                available[target.choice] -= 1.0 / f64::from(target.slots);
+        if port.fails_over_on_errors() && !port.health.is_empty() {
+            for (pod, share) in port.balancer().pods.ejected_pods(now) {
+                for target in port.balancer().targets_of(pod) {
+                    available[target.choice] -= (1.0 - share.max(MIN_POD_HEALTH)) / f64::from(target.slots);
+                }
             }
         }
         for ((choice, group), available) in port.choices.iter().zip(&self.group_of).zip(available) {
@@ -123,13 +126,12 @@ impl ClusterGroups {
             let (rank, priority) = match is_ready(choice) {
                 true if *group == first && keeps_priority => (0, choice.priority),
                 true if *group == first => (0, FailoverPriority::First),
-                // A cluster of weight 0 gets calls only if no other ready one takes them.
-                true if key.weight == Some(0) => (u32::MAX - 1, FailoverPriority::First),
+                true if key.weight == Some(0) => (ZERO_WEIGHT_RANK, FailoverPriority::First),
                 true => (1 + u32::from(key.priority), FailoverPriority::First),
                 false => (u32::MAX, choice.priority),
             };
             Arc::new(UpstreamChoice { rank, priority, ..UpstreamChoice::clone(choice) })
         };
-        Arc::new(OutboundPort::new(port.protocol, members().map(ranked).collect()))
+        port.view(members().map(ranked).collect())
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn start_mirror(client: &HttpClient<'_>, backend: Option<RequestBacke
             HttpClient { context: &context, from, destination: &destination, service, metrics, delegated };
         let mut dispatch = OutboundDispatch::new(&client);
         dispatch.snapshot = None;
-        dispatch.selector.set_backend(Some(backend), None);
+        dispatch.selector.set_backend(Some(backend), Default::default());
         let is_answered = forward_mirror(receiver, client.limits(), dispatch).await;
         let result = if is_answered { MirrorResult::Answered } else { MirrorResult::Dropped };
         context.metrics.requests.record_mirror(result);

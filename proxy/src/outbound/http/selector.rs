@@ -1,8 +1,8 @@
-//! One HTTP request's endpoint selection, retry limit and outlier detection.
-//!
-//! A cancelled request and the proxy's own limits never count as failures of an endpoint.
+//! Selects the endpoints for the attempts of one HTTP request, and reports their outcomes to the balancer.
 
 use super::HttpClient;
+use super::affinity::RequestAffinity;
+use super::attempt::ObservedAttempt;
 use super::policy::RequestPolicy;
 use super::upstream::{self, ConnectRequest, NoEndpointReason};
 use crate::config::snapshot::destination::ResolvedDestination;
@@ -10,33 +10,33 @@ use crate::config::snapshot::routing::PortRouting;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice};
 use crate::outbound::call::{client_draw, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
-use crate::telemetry::requests::{RequestStatus, RetryResult};
+use crate::telemetry::requests::RetryResult;
+use sealane_balance::outcome::Outcome;
+use sealane_balance::{Attempt, PickRequest};
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_http::{
-    AttemptFailure, ConnectFuture, ConnectionPool, EndpointSelector, ProxyError, ProxyErrorKind,
+    AttemptFailure, ConnectFuture, ConnectionPool, EndpointSelector, HeaderEdit, ProxyError, ProxyErrorKind,
     RequestEvent, RetryCause,
 };
+use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
-use std::time::Instant;
-
-/// An endpoint is ejected after this many consecutive failed requests, unless a TrafficPolicy sets another number.
-const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 
 /// The backend or a mirror of a request.
 pub(super) struct RequestBackend {
     pub(super) service: ServiceKey,
     pub(super) port: Arc<OutboundPort>,
     pub(super) affinity: SessionAffinity,
+    /// The route's reference, if the rule has retries. They resolve it again.
+    pub(super) reference: Option<Box<Backend>>,
 }
 
 impl RequestBackend {
     pub(super) fn new(resolved: ResolvedDestination<'_>) -> Option<Self> {
         let ResolvedDestination { service, port, affinity } = resolved;
-        Some(RequestBackend { service: service?.clone(), port, affinity })
+        Some(RequestBackend { service: service?.clone(), port, affinity, reference: None })
     }
 }
 
@@ -54,109 +54,24 @@ pub(super) struct ServiceSelector<'a> {
     port: Option<Arc<OutboundPort>>,
     /// The backend's service, if a route chose one.
     pub(super) backend: Option<ServiceKey>,
+    backend_reference: Option<Box<Backend>>,
     pub(super) policy: Option<Box<RequestPolicy>>,
-    /// The client's hash, with affinity.
-    affinity_hash: Option<u64>,
-    attempt: Option<RequestAttempt>,
+    affinity: RequestAffinity,
+    /// Whether the TrafficPolicies of the dialled service and of the backend allow failover on errors.
+    fails_over: bool,
+    attempt: Option<ObservedAttempt>,
+    /// The target of the last attempt.
+    target: Option<usize>,
+    /// The candidate that the last attempt's new connection has reached, if it needed one.
+    reached: OnceLock<Arc<OnceLock<usize>>>,
+    /// The attempts since the route's last retry.
     attempts: usize,
-    /// The targets that refused the request, and the last reason.
+    tried_pods: Vec<u64>,
+    /// The targets that refused the request since the route's last retry, and the last reason.
     refused_by: Vec<usize>,
     refusal: Option<ProxyError>,
-    /// The target whose attempt failed last. The next attempt avoids its pod.
-    closed_by: Option<usize>,
-}
-
-/// Counts a request against its endpoint until dropped.
-struct RequestAttempt {
-    port: Arc<OutboundPort>,
-    target: usize,
-    began_ms: u64,
-    /// The application's response so far.
-    status: RequestStatus,
-    /// The time from which the application's latency counts, until the response's head arrives.
-    latency_start: Option<Instant>,
-}
-
-impl RequestAttempt {
-    fn new(port: &Arc<OutboundPort>, target: usize, now: u64) -> Self {
-        port.balancer().in_flight.fetch_add(1, Ordering::Relaxed);
-        port.balancer().targets[target].endpoint.load().in_flight += 1;
-        RequestAttempt {
-            port: Arc::clone(port),
-            target,
-            began_ms: now,
-            status: RequestStatus::default(),
-            latency_start: None,
-        }
-    }
-
-    /// Follows the attempt's latency and status.
-    #[inline]
-    fn observe(&mut self, event: RequestEvent<'_>) {
-        match event {
-            // Leave the network's delay out, with a margin for its jitter. The traffic policy decides how much traffic a
-            // distant cluster gets.
-            RequestEvent::Sent { round_trip } if self.status.http == 0 => {
-                self.latency_start.get_or_insert_with(|| Instant::now() + round_trip + round_trip / 2);
-            }
-            RequestEvent::Response(status) => {
-                self.status.http = status;
-                // A pod at its rate limit answers at once, and must not look fast for that.
-                self.latency_start.take_if(|_| status == 429);
-                self.record_latency();
-            }
-            RequestEvent::GrpcStatus(status) => self.status.grpc = Some(status),
-            RequestEvent::Retried(RetryCause::Response(http, grpc)) => {
-                self.status = RequestStatus { http, grpc }
-            }
-            _ => {}
-        }
-    }
-
-    /// Records the time since the request was sent. For a cancelled request that is a lower bound, which still reveals an
-    /// endpoint that never answers.
-    fn record_latency(&mut self) {
-        if let Some(start) = self.latency_start.take() {
-            let latency_ms = start.elapsed().as_secs_f64() * 1000.0;
-            self.port.balancer().targets[self.target].endpoint.load().record_latency(latency_ms, now_ms());
-        }
-    }
-
-    fn record_success(self, max_failures: u32) {
-        let endpoint = &self.port.balancer().targets[self.target].endpoint;
-        let mut load = endpoint.load();
-        if std::mem::take(&mut load.failures) >= max_failures {
-            load.restart(now_ms());
-            endpoint.health.record_success();
-        }
-    }
-
-    fn record_failure(self, request: &ServiceSelector<'_>) {
-        let (balancer, now) = (self.port.balancer(), now_ms());
-        let target = &balancer.targets[self.target];
-        let failures = {
-            let mut load = target.endpoint.load();
-            load.record_failure(self.began_ms, now);
-            load.failures
-        };
-        if failures >= request.max_failures()
-            && balancer.may_eject(now)
-            && target.endpoint.health.record_failure(self.began_ms, now)
-        {
-            request.client.context.metrics.ejections.inc();
-            request.client.context.metrics.requests.record_ejection(request.service());
-            let (choice, service) = (&self.port.choices[target.choice], request.service());
-            tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, slot = target.slot, "ejected an endpoint after failed requests");
-        }
-    }
-}
-
-impl Drop for RequestAttempt {
-    fn drop(&mut self) {
-        self.record_latency();
-        self.port.balancer().in_flight.fetch_sub(1, Ordering::Relaxed);
-        self.port.balancer().targets[self.target].endpoint.load().in_flight -= 1;
-    }
+    /// Whether the next attempt is a retry of the route.
+    is_retry_due: bool,
 }
 
 impl<'a> ServiceSelector<'a> {
@@ -165,27 +80,25 @@ impl<'a> ServiceSelector<'a> {
             resolved.as_ref().is_some_and(|resolved| resolved.affinity == SessionAffinity::ClientIp);
         ServiceSelector {
             client,
+            fails_over: resolved.as_ref().is_none_or(|resolved| resolved.port.fails_over_on_errors()),
             port: resolved.map(|resolved| resolved.port),
             backend: None,
+            backend_reference: None,
             policy: None,
-            affinity_hash: has_affinity.then(|| client.address_hash()),
+            affinity: RequestAffinity { hash: has_affinity.then(|| client.address_hash()), session: None },
             attempt: None,
+            target: None,
+            reached: OnceLock::new(),
             attempts: 0,
+            tried_pods: Vec::new(),
             refused_by: Vec::new(),
             refusal: None,
-            closed_by: None,
+            is_retry_due: false,
         }
     }
 
     fn service(&self) -> &ServiceKey {
         self.backend.as_ref().unwrap_or(&self.client.service)
-    }
-
-    fn max_failures(&self) -> u32 {
-        self.policy
-            .as_ref()
-            .and_then(|policy| policy.consecutive_errors())
-            .unwrap_or(MAX_CONSECUTIVE_FAILURES)
     }
 
     /// The routes and the TrafficPolicy of the port.
@@ -195,7 +108,7 @@ impl<'a> ServiceSelector<'a> {
 
     /// The current attempt's target in the port's balancer.
     pub(super) fn target(&self) -> Option<usize> {
-        self.attempt.as_ref().map(|attempt| attempt.target)
+        self.target
     }
 
     /// The candidate that leads to a target.
@@ -204,62 +117,95 @@ impl<'a> ServiceSelector<'a> {
         Some(&port.choices[port.balancer().targets[target].choice])
     }
 
-    /// Sends the request to a route's backend, or else to the dialled service, and picks its group of clusters.
-    pub(super) fn set_backend(&mut self, backend: Option<RequestBackend>, affinity_hash: Option<u64>) {
-        if let Some(RequestBackend { service, port, affinity }) = backend {
-            self.affinity_hash = (affinity == SessionAffinity::ClientIp).then(|| self.client.address_hash());
-            (self.backend, self.port) = (Some(service), Some(port));
+    /// The pod that was picked for the last attempt, and the one that got it. They differ if the connection failed over.
+    fn last_pods(&self) -> Option<[u64; 2]> {
+        let targets = &self.port.as_ref()?.balancer().targets;
+        let picked = &targets[self.target?];
+        let other =
+            self.reached.get().and_then(|reached| reached.get()).filter(|choice| **choice != picked.choice);
+        let reached = other.and_then(|choice| targets.iter().find(|target| target.choice == *choice));
+        Some([picked.pod, reached.unwrap_or(picked).pod])
+    }
+
+    /// Sends the request to a route's backend, or else to the dialled service.
+    pub(super) fn set_backend(&mut self, backend: Option<RequestBackend>, by_policy: RequestAffinity) {
+        if let Some(RequestBackend { service, port, affinity, reference }) = backend {
+            self.affinity.hash = (affinity == SessionAffinity::ClientIp).then(|| self.client.address_hash());
+            self.fails_over &= port.fails_over_on_errors();
+            (self.backend, self.port, self.backend_reference) = (Some(service), Some(port), reference);
         }
-        self.affinity_hash = affinity_hash.or(self.affinity_hash);
-        let draw = || (client_draw(self.affinity_hash, 1), now_ms());
+        if by_policy.hash.is_some() {
+            self.affinity = by_policy;
+        }
+        self.pick_cluster_group();
+    }
+
+    fn pick_cluster_group(&mut self) {
+        let draw = || (client_draw(self.affinity.hash, 1), now_ms());
         self.port = self.port.take().map(|port| port.for_call(draw));
     }
 
-    /// Counts the response of the current attempt for or against its endpoint.
-    pub(super) fn end_attempt(&mut self) {
-        match self.attempt.take() {
-            Some(attempt) if attempt.status.is_failure() => attempt.record_failure(self),
-            Some(attempt) if attempt.status.http != 0 => attempt.record_success(self.max_failures()),
-            _ => {}
+    /// Counts the outcome of the current attempt for or against its pod.
+    pub(super) fn end_attempt(&mut self, outcome: Outcome) {
+        let (Some(attempt), Some(port)) = (self.attempt.take(), &self.port) else { return };
+        let is_rerouted = self.last_pods().is_some_and(|[picked, reached]| picked != reached);
+        let ejections = attempt.end(
+            outcome,
+            is_rerouted,
+            self.policy.as_ref().and_then(|policy| policy.consecutive_errors()),
+        );
+        let (metrics, service) = (&self.client.context.metrics, self.service());
+        let count = |pod: usize| {
+            metrics.ejections.inc();
+            metrics.requests.record_ejection(service);
+            &port.choices[port.balancer().targets_of(pod)[0].choice]
+        };
+        if let Some(choice) = ejections.pod.map(count) {
+            tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, ?outcome, "ejected an endpoint after failed requests");
+        }
+        if let Some(choice) = ejections.locality_of.map(count) {
+            tracing::warn!(%service, cluster = %choice.cluster, "ejected a cluster's endpoints, because requests fail there and succeed elsewhere");
         }
     }
 
-    fn fail_attempt(&mut self, failure: AttemptFailure<'_>) {
-        let (target, attempt) = (self.target(), self.attempt.take());
-        match failure {
-            AttemptFailure::Refused(error) => {
-                self.refused_by.extend(target);
-                self.refusal = Some(error.clone());
-            }
-            AttemptFailure::Broken | AttemptFailure::Stale => self.closed_by = target,
+    /// The backend's port in the current configuration; `None` if it is gone.
+    fn current_port(&self) -> Option<Arc<OutboundPort>> {
+        let snapshot = self.client.context.current.load();
+        let dialled = snapshot.resolve(self.client.destination)?.port;
+        if self.backend.is_none() {
+            return Some(dialled);
         }
-        if let Some(attempt) = attempt.filter(|_| failure != AttemptFailure::Stale) {
-            attempt.record_failure(self);
-        }
+        Some(snapshot.resolve_backend(dialled.routing.as_ref()?, self.backend_reference.as_ref()?).ok()?.port)
     }
 
-    /// Prepares a route's retry, which avoids the last pod and gets the full number of attempts again.
+    /// Prepares a route's retry, which gets the current endpoints and the full number of attempts again.
     fn restart(&mut self) {
-        self.closed_by = self.target().or(self.closed_by);
-        self.end_attempt();
         (self.attempts, self.refusal) = (0, None);
         self.refused_by.clear();
+        if let Some(port) = self.current_port() {
+            self.port = Some(port);
+            self.pick_cluster_group();
+        }
     }
 
-    fn choose(&self, port: &OutboundPort, now: u64) -> Option<usize> {
-        let among = |tried: &[usize]| match self.affinity_hash {
-            Some(client) => port.balancer().pick_for_client(&port.choices, tried, now, client),
-            None => port.balancer().pick(&port.choices, tried, now, &mut rand::rng()),
+    fn choose(&self, port: &OutboundPort) -> Option<(Attempt, usize)> {
+        let request = PickRequest {
+            key: self.affinity.key(),
+            session_pod: self.affinity.session_pod(),
+            tried: &self.tried_pods,
+            fails_over: self.fails_over,
+            ..PickRequest::default()
         };
-        if let Some(closed_by) = self.closed_by.filter(|_| self.affinity_hash.is_none()) {
-            let avoided = port.balancer().same_pod(closed_by).chain(self.refused_by.iter().copied());
-            if let Some(other) = among(&avoided.collect::<Vec<_>>()) {
-                return Some(other);
-            }
-        }
+        let pick =
+            |refused| port.balancer().pick(&port.choices, request, refused, now_ms(), &mut rand::rng());
         // A refusal may only mean that a pooled session was closing. So the first target to refuse gets a second attempt if
         // no other is left.
-        among(&self.refused_by).or_else(|| among(self.refused_by.get(1..)?))
+        pick(&self.refused_by).or_else(|| pick(self.refused_by.get(1..)?))
+    }
+
+    /// Notes that the last attempt's pod has failed the request, so that later attempts avoid it.
+    fn mark_tried(&mut self) {
+        self.tried_pods.extend(self.last_pods().into_iter().flatten());
     }
 
     /// The error for a request that no endpoint is left for.
@@ -293,17 +239,19 @@ impl EndpointSelector for ServiceSelector<'_> {
     }
 
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, Self::Endpoint), ProxyError> {
-        self.attempt = None;
+        (self.target, self.reached) = (None, OnceLock::new());
+        if std::mem::take(&mut self.is_retry_due) {
+            self.restart();
+        }
         let Some(port) = self.port.clone() else {
             let details = format!("{} no longer exists", self.client.destination);
             return Err(ProxyError::new(ProxyErrorKind::NotFound, &details));
         };
-        let now = now_ms();
-        let Some(at) = self.choose(&port, now).filter(|_| self.attempts < MAX_ATTEMPTS) else {
+        let Some((attempt, at)) = self.choose(&port).filter(|_| self.attempts < MAX_ATTEMPTS) else {
             return Err(self.unavailable(&port));
         };
         self.attempts += 1;
-        self.attempt = Some(RequestAttempt::new(&port, at, now));
+        (self.attempt, self.target) = (Some(ObservedAttempt::new(attempt)), Some(at));
         let target = &port.balancer().targets[at];
         let pool = target.endpoint.pool(pool_key(self.client.context, self.client.caller()), target.slots);
         Ok((pool, PickedEndpoint { port, target: at }))
@@ -316,9 +264,15 @@ impl EndpointSelector for ServiceSelector<'_> {
             from: self.client.from,
             port: Arc::clone(port),
             target: *target,
-            affinity_hash: self.affinity_hash,
+            affinity_hash: self.affinity.key(),
+            reached: Arc::clone(self.reached.get_or_init(Arc::default)),
             delegated: self.client.delegated.clone(),
         }))
+    }
+
+    fn response_edit(&self) -> Option<HeaderEdit> {
+        self.affinity.session.as_ref()?;
+        self.affinity.set_cookie(self.last_pods()?[1])
     }
 
     #[inline]
@@ -327,9 +281,21 @@ impl EndpointSelector for ServiceSelector<'_> {
             attempt.observe(event);
         }
         match event {
-            RequestEvent::Failed(failure) => self.fail_attempt(failure),
-            RequestEvent::Retried(_) => self.restart(),
-            RequestEvent::LocalResponse { .. } => self.attempt = None,
+            RequestEvent::Failed(AttemptFailure::Refused(error)) => {
+                self.refused_by.extend(self.target);
+                self.refusal = Some(error.clone());
+            }
+            // A connection that was closing must not cost a user the own pod.
+            RequestEvent::Resent if self.affinity.key().is_none() => self.mark_tried(),
+            RequestEvent::Retried(_) => {
+                self.mark_tried();
+                self.is_retry_due = true;
+            }
+            RequestEvent::ClientClosed
+                if self.attempt.as_ref().is_some_and(ObservedAttempt::is_abandoned) =>
+            {
+                self.end_attempt(Outcome::Cancelled)
+            }
             _ => {}
         }
     }

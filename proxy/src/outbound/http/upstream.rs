@@ -34,7 +34,7 @@ use std::any::Any;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
@@ -53,6 +53,8 @@ pub(super) struct ConnectRequest {
     /// The index of the picked target in the port's balancer.
     pub(super) target: usize,
     pub(super) affinity_hash: Option<u64>,
+    /// Receives the index of the candidate that was reached.
+    pub(super) reached: Arc<OnceLock<usize>>,
     pub(super) delegated: Option<Arc<DelegatedClient>>,
 }
 
@@ -133,7 +135,7 @@ async fn current_caller(
 
 /// Connects to the picked endpoint. If it is dead or slow, tries the other candidates as for any connection.
 pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamStream>, ProxyError> {
-    let ConnectRequest { context, service, from, port, target, affinity_hash, delegated } = request;
+    let ConnectRequest { context, service, from, port, target, affinity_hash, reached, delegated } = request;
     if context.is_full(TrafficDirection::Outbound) {
         return Err(ProxyError::new(ProxyErrorKind::ConnectionLimit, CONNECTION_LIMIT_MESSAGE));
     }
@@ -155,6 +157,7 @@ pub(super) async fn connect(request: ConnectRequest) -> Result<Box<dyn UpstreamS
         connection.fail(ConnectionResult::Refused, attempts.reasons, &attempts.failures);
         return Err(error);
     };
+    reached.get_or_init(|| index);
     let (connection, choice) = (Arc::new(connection), Arc::clone(&port.choices[index]));
     let migration = opened.upstream.migration_requests(&context);
     let shared = (Arc::clone(&context), Arc::clone(&choice), Arc::clone(&connection));

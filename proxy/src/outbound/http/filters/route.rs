@@ -1,10 +1,10 @@
 //! The filter that applies a port's routes and TrafficPolicy to a request: its rule, backend, edits and injected error.
 
-use crate::balance::picker::stable_hash;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::config::snapshot::routing::PortRouting;
 use crate::outbound::call::client_draw;
 use crate::outbound::http::HttpClient;
+use crate::outbound::http::affinity::RequestAffinity;
 use crate::outbound::http::dispatch::OutboundDispatch;
 use crate::outbound::http::mirror::start_mirror;
 use crate::outbound::http::policy::RequestPolicy;
@@ -17,7 +17,7 @@ use sealane_http::{
 use sealane_route::filter::{Filters, HeaderModifier};
 use sealane_route::matcher::MatchedRule;
 use sealane_route::matches::RouteRequest;
-use sealane_route::policy::{Affinity, grpc_code};
+use sealane_route::policy::grpc_code;
 use sealane_route::table::{ActivePolicy, Backend, Rule};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -43,7 +43,7 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for RouteFilter {
         *context.plan = decision.plan;
         recorder.rule = decision.rule.and_then(|at| Some((routing.matcher.clone()?, at)));
         selector.policy = decision.policy;
-        selector.set_backend(decision.backend, decision.affinity_hash);
+        selector.set_backend(decision.backend, decision.affinity);
         if let Some(response) = decision.response {
             return Poll::Ready(FilterAction::Respond(response));
         }
@@ -66,8 +66,7 @@ struct RouteDecision {
     backend: Option<RequestBackend>,
     /// The mirrors that get this request; `None` for one that is invalid.
     mirrors: Vec<Option<RequestBackend>>,
-    /// The request's hash, with the policy's affinity.
-    affinity_hash: Option<u64>,
+    affinity: RequestAffinity,
     /// The timeouts, retries and waits; `None` if there are none.
     policy: Option<Box<RequestPolicy>>,
 }
@@ -81,9 +80,9 @@ fn decide(
     plan: LazyPlan,
 ) -> RouteDecision {
     let affinity = routing.service.policy.as_ref().and_then(|policy| policy.spec.affinity.as_ref());
-    let affinity_hash =
-        affinity.and_then(|affinity| affinity_hash(affinity, request, || client.address_hash()));
-    let mut decision = RouteDecision { plan, affinity_hash, ..RouteDecision::default() };
+    let affinity = affinity.map(|affinity| RequestAffinity::of(affinity, request, || client.address_hash()));
+    let mut decision =
+        RouteDecision { plan, affinity: affinity.unwrap_or_default(), ..RouteDecision::default() };
     let matched = match routing.matcher.as_ref().map(|matcher| matcher.find(request)) {
         Some(None) => {
             let service = &client.service;
@@ -101,21 +100,6 @@ fn decide(
         routing.request_policy().into_iter().for_each(|policy| decision.inject_error(policy, rule));
     }
     decision
-}
-
-/// The hash of a request's affinity key; `None` if it has none.
-fn affinity_hash(
-    affinity: &Affinity,
-    request: &impl RouteRequest,
-    client_hash: impl Fn() -> u64,
-) -> Option<u64> {
-    match (&affinity.cookie, &affinity.header) {
-        (Some(name), _) => request.header("cookie")?.split(|byte| *byte == b';').find_map(|pair| {
-            pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"=").map(stable_hash)
-        }),
-        (None, Some(name)) => request.header(name).map(|value| stable_hash(&value)),
-        (None, None) => Some(client_hash()),
-    }
 }
 
 fn header_edits(modifier: &HeaderModifier) -> impl Iterator<Item = HeaderEdit> {
@@ -150,9 +134,11 @@ impl RouteDecision {
         if self.is_answered() {
             return;
         }
-        match snapshot.pick_backend(routing, rule, client_draw(self.affinity_hash, 0)) {
+        match snapshot.pick_backend(routing, rule, client_draw(self.affinity.hash, 0)) {
             Ok((at, backend)) => {
-                self.backend = RequestBackend::new(backend);
+                let reference = rule.retry.as_ref().map(|_| Box::new(rule.backends[at].backend.clone()));
+                self.backend =
+                    RequestBackend::new(backend).map(|backend| RequestBackend { reference, ..backend });
                 self.apply_filters(snapshot, routing, matched, &rule.backends[at].filters, request);
             }
             Err(error) => self.reject(ProxyErrorKind::InvalidRoute, &error.to_string()),

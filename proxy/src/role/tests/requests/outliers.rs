@@ -2,38 +2,36 @@
 
 use super::*;
 use h2::Reason;
-use sealane_runtime::monotonic_clock::now_ms;
 
 fn ejections(mesh: &TestMesh) -> u64 {
     mesh.chain.client.context.metrics.ejections.get()
 }
 
-/// The consecutive failures that the caller counts for all endpoints.
-fn failures(mesh: &TestMesh) -> u32 {
-    let snapshot = mesh.chain.client.context.current.load();
-    let targets = &snapshot.outbound[&service()].ports[&80].balancer().targets;
-    targets.iter().map(|target| target.endpoint.load().failures).sum()
+/// The number of pods whose last attempt has counted as a failure.
+fn failures(mesh: &TestMesh) -> usize {
+    mesh.chain.client.context.current.load().outbound[&service()].ports[&80].balancer().pods.failing_pods()
 }
 
 fn answer_ok((_request, mut respond): H2Stream) {
     respond.send_response(Response::new(()), true).unwrap();
 }
 
-/// Case 40: a server reports an expired deadline by a status or by a reset.
+/// A server reports an expired deadline by a status or by a reset.
 #[tokio::test]
-async fn expired_deadline_is_no_failure() {
-    let (mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+async fn expired_deadline_ejects_no_pod() {
+    let (mut mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+    mesh.set_routing(&[routes::policy("circuitBreaker: {consecutiveErrors: 1}")], &[]);
     let (response, _send) = client.open(grpc_request(), true).await;
     app.accept().await.1.send_reset(Reason::CANCEL);
     assert_eq!(within("the reset", response).await.unwrap_err().reason(), Some(Reason::CANCEL));
     mesh.expect_requests(0, "", 1).await;
-    assert_eq!(failures(&mesh), 0);
+    assert_eq!(ejections(&mesh), 0);
     let (_response, _send) = client.open(grpc_request(), true).await;
     let mut expired = grpc_response();
     expired.headers_mut().insert("grpc-status", 4.into());
     app.accept().await.1.send_response(expired, true).unwrap();
     mesh.expect_requests(200, "4", 1).await;
-    assert_eq!(failures(&mesh), 0);
+    assert_eq!(ejections(&mesh), 0);
 }
 
 #[tokio::test]
@@ -43,11 +41,9 @@ async fn concurrent_failures_count_once() {
     for _ in 0..20 {
         streams.push((client.open(grpc_request(), true).await, app.accept().await));
     }
-    let last_start = now_ms();
-    eventually("the clock is past the start of all requests", || now_ms() > last_start).await;
     streams.iter_mut().for_each(|(_, (_, respond))| respond.send_reset(Reason::INTERNAL_ERROR));
     mesh.expect_requests(0, "", 20).await;
-    assert_eq!(failures(&mesh), 1);
+    assert_eq!((failures(&mesh), ejections(&mesh)), (1, 0));
 }
 
 #[tokio::test]

@@ -4,8 +4,8 @@ use super::*;
 use crate::config::snapshot::OutboundPort;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use sealane_balance::{Attempt, PickRequest};
 use sealane_runtime::monotonic_clock::now_ms;
-use std::sync::atomic::Ordering;
 
 /// A port with one gateway for each entry: its cluster, its tier and its number of pods.
 fn port_with(gateways: &[(&'static str, Tier, u32)]) -> Arc<OutboundPort> {
@@ -25,12 +25,17 @@ fn port_with(gateways: &[(&'static str, Tier, u32)]) -> Arc<OutboundPort> {
     Arc::clone(&caller.context.current.load().outbound[&service()].ports[&80])
 }
 
+fn pick(port: &OutboundPort, key: Option<u64>, now: u64, random: &mut StdRng) -> (Attempt, usize) {
+    port.balancer()
+        .pick(&port.choices, PickRequest { key, ..PickRequest::default() }, &[], now, random)
+        .unwrap()
+}
+
 /// The number of picks of each cluster and slot, out of 10,000.
 fn picks(port: &OutboundPort, now: u64) -> BTreeMap<(String, u16), usize> {
     let (mut random, mut picks) = (StdRng::seed_from_u64(1), BTreeMap::new());
     for _ in 0..10_000 {
-        let target =
-            &port.balancer().targets[port.balancer().pick(&port.choices, &[], now, &mut random).unwrap()];
+        let target = &port.balancer().targets[pick(port, None, now, &mut random).1];
         *picks.entry((port.choices[target.choice].cluster.to_string(), target.slot)).or_default() += 1;
     }
     picks
@@ -46,18 +51,19 @@ async fn every_pod_gets_the_same_share_whatever_its_cluster() {
 async fn subset_of_a_large_service_grows_with_the_requests_in_flight() {
     let port = port_with(&[("west", Tier::Remote, 100)]);
     assert_eq!(picks(&port, now_ms()).len(), 32);
-    port.balancer().in_flight.store(25, Ordering::Relaxed);
-    assert_eq!(picks(&port, now_ms()).len(), 100);
+    let random = &mut StdRng::seed_from_u64(1);
+    let _at_one_pod: Vec<_> = (0..25).map(|_| pick(&port, Some(1), now_ms(), random)).collect();
+    assert_eq!(picks(&port, now_ms()).len(), 99, "all but the busy pod");
 }
 
 #[tokio::test]
-async fn ejections_lead_to_the_next_priority_and_stop_at_half() {
+async fn connection_failures_lead_to_the_next_priority() {
     let port = port_with(&[("west", Tier::Remote, 1), ("edge", Tier::Avoided, 1)]);
-    let (balancer, now) = (port.balancer(), now_ms());
+    let now = now_ms();
     let clusters = || picks(&port, now).into_keys().map(|(cluster, _)| cluster).collect::<Vec<_>>();
-    assert!(clusters() == ["west"] && balancer.may_eject(now));
-    balancer.targets[0].endpoint.health.record_failure(now, now);
-    assert!(clusters() == ["edge"] && !balancer.may_eject(now));
+    assert_eq!(clusters(), ["west"]);
+    port.choices[0].health.record_failure(now, now);
+    assert_eq!(clusters(), ["edge"]);
     port.choices[1].health.record_failure(now, now);
     assert_eq!(clusters(), ["west"], "if all are ejected, the first priority is used");
 }
@@ -65,7 +71,7 @@ async fn ejections_lead_to_the_next_priority_and_stop_at_half() {
 #[tokio::test]
 async fn client_with_affinity_keeps_its_pod_and_clients_spread() {
     let port = port_with(&[("west", Tier::Remote, 3)]);
-    let pick = |client| port.balancer().pick_for_client(&port.choices, &[], now_ms(), client).unwrap();
+    let pick = |client| pick(&port, Some(client), now_ms(), &mut StdRng::seed_from_u64(1)).1;
     assert!((0..30).all(|client| pick(client) == pick(client)));
     assert_eq!((0..30).map(pick).collect::<BTreeSet<_>>().len(), 3);
 }

@@ -34,7 +34,7 @@ fn http_route(rules: &str) -> RoutingObject {
     route(ObjectKind::HttpRoute, rules)
 }
 
-fn policy(fields: &str) -> RoutingObject {
+pub(super) fn policy(fields: &str) -> RoutingObject {
     object(ObjectKind::TrafficPolicy, &format!("{{targetRef: {PARENT}, {fields}}}"))
 }
 
@@ -43,8 +43,12 @@ fn routing(objects: &[RoutingObject], backends: &[(&str, &[SocketAddr])]) -> Rou
     let port = Port { name: port_name(), protocol: Protocol::Tcp, port: 80, app_protocol: None };
     let mut local = Vec::new();
     for (number, (name, apps)) in (1..).zip(backends) {
-        let endpoint =
-            |app: &SocketAddr| LocalEndpointItem { application: *app, meshed: None, fallback: false };
+        let endpoint = |app: &SocketAddr| LocalEndpointItem {
+            application: *app,
+            meshed: None,
+            fallback: false,
+            pod_hash: None,
+        };
         let item = LocalServiceItem {
             service: format!("shop/{name}").parse().unwrap(),
             ports: vec![(port.clone(), apps.iter().map(endpoint).collect())],
@@ -66,7 +70,7 @@ fn routing(objects: &[RoutingObject], backends: &[(&str, &[SocketAddr])]) -> Rou
 }
 
 impl TestMesh {
-    fn set_routing(&mut self, objects: &[RoutingObject], backends: &[(&str, &[SocketAddr])]) {
+    pub(super) fn set_routing(&mut self, objects: &[RoutingObject], backends: &[(&str, &[SocketAddr])]) {
         self.set_import(self.candidates(), routing(objects, backends));
     }
 

@@ -86,6 +86,35 @@ async fn affinity_keeps_a_key_at_one_pod() {
     }
 }
 
+#[tokio::test]
+async fn session_cookie_keeps_its_pod_until_that_is_gone() {
+    let apps = [named_app("0").await, named_app("1").await, named_app("2").await];
+    let mut mesh = TestMesh::new(&apps, Topology::Direct, MultiplexMode::Sessions).await;
+    let objects = [policy("affinity: {sessionCookie: {name: pod, maxAgeSeconds: 60, secure: true}}")];
+    mesh.set_routing(&objects, &[]);
+    let mut client = mesh.connect().await;
+    let mut call = async |cookie: &str| {
+        client.send(&format!("GET / HTTP/1.1|Cookie: other=1; pod={cookie}||")).await;
+        let (head, pod) = client.read_response().await;
+        let cookie = head.lines().find_map(|line| line.strip_prefix("Set-Cookie: pod="));
+        (
+            pod,
+            cookie
+                .map(|line| line.strip_suffix("; Path=/; HttpOnly; Max-Age=60; Secure").unwrap().to_owned()),
+        )
+    };
+    let mut cookie = "invalid".to_owned();
+    for _ in &apps {
+        let (pod, issued) = call(&cookie).await;
+        cookie = issued.expect("a new cookie");
+        for _ in 0..10 {
+            assert_eq!(call(&cookie).await, (pod.clone(), None));
+        }
+        mesh.endpoints.retain(|other| other.to_string() != pod);
+        mesh.set_routing(&objects, &[]);
+    }
+}
+
 /// A pod in the caller's cluster `east`, and one in `west`, in the region `north`.
 pub(super) async fn two_clusters(
     east: SocketAddr,

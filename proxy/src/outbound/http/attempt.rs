@@ -1,0 +1,85 @@
+//! What the balancer learns from one attempt: its latency and its outcome.
+
+use sealane_balance::outcome::Outcome;
+use sealane_balance::{Attempt, NewEjections};
+use sealane_http::{AttemptFailure, RequestEvent};
+use sealane_runtime::monotonic_clock::now_ms;
+use std::time::{Duration, Instant};
+
+/// A client that half-closes does so right after its request. A FIN that comes later means that it has given up.
+const HALF_CLOSE_PERIOD: Duration = Duration::from_millis(20);
+
+pub(super) struct ObservedAttempt {
+    attempt: Attempt,
+    /// When the whole request was sent.
+    sent: Option<Instant>,
+    /// The time from which the application's latency counts, until the response's head arrives.
+    latency_start: Option<Instant>,
+    has_response: bool,
+    is_refused: bool,
+    is_resent: bool,
+}
+
+impl ObservedAttempt {
+    pub(super) fn new(attempt: Attempt) -> Self {
+        ObservedAttempt {
+            attempt,
+            sent: None,
+            latency_start: None,
+            has_response: false,
+            is_refused: false,
+            is_resent: false,
+        }
+    }
+
+    #[inline]
+    pub(super) fn observe(&mut self, event: RequestEvent<'_>) {
+        match event {
+            // Leave the network's delay out, with a margin for its jitter. The traffic policy decides how much traffic a
+            // distant cluster gets.
+            RequestEvent::Sent { round_trip } if !self.has_response => {
+                self.latency_start =
+                    Some(*self.sent.get_or_insert_with(Instant::now) + round_trip + round_trip / 2);
+            }
+            RequestEvent::Response(status) => {
+                self.has_response = true;
+                // A pod that fails or sheds load answers at once, and must not look fast for that.
+                self.latency_start.take_if(|_| Outcome::of_response(status, None) != Outcome::Success);
+                self.record_latency();
+            }
+            RequestEvent::Failed(AttemptFailure::Refused(_)) => self.is_refused = true,
+            RequestEvent::Resent => self.is_resent = true,
+            _ => {}
+        }
+    }
+
+    fn record_latency(&mut self) {
+        if let Some(start) = self.latency_start.take() {
+            self.attempt.record_latency(start.elapsed().as_secs_f64() * 1000.0, now_ms());
+        }
+    }
+
+    /// Whether an HTTP/1 client that sends its FIN now has given up.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.sent.is_some_and(|sent| sent.elapsed() >= HALF_CLOSE_PERIOD)
+    }
+
+    /// `is_rerouted` says that the connection went to another pod, because the picked one did not accept it.
+    pub(super) fn end(
+        mut self,
+        outcome: Outcome,
+        is_rerouted: bool,
+        consecutive_errors: Option<u32>,
+    ) -> NewEjections {
+        let outcome = match outcome {
+            _ if is_rerouted || self.is_refused => Outcome::NotDelivered,
+            // The balancer assumes that an undelivered request is sent again. This one has failed for its client.
+            Outcome::NotDelivered if !self.is_resent => Outcome::BrokenResponse,
+            outcome => outcome,
+        };
+        if matches!(outcome, Outcome::Timeout | Outcome::Cancelled) {
+            self.record_latency();
+        }
+        self.attempt.end(outcome, consecutive_errors, now_ms())
+    }
+}
