@@ -33,3 +33,39 @@ impl Outcome {
         }
     }
 }
+
+/// How the response of an attempt ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AttemptEnd {
+    /// The whole response arrived.
+    Complete,
+    /// The attempt ended early, with this outcome.
+    Interrupted(Outcome),
+}
+
+/// What a proxy has seen of one attempt, whether it forwards the request or only observes its bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AttemptRecord {
+    /// The status of the final response; 0 if there is none.
+    pub status: u16,
+    /// The gRPC status, from the head or the trailers.
+    pub grpc_status: Option<u8>,
+    /// The meaning of the response, if the called sidecar wrote it instead of the application.
+    pub sidecar_error: Option<Outcome>,
+    /// `None` if the attempt was still in progress when its client left.
+    pub end: Option<AttemptEnd>,
+}
+
+impl AttemptRecord {
+    /// The outcome of the attempt, once it is over.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        let response = self.sidecar_error.unwrap_or(Outcome::of_response(self.status, self.grpc_status));
+        match self.end.unwrap_or(AttemptEnd::Interrupted(Outcome::Cancelled)) {
+            AttemptEnd::Complete => response,
+            // Many clients leave without reading the body of an error.
+            AttemptEnd::Interrupted(Outcome::Cancelled) if response != Outcome::Success => response,
+            AttemptEnd::Interrupted(outcome) => outcome,
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 use crate::codec::ParseError;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use sealane_balance::outcome::Outcome;
 
 /// The most characters of an error's details that go into a response.
 const MAX_DETAILS_LENGTH: usize = 512;
@@ -46,6 +47,25 @@ pub enum ProxyErrorKind {
 }
 
 impl ProxyErrorKind {
+    /// The outcome of an attempt that ends with this error.
+    pub(crate) fn outcome(self) -> Outcome {
+        match self {
+            Self::NotFound | Self::Unavailable | Self::ConnectionRefused => Outcome::NotDelivered,
+            Self::BadResponse | Self::ConnectionTerminated => Outcome::BrokenResponse,
+            Self::Timeout => Outcome::Timeout,
+            Self::RateLimited => Outcome::Overload,
+            Self::BadRequest
+            | Self::HeadTooLarge
+            | Self::HeadTimeout
+            | Self::Denied
+            | Self::ConnectionLimit
+            | Self::MemoryLimit
+            | Self::NoRoute
+            | Self::InvalidRoute
+            | Self::Injected(..) => Outcome::RefusedByMesh,
+        }
+    }
+
     /// The HTTP status, the error type of RFC 9209, and the gRPC status.
     fn codes(self) -> (StatusCode, &'static str, u8) {
         match self {

@@ -2,6 +2,7 @@
 
 use crate::error::ProxyError;
 use crate::retry::RetryCause;
+use sealane_balance::outcome::Outcome;
 use std::time::Duration;
 
 /// Something that happened to a request.
@@ -16,12 +17,22 @@ pub enum RequestEvent<'a> {
     },
     /// The attempt failed at its endpoint.
     Failed(AttemptFailure<'a>),
+    /// The proxy gave the attempt up: it timed out, got no connection, or exceeded a limit.
+    Aborted(&'a ProxyError),
+    /// An HTTP/1 client sent its FIN before the response was complete. It has left, or it has half-closed and still waits.
+    ClientClosed,
+    /// A default retry follows the failed attempt.
+    Resent,
     /// The route's retry policy discards the attempt's result.
     Retried(RetryCause),
     /// The application sent the head of its final response, with this status.
     Response(u16),
     /// The response has this gRPC status.
     GrpcStatus(u8),
+    /// The response is an error of the called sidecar, with this meaning.
+    SidecarError(Outcome),
+    /// The response is complete. An upgrade is complete with its head.
+    ResponseEnd,
     /// The proxy answered itself.
     LocalResponse {
         /// The HTTP status.
@@ -40,6 +51,7 @@ pub enum AttemptFailure<'a> {
     Refused(&'a ProxyError),
     /// The connection broke, or the response was invalid.
     Broken,
-    /// A pooled connection ended before any response byte. Idle timeouts cause that too, so the endpoint may be healthy.
+    /// A pooled connection ended or got GOAWAY before any response byte. Idle timeouts cause that too, so the endpoint may be
+    /// healthy.
     Stale,
 }

@@ -263,6 +263,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             let (pool, mut upstream, is_reused) = match checkout.await {
                 Ok(checked_out) => checked_out,
                 Err(AfterRequest::Reply(error)) if error.kind == ProxyErrorKind::Timeout => {
+                    report(dispatch, RequestEvent::Aborted(&error));
                     let action = decide_request_retry(AttemptOutcome::NoResponse, request.retry_state());
                     if steps::retries(dispatch, action) {
                         continue;
@@ -404,6 +405,8 @@ fn after_failure(
     };
     if let Some(failure) = failure {
         report(dispatch, RequestEvent::Failed(failure));
+    } else if let ExchangeError::Timeout(error) = &error {
+        report(dispatch, RequestEvent::Aborted(error));
     }
     if steps::retries(dispatch, action) {
         return Ok(action);
@@ -446,7 +449,12 @@ fn wait<D: Dispatch, T>(
     poll_fn(move |cx| match poll(dispatch, cx) {
         Poll::Ready(result) => Poll::Ready(result.map_err(AfterRequest::Reply)),
         Poll::Pending => {
-            request.poll_client_reset(client, cx).map(|()| Err(AfterRequest::End(ConnectionEnd::Reset)))
+            let was_closed = request.has_client_closed();
+            let reset = request.poll_client_reset(client, cx);
+            if !was_closed && request.has_client_closed() {
+                report(dispatch, RequestEvent::ClientClosed);
+            }
+            reset.map(|()| Err(AfterRequest::End(ConnectionEnd::Reset)))
         }
     })
 }
@@ -475,22 +483,29 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
     response: &mut ResponseForwarder,
     dispatch: &mut impl Dispatch,
 ) -> Result<(), ExchangeError> {
+    let mut was_complete = false;
     poll_fn(|cx| {
         // Poll the response first: an early response must be seen even if the application has stopped reading.
         let is_complete = response
             .poll(upstream, client, request, dispatch, cx)
             .map_err(ExchangeError::Response)?
             .is_ready();
+        if is_complete && !std::mem::replace(&mut was_complete, true) {
+            report(dispatch, RequestEvent::ResponseEnd);
+        }
         if is_complete && (request.is_sent() || response.is_upgrade() || response.declines_body()) {
             return Poll::Ready(Ok(()));
         }
-        let was_sent = request.is_sent();
+        let (was_sent, was_closed) = (request.is_sent(), request.has_client_closed());
         if response.needs_half_close() {
             request.half_close();
         }
         request.poll(client, upstream, cx).map_err(ExchangeError::Request)?;
         if !was_sent && request.is_sent() {
             report(dispatch, RequestEvent::Sent { round_trip: upstream.round_trip() });
+        }
+        if !was_closed && request.has_client_closed() && !is_complete {
+            report(dispatch, RequestEvent::ClientClosed);
         }
         // An application may answer early and still read the body. So the upload goes on until one side ends it.
         if is_complete && (request.is_over() || Pin::new(&mut *upstream).poll_fill_buf(cx).is_ready()) {

@@ -6,6 +6,7 @@
 //! Invariant: without a [`RequestPlan`], the proxy is invisible. Both ends see the messages that they would see without it,
 //! except for the headers `Connection` and `Keep-Alive`, and for ambiguous framing. There is no default timeout.
 
+mod attempt;
 mod budget;
 pub mod codec;
 mod dispatch;
@@ -21,6 +22,7 @@ mod mirror_task;
 pub mod observer;
 mod plan;
 mod pool;
+mod proxy_status;
 mod read;
 mod refuse;
 mod request_limiter;
@@ -31,6 +33,7 @@ mod steps;
 mod stream;
 mod write_batch;
 
+pub use attempt::{AttemptTracker, EndedAttempt};
 pub use dispatch::Dispatch;
 pub use error::{ProxyError, ProxyErrorKind};
 pub use event::{AttemptFailure, RequestEvent};

@@ -14,8 +14,10 @@ mod tests;
 use crate::budget::{Purpose, Reservation};
 use crate::codec::detect::{Detection, detect};
 use crate::limits::Limits;
+use crate::proxy_status::ProxyStatus;
 use http1::Http1Observer;
 use http2::Http2Observer;
+use sealane_balance::outcome::{AttemptEnd, AttemptRecord};
 use sealane_route::matches::RouteRequest;
 
 /// Gets the requests of one connection.
@@ -33,18 +35,25 @@ pub trait RequestRecorder {
 /// What was seen of a response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObservedResponse {
-    /// The status of the final response; 0 if there was none.
-    pub status: u16,
-    /// The gRPC status.
-    pub grpc_status: Option<u8>,
+    /// Its `end` is `None` if the connection ended first. The observer does not know which side closed it.
+    pub record: AttemptRecord,
     /// The details of a proxy's own error response.
     pub proxy_error: Option<String>,
 }
 
-/// The details in a `Proxy-Status` that a Sealane proxy wrote.
-fn proxy_error(value: &[u8]) -> Option<String> {
-    let details = value.trim_ascii().strip_prefix(b"sealane;")?.split(|byte| *byte == b'"').nth(1)?;
-    Some(String::from_utf8_lossy(details).into_owned())
+impl ObservedResponse {
+    fn new(status: u16, grpc_status: Option<u8>, error: Option<ProxyStatus<'_>>) -> Self {
+        let sidecar_error = error.and_then(|error| error.outcome(status, grpc_status));
+        ObservedResponse {
+            record: AttemptRecord { status, grpc_status, sidecar_error, end: None },
+            proxy_error: error.and_then(ProxyStatus::details),
+        }
+    }
+
+    fn with_end(mut self, end: AttemptEnd) -> Self {
+        self.record.end = Some(end);
+        self
+    }
 }
 
 /// The bytes of an incomplete head.

@@ -2,6 +2,7 @@
 
 use crate::error::ProxyError;
 use crate::event::RequestEvent;
+use crate::plan::HeaderEdit;
 use crate::pool::ConnectionPool;
 use crate::retry::RetryCause;
 use crate::stream::ConnectFuture;
@@ -40,6 +41,11 @@ pub trait EndpointSelector: Send {
     /// Whether an idempotent HTTP/2 request is repeated after its reused connection broke. Only one proxy on a path may do so.
     fn repeats_idempotent_http2(&self) -> bool {
         true
+    }
+
+    /// A change to the head of the current attempt's final response. It is applied after the edits of filters.
+    fn response_edit(&self) -> Option<HeaderEdit> {
+        None
     }
 
     /// Learns how the current attempt goes, for load balancing, outlier detection and the next pick.

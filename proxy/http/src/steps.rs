@@ -99,7 +99,10 @@ pub(crate) fn pick<D: Dispatch>(
 /// Whether another attempt follows. If so, the caller must rewind the request.
 pub(crate) fn retries(dispatch: &mut impl Dispatch, action: RetryAction) -> bool {
     match action {
-        RetryAction::Resend | RetryAction::Repeat => true,
+        RetryAction::Resend | RetryAction::Repeat => {
+            report(dispatch, RequestEvent::Resent);
+            true
+        }
         RetryAction::AskPolicy(cause) if dispatch.selector().try_retry(cause) => {
             report(dispatch, RequestEvent::Retried(cause));
             true

@@ -5,6 +5,7 @@
 mod filters;
 mod http1;
 mod http2;
+mod outcomes;
 
 use crate::{
     ConnectFuture, ConnectionPool, Dispatch, EndpointSelector, IdentityHeader, Limits, NoFilters, ProxyError,

@@ -5,6 +5,7 @@ use crate::telemetry::connections::ConnectionGuard;
 use crate::telemetry::metrics::ProxyMetrics;
 use crate::telemetry::requests::{EdgePosition, EdgeRef, RequestStatus, ServiceRequests};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
+use sealane_balance::outcome::{AttemptEnd, Outcome};
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::identity::SpiffeId;
 use sealane_core::name::ClusterName;
@@ -40,9 +41,11 @@ impl RequestRecorder for InboundRecorder {
         (Instant::now(), self.metrics.sinks.begin(ConnectionSide::Called, request))
     }
 
-    fn end(&mut self, (began, detail): Self::Request, response: ObservedResponse) {
-        let (status, duration) =
-            (RequestStatus { http: response.status, grpc: response.grpc_status }, began.elapsed());
+    fn end(&mut self, (began, detail): Self::Request, mut response: ObservedResponse) {
+        if self.closed_by == Some(ConnectionSide::Called) {
+            response.record.end.get_or_insert(AttemptEnd::Interrupted(Outcome::BrokenResponse));
+        }
+        let (status, duration) = (RequestStatus::of(&response.record), began.elapsed());
         let labels = || EdgeRef {
             peer_cluster: self.caller.as_ref().map(|(cluster, _)| cluster),
             peer_workload: self.caller.as_ref().and_then(|(_, id)| id.telemetry_name(self.is_foreign)),
@@ -51,11 +54,8 @@ impl RequestRecorder for InboundRecorder {
         };
         if self.metrics.sinks.counts_requests() {
             // A proxy's own error is not the pod's.
-            let is_dropped = status.http == 0 && self.closed_by == Some(ConnectionSide::Called);
-            let application = response
-                .proxy_error
-                .is_none()
-                .then(|| (self.application.ip(), status.is_failure() || is_dropped));
+            let application =
+                response.proxy_error.is_none().then(|| (self.application.ip(), status.is_pod_failure()));
             self.requests.record(&mut self.position, labels, (status, duration), application);
         }
         if let Some(mut detail) = detail {
@@ -99,7 +99,7 @@ impl<'a, S> ObservedStream<'a, S> {
     }
 }
 
-/// Records which end closed first. A request without a response is the pod's failure only if the application did.
+/// Records which end closed first. A request without a complete response is the pod's failure only if the application did.
 fn record_close(observer: &mut Option<Box<HttpObserver<InboundRecorder>>>, by: ConnectionSide) {
     if let Some(observer) = observer {
         observer.recorder_mut().closed_by.get_or_insert(by);
@@ -136,7 +136,8 @@ impl<S: PeerStream> AsyncRead for ObservedStream<'_, S> {
 
 impl<S: PeerStream> AsyncWrite for ObservedStream<'_, S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let length = ready!(Pin::new(&mut *self.stream).poll_write(cx, bytes))?;
+        let written = ready!(Pin::new(&mut *self.stream).poll_write(cx, bytes));
+        let length = written.inspect_err(|_| record_close(&mut self.observer, ConnectionSide::Calling))?;
         if let Some(observer) = &mut self.observer {
             observer.on_server_bytes(&bytes[..length]);
             self.observer.take_if(|observer| observer.is_done());
@@ -145,7 +146,8 @@ impl<S: PeerStream> AsyncWrite for ObservedStream<'_, S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.stream).poll_flush(cx)
+        let flushed = ready!(Pin::new(&mut *self.stream).poll_flush(cx));
+        Poll::Ready(flushed.inspect_err(|_| record_close(&mut self.observer, ConnectionSide::Calling)))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

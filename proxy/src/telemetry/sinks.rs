@@ -97,7 +97,7 @@ pub(crate) struct CompletedRequest {
 impl CompletedRequest {
     /// Whether the server failed, there was no response, or a proxy refused the request.
     fn is_failure(&self) -> bool {
-        self.status.outcome() != RequestOutcome::Success || !self.detail.reason.is_empty()
+        self.status.class() != RequestOutcome::Success || !self.detail.reason.is_empty()
     }
 
     fn peer_cluster(&self) -> &str {

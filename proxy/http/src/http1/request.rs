@@ -225,6 +225,10 @@ impl<'a> RequestForwarder<'a> {
         self.must_half_close = true;
     }
 
+    pub(super) fn has_client_closed(&self) -> bool {
+        self.has_client_closed
+    }
+
     /// Whether the whole request was written.
     pub(super) fn is_sent(&self) -> bool {
         self.body.is_done() && self.sent == self.scanned && self.write_state != WriteState::Unflushed

@@ -7,9 +7,12 @@ use crate::budget::{FREE_BYTES, Purpose, Reservation};
 use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, ResponseHead, parse_response};
 use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
+use crate::proxy_status::ProxyStatus;
 use crate::retry::{AttemptOutcome, RetryState, decide_request_retry};
+use crate::selector::EndpointSelector;
 use crate::steps::{self, report};
 use crate::stream::UpstreamStream;
+use std::borrow::Cow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
@@ -92,7 +95,7 @@ impl ResponseForwarder {
                 _ if bytes.is_empty() => return Poll::Ready(Err(ResponseError::Closed)),
                 Some((_, body)) => self.scanned = body.scan(bytes).map_err(ResponseError::Invalid)?,
                 None => {
-                    let copied = self.read_head(bytes, request).map_err(ResponseError::Invalid)?;
+                    let copied = self.read_head(bytes, request, dispatch).map_err(ResponseError::Invalid)?;
                     Pin::new(&mut *upstream).consume(copied);
                     if !self.reservation.try_cover(self.partial_head.len(), Purpose::Head) {
                         return Poll::Ready(Err(ResponseError::OverBudget));
@@ -130,7 +133,12 @@ impl ResponseForwarder {
     }
 
     /// Takes the next bytes of a head. Returns how many of them it copied, which the upstream must consume.
-    fn read_head(&mut self, bytes: &[u8], request: &RequestForwarder<'_>) -> Result<usize, ParseError> {
+    fn read_head(
+        &mut self,
+        bytes: &[u8],
+        request: &RequestForwarder<'_>,
+        dispatch: &mut impl Dispatch,
+    ) -> Result<usize, ParseError> {
         let mut partial = std::mem::take(&mut self.partial_head);
         let earlier = partial.len();
         if earlier > 0 {
@@ -166,7 +174,14 @@ impl ResponseForwarder {
             && !head.announces_close;
         let connection = self.decide_connection(&head, request);
         let mut body = BodyScanner::response(head.body, request.limits);
-        let edits = request.response_edits();
+        let proxy_status = ProxyStatus::of_http1(head.status, &received[..head.len]);
+        if let Some(outcome) = proxy_status.and_then(|error| error.outcome(head.status, None)) {
+            report(dispatch, RequestEvent::SidecarError(outcome));
+        }
+        let mut edits = Cow::Borrowed(request.response_edits());
+        if let Some(edit) = dispatch.selector().response_edit() {
+            edits.to_mut().push(edit);
+        }
         let is_rewritten = connection != ConnectionHeaders::Keep || head.is_ambiguous || !edits.is_empty();
         let mut body_start = &received[head.len..];
         if is_rewritten || earlier > 0 {
@@ -177,7 +192,7 @@ impl ResponseForwarder {
         let copied = if is_rewritten {
             head.rewrite(&received[..head.len], connection, &mut self.output);
             if !edits.is_empty() {
-                edit_response(&std::mem::take(&mut self.output), edits, &mut self.output);
+                edit_response(&std::mem::take(&mut self.output), &edits, &mut self.output);
             }
             self.output.extend_from_slice(&received[head.len..end]);
             end - earlier

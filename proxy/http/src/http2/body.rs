@@ -7,10 +7,12 @@ use super::replay::ReplayCopy;
 use crate::dispatch::Dispatch;
 use crate::limits::PeerBucket;
 use crate::mirror::MirrorSender;
+use crate::proxy_status::ProxyStatus;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use h2::{RecvStream, SendStream};
 use http::{HeaderMap, HeaderName, Request};
+use sealane_balance::outcome::Outcome;
 use std::task::{Context, Poll, ready};
 
 /// How much data is queued without waiting for send capacity. A new stream gets capacity only after its HEADERS frame is
@@ -25,6 +27,14 @@ static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 pub(super) fn grpc_status(headers: &HeaderMap) -> Option<u8> {
     headers.get(&GRPC_STATUS)?.to_str().ok()?.parse().ok()
+}
+
+/// The meaning of a response head, if it is an error of the called sidecar.
+pub(super) fn sidecar_error(headers: &HeaderMap, status: u16, grpc_status: Option<u8>) -> Option<Outcome> {
+    if status < 400 && matches!(grpc_status, None | Some(0)) {
+        return None;
+    }
+    ProxyStatus::parse(headers.get("proxy-status")?.as_bytes())?.outcome(status, grpc_status)
 }
 
 /// Why a body cannot be forwarded.

@@ -1,8 +1,9 @@
 //! Forwards one HTTP/2 request and its response. A reset is passed on with its error code.
 
-use super::body::{BodyError, BodyForwarder, grpc_status};
+use super::body::{BodyError, BodyForwarder, grpc_status, sidecar_error};
 use super::cancellations::CancellationScore;
 use super::edit::{RequestView, edit_request};
+use crate::attempt::is_cancellation;
 use crate::budget::{self, Purpose, Reservation};
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
@@ -149,6 +150,13 @@ fn reset_reason(error: &h2::Error) -> Option<Reason> {
     error.reason().filter(|_| error.is_reset() && error.is_remote())
 }
 
+/// Reports a failed upstream stream.
+pub(super) fn report_broken(dispatch: &mut impl Dispatch, error: &h2::Error) {
+    if !reset_reason(error).is_some_and(is_cancellation) {
+        report(dispatch, RequestEvent::Failed(AttemptFailure::Broken));
+    }
+}
+
 /// The proxy's error for an upstream stream that ended without a reset by the application.
 fn upstream_error(error: &h2::Error) -> ProxyError {
     let kind =
@@ -209,6 +217,8 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 // The connection has ended or got GOAWAY, and nothing was sent.
                 Err(error) if error.is_io() || error.is_go_away() => {
                     permit.retire_connection();
+                    report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Stale));
+                    report(&mut self.dispatch, RequestEvent::Resent);
                     continue;
                 }
                 Err(error) => {
@@ -223,11 +233,8 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             });
             let error = match head.await {
                 Ok(response) => {
-                    let (is_over, grpc_status) =
-                        (self.request_body.is_sent(), grpc_status(response.headers()));
-                    let outcome =
-                        AttemptOutcome::Response { status: response.status().as_u16(), grpc_status };
-                    if self.retry(outcome).is_none() {
+                    let is_over = self.request_body.is_sent();
+                    if !self.retries_response(&response) {
                         return Ok((upstream, response));
                     }
                     if is_over && response.body().is_end_stream() {
@@ -245,22 +252,35 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         }
     }
 
-    /// Returns the kind of retry that follows an attempt, if any, and rewinds the body for it.
-    fn retry(&mut self, outcome: AttemptOutcome) -> Option<RetryAction> {
+    fn decide_retry(&self, outcome: AttemptOutcome) -> RetryAction {
         let state = RetryState {
             is_replayable: self.request_body.is_replayable(),
             is_idempotent: self.head.method().is_idempotent(),
             is_repeated: self.is_repeated,
             ..RetryState::default()
         };
-        let action = decide_request_retry(outcome, state);
+        decide_request_retry(outcome, state)
+    }
+
+    /// Returns whether another attempt follows, and rewinds the body for it.
+    fn retries(&mut self, action: RetryAction) -> bool {
         self.is_repeated |= action == RetryAction::Repeat;
-        (steps::retries(&mut self.dispatch, action) && self.request_body.rewind()).then_some(action)
+        steps::retries(&mut self.dispatch, action) && self.request_body.rewind()
+    }
+
+    fn retries_response(&mut self, response: &Response<RecvStream>) -> bool {
+        let (status, headers) = (response.status().as_u16(), response.headers());
+        let grpc_status = if self.is_grpc { grpc_status(headers) } else { None };
+        if let Some(outcome) = sidecar_error(headers, status, grpc_status) {
+            report(&mut self.dispatch, RequestEvent::SidecarError(outcome));
+        }
+        self.retries(self.decide_retry(AttemptOutcome::Response { status, grpc_status }))
     }
 
     fn retries_timeout(&mut self, error: &ExchangeError) -> bool {
-        matches!(error, ExchangeError::Reply(error) if error.kind == ProxyErrorKind::Timeout)
-            && self.retry(AttemptOutcome::NoResponse).is_some()
+        let ExchangeError::Reply(error) = error else { return false };
+        report(&mut self.dispatch, RequestEvent::Aborted(error));
+        error.kind == ProxyErrorKind::Timeout && self.retries(self.decide_retry(AttemptOutcome::NoResponse))
     }
 
     /// Ends an attempt whose stream failed before the response. Returns whether another follows.
@@ -270,21 +290,24 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             permit.retire_connection();
         }
         let is_refused = reset_reason(error) == Some(Reason::REFUSED_STREAM);
-        let outcome = if is_refused || error.is_go_away() && error.is_remote() {
+        let is_go_away = error.is_go_away() && error.is_remote();
+        let outcome = if is_refused || is_go_away {
             AttemptOutcome::Unprocessed
         } else if error.is_io() && permit.is_reused && self.dispatch.selector().repeats_idempotent_http2() {
             AttemptOutcome::ReusedConnectionLost
         } else {
             AttemptOutcome::NoResponse
         };
-        let Some(action) = self.retry(outcome) else { return false };
+        let action = self.decide_retry(outcome);
         if is_refused {
             let refusal = ProxyError::new(ProxyErrorKind::Unavailable, "the application refused the stream");
             report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Refused(&refusal)));
-        } else if action == RetryAction::Repeat {
+        } else if is_go_away || action == RetryAction::Repeat {
             report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Stale));
+        } else {
+            report_broken(&mut self.dispatch, error);
         }
-        true
+        self.retries(action)
     }
 
     /// While a step waits: queues the request's body, and fails if the client cancels the request.
@@ -327,7 +350,8 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             Ok(permit) => return Ok(Some(permit)),
             Err(CheckoutError::Final(error)) => return Err(ExchangeError::Reply(error)),
             Err(CheckoutError::Refused(error)) => {
-                report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Refused(&error)))
+                report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Refused(&error)));
+                report(&mut self.dispatch, RequestEvent::Resent);
             }
         }
         Ok(None)
@@ -400,6 +424,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         if let Some(plan) = self.plan.0.take() {
             edit_header_map(&mut head.headers, &plan.response_edits);
         }
+        edit_header_map(&mut head.headers, self.dispatch.selector().response_edit().as_slice());
         report(&mut self.dispatch, RequestEvent::Response(head.status.as_u16()));
         self.record_grpc_status(grpc_status(&head.headers));
         let body = BodyForwarder::response(body);
@@ -433,6 +458,9 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     fn end_response(&mut self, response: &mut OpenResponse, forwarded: Result<(), ExchangeError>) {
         let OpenResponse { body, send, upstream } = response;
         self.record_grpc_status(body.grpc_status());
+        if body.is_sent() {
+            report(&mut self.dispatch, RequestEvent::ResponseEnd);
+        }
         match forwarded.map_err(|error| self.cancel(upstream, error)) {
             Ok(()) => {
                 upstream.permit.record_end();
@@ -441,10 +469,13 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             Err(ExchangeError::Cancelled(_)) => {}
             Err(ExchangeError::Reply(error)) => self.abort_response(send, &error, Reason::CANCEL),
             Err(ExchangeError::Revoked) => send.send_reset(Reason::CANCEL),
-            Err(ExchangeError::OverBudget) => send.send_reset(Reason::ENHANCE_YOUR_CALM),
+            Err(ExchangeError::OverBudget) => {
+                report(&mut self.dispatch, RequestEvent::Aborted(&budget::exhausted()));
+                send.send_reset(Reason::ENHANCE_YOUR_CALM);
+            }
             Err(ExchangeError::Upstream(error)) => {
                 upstream.permit.record_end();
-                self.record_broken(&error);
+                report_broken(&mut self.dispatch, &error);
                 match reset_reason(&error) {
                     Some(reason) => send.send_reset(reason),
                     None => self.abort_response(send, &upstream_error(&error), Reason::INTERNAL_ERROR),
@@ -456,6 +487,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     /// Ends a response that has begun: a gRPC call with the error's status, and any other with a reset.
     fn abort_response(&mut self, send: &mut SendStream<Bytes>, error: &ProxyError, reason: Reason) {
         if !self.is_grpc {
+            report(&mut self.dispatch, RequestEvent::Aborted(error));
             return send.send_reset(reason);
         }
         report(
@@ -470,13 +502,6 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         let _ = send.send_trailers(error.to_grpc_trailers());
     }
 
-    /// A server cancels a stream when the caller's deadline expires. That is no failure of the server.
-    fn record_broken(&mut self, error: &h2::Error) {
-        if !matches!(reset_reason(error), Some(Reason::CANCEL | Reason::NO_ERROR)) {
-            report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Broken));
-        }
-    }
-
     fn record_grpc_status(&mut self, status: Option<u8>) {
         if let Some(status) = status.filter(|_| self.is_grpc) {
             report(&mut self.dispatch, RequestEvent::GrpcStatus(status));
@@ -488,7 +513,10 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         let error = match error {
             ExchangeError::Cancelled(_) => return,
             ExchangeError::Revoked => return self.respond.send_reset(Reason::CANCEL),
-            ExchangeError::OverBudget => return self.respond.send_reset(Reason::ENHANCE_YOUR_CALM),
+            ExchangeError::OverBudget => {
+                report(&mut self.dispatch, RequestEvent::Aborted(&budget::exhausted()));
+                return self.respond.send_reset(Reason::ENHANCE_YOUR_CALM);
+            }
             ExchangeError::Reply(error) if error.kind == ProxyErrorKind::ConnectionRefused => {
                 return self.respond.send_reset(Reason::REFUSED_STREAM);
             }
@@ -497,13 +525,10 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             ExchangeError::Upstream(error) if error.is_go_away() && error.is_remote() => {
                 return self.respond.send_reset(Reason::REFUSED_STREAM);
             }
-            ExchangeError::Upstream(error) => {
-                self.record_broken(&error);
-                match reset_reason(&error) {
-                    Some(reason) => return self.respond.send_reset(reason),
-                    None => upstream_error(&error),
-                }
-            }
+            ExchangeError::Upstream(error) => match reset_reason(&error) {
+                Some(reason) => return self.respond.send_reset(reason),
+                None => upstream_error(&error),
+            },
         };
         self.send_local_response(&LocalResponse::Error(error), &[]);
     }

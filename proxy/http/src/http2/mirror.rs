@@ -1,10 +1,12 @@
 //! Sends the copy of an HTTP/2 request to a mirror, in one attempt, and discards the response.
 
-use super::body::grpc_status;
+use super::body::{grpc_status, sidecar_error};
+use super::exchange::report_broken;
 use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
+use crate::pool::CheckoutError;
 use crate::pool::http2::ConnectionOwner;
 use crate::selector::EndpointSelector;
 use crate::steps::{self, report};
@@ -32,7 +34,13 @@ pub(crate) async fn forward_mirror(
             pool.poll_checkout_http2(&mut opening, ConnectionOwner::SHARED, limits, connect, cx)
         })
     };
-    let mut permit = checkout.await.ok()?;
+    let mut permit = match checkout.await {
+        Ok(permit) => permit,
+        Err(CheckoutError::Final(error) | CheckoutError::Refused(error)) => {
+            report(&mut dispatch, RequestEvent::Aborted(&error));
+            return None;
+        }
+    };
     let is_empty = copy.is_end_of_stream();
     let (response, mut send) = permit.send(head, is_empty).ok()?;
     let sending = async {
@@ -42,10 +50,11 @@ pub(crate) async fn forward_mirror(
         }
         pending().await
     };
-    tokio::select! {
-        received = discard_response(response, &mut dispatch) => received?,
-        () = sending => {}
-    }
+    let received = tokio::select! {
+        received = discard_response(response, &mut dispatch) => received,
+        () = sending => return None,
+    };
+    received.inspect_err(|error| report_broken(&mut dispatch, error)).ok()?;
     permit.record_end();
     Some(())
 }
@@ -66,14 +75,18 @@ async fn send_body(copy: &MirrorReceiver, send: &mut SendStream<Bytes>) -> Optio
     }
 }
 
-async fn discard_response(response: ResponseFuture, dispatch: &mut impl Dispatch) -> Option<()> {
-    let (head, mut body) = response.await.ok()?.into_parts();
+async fn discard_response(response: ResponseFuture, dispatch: &mut impl Dispatch) -> Result<(), h2::Error> {
+    let (head, mut body) = response.await?.into_parts();
+    if let Some(outcome) = sidecar_error(&head.headers, head.status.as_u16(), grpc_status(&head.headers)) {
+        report(dispatch, RequestEvent::SidecarError(outcome));
+    }
     report(dispatch, RequestEvent::Response(head.status.as_u16()));
     while let Some(data) = body.data().await {
-        body.flow_control().release_capacity(data.ok()?.len()).ok()?;
+        body.flow_control().release_capacity(data?.len())?;
     }
-    if let Some(status) = grpc_status(&body.trailers().await.ok()?.unwrap_or(head.headers)) {
+    if let Some(status) = grpc_status(&body.trailers().await?.unwrap_or(head.headers)) {
         report(dispatch, RequestEvent::GrpcStatus(status));
     }
-    Some(())
+    report(dispatch, RequestEvent::ResponseEnd);
+    Ok(())
 }

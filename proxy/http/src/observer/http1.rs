@@ -1,10 +1,12 @@
 //! Follows the messages of an HTTP/1 connection.
 
 use super::outline::{HeadOutline, RequestMethod};
-use super::{HeadBuffer, ObservedResponse, RequestRecorder, proxy_error};
-use crate::codec::{BodyScanner, ParseError, head};
+use super::{HeadBuffer, ObservedResponse, RequestRecorder};
+use crate::codec::{BodyFraming, BodyScanner, ParseError};
 use crate::http1::{RequestView, may_end_head};
 use crate::limits::Limits;
+use crate::proxy_status::ProxyStatus;
+use sealane_balance::outcome::AttemptEnd;
 use std::collections::VecDeque;
 
 /// The most requests that may wait for their responses.
@@ -118,8 +120,8 @@ impl<T> Http1Observer<T> {
             }
             if let Some((response, _)) = self.response.take_if(|(_, body)| body.is_done()) {
                 let (method, request) = self.waiting.pop_front()?;
-                let is_tunnel = method.opens_tunnel(response.status);
-                recorder.end(request, response);
+                let is_tunnel = method.opens_tunnel(response.record.status);
+                recorder.end(request, response.with_end(AttemptEnd::Complete));
                 if is_tunnel {
                     return None;
                 }
@@ -132,18 +134,13 @@ impl<T> Http1Observer<T> {
         let (method, _) = self.waiting.front()?;
         let read = |outline: &HeadOutline<'_>, bytes: &[u8]| {
             let (status, framing) = outline.response(*method)?;
-            let find_error = || {
-                let mut headers = head::lines(bytes).filter_map(head::split_header);
-                proxy_error(headers.find(|(name, _)| name.eq_ignore_ascii_case(b"proxy-status"))?.1)
-            };
-            let proxy_error = if status >= 400 { find_error() } else { None };
-            Ok((
-                ObservedResponse { status, grpc_status: None, proxy_error },
-                BodyScanner::response(framing, limits),
-            ))
+            let mut response = ObservedResponse::new(status, None, ProxyStatus::of_http1(status, bytes));
+            response.record.end = (framing == BodyFraming::UntilClose).then_some(AttemptEnd::Complete);
+            Ok((response, BodyScanner::response(framing, limits)))
         };
         let response = self.response_head.take_head(bytes, limits, read)?;
-        self.response = response.filter(|(response, _)| response.status >= 200 || response.status == 101);
+        self.response =
+            response.filter(|(response, _)| response.record.status >= 200 || response.record.status == 101);
         Some(())
     }
 

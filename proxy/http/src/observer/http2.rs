@@ -1,9 +1,13 @@
 //! Follows the frames of an HTTP/2 connection. Only header blocks are copied.
 
 use super::hpack::{HeaderFields, HpackDecoder};
-use super::{HeadBuffer, ObservedResponse, RequestRecorder, proxy_error};
+use super::{HeadBuffer, ObservedResponse, RequestRecorder};
+use crate::attempt::is_cancellation;
 use crate::codec::detect::HTTP2_PREFACE;
 use crate::limits::Limits;
+use crate::proxy_status::ProxyStatus;
+use h2::Reason;
+use sealane_balance::outcome::{AttemptEnd, Outcome};
 use std::collections::BTreeMap;
 
 /// Further concurrent streams of a connection are not observed.
@@ -25,7 +29,7 @@ const PRIORITY: u8 = 0x20;
 enum StreamEvent<'a> {
     Headers { fields: &'a HeaderFields, ends_stream: bool },
     End,
-    Reset,
+    Reset(Reason),
 }
 
 /// Reads the frames of one direction.
@@ -41,6 +45,8 @@ struct FrameReader {
     /// The type and the flags of the frame that began the block.
     block_frame: (u8, u8),
     hpack: HpackDecoder,
+    /// The error code of the current RST_STREAM frame.
+    reset_code: u32,
 }
 
 impl FrameReader {
@@ -66,6 +72,9 @@ impl FrameReader {
             self.remaining -= payload.len();
             if matches!(self.header[3], HEADERS | PUSH_PROMISE | CONTINUATION) {
                 self.block.push(payload, limits)?;
+            } else if self.header[3] == RST_STREAM {
+                self.reset_code =
+                    payload.iter().fold(self.reset_code, |code, byte| code << 8 | u32::from(*byte));
             }
             if self.remaining == 0 {
                 self.header_length = 0;
@@ -80,7 +89,7 @@ impl FrameReader {
         let stream = u32::from_be_bytes(stream) & (u32::MAX >> 1);
         match kind {
             DATA if flags & END_STREAM != 0 => on_event(stream, StreamEvent::End),
-            RST_STREAM => on_event(stream, StreamEvent::Reset),
+            RST_STREAM => on_event(stream, StreamEvent::Reset(self.reset_code.into())),
             HEADERS | PUSH_PROMISE => {
                 self.block_frame = (kind, flags);
                 self.strip_framing(kind, flags)?;
@@ -155,11 +164,10 @@ impl<T> Http2Observer<T> {
                     self.streams.insert(stream, (recorder.begin(fields), ObservedResponse::default()));
                 }
             }
-            StreamEvent::Reset => {
-                self.streams
-                    .remove(&stream)
-                    .into_iter()
-                    .for_each(|(request, seen)| recorder.end(request, seen));
+            StreamEvent::Reset(_) => {
+                if let Some((request, seen)) = self.streams.remove(&stream) {
+                    recorder.end(request, seen.with_end(AttemptEnd::Interrupted(Outcome::Cancelled)));
+                }
             }
             StreamEvent::Headers { .. } | StreamEvent::End => {}
         })
@@ -174,16 +182,29 @@ impl<T> Http2Observer<T> {
         self.server.read(bytes, limits, |stream, event| {
             if let StreamEvent::Headers { fields, ends_stream } = event {
                 let Some((_, seen)) = self.streams.get_mut(&stream) else { return };
-                seen.status = number(&fields.status)
+                let status = number(&fields.status)
                     .filter(|status| (200..1000).contains(status))
-                    .unwrap_or(seen.status);
-                seen.grpc_status = number(&fields.grpc_status);
-                seen.proxy_error = proxy_error(&fields.proxy_status);
+                    .unwrap_or(seen.record.status);
+                *seen = ObservedResponse::new(
+                    status,
+                    number(&fields.grpc_status),
+                    ProxyStatus::parse(&fields.proxy_status),
+                );
                 if !ends_stream {
                     return;
                 }
             }
-            self.streams.remove(&stream).into_iter().for_each(|(request, seen)| recorder.end(request, seen));
+            let end = match event {
+                StreamEvent::Headers { .. } | StreamEvent::End => AttemptEnd::Complete,
+                StreamEvent::Reset(reason) => AttemptEnd::Interrupted(match reason {
+                    Reason::REFUSED_STREAM => Outcome::NotDelivered,
+                    _ if is_cancellation(reason) => Outcome::Cancelled,
+                    _ => Outcome::BrokenResponse,
+                }),
+            };
+            if let Some((request, seen)) = self.streams.remove(&stream) {
+                recorder.end(request, seen.with_end(end));
+            }
         })
     }
 

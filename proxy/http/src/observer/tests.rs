@@ -15,12 +15,11 @@ impl RequestRecorder for Lines<'_> {
         String::from_utf8_lossy(&[request.method(), request.path(), &trace].join(&b' ')).trim_end().to_owned()
     }
 
-    fn end(
-        &mut self,
-        request: String,
-        ObservedResponse { status, grpc_status, proxy_error }: ObservedResponse,
-    ) {
+    fn end(&mut self, request: String, ObservedResponse { record, proxy_error }: ObservedResponse) {
+        let AttemptRecord { status, grpc_status, .. } = record;
         let more = grpc_status.map(|code| code.to_string()).into_iter().chain(proxy_error);
+        let more =
+            more.chain((record.end != Some(AttemptEnd::Complete)).then(|| format!("{:?}", record.outcome())));
         self.0
             .borrow_mut()
             .push(more.fold(format!("{request}: {status}"), |line, more| format!("{line} {more}")));
@@ -63,7 +62,10 @@ fn http1_requests_are_paired_with_their_responses() {
         ),
         (false, "HTTP/1.0 201 Created\r\n\r\nuntil the close"),
     ]);
-    assert_eq!(seen, ["POST /a t: 500", "HEAD /b: 200", "GET /c: 403 denied", "GET /d: 201", "GET /e: 0"]);
+    assert_eq!(
+        seen,
+        ["POST /a t: 500", "HEAD /b: 200", "GET /c: 403 denied", "GET /d: 201", "GET /e: 0 Cancelled"]
+    );
 }
 
 #[test]
@@ -134,7 +136,8 @@ async fn http2_transcript(requests: Vec<http::Request<()>>) -> Vec<(bool, Vec<u8
 async fn http2_streams_are_followed_through_a_changing_header_table() {
     let (mut requests, mut expected) = (Vec::new(), Vec::new());
     for at in 0..120 {
-        let (path, result) = [("/grpc", "200 14"), ("/reset", "0"), ("/~other_path", "503")][at % 3];
+        let (path, result) =
+            [("/grpc", "200 14"), ("/reset", "0 BrokenResponse"), ("/~other_path", "503")][at % 3];
         // The cookies evict table entries, and the largest needs CONTINUATION frames.
         let cookie: Vec<u8> = (b' '..=u8::MAX)
             .filter(|b| *b != 0x7f)

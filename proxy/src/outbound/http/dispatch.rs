@@ -6,7 +6,7 @@ use super::selector::ServiceSelector;
 use crate::config::snapshot::ConfigSnapshot;
 use crate::outbound::inspection::Inspection;
 use futures::future::BoxFuture;
-use sealane_http::{Dispatch, RequestEvent};
+use sealane_http::{AttemptTracker, Dispatch, EndedAttempt, RequestEvent};
 use std::sync::Arc;
 
 /// The state of one request.
@@ -16,6 +16,7 @@ pub(super) struct OutboundDispatch<'a> {
     pub(super) snapshot: Option<Arc<ConfigSnapshot>>,
     pub(super) selector: ServiceSelector<'a>,
     pub(super) recorder: OutboundRecorder,
+    attempts: AttemptTracker,
     is_http: bool,
 }
 
@@ -32,7 +33,15 @@ impl<'a> OutboundDispatch<'a> {
             // The last request of a connection to a port that is no longer HTTP passes as it is.
             snapshot: is_http.then_some(snapshot),
             recorder: OutboundRecorder::begin(),
+            attempts: AttemptTracker::default(),
             is_http,
+        }
+    }
+
+    /// Gives the selector the outcome of an attempt. It gets exactly one for each pick, before the next pick.
+    fn end_attempt(&mut self, attempt: &EndedAttempt) {
+        if attempt.is_picked {
+            self.selector.end_attempt(attempt.record.outcome());
         }
     }
 }
@@ -46,6 +55,10 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
 
     #[inline]
     fn record(&mut self, event: RequestEvent<'_>) {
+        if let Some(attempt) = self.attempts.observe(event) {
+            self.end_attempt(&attempt);
+            self.recorder.end_attempt(&attempt.record);
+        }
         self.recorder.record(self.client, &self.selector, event);
     }
 
@@ -65,7 +78,8 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
 
 impl Drop for OutboundDispatch<'_> {
     fn drop(&mut self) {
-        self.selector.end_attempt();
-        self.recorder.end(self.client, &self.selector);
+        let last = self.attempts.end();
+        self.end_attempt(&last);
+        self.recorder.end(self.client, &self.selector, &last.record);
     }
 }

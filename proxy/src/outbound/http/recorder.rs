@@ -8,8 +8,8 @@ use crate::telemetry::connection_stats::StatsKey;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::{EdgeRef, RequestStatus};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
-use sealane_core::diagnostics::requests::RequestOutcome;
-use sealane_http::{AttemptFailure, ProxyError, RequestEvent, RetryCause};
+use sealane_balance::outcome::{AttemptRecord, Outcome};
+use sealane_http::{ProxyError, ProxyErrorKind, RequestEvent};
 use sealane_route::matcher::RouteMatcher;
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,7 +20,10 @@ pub(super) struct OutboundRecorder {
     pub(super) rule: Option<(Arc<RouteMatcher>, usize)>,
     /// The target of the last attempt, in the port's balancer.
     target: Option<usize>,
-    status: RequestStatus,
+    /// The status of the last attempt, from its end until it is known that another follows.
+    ended: Option<RequestStatus>,
+    /// Whether the client has got the head of an application's response.
+    has_response: bool,
     /// Whether the proxy answered, and not an application.
     is_local: bool,
     pub(super) detail: Option<Box<RequestDetail>>,
@@ -39,7 +42,8 @@ impl OutboundRecorder {
             began: Instant::now(),
             rule: None,
             target: None,
-            status: RequestStatus::default(),
+            ended: None,
+            has_response: false,
             is_local: false,
             detail: None,
         }
@@ -54,57 +58,41 @@ impl OutboundRecorder {
     ) {
         match event {
             RequestEvent::Picked => {
-                if self.target.is_some() {
-                    self.on_retry(RequestStatus::default(), selector);
-                }
+                self.on_retry(selector);
                 self.target = selector.target();
             }
-            RequestEvent::Retried(RetryCause::Response(http, grpc)) => {
-                self.on_retry(RequestStatus { http, grpc }, selector)
+            RequestEvent::Retried(_) => self.on_retry(selector),
+            RequestEvent::Response(_) => self.has_response = true,
+            // No response of the proxy follows, because the application's has begun.
+            RequestEvent::Aborted(error) if self.has_response && error.kind() == ProxyErrorKind::Timeout => {
+                self.on_error(client, error, selector.choice_of(self.target));
             }
-            RequestEvent::Retried(RetryCause::NoResponse) => {
-                self.on_retry(RequestStatus::default(), selector)
+            RequestEvent::LocalResponse { error, .. } => {
+                self.is_local = true;
+                if let Some(error) = error {
+                    self.on_error(client, error, selector.choice_of(self.target));
+                }
             }
-            RequestEvent::Failed(AttemptFailure::Broken) => self.on_broken(),
-            RequestEvent::Sent { .. } | RequestEvent::Failed(_) => {}
-            RequestEvent::Response(status) => self.status.http = status,
-            RequestEvent::GrpcStatus(status) => self.status.grpc = Some(status),
-            RequestEvent::LocalResponse { status, grpc_status, error } => {
-                let status = RequestStatus { http: status, grpc: grpc_status };
-                self.on_local_response(client, status, error, selector.choice_of(self.target));
-            }
+            _ => {}
         }
     }
 
-    /// Records that the last attempt is followed by another.
-    fn on_retry(&mut self, status: RequestStatus, selector: &ServiceSelector<'_>) {
+    /// Records an attempt that is to be retried.
+    pub(super) fn end_attempt(&mut self, attempt: &AttemptRecord) {
+        self.ended = Some(RequestStatus::of(attempt));
+    }
+
+    /// Records that the attempt that has ended, if any, is followed by another.
+    fn on_retry(&mut self, selector: &ServiceSelector<'_>) {
+        let Some(status) = self.ended.take() else { return };
         let choice = selector.choice_of(self.target.take());
         if let Some(detail) = &mut self.detail {
             detail.record_retry(status, address(choice));
         }
     }
 
-    /// Records that the upstream broke. A response that had begun as a success counts as 502.
-    fn on_broken(&mut self) {
-        if self.status.outcome() != RequestOutcome::Success {
-            return;
-        }
-        if let Some(detail) = &mut self.detail {
-            detail.reason = format!("the response broke after its status {}", self.status.http);
-        }
-        self.status = RequestStatus { http: 502, grpc: None };
-    }
-
-    /// Records a response of the proxy.
-    fn on_local_response(
-        &mut self,
-        client: &HttpClient<'_>,
-        status: RequestStatus,
-        error: Option<&ProxyError>,
-        choice: Option<&UpstreamChoice>,
-    ) {
-        (self.status, self.is_local) = (status, true);
-        let Some(error) = error else { return };
+    /// Records the error with which the proxy ends the request.
+    fn on_error(&mut self, client: &HttpClient<'_>, error: &ProxyError, choice: Option<&UpstreamChoice>) {
         let (direction, cluster) = (TrafficDirection::Outbound, choice.map(|choice| &choice.cluster));
         client
             .context
@@ -115,12 +103,18 @@ impl OutboundRecorder {
         }
     }
 
-    /// Counts the request.
-    pub(super) fn end(&mut self, client: &HttpClient<'_>, selector: &ServiceSelector<'_>) {
+    /// Counts the request with the outcome of its last attempt.
+    pub(super) fn end(
+        &mut self,
+        client: &HttpClient<'_>,
+        selector: &ServiceSelector<'_>,
+        last: &AttemptRecord,
+    ) {
         let sinks = &client.context.metrics.sinks;
         if !sinks.counts_requests() && self.detail.is_none() {
             return;
         }
+        let status = RequestStatus::of(last);
         let (backend, choice) = (selector.backend.as_ref(), selector.choice_of(self.target));
         let (dial, duration) = (choice.and_then(|choice| choice.dial.as_ref().ok()), self.began.elapsed());
         let mtls = dial.and_then(|dial| dial.mtls.as_ref());
@@ -141,15 +135,18 @@ impl OutboundRecorder {
             let application =
                 dial.filter(|_| mtls.is_none() && !self.is_local).and_then(|dial| match dial.address.host {
                     sealane_core::model::endpoint::GatewayHost::Ip(address) => {
-                        Some((address, self.status.is_failure()))
+                        Some((address, status.is_pod_failure()))
                     }
                     sealane_core::model::endpoint::GatewayHost::Dns(_) => None,
                 });
-            client.metrics.record(&mut None, || labels, (self.status, duration), application);
+            client.metrics.record(&mut None, || labels, (status, duration), application);
         }
-        if let Some(detail) = self.detail.take() {
+        if let Some(mut detail) = self.detail.take() {
+            if status.outcome == Outcome::BrokenResponse && status.http != last.status {
+                detail.reason = format!("the response broke after its status {}", last.status);
+            }
             let (edge, address) = (client.metrics.edge(labels), address(choice));
-            sinks.end(CompletedRequest { detail: *detail, edge, address, status: self.status, duration });
+            sinks.end(CompletedRequest { detail: *detail, edge, address, status, duration });
         }
     }
 }

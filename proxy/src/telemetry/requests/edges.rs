@@ -55,6 +55,13 @@ impl<'a> EdgeRef<'a> {
     }
 }
 
+/// The labels `status` and `grpc_status`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct StatusLabels {
+    pub(super) http: u16,
+    pub(super) grpc: Option<u8>,
+}
+
 /// The counts of one edge since it was created.
 #[derive(Debug, Clone)]
 pub(super) struct EdgeSeries {
@@ -62,20 +69,21 @@ pub(super) struct EdgeSeries {
     has_backend: bool,
     pub(super) counts: RequestCounts,
     pub(super) duration_sum: Duration,
-    pub(super) statuses: Vec<(RequestStatus, u64)>,
+    pub(super) statuses: Vec<(StatusLabels, u64)>,
     reported: RequestCounts,
     idle_reports: u32,
 }
 
 impl EdgeSeries {
-    fn record(&mut self, mut status: RequestStatus, duration: Duration) {
-        status.grpc = status.grpc.map(|code| if code > MAX_GRPC_STATUS { GRPC_UNKNOWN } else { code });
-        self.counts.record(status.outcome(), u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
+    fn record(&mut self, status: RequestStatus, duration: Duration) {
+        let grpc = status.grpc.map(|code| if code > MAX_GRPC_STATUS { GRPC_UNKNOWN } else { code });
+        self.counts.record(status.class(), u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
         self.duration_sum += duration;
+        let mut status = StatusLabels { http: status.http, grpc };
         if self.statuses.len() >= MAX_STATUSES && self.statuses.iter().all(|(other, _)| *other != status) {
             status = match status.grpc {
                 Some(_) if status.http == 200 => status,
-                _ => RequestStatus { http: status.http / 100 * 100, grpc: None },
+                _ => StatusLabels { http: status.http / 100 * 100, grpc: None },
             };
         }
         match self.statuses.iter_mut().find(|(other, _)| *other == status) {
@@ -249,13 +257,14 @@ impl EdgeTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sealane_balance::outcome::Outcome;
 
     fn record(table: &EdgeTable, route: &str, http: u16) {
         let cart = table.service(ConnectionSide::Calling, &"shop/cart".parse().unwrap());
         cart.record(
             &mut None,
             || EdgeRef { route, ..EdgeRef::default() },
-            (RequestStatus { http, grpc: None }, Duration::ZERO),
+            (RequestStatus { http, grpc: None, outcome: Outcome::of_response(http, None) }, Duration::ZERO),
             None,
         );
     }

@@ -97,11 +97,11 @@ fn write_span(
     resends: Option<u64>,
     out: &mut Vec<u8>,
 ) -> serde_json::Result<()> {
-    let (CompletedRequest { detail, edge, .. }, RequestStatus { http, grpc }) = (request, end.status);
+    let (CompletedRequest { detail, edge, .. }, RequestStatus { http, grpc, .. }) = (request, end.status);
     let is_client = edge.side == ConnectionSide::Calling;
     let method = KNOWN_METHODS.into_iter().find(|known| *known == detail.method);
     // OpenTelemetry counts 4xx as an error of a client's span only.
-    let is_error = end.status.outcome() != RequestOutcome::Success || is_client && http >= 400;
+    let is_error = end.status.class() != RequestOutcome::Success || is_client && http >= 400;
     let error_type = match (http, grpc) {
         _ if !is_error => String::new(),
         (0, _) => "no_response".to_owned(),

@@ -91,6 +91,8 @@ async fn timeouts_end_an_attempt_and_the_request() {
     let mut client = mesh.connect().await;
     let _stalled = app.exchange(&mut client, POST, "HTTP/1.1 200 OK|Content-Length: 9||part").await;
     client.expect_reset().await;
+    mesh.expect_requests(504, "", 2).await;
+    mesh.expect_metric("service=\"shop/cart\",error=\"timeout\"} 2\n").await;
 }
 
 #[tokio::test]
@@ -102,6 +104,9 @@ async fn grpc_call_times_out_before_and_after_its_head() {
     assert_eq!(response_head(response).await.headers()["grpc-status"], "4");
     let (mut client_end, _app_end) = app.open_stream(&client).await;
     assert_eq!(read_body(&mut client_end.recv).await.unwrap().1.unwrap()["grpc-status"], "4");
+    mesh.expect_requests(504, "4", 2).await;
+    let report = mesh.chain.client.context.metrics.requests.edges.take_report();
+    assert_eq!(report.edges.iter().map(|(_, counts)| counts.errors).sum::<u64>(), 2);
 }
 
 /// Case 39.

@@ -1,0 +1,44 @@
+//! Reads the `Proxy-Status` header of an error response that a Sealane proxy wrote.
+
+use crate::codec::head;
+use sealane_balance::outcome::Outcome;
+
+/// The header's parameters.
+#[derive(Clone, Copy)]
+pub(crate) struct ProxyStatus<'a>(&'a [u8]);
+
+impl<'a> ProxyStatus<'a> {
+    /// `None` if another kind of proxy wrote the value.
+    pub(crate) fn parse(value: &'a [u8]) -> Option<Self> {
+        value.trim_ascii().strip_prefix(b"sealane;").map(ProxyStatus)
+    }
+
+    /// Finds the header in the head of an HTTP/1 error response.
+    pub(crate) fn of_http1(status: u16, bytes: &'a [u8]) -> Option<Self> {
+        if status < 400 {
+            return None;
+        }
+        let mut headers = head::lines(bytes).filter_map(head::split_header);
+        Self::parse(headers.find(|(name, _)| name.eq_ignore_ascii_case(b"proxy-status"))?.1)
+    }
+
+    pub(crate) fn details(self) -> Option<String> {
+        Some(String::from_utf8_lossy(self.0.split(|byte| *byte == b'"').nth(1)?).into_owned())
+    }
+
+    /// The meaning of a called sidecar's error. `None` for an error that only calling proxies write: the application has
+    /// passed it on from a call of its own.
+    pub(crate) fn outcome(self, status: u16, grpc_status: Option<u8>) -> Option<Outcome> {
+        let is_rate_limit = Outcome::of_response(status, grpc_status) == Outcome::Overload;
+        match self.0.split(|byte| *byte == b';').next()?.trim_ascii().strip_prefix(b"error=")? {
+            b"http_request_denied" if is_rate_limit => Some(Outcome::Overload),
+            b"http_request_denied"
+            | b"http_request_error"
+            | b"connection_limit_reached"
+            | b"proxy_internal_response" => Some(Outcome::RefusedByMesh),
+            b"connection_refused" | b"destination_unavailable" => Some(Outcome::NotDelivered),
+            b"http_protocol_error" | b"connection_terminated" => Some(Outcome::BrokenResponse),
+            _ => None,
+        }
+    }
+}
