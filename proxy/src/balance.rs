@@ -7,7 +7,6 @@ pub(crate) mod picker;
 mod preauth_limit;
 pub(crate) mod reprobe;
 pub(crate) mod retry;
-pub(crate) mod retry_budget;
 
 pub(crate) use outlier::{EjectionState, EndpointHealth};
 pub(crate) use preauth_limit::{CallerAuth, PreauthLimiter, PreauthPermit};

@@ -20,3 +20,4 @@ pub use picker::PickRequest;
 
 #[cfg(test)]
 mod simulation;
+pub mod retry;

@@ -3,9 +3,9 @@
 //! Invariant: the first event that ends an attempt decides. Later ones, such as the proxy's error response, only follow from it.
 
 use crate::event::{AttemptFailure, RequestEvent};
-use crate::retry::RetryCause;
 use h2::Reason;
 use sealane_balance::outcome::{AttemptEnd, AttemptRecord, Outcome};
+use sealane_balance::retry::RetryCause;
 
 /// Whether a server's reset of an HTTP/2 stream is no failure. A server cancels a stream when the caller's deadline expires.
 pub(crate) fn is_cancellation(reason: Reason) -> bool {

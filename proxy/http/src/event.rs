@@ -1,8 +1,8 @@
 //! The events of a request, which its endpoint selector and its recorder both get.
 
 use crate::error::ProxyError;
-use crate::retry::RetryCause;
 use sealane_balance::outcome::Outcome;
+use sealane_balance::retry::RetryCause;
 use std::time::Duration;
 
 /// Something that happened to a request.

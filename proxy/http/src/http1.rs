@@ -19,7 +19,6 @@ use crate::plan::{HeaderEdit, LazyPlan, LocalResponse};
 use crate::pool::ConnectionPool;
 use crate::read::HEAD_TIMEOUT;
 use crate::refuse::reply_and_linger;
-use crate::retry::{AttemptOutcome, RetryAction, RetryState, decide_request_retry};
 use crate::selector::EndpointSelector;
 use crate::steps::{self, FilterRun, or_timeout, report};
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
@@ -28,6 +27,7 @@ pub(crate) use edit::RequestView;
 use edit::edit_response;
 use request::{RequestError, RequestForwarder};
 use response::{ResponseError, ResponseForwarder};
+use sealane_balance::retry::{RetryAction, RetryState, RetryTrigger, decide_request_retry};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -264,7 +264,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                 Ok(checked_out) => checked_out,
                 Err(AfterRequest::Reply(error)) if error.kind == ProxyErrorKind::Timeout => {
                     report(dispatch, RequestEvent::Aborted(&error));
-                    let action = decide_request_retry(AttemptOutcome::NoResponse, request.retry_state());
+                    let action = decide_request_retry(RetryTrigger::NoResponse, request.retry_state());
                     if steps::retries(dispatch, action) {
                         continue;
                     }
@@ -388,13 +388,13 @@ fn after_failure(
     let is_lost = matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
         && !response.has_received_bytes();
     let is_timeout = matches!(error, ExchangeError::Timeout(_)) && !response.has_begun();
-    let outcome = match attempt.refusal {
-        Some(_) if is_lost => AttemptOutcome::Unprocessed,
-        None if is_lost && attempt.is_reused => AttemptOutcome::ReusedConnectionLost,
-        None if is_lost || is_timeout => AttemptOutcome::NoResponse,
-        _ => AttemptOutcome::Aborted,
+    let trigger = match attempt.refusal {
+        Some(_) if is_lost => RetryTrigger::Unprocessed,
+        None if is_lost && attempt.is_reused => RetryTrigger::ReusedConnectionLost,
+        None if is_lost || is_timeout => RetryTrigger::NoResponse,
+        _ => RetryTrigger::Aborted,
     };
-    let action = decide_request_retry(outcome, attempt.request);
+    let action = decide_request_retry(trigger, attempt.request);
     let failure = match &attempt.refusal {
         Some(refusal) => (action == RetryAction::Resend).then_some(AttemptFailure::Refused(refusal)),
         None if action == RetryAction::Repeat && attempt.is_stale => Some(AttemptFailure::Stale),

@@ -26,7 +26,6 @@ mod proxy_status;
 mod read;
 mod refuse;
 mod request_limiter;
-mod retry;
 mod selector;
 mod settings;
 mod steps;
@@ -47,7 +46,7 @@ pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
 pub use refuse::refuse;
 pub use request_limiter::{RequestLimiter, RequestPermit};
-pub use retry::RetryCause;
+pub use sealane_balance::retry::RetryCause;
 pub use selector::EndpointSelector;
 pub use stream::{ConnectFuture, UpstreamStream};
 

@@ -4,8 +4,8 @@ use crate::error::ProxyError;
 use crate::event::RequestEvent;
 use crate::plan::HeaderEdit;
 use crate::pool::ConnectionPool;
-use crate::retry::RetryCause;
 use crate::stream::ConnectFuture;
+use sealane_balance::retry::RetryCause;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 

@@ -3,7 +3,7 @@
 //! 1. [`FilterRun::poll`] runs the filters. The proxy then responds itself, or applies the plan and the identity header.
 //! 2. [`poll_ready`] waits until an attempt may begin.
 //! 3. [`pick`] selects its endpoint, and the request is sent.
-//! 4. [`retries`] carries out the [retry decision](crate::retry). A retry continues with step 2.
+//! 4. [`retries`] carries out the [retry decision](sealane_balance::retry). A retry continues with step 2.
 //! 5. The response is forwarded. [`report`] tells the selector and the recorder about it, as about every other event.
 
 use crate::dispatch::Dispatch;
@@ -12,8 +12,8 @@ use crate::event::RequestEvent;
 use crate::filter::{FilterAction, FilterContext, RequestFilter};
 use crate::plan::{LazyPlan, LocalResponse};
 use crate::pool::ConnectionPool;
-use crate::retry::RetryAction;
 use crate::selector::EndpointSelector;
+use sealane_balance::retry::RetryAction;
 use sealane_route::matches::RouteRequest;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -8,10 +8,10 @@ use crate::codec::{BodyFraming, BodyScanner, ConnectionHeaders, ParseError, Resp
 use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
 use crate::proxy_status::ProxyStatus;
-use crate::retry::{AttemptOutcome, RetryState, decide_request_retry};
 use crate::selector::EndpointSelector;
 use crate::steps::{self, report};
 use crate::stream::UpstreamStream;
+use sealane_balance::retry::{RetryState, RetryTrigger, decide_request_retry};
 use std::borrow::Cow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -101,9 +101,9 @@ impl ResponseForwarder {
                         return Poll::Ready(Err(ResponseError::OverBudget));
                     }
                     let Some((ResponseHead { status, .. }, _)) = self.head else { continue };
-                    let outcome = AttemptOutcome::Response { status, grpc_status: None };
+                    let trigger = RetryTrigger::Response { status, grpc_status: None };
                     let state = RetryState { is_pinned: self.is_pinned, ..request.retry_state() };
-                    if steps::retries(dispatch, decide_request_retry(outcome, state)) {
+                    if steps::retries(dispatch, decide_request_retry(trigger, state)) {
                         Pin::new(upstream).consume(self.scanned);
                         return Poll::Ready(Err(ResponseError::Retried));
                     }

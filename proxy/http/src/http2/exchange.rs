@@ -13,7 +13,6 @@ use crate::limits::Limits;
 use crate::plan::{HeaderEdit, LazyPlan, LocalResponse, edit_header_map};
 use crate::pool::CheckoutError;
 use crate::pool::http2::StreamPermit;
-use crate::retry::{AttemptOutcome, RetryAction, RetryState, decide_request_retry};
 use crate::selector::EndpointSelector;
 use crate::steps::{self, FilterRun, or_timeout, report};
 use bytes::Bytes;
@@ -22,6 +21,7 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response};
+use sealane_balance::retry::{RetryAction, RetryState, RetryTrigger, decide_request_retry};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -252,14 +252,14 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         }
     }
 
-    fn decide_retry(&self, outcome: AttemptOutcome) -> RetryAction {
+    fn decide_retry(&self, trigger: RetryTrigger) -> RetryAction {
         let state = RetryState {
             is_replayable: self.request_body.is_replayable(),
             is_idempotent: self.head.method().is_idempotent(),
             is_repeated: self.is_repeated,
             ..RetryState::default()
         };
-        decide_request_retry(outcome, state)
+        decide_request_retry(trigger, state)
     }
 
     /// Returns whether another attempt follows, and rewinds the body for it.
@@ -274,13 +274,13 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         if let Some(outcome) = sidecar_error(headers, status, grpc_status) {
             report(&mut self.dispatch, RequestEvent::SidecarError(outcome));
         }
-        self.retries(self.decide_retry(AttemptOutcome::Response { status, grpc_status }))
+        self.retries(self.decide_retry(RetryTrigger::Response { status, grpc_status }))
     }
 
     fn retries_timeout(&mut self, error: &ExchangeError) -> bool {
         let ExchangeError::Reply(error) = error else { return false };
         report(&mut self.dispatch, RequestEvent::Aborted(error));
-        error.kind == ProxyErrorKind::Timeout && self.retries(self.decide_retry(AttemptOutcome::NoResponse))
+        error.kind == ProxyErrorKind::Timeout && self.retries(self.decide_retry(RetryTrigger::NoResponse))
     }
 
     /// Ends an attempt whose stream failed before the response. Returns whether another follows.
@@ -291,14 +291,14 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         }
         let is_refused = reset_reason(error) == Some(Reason::REFUSED_STREAM);
         let is_go_away = error.is_go_away() && error.is_remote();
-        let outcome = if is_refused || is_go_away {
-            AttemptOutcome::Unprocessed
+        let trigger = if is_refused || is_go_away {
+            RetryTrigger::Unprocessed
         } else if error.is_io() && permit.is_reused && self.dispatch.selector().repeats_idempotent_http2() {
-            AttemptOutcome::ReusedConnectionLost
+            RetryTrigger::ReusedConnectionLost
         } else {
-            AttemptOutcome::NoResponse
+            RetryTrigger::NoResponse
         };
-        let action = self.decide_retry(outcome);
+        let action = self.decide_retry(trigger);
         if is_refused {
             let refusal = ProxyError::new(ProxyErrorKind::Unavailable, "the application refused the stream");
             report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Refused(&refusal)));

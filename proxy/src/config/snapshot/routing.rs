@@ -2,7 +2,7 @@
 
 use super::OutboundPort;
 use crate::balance::circuit_breaker::CircuitBreaker;
-use crate::balance::retry_budget::RetryBudget;
+use sealane_balance::retry::RetryBudget;
 use sealane_core::model::service::SessionAffinity;
 use sealane_route::matcher::RouteMatcher;
 use sealane_route::table::ActivePolicy;

@@ -4,6 +4,10 @@
 //! idempotent request is repeated once if a reused connection ends before any response byte. A route can add its own. All need
 //! the request's bytes, which are kept up to a limit. The endpoint selector limits the number of attempts.
 
+mod budget;
+
+pub use budget::RetryBudget;
+
 /// The result of an attempt that a route may retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetryCause {
@@ -13,11 +17,16 @@ pub enum RetryCause {
     NoResponse,
 }
 
-/// How an attempt ended.
+/// The event after which a retry is considered. Unlike an outcome, it is known before the client gets any of the response.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum AttemptOutcome {
+pub enum RetryTrigger {
     /// The head of a final response has arrived, and the client has none of it.
-    Response { status: u16, grpc_status: Option<u8> },
+    Response {
+        /// The HTTP status.
+        status: u16,
+        /// The gRPC status, if the head has one.
+        grpc_status: Option<u8>,
+    },
     /// The request provably reached no application.
     Unprocessed,
     /// A reused connection ended before any response byte. It may have been closing already.
@@ -30,21 +39,22 @@ pub(crate) enum AttemptOutcome {
 
 /// What the retry decision needs to know about a request.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct RetryState {
+pub struct RetryState {
     /// Whether all bytes sent so far are kept.
-    pub(crate) is_replayable: bool,
-    pub(crate) is_idempotent: bool,
+    pub is_replayable: bool,
+    /// Whether the request's method is idempotent.
+    pub is_idempotent: bool,
     /// Whether the request has had its [`RetryAction::Repeat`].
-    pub(crate) is_repeated: bool,
+    pub is_repeated: bool,
     /// Whether an HTTP/1 client has closed its side, and so may no longer wait.
-    pub(crate) has_client_closed: bool,
+    pub has_client_closed: bool,
     /// Whether an HTTP/1 request is bound to one upstream connection.
-    pub(crate) is_pinned: bool,
+    pub is_pinned: bool,
 }
 
 /// What follows an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RetryAction {
+pub enum RetryAction {
     /// Send the request again, because no application has seen it.
     Resend,
     /// Use the one default repetition of an idempotent request.
@@ -55,9 +65,11 @@ pub(crate) enum RetryAction {
     Finish,
 }
 
-pub(crate) fn decide_request_retry(outcome: AttemptOutcome, request: RetryState) -> RetryAction {
-    use AttemptOutcome::{Aborted, NoResponse, Response, ReusedConnectionLost, Unprocessed};
-    match outcome {
+/// Decides whether a retry is safe, and of which kind it is.
+#[must_use]
+pub fn decide_request_retry(trigger: RetryTrigger, request: RetryState) -> RetryAction {
+    use RetryTrigger::{Aborted, NoResponse, Response, ReusedConnectionLost, Unprocessed};
+    match trigger {
         _ if !request.is_replayable => RetryAction::Finish,
         Unprocessed => RetryAction::Resend,
         _ if request.has_client_closed || request.is_pinned => RetryAction::Finish,
@@ -71,14 +83,14 @@ pub(crate) fn decide_request_retry(outcome: AttemptOutcome, request: RetryState)
 
 #[cfg(test)]
 mod tests {
-    use super::AttemptOutcome::*;
     use super::RetryAction::*;
+    use super::RetryTrigger::*;
     use super::*;
 
     #[test]
     fn request_is_retried_only_if_that_is_safe() {
         let response = Response { status: 503, grpc_status: None };
-        let outcomes = [Unprocessed, response, ReusedConnectionLost, NoResponse, Aborted];
+        let triggers = [Unprocessed, response, ReusedConnectionLost, NoResponse, Aborted];
         let by_status = AskPolicy(RetryCause::Response(503, None));
         let unanswered = AskPolicy(RetryCause::NoResponse);
         let get = RetryState { is_replayable: true, is_idempotent: true, ..RetryState::default() };
@@ -91,7 +103,7 @@ mod tests {
             (RetryState { is_replayable: false, ..get }, [Finish; 5]),
         ] {
             assert_eq!(
-                outcomes.map(|outcome| decide_request_retry(outcome, request)),
+                triggers.map(|trigger| decide_request_retry(trigger, request)),
                 expected,
                 "{request:?}"
             );

@@ -14,7 +14,7 @@ struct Bucket {
 
 /// The requests and the retries of the last ten seconds.
 #[derive(Debug, Default)]
-pub(crate) struct RetryBudget([Bucket; WINDOW_SECONDS as usize]);
+pub struct RetryBudget([Bucket; WINDOW_SECONDS as usize]);
 
 impl RetryBudget {
     fn bucket(&mut self, now_ms: u64) -> &mut Bucket {
@@ -27,12 +27,12 @@ impl RetryBudget {
     }
 
     /// Counts a request that may be retried.
-    pub(crate) fn record_request(&mut self, now_ms: u64) {
+    pub fn record_request(&mut self, now_ms: u64) {
         self.bucket(now_ms).requests += 1;
     }
 
     /// Counts a retry if the budget allows it. It counts from now, not from the end of its backoff.
-    pub(crate) fn try_retry(&mut self, policy: &RetryPolicy, now_ms: u64) -> bool {
+    pub fn try_retry(&mut self, policy: &RetryPolicy, now_ms: u64) -> bool {
         let recent = self.0.iter().filter(|bucket| bucket.second + WINDOW_SECONDS > now_ms / 1000);
         let (requests, retries) = recent.fold((0, 0), |sum, b| (sum.0 + b.requests, sum.1 + b.retries));
         let share = requests * u64::from(policy.budget_percent) / 100;
@@ -46,7 +46,6 @@ impl RetryBudget {
 mod tests {
     use super::*;
 
-    /// Case 37.
     #[test]
     fn outage_adds_only_the_budget() {
         let (policy, mut budget, mut retries) = (RetryPolicy::default(), RetryBudget::default(), 0);
