@@ -5,8 +5,10 @@
 //! the request's bytes, which are kept up to a limit. The endpoint selector limits the number of attempts.
 
 mod budget;
+mod schedule;
 
 pub use budget::RetryBudget;
+pub use schedule::{Pushback, RetryDenial, RetryLimits, RetryRules, RetrySchedule};
 
 /// The result of an attempt that a route may retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,6 +17,8 @@ pub enum RetryCause {
     Response(u16, Option<u8>),
     /// An idempotent request got no response: it timed out, or its connection or stream broke.
     NoResponse,
+    /// No endpoint was ready, or none accepted the request.
+    NotDelivered,
 }
 
 /// The event after which a retry is considered. Unlike an outcome, it is known before the client gets any of the response.
@@ -29,6 +33,8 @@ pub enum RetryTrigger {
     },
     /// The request provably reached no application.
     Unprocessed,
+    /// The request got no connection: no endpoint is left, or the connect failed or timed out.
+    NoConnection,
     /// A reused connection ended before any response byte. It may have been closing already.
     ReusedConnectionLost,
     /// The attempt timed out, or its connection or stream broke, before the response.
@@ -68,12 +74,13 @@ pub enum RetryAction {
 /// Decides whether a retry is safe, and of which kind it is.
 #[must_use]
 pub fn decide_request_retry(trigger: RetryTrigger, request: RetryState) -> RetryAction {
-    use RetryTrigger::{Aborted, NoResponse, Response, ReusedConnectionLost, Unprocessed};
+    use RetryTrigger::{Aborted, NoConnection, NoResponse, Response, ReusedConnectionLost, Unprocessed};
     match trigger {
         _ if !request.is_replayable => RetryAction::Finish,
         Unprocessed => RetryAction::Resend,
         _ if request.has_client_closed || request.is_pinned => RetryAction::Finish,
         Response { status, grpc_status } => RetryAction::AskPolicy(RetryCause::Response(status, grpc_status)),
+        NoConnection => RetryAction::AskPolicy(RetryCause::NotDelivered),
         _ if !request.is_idempotent => RetryAction::Finish,
         ReusedConnectionLost if !request.is_repeated => RetryAction::Repeat,
         ReusedConnectionLost | NoResponse => RetryAction::AskPolicy(RetryCause::NoResponse),
@@ -86,6 +93,16 @@ mod tests {
     use super::RetryAction::*;
     use super::RetryTrigger::*;
     use super::*;
+
+    #[test]
+    fn request_without_a_connection_may_be_retried_whatever_its_method() {
+        let post = RetryState { is_replayable: true, ..RetryState::default() };
+        assert_eq!(decide_request_retry(NoConnection, post), AskPolicy(RetryCause::NotDelivered));
+        assert_eq!(
+            decide_request_retry(NoConnection, RetryState { has_client_closed: true, ..post }),
+            Finish
+        );
+    }
 
     #[test]
     fn request_is_retried_only_if_that_is_safe() {

@@ -30,6 +30,16 @@ pub trait Dispatch: Send {
         None
     }
 
+    /// Whether an idempotent request may have its default repetition. A route can turn it off.
+    fn allows_repeat(&self) -> bool {
+        true
+    }
+
+    /// Whether an HTTP/1 client is probed with empty writes after its FIN. Its stream must send nothing for such a write.
+    fn probes_closed_client(&self) -> bool {
+        false
+    }
+
     /// Whether the client's connection should end after this request, because its port is no longer handled as HTTP.
     fn closes_connection(&self) -> bool;
 

@@ -3,6 +3,7 @@
 //! Messages are forwarded as their own bytes. [`steps`] has the order in which a request is handled.
 
 mod buffer;
+mod client_probe;
 mod edit;
 mod request;
 mod response;
@@ -23,11 +24,12 @@ use crate::selector::EndpointSelector;
 use crate::steps::{self, FilterRun, or_timeout, report};
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use buffer::RequestBuffer;
+use client_probe::ClientProbe;
 pub(crate) use edit::RequestView;
 use edit::edit_response;
 use request::{RequestError, RequestForwarder};
 use response::{ResponseError, ResponseForwarder};
-use sealane_balance::retry::{RetryAction, RetryState, RetryTrigger, decide_request_retry};
+use sealane_balance::retry::{RetryAction, RetryLimits, RetryState, RetryTrigger, decide_request_retry};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -262,10 +264,10 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             let checkout = checkout(self.client, &mut request, dispatch, &mut self.pinned, !is_repeated);
             let (pool, mut upstream, is_reused) = match checkout.await {
                 Ok(checked_out) => checked_out,
-                Err(AfterRequest::Reply(error)) if error.kind == ProxyErrorKind::Timeout => {
-                    report(dispatch, RequestEvent::Aborted(&error));
-                    let action = decide_request_retry(RetryTrigger::NoResponse, request.retry_state());
-                    if steps::retries(dispatch, action) {
+                Err(AfterRequest::Reply(error)) => {
+                    let trigger = steps::fail_checkout(dispatch, &error);
+                    let action = decide_request_retry(trigger, request.retry_state());
+                    if steps::retries(dispatch, action, RetryLimits::default()) {
                         continue;
                     }
                     return AfterRequest::Reply(error);
@@ -408,7 +410,7 @@ fn after_failure(
     } else if let ExchangeError::Timeout(error) = &error {
         report(dispatch, RequestEvent::Aborted(error));
     }
-    if steps::retries(dispatch, action) {
+    if steps::retries(dispatch, action, RetryLimits::default()) {
         return Ok(action);
     }
     Err(attempt.refusal.map_or_else(|| after_error(error, response), AfterRequest::Reply))
@@ -483,7 +485,7 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
     response: &mut ResponseForwarder,
     dispatch: &mut impl Dispatch,
 ) -> Result<(), ExchangeError> {
-    let mut was_complete = false;
+    let (mut was_complete, mut probe) = (false, ClientProbe::default());
     poll_fn(|cx| {
         // Poll the response first: an early response must be seen even if the application has stopped reading.
         let is_complete = response
@@ -510,6 +512,12 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
         // An application may answer early and still read the body. So the upload goes on until one side ends it.
         if is_complete && (request.is_over() || Pin::new(&mut *upstream).poll_fill_buf(cx).is_ready()) {
             return Poll::Ready(Ok(()));
+        }
+        if request.has_client_closed()
+            && dispatch.probes_closed_client()
+            && probe.poll_gone(client, cx).is_ready()
+        {
+            return Poll::Ready(Err(ExchangeError::Request(RequestError::ClientGone)));
         }
         dispatch.selector().poll_timeout(cx).map(|error| Err(ExchangeError::Timeout(error)))
     })

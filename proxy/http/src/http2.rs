@@ -8,6 +8,7 @@ mod cancellations;
 mod client_stream;
 mod edit;
 mod exchange;
+mod grpc_retry;
 mod mirror;
 mod replay;
 mod wake;

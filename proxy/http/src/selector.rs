@@ -5,7 +5,7 @@ use crate::event::RequestEvent;
 use crate::plan::HeaderEdit;
 use crate::pool::ConnectionPool;
 use crate::stream::ConnectFuture;
-use sealane_balance::retry::RetryCause;
+use sealane_balance::retry::{RetryCause, RetryLimits};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -25,7 +25,7 @@ pub trait EndpointSelector: Send {
     }
 
     /// Takes a retry from the route's retry policy and budget; false if they allow none. Called only if a retry is safe.
-    fn try_retry(&mut self, _cause: RetryCause) -> bool {
+    fn try_retry(&mut self, _cause: RetryCause, _limits: RetryLimits) -> bool {
         false
     }
 
@@ -35,7 +35,7 @@ pub trait EndpointSelector: Send {
     /// Fails if no endpoint or no attempt is left.
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, Self::Endpoint), ProxyError>;
 
-    /// Opens a new connection to the picked endpoint. If that fails, the request fails.
+    /// Opens a new connection to the picked endpoint. If that fails, only a route's retry can follow.
     fn connect(&self, endpoint: &Self::Endpoint) -> ConnectFuture;
 
     /// Whether an idempotent HTTP/2 request is repeated after its reused connection broke. Only one proxy on a path may do so.

@@ -13,7 +13,8 @@ use crate::filter::{FilterAction, FilterContext, RequestFilter};
 use crate::plan::{LazyPlan, LocalResponse};
 use crate::pool::ConnectionPool;
 use crate::selector::EndpointSelector;
-use sealane_balance::retry::RetryAction;
+use sealane_balance::outcome::Outcome;
+use sealane_balance::retry::{RetryAction, RetryLimits, RetryTrigger};
 use sealane_route::matches::RouteRequest;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -96,14 +97,24 @@ pub(crate) fn pick<D: Dispatch>(
     dispatch.selector().pick().inspect(|_| report(dispatch, RequestEvent::Picked))
 }
 
+/// Reports that a request got no connection. A limit or a denial is never retried.
+pub(crate) fn fail_checkout(dispatch: &mut impl Dispatch, error: &ProxyError) -> RetryTrigger {
+    report(dispatch, RequestEvent::Aborted(error));
+    match error.kind.outcome() {
+        Outcome::NotDelivered | Outcome::Timeout => RetryTrigger::NoConnection,
+        _ => RetryTrigger::Aborted,
+    }
+}
+
 /// Whether another attempt follows. If so, the caller must rewind the request.
-pub(crate) fn retries(dispatch: &mut impl Dispatch, action: RetryAction) -> bool {
+pub(crate) fn retries(dispatch: &mut impl Dispatch, action: RetryAction, limits: RetryLimits) -> bool {
     match action {
+        RetryAction::Repeat if !dispatch.allows_repeat() => false,
         RetryAction::Resend | RetryAction::Repeat => {
             report(dispatch, RequestEvent::Resent);
             true
         }
-        RetryAction::AskPolicy(cause) if dispatch.selector().try_retry(cause) => {
+        RetryAction::AskPolicy(cause) if dispatch.selector().try_retry(cause, limits) => {
             report(dispatch, RequestEvent::Retried(cause));
             true
         }

@@ -11,7 +11,7 @@ use crate::proxy_status::ProxyStatus;
 use crate::selector::EndpointSelector;
 use crate::steps::{self, report};
 use crate::stream::UpstreamStream;
-use sealane_balance::retry::{RetryState, RetryTrigger, decide_request_retry};
+use sealane_balance::retry::{RetryLimits, RetryState, RetryTrigger, decide_request_retry};
 use std::borrow::Cow;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -103,7 +103,8 @@ impl ResponseForwarder {
                     let Some((ResponseHead { status, .. }, _)) = self.head else { continue };
                     let trigger = RetryTrigger::Response { status, grpc_status: None };
                     let state = RetryState { is_pinned: self.is_pinned, ..request.retry_state() };
-                    if steps::retries(dispatch, decide_request_retry(trigger, state)) {
+                    if steps::retries(dispatch, decide_request_retry(trigger, state), RetryLimits::default())
+                    {
                         Pin::new(upstream).consume(self.scanned);
                         return Poll::Ready(Err(ResponseError::Retried));
                     }

@@ -3,6 +3,7 @@
 use super::body::{BodyError, BodyForwarder, grpc_status, sidecar_error};
 use super::cancellations::CancellationScore;
 use super::edit::{RequestView, edit_request};
+use super::grpc_retry;
 use crate::attempt::is_cancellation;
 use crate::budget::{self, Purpose, Reservation};
 use crate::dispatch::Dispatch;
@@ -21,10 +22,14 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response};
-use sealane_balance::retry::{RetryAction, RetryState, RetryTrigger, decide_request_retry};
+use sealane_balance::retry::{
+    Pushback, RetryAction, RetryLimits, RetryState, RetryTrigger, decide_request_retry,
+};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Why a request ends without the application's complete response.
 enum ExchangeError {
@@ -57,6 +62,8 @@ struct Exchange<'a, F, D> {
     respond: SendResponse<Bytes>,
     request_body: BodyForwarder,
     is_grpc: bool,
+    /// When the `grpc-timeout` of the call expires.
+    deadline: Option<Instant>,
     /// Whether the request has had its default repetition.
     is_repeated: bool,
 }
@@ -99,6 +106,7 @@ pub(super) fn forward<'a, D: Dispatch>(
         respond,
         request_body: BodyForwarder::request(body, limits.peer),
         is_repeated: false,
+        deadline: None,
     };
     async move {
         match exchange.run_filters().await {
@@ -204,14 +212,22 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     /// Sends the request until an application answers with the head of a final response.
     async fn send_request(&mut self) -> Result<(UpstreamRequest, Response<RecvStream>), ExchangeError> {
         let _reservation = self.reserve_head()?;
+        if self.is_grpc {
+            self.deadline = grpc_retry::deadline(self.head.headers());
+        }
+        let mut has_tried = false;
         loop {
+            let is_retry = std::mem::replace(&mut has_tried, true);
             poll_fn(|cx| self.poll_ready(cx)).await?;
             let mut permit = match self.checkout().await {
                 Ok(Some(permit)) => permit,
                 Ok(None) => continue,
-                Err(error) if self.retries_timeout(&error) => continue,
+                Err(error) if self.retries_checkout(&error) => continue,
                 Err(error) => return Err(error),
             };
+            if is_retry {
+                self.update_grpc_timeout()?;
+            }
             let (mut response, send) = match permit.send(self.head.clone(), self.request_body.is_sent()) {
                 Ok(opened) => opened,
                 // The connection has ended or got GOAWAY, and nothing was sent.
@@ -252,6 +268,21 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         }
     }
 
+    fn time_left(&self) -> Option<Duration> {
+        self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Gives a retry the time that is left. Past the deadline, cancels the call as a gRPC server does.
+    fn update_grpc_timeout(&mut self) -> Result<(), ExchangeError> {
+        let Some(left) = self.time_left() else { return Ok(()) };
+        if left.is_zero() {
+            self.respond.send_reset(Reason::CANCEL);
+            return Err(ExchangeError::Cancelled(Reason::CANCEL));
+        }
+        grpc_retry::set_timeout(self.head.headers_mut(), left);
+        Ok(())
+    }
+
     fn decide_retry(&self, trigger: RetryTrigger) -> RetryAction {
         let state = RetryState {
             is_replayable: self.request_body.is_replayable(),
@@ -263,9 +294,22 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     }
 
     /// Returns whether another attempt follows, and rewinds the body for it.
-    fn retries(&mut self, action: RetryAction) -> bool {
+    fn retries(&mut self, action: RetryAction, pushback: Option<Pushback>) -> bool {
         self.is_repeated |= action == RetryAction::Repeat;
-        steps::retries(&mut self.dispatch, action) && self.request_body.rewind()
+        let limits = RetryLimits { time_left: self.time_left(), pushback };
+        if !steps::retries(&mut self.dispatch, action, limits) {
+            return false;
+        }
+        if self.is_grpc && matches!(action, RetryAction::AskPolicy(_)) {
+            grpc_retry::count_attempt(self.head.headers_mut());
+        }
+        self.request_body.rewind()
+    }
+
+    fn retries_checkout(&mut self, error: &ExchangeError) -> bool {
+        let ExchangeError::Reply(error) = error else { return false };
+        let trigger = steps::fail_checkout(&mut self.dispatch, error);
+        self.retries(self.decide_retry(trigger), None)
     }
 
     fn retries_response(&mut self, response: &Response<RecvStream>) -> bool {
@@ -274,13 +318,15 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         if let Some(outcome) = sidecar_error(headers, status, grpc_status) {
             report(&mut self.dispatch, RequestEvent::SidecarError(outcome));
         }
-        self.retries(self.decide_retry(RetryTrigger::Response { status, grpc_status }))
+        let pushback = grpc_status.and_then(|_| grpc_retry::pushback(headers));
+        self.retries(self.decide_retry(RetryTrigger::Response { status, grpc_status }), pushback)
     }
 
     fn retries_timeout(&mut self, error: &ExchangeError) -> bool {
         let ExchangeError::Reply(error) = error else { return false };
         report(&mut self.dispatch, RequestEvent::Aborted(error));
-        error.kind == ProxyErrorKind::Timeout && self.retries(self.decide_retry(RetryTrigger::NoResponse))
+        error.kind == ProxyErrorKind::Timeout
+            && self.retries(self.decide_retry(RetryTrigger::NoResponse), None)
     }
 
     /// Ends an attempt whose stream failed before the response. Returns whether another follows.
@@ -307,7 +353,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         } else {
             report_broken(&mut self.dispatch, error);
         }
-        self.retries(action)
+        self.retries(action, None)
     }
 
     /// While a step waits: queues the request's body, and fails if the client cancels the request.

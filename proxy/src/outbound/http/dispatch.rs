@@ -59,7 +59,18 @@ impl<'a> Dispatch for OutboundDispatch<'a> {
             self.end_attempt(&attempt);
             self.recorder.end_attempt(&attempt.record);
         }
+        if let (RequestEvent::ClientClosed, Some(policy)) = (event, &mut self.selector.policy) {
+            policy.on_client_closed();
+        }
         self.recorder.record(self.client, &self.selector, event);
+    }
+
+    fn allows_repeat(&self) -> bool {
+        self.selector.policy.as_ref().is_none_or(|policy| !policy.disables_retries())
+    }
+
+    fn probes_closed_client(&self) -> bool {
+        true
     }
 
     fn closes_connection(&self) -> bool {

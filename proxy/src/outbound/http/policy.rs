@@ -4,9 +4,10 @@ use crate::config::snapshot::routing::PortRouting;
 use crate::telemetry::requests::RetryResult;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use sealane_balance::retry::{RetryDenial, RetryLimits, RetryRules, RetrySchedule};
 use sealane_http::{ProxyError, ProxyErrorKind, RetryCause};
 use sealane_route::duration::RouteDuration;
-use sealane_route::policy::{RetryPolicy, grpc_code};
+use sealane_route::policy::RetryPolicy;
 use sealane_route::table::{Backend, Retry, Rule};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::pin::Pin;
@@ -16,18 +17,13 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-/// The pause before the first retry, if the rule sets none.
-const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
-/// The backoff doubles with each retry, up to this factor.
-const MAX_BACKOFF_FACTOR: u32 = 8;
-
 /// Completes when the next attempt may begin. The first one brings the circuit breaker's permit.
 type Wait = BoxFuture<'static, Result<Option<OwnedSemaphorePermit>, ProxyError>>;
 
 pub(super) struct RequestPolicy {
     routing: Arc<PortRouting>,
     retry: Option<Retry>,
-    retries: u32,
+    schedule: RetrySchedule,
     /// The timeout of the whole request, and when it expires.
     request_timeout: Option<(Duration, Instant)>,
     attempt_timeout: Option<Duration>,
@@ -35,6 +31,7 @@ pub(super) struct RequestPolicy {
     timer: Option<Pin<Box<Sleep>>>,
     wait: Option<Wait>,
     permit: Option<OwnedSemaphorePermit>,
+    has_client_closed: bool,
 }
 
 impl RequestPolicy {
@@ -51,14 +48,15 @@ impl RequestPolicy {
         let mut policy = Box::new(RequestPolicy {
             routing: Arc::clone(routing),
             retry,
-            retries: 0,
+            schedule: RetrySchedule::default(),
             request_timeout: request_timeout.map(|timeout| (timeout, Instant::now() + timeout)),
             attempt_timeout,
             timer: None,
             wait: first_wait(routing, rule.and_then(|rule| rule.name.as_deref())),
             permit: None,
+            has_client_closed: false,
         });
-        if policy.retry.is_some() || policy.retry_policy().is_some() {
+        if policy.retry.is_some() || retry_policy(routing).is_some() {
             // Ignore poisoning: no update under this lock can be left half done.
             routing
                 .service
@@ -69,10 +67,6 @@ impl RequestPolicy {
         }
         policy.set_timer(None);
         Some(policy)
-    }
-
-    fn retry_policy(&self) -> Option<&RetryPolicy> {
-        self.routing.request_policy()?.spec.retries.as_ref()
     }
 
     /// After how many failed requests in a row an endpoint is ejected, if the TrafficPolicy says so.
@@ -93,7 +87,7 @@ impl RequestPolicy {
         if let Some(wait) = &mut self.wait {
             let result = ready!(wait.poll_unpin(cx));
             self.wait = None;
-            self.permit = result?.or(self.permit.take());
+            self.permit = result?.or(self.permit.take()).filter(|_| !self.has_client_closed);
         }
         self.set_timer(self.attempt_timeout);
         Poll::Ready(Ok(()))
@@ -110,50 +104,45 @@ impl RequestPolicy {
         Poll::Ready(ProxyError::new(ProxyErrorKind::Timeout, &details))
     }
 
-    /// How many retries the request may have in all, for this cause.
-    fn max_retries(&self, cause: RetryCause) -> u32 {
-        let by_route = self.retry.as_ref().filter(|retry| match cause {
-            RetryCause::Response(status, _) => retry.codes.contains(&status),
-            RetryCause::NoResponse => true,
-        });
-        let by_policy = self.retry_policy().filter(|policy| match cause {
-            RetryCause::Response(_, Some(code)) => {
-                policy.grpc_codes.iter().any(|name| grpc_code(name) == Some(code))
-            }
-            RetryCause::Response(_, None) | RetryCause::NoResponse => false,
-        });
-        by_route
-            .map(|retry| retry.attempts.unwrap_or(1))
-            .max(by_policy.map(|policy| policy.grpc_attempts))
-            .unwrap_or(0)
+    /// Frees the request's place in the circuit breaker. A client that has left cannot be told from one that has half-closed,
+    /// so the request itself goes on.
+    pub(super) fn on_client_closed(&mut self) {
+        (self.permit, self.has_client_closed) = (None, true);
+    }
+
+    /// Whether the rule turns retries off.
+    pub(super) fn disables_retries(&self) -> bool {
+        RetryRules { route: self.retry.as_ref(), policy: None }.is_disabled()
     }
 
     /// Decides about a retry, and starts its backoff; `None` if nothing asks for one.
-    pub(super) fn retry(&mut self, cause: RetryCause) -> Option<RetryResult> {
-        if self.retries >= self.max_retries(cause) {
+    pub(super) fn retry(&mut self, cause: RetryCause, mut limits: RetryLimits) -> Option<RetryResult> {
+        let rules = RetryRules { route: self.retry.as_ref(), policy: retry_policy(&self.routing) };
+        // A successful response takes no lock.
+        if rules.max_retries(cause) == 0 {
             return None;
         }
-        let written = self.retry.as_ref().and_then(|retry| retry.backoff.as_ref());
-        let base = written.map_or(DEFAULT_BACKOFF, |backoff| backoff.non_zero().unwrap_or_default());
-        let backoff =
-            (base * MAX_BACKOFF_FACTOR.min(1 << self.retries)).mul_f64(rand::random_range(1.0..1.5));
-        // The application's own error tells the client more than a timeout during the backoff.
-        if self.request_timeout.is_some_and(|(_, deadline)| Instant::now() + backoff >= deadline) {
-            return None;
-        }
-        let is_allowed = {
+        let time_left =
+            self.request_timeout.map(|(_, deadline)| deadline.saturating_duration_since(Instant::now()));
+        limits.time_left = limits.time_left.into_iter().chain(time_left).min();
+        let scheduled = {
             // Ignore poisoning: no update under this lock can be left half done.
             let mut budget = self.routing.service.retry_budget.lock().unwrap_or_else(PoisonError::into_inner);
-            budget.try_retry(self.retry_policy().unwrap_or(&RetryPolicy::default()), now_ms())
+            self.schedule.try_retry(rules, cause, limits, &mut budget, now_ms(), rand::random())
         };
-        if !is_allowed {
-            return Some(RetryResult::OverBudget);
-        }
-        self.retries += 1;
+        let backoff = match scheduled {
+            Ok(backoff) => backoff,
+            Err(RetryDenial::OverBudget) => return Some(RetryResult::OverBudget),
+            Err(RetryDenial::NoAttemptsLeft | RetryDenial::Pushback | RetryDenial::Deadline) => return None,
+        };
         self.set_timer(None);
         self.wait = Some(sleep(backoff).map(|()| Ok(None)).boxed());
         Some(RetryResult::Retried)
     }
+}
+
+fn retry_policy(routing: &PortRouting) -> Option<&RetryPolicy> {
+    routing.request_policy()?.spec.retries.as_ref()
 }
 
 /// The injected delay, and then the circuit breaker's queue.

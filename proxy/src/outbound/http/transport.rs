@@ -4,7 +4,7 @@ use crate::io::linger;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-/// A client's connection.
+/// A client's connection. An empty write must send nothing, and fail if the client is gone.
 pub(crate) trait ClientTransport: AsyncRead + AsyncWrite + Unpin + Send {
     /// Makes dropping the stream abort it, so that a truncated response does not look complete.
     fn reset_on_drop(&mut self);

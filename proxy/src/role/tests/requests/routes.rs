@@ -1,5 +1,6 @@
 //! Routes and TrafficPolicies at the caller, and their harness. The parent is the import `shop/cart`.
 
+mod closed_clients;
 mod connections;
 mod mirrors;
 mod policies;

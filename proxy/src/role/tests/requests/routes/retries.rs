@@ -126,3 +126,80 @@ async fn grpc_status_is_retried_if_the_head_has_it() {
     app_end.send.send_trailers(headers(&[("grpc-status", "14")])).unwrap();
     assert_eq!(read_body(&mut client_end.recv).await.unwrap().1.unwrap()["grpc-status"], "14");
 }
+
+#[tokio::test]
+async fn undelivered_request_is_retried_with_the_current_endpoints() {
+    let objects = [http_route("{retry: {attempts: 10, backoff: 100ms}, backendRefs: [CART]}")];
+    let refusing = direct("west", Tier::Remote, "e-zzzzzzzzzzzzz", closed_address(), None);
+    for away in [Vec::new(), vec![refusing]] {
+        let (mut mesh, mut app) = RawApp::meshed(MultiplexMode::Sessions).await;
+        mesh.set_import(away.clone(), routing(&objects, &[]));
+        let mut client = mesh.send(POST).await;
+        mesh.expect_metric("result=\"retried\"}").await;
+        mesh.set_routing(&objects, &[]);
+        app.expect(POST).await.send(OK).await;
+        client.expect(OK).await;
+
+        let (mut mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+        mesh.set_import(away, routing(&objects, &[]));
+        let (response, mut send) = client.open(grpc_request(), false).await;
+        send.send_data(Bytes::from_static(b"message"), true).unwrap();
+        mesh.expect_metric("result=\"retried\"}").await;
+        mesh.set_routing(&objects, &[]);
+        let (request, mut respond) = app.accept().await;
+        assert_eq!(read_body(&mut request.into_body()).await.unwrap().0, b"message");
+        respond.send_response(grpc_error(0), true).unwrap();
+        assert_eq!(response_head(response).await.headers()["grpc-status"], "0");
+    }
+}
+
+#[tokio::test]
+async fn zero_attempts_turn_off_the_policys_retries_and_the_repetition() {
+    let rule = "{retry: {attempts: 0}, backendRefs: [CART]}";
+    let (mut mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+    mesh.set_routing(&[http_route(rule), policy("retries: {grpcCodes: [UNAVAILABLE]}")], &[]);
+    let (response, _send) = client.open(grpc_request(), true).await;
+    app.accept().await.1.send_response(grpc_error(14), true).unwrap();
+    assert_eq!(response_head(response).await.headers()["grpc-status"], "14");
+
+    let (mesh, mut app) = routed(rule).await;
+    let mut client = mesh.connect().await;
+    let server = app.exchange(&mut client, GET, OK).await;
+    app.release(server);
+    client.send(GET).await;
+    drop(app.expect(GET).await);
+    client.expect_closed().await;
+}
+
+#[tokio::test]
+async fn route_retries_unavailable_by_the_pushback_and_within_the_deadline() {
+    let (mut mesh, mut app, client) = H2App::meshed(MultiplexMode::Sessions).await;
+    mesh.set_routing(&[http_route("{retry: {backoff: 1h}, backendRefs: [CART]}")], &[]);
+    for (timeout, pushback, is_retried) in [
+        ("1H", Some("20"), true),
+        ("9H", Some("-1"), false),
+        ("9H", Some("soon"), false),
+        ("1H", None, false),
+    ] {
+        let (mut request, mut unavailable) = (grpc_request(), grpc_error(14));
+        request.headers_mut().extend(headers(&[("grpc-timeout", timeout)]));
+        unavailable
+            .headers_mut()
+            .extend(headers(pushback.map(|ms| ("grpc-retry-pushback-ms", ms)).as_slice()));
+        let (response, _send) = client.open(request, true).await;
+        let (first, mut respond) = app.accept().await;
+        assert_eq!(first.headers()["grpc-timeout"], timeout);
+        respond.send_response(unavailable, true).unwrap();
+        if is_retried {
+            let (retry, mut respond) = app.accept().await;
+            let left_ms = retry.headers()["grpc-timeout"].to_str().unwrap().strip_suffix('m').unwrap();
+            assert!(left_ms.parse::<u32>().unwrap() <= 3_600_000 - 20, "{left_ms}");
+            assert_eq!(retry.headers()["grpc-previous-rpc-attempts"], "1");
+            respond.send_response(grpc_error(0), true).unwrap();
+        }
+        assert_eq!(
+            response_head(response).await.headers()["grpc-status"],
+            if is_retried { "0" } else { "14" }
+        );
+    }
+}
