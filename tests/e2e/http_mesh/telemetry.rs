@@ -47,7 +47,7 @@ fn truncated_responses_fail_in_status_and_in_check() {
         wait::until_true("check has the verdict of status", WAIT_TIMEOUT, async || {
             let (is_success, text) = mesh.run(lab, &["check", "shop/cart", "--from", "east"]).await?;
             ensure!(!is_success && text.contains("high-error-rate"), "{text}");
-            Ok(mesh.run(lab, &["status"]).await?.1.contains("a response that breaks"))
+            Ok(mesh.run(lab, &["status"]).await?.1.contains("a closed connection: shop/cart-1 ("))
         })
         .await
         .map(drop)
