@@ -13,6 +13,7 @@ mod peak_ewma;
 mod picker;
 mod pod;
 mod port_stats;
+pub mod retry;
 
 pub use balancer::{Balancer, PodSpec};
 pub use health::{Attempt, NewEjections, PortHealth};
@@ -20,4 +21,3 @@ pub use picker::PickRequest;
 
 #[cfg(test)]
 mod simulation;
-pub mod retry;

@@ -3,9 +3,14 @@
 use super::scenario::{BadRequests, Defect, FailureKind, Scenario};
 use crate::hash::mix;
 use crate::outcome::Outcome;
+use crate::retry::{
+    RetryAction, RetryBudget, RetryLimits, RetryRules, RetrySchedule, RetryState, RetryTrigger,
+    decide_request_retry,
+};
 use crate::{Attempt, Balancer, PickRequest, PodSpec};
 use rand::Rng;
 use rand::rngs::SmallRng;
+use sealane_route::table::Retry;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -21,6 +26,7 @@ pub(super) struct Request {
     pub(super) pods: Vec<u64>,
     /// The cluster of the last attempt.
     pub(super) cluster: usize,
+    schedule: RetrySchedule,
 }
 
 #[derive(Default)]
@@ -59,6 +65,7 @@ struct World<'a> {
     events: BTreeMap<(u64, usize), Option<Response>>,
     /// For each cluster, the time until which its capacity is used up.
     busy_until: Vec<f64>,
+    retry_budget: RetryBudget,
     history: History,
 }
 
@@ -98,6 +105,7 @@ impl Scenario {
             random,
             specs,
             events: requests.iter().enumerate().map(|(at, request)| ((request.began, at), None)).collect(),
+            retry_budget: RetryBudget::default(),
             busy_until: vec![0.0; self.clusters.len()],
             history: History { requests, ..History::default() },
         };
@@ -136,6 +144,9 @@ impl World<'_> {
         };
         let attempt = self.balancer.pick(pick, now, self.random).unwrap();
         let pod = self.specs[attempt.position];
+        if request.pods.is_empty() {
+            self.retry_budget.record_request(now);
+        }
         request.pods.push(pod.id);
         request.cluster = pod.cluster as usize;
         let cluster = &scenario.clusters[request.cluster];
@@ -171,8 +182,34 @@ impl World<'_> {
         self.history.locality_ejections += usize::from(ejections.locality_of.is_some());
         let request = &mut self.history.requests[at];
         (request.ended, request.has_failed) = (now, failure.is_some());
-        if failure.is_some() && request.pods.len() <= self.scenario.retries as usize {
-            self.events.insert((now + 25, at), None);
+        if let Some(backoff_ms) = failure.and_then(|failure| self.retry(at, failure, now)) {
+            self.events.insert((now + backoff_ms, at), None);
         }
+    }
+
+    /// The backoff before a retry, if the route gives one.
+    fn retry(&mut self, at: usize, failure: FailureKind, now: u64) -> Option<u64> {
+        let trigger = match failure {
+            FailureKind::Status(status) => RetryTrigger::Response { status, grpc_status: None },
+            FailureKind::GrpcStatus(status) => {
+                RetryTrigger::Response { status: 200, grpc_status: Some(status) }
+            }
+            FailureKind::Reset | FailureKind::Hang => RetryTrigger::NoResponse,
+            FailureKind::Stall | FailureKind::Abandoned => RetryTrigger::Aborted,
+        };
+        let state = RetryState { is_replayable: true, is_idempotent: true, ..RetryState::default() };
+        let RetryAction::AskPolicy(cause) = decide_request_retry(trigger, state) else { return None };
+        let route = Retry { codes: vec![429, 500], attempts: Some(self.scenario.retries), backoff: None };
+        let (rules, schedule) =
+            (RetryRules { route: Some(&route), policy: None }, &mut self.history.requests[at].schedule);
+        let backoff = schedule.try_retry(
+            rules,
+            cause,
+            RetryLimits::default(),
+            &mut self.retry_budget,
+            now,
+            self.random.random(),
+        );
+        Some(backoff.ok()?.as_millis() as u64)
     }
 }

@@ -12,6 +12,7 @@ use crate::outbound::call::{client_draw, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
 use crate::telemetry::requests::RetryResult;
 use sealane_balance::outcome::Outcome;
+use sealane_balance::retry::RetryLimits;
 use sealane_balance::{Attempt, PickRequest};
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
@@ -199,8 +200,9 @@ impl<'a> ServiceSelector<'a> {
         let pick =
             |refused| port.balancer().pick(&port.choices, request, refused, now_ms(), &mut rand::rng());
         // A refusal may only mean that a pooled session was closing. So the first target to refuse gets a second attempt if
-        // no other is left.
-        pick(&self.refused_by).or_else(|| pick(self.refused_by.get(1..)?))
+        // no other is left, or if the request has affinity.
+        let excused = if request.key.is_some() { self.refused_by.len().min(1) } else { 0 };
+        pick(&self.refused_by[excused..]).or_else(|| pick(self.refused_by.get(1..)?))
     }
 
     /// Notes that the last attempt's pod has failed the request, so that later attempts avoid it.
@@ -232,8 +234,10 @@ impl EndpointSelector for ServiceSelector<'_> {
         self.policy.as_mut().map_or(Poll::Pending, |policy| policy.poll_timeout(cx))
     }
 
-    fn try_retry(&mut self, cause: RetryCause) -> bool {
-        let Some(result) = self.policy.as_mut().and_then(|policy| policy.retry(cause)) else { return false };
+    fn try_retry(&mut self, cause: RetryCause, limits: RetryLimits) -> bool {
+        let Some(result) = self.policy.as_mut().and_then(|policy| policy.retry(cause, limits)) else {
+            return false;
+        };
         self.client.context.metrics.requests.record_retry(&self.client.service, result);
         !matches!(result, RetryResult::OverBudget)
     }
@@ -286,7 +290,8 @@ impl EndpointSelector for ServiceSelector<'_> {
                 self.refusal = Some(error.clone());
             }
             // A connection that was closing must not cost a user the own pod.
-            RequestEvent::Resent if self.affinity.key().is_none() => self.mark_tried(),
+            RequestEvent::Resent if self.affinity.key().is_some() => self.attempt = None,
+            RequestEvent::Resent => self.mark_tried(),
             RequestEvent::Retried(_) => {
                 self.mark_tried();
                 self.is_retry_due = true;

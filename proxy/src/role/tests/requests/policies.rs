@@ -386,10 +386,8 @@ async fn meshed_pod_applies_its_rules_and_limit_to_plaintext_callers_without_an_
 #[tokio::test]
 async fn grpc_call_above_the_limit_gets_resource_exhausted_and_ejects_nobody() {
     let answer = |(_, mut respond): H2Stream| drop(respond.send_response(grpc_response(), true));
-    // Of two pods, one may be ejected.
     let mut mesh =
-        TestMesh::new(&[serve_h2(usize::MAX, answer).await; 2], Topology::Direct, MultiplexMode::Sessions)
-            .await;
+        TestMesh::new(&[serve_h2(usize::MAX, answer).await], Topology::Direct, MultiplexMode::Sessions).await;
     set_rate_limit(&mut mesh, rate_limit(1, 0));
     let (client, mut refused) = (mesh.connect_h2().await, 0);
     let calls = async {

@@ -96,7 +96,7 @@ async fn session_cookie_keeps_its_pod_until_that_is_gone() {
     let mut call = async |cookie: &str| {
         client.send(&format!("GET / HTTP/1.1|Cookie: other=1; pod={cookie}||")).await;
         let (head, pod) = client.read_response().await;
-        let cookie = head.lines().find_map(|line| line.strip_prefix("Set-Cookie: pod="));
+        let cookie = head.split('|').find_map(|line| line.strip_prefix("Set-Cookie: pod="));
         (
             pod,
             cookie
