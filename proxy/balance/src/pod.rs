@@ -33,8 +33,8 @@ struct Comparison {
     /// The part of the port's total that is not the other pods' since the start.
     offset: Tally,
     consecutive_failures: u32,
-    /// The port's sequence number at the last failure that counted.
-    last_failure: u64,
+    /// The port's sequence number at the first failure.
+    began: u64,
     keys: KeySet,
 }
 
@@ -122,19 +122,18 @@ impl PodState {
         if self.run.len > 0 && !self.is_outdone(stats) {
             return false;
         }
-        let comparison = self
-            .comparison
-            .get_or_insert_with(|| Box::new(Comparison { offset: stats.total, ..Comparison::default() }));
+        let comparison = self.comparison.get_or_insert_with(|| {
+            Box::new(Comparison { offset: stats.total, began: stats.sequence, ..Comparison::default() })
+        });
         // A user's further failures count only if another pod serves that user.
         let is_served_elsewhere = self.run.len > 0 && sample.key == stats.last_success_key;
         if !comparison.keys.insert(sample.key) && !is_served_elsewhere {
             return false;
         }
-        // Clients also cancel long polls. So concurrent cancellations count once, and only their rate can eject a pod.
-        if sample.is_cancelled && sample.began < comparison.last_failure {
+        // Clients also cancel long polls. So those that were open at the first failure count once, and only a rate ejects.
+        if sample.is_cancelled && comparison.own.failures > 0 && sample.began < comparison.began {
             return false;
         }
-        comparison.last_failure = stats.sequence;
         comparison.own.failures += 1;
         comparison.consecutive_failures += u32::from(!sample.is_cancelled);
         let is_ejected = match consecutive_errors {
