@@ -23,13 +23,14 @@ const MIN_KUBERNETES_MINOR: u32 = 31;
 /// The tolerated clock skew. ServiceAccount tokens and certificates are valid only from their time of issue.
 const CLOCK_SKEW_WINDOW_MS: u64 = 10_000;
 /// The resources that the charts create: API group, resource, and whether it is namespaced.
-const CREATED_RESOURCES: [(&str, &str, bool); 18] = [
+const CREATED_RESOURCES: [(&str, &str, bool); 19] = [
     ("", "namespaces", false),
     ("apiextensions.k8s.io", "customresourcedefinitions", false),
     ("rbac.authorization.k8s.io", "clusterroles", false),
     ("rbac.authorization.k8s.io", "clusterrolebindings", false),
     ("admissionregistration.k8s.io", "mutatingwebhookconfigurations", false),
     ("admissionregistration.k8s.io", "validatingadmissionpolicies", false),
+    ("admissionregistration.k8s.io", "validatingadmissionpolicybindings", false),
     ("scheduling.k8s.io", "priorityclasses", false),
     ("apps", "statefulsets", true),
     ("apps", "deployments", true),
