@@ -73,7 +73,7 @@ impl Soak {
         let mut world = DemoEnvironment { lab: lab.clone(), federation, east, west, edge };
         world.populate().await?;
         world.deploy_search().await?;
-        world.deploy_search_versions()?;
+        world.deploy_search_versions().await?;
         world.edge.serve("shop", "echo", 80)?;
         world.edge.add_endpoint("echo", "stock-1", 8080)?;
         for site in [&world.west, &world.edge] {

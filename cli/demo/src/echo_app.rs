@@ -11,17 +11,28 @@ use anyhow::{Context, Result};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 /// The maximum number of concurrent connections; further ones wait in the listen queue.
 const MAX_CONNECTIONS: usize = 256;
+/// After a POST to this path, the application answers every request with 500.
+pub(crate) const FAIL_PATH: &str = "/demo/fail";
+/// After a POST to this path, the application answers with 200 again.
+pub(crate) const RECOVER_PATH: &str = "/demo/recover";
+
+/// The state that all connections share.
+struct AppState {
+    greeting: Greeting,
+    is_failing: AtomicBool,
+}
 
 /// Arguments of `sealane app`.
 #[derive(Debug, clap::Args)]
@@ -42,23 +53,24 @@ pub async fn run(args: AppArgs) -> Result<()> {
     let listener =
         TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen))?;
     let cluster = args.name.split('/').next().unwrap_or_default().to_owned();
-    let greeting = Arc::new(Greeting { name: args.name, cluster, marker: None });
+    let greeting = Greeting { name: args.name, cluster, marker: None };
+    let state = Arc::new(AppState { greeting, is_failing: AtomicBool::new(false) });
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     tracing::info!(listen = %args.listen, "ready");
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await.context("the semaphore is never closed")?;
         let Ok((stream, _)) = listener.accept().await else { continue };
-        let greeting = Arc::clone(&greeting);
+        let state = Arc::clone(&state);
         tokio::spawn(async move {
-            serve(stream, greeting).await;
+            serve(stream, state).await;
             drop(permit);
         });
     }
 }
 
-async fn serve(stream: TcpStream, greeting: Arc<Greeting>) {
+async fn serve(stream: TcpStream, state: Arc<AppState>) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let answer = answer(&greeting, &request);
+        let answer = answer(&state, &request);
         async move { Ok::<_, Infallible>(answer) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
@@ -71,11 +83,17 @@ async fn serve(stream: TcpStream, greeting: Arc<Greeting>) {
     }
 }
 
-fn answer(greeting: &Greeting, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+fn answer(state: &AppState, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    if let (&Method::POST, path @ (FAIL_PATH | RECOVER_PATH)) = (request.method(), request.uri().path()) {
+        state.is_failing.store(path == FAIL_PATH, Ordering::Relaxed);
+    }
     let marker = request.headers().get(MARKER_HEADER).and_then(|m| m.to_str().ok()).map(str::to_owned);
-    let greeting = Greeting { marker, ..greeting.clone() };
+    let greeting = Greeting { marker, ..state.greeting.clone() };
     let body = serde_json::to_vec(&greeting).unwrap_or_default();
     let mut response = Response::new(Full::new(Bytes::from(body)));
+    if state.is_failing.load(Ordering::Relaxed) {
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+    }
     response
         .headers_mut()
         .insert("content-type", hyper::header::HeaderValue::from_static("application/json"));

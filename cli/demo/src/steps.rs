@@ -7,6 +7,7 @@ pub mod enrollment;
 pub mod failover;
 pub mod liveness;
 pub mod networks;
+pub mod outlier_detection;
 pub mod steady_traffic;
 pub mod store;
 pub mod unexport;

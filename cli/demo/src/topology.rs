@@ -4,7 +4,7 @@
 
 use crate::echo_app::Greeting;
 use crate::harness::http::{self, marker};
-use crate::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, wait};
+use crate::harness::{LabCluster, LabClusterSpec, LocalFederation, LocalLab, LocalPodSpec, inspect, wait};
 use anyhow::Result;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const SEARCH: u16 = 18_004;
 pub const SEARCH_PODS: [&str; 2] = ["search-1", "search-2"];
 /// The Services of the stable version and the canary of `shop/search` in `west`, each with its pod.
 pub const SEARCH_VERSIONS: [(&str, &str); 2] = [("search-v1", SEARCH_PODS[0]), ("search-v2", SEARCH_PODS[1])];
-/// The meshed pod in `east` that calls `shop/search`.
+/// The meshed pod in `east` that calls `shop/search` and `shop/cart`.
 pub const MESHED_CLIENT: &str = "meshed-client";
 
 /// All processes of the demo.
@@ -119,7 +119,7 @@ impl DemoEnvironment {
         tokio::try_join!(
             deploy(&mut self.west, SHARED_PODS),
             deploy(&mut self.edge, EDGE_PODS),
-            self.east.start_pod(client.meshed().calling("search", 80, SEARCH)),
+            self.east.start_pod(client.meshed().calling("search", 80, SEARCH).calling("cart", 80, CART)),
         )?;
         // Only the cluster with the oldest export may send routes.
         self.west.export("shop", "search")?;
@@ -131,16 +131,25 @@ impl DemoEnvironment {
         self.edge.export("shop", "search")
     }
 
-    /// Exports one Service for each version of `shop/search` in `west`.
+    /// Exports one Service for each version of `shop/search` in `west`, and waits until `east` imports them. A route that
+    /// arrived before them would answer 500.
     ///
     /// # Errors
-    /// Fails if the pods are not running, or on a write error.
-    pub fn deploy_search_versions(&self) -> Result<()> {
+    /// Fails if the pods are not running, on a write error, or on a timeout.
+    pub async fn deploy_search_versions(&self) -> Result<()> {
         for (service, pod) in SEARCH_VERSIONS {
             self.west.serve("shop", service, 80)?;
             self.west.add_endpoint(service, pod, 8080)?;
             self.west.export("shop", service)?;
         }
+        let admin = self.east.pod(MESHED_CLIENT)?.admin;
+        wait::until_true("east imports both versions of shop/search", PROPAGATION_TIMEOUT, async || {
+            let config = inspect::config(admin).await?;
+            Ok(SEARCH_VERSIONS
+                .iter()
+                .all(|(service, _)| config.clusters(&format!("shop/{service}")).contains("west")))
+        })
+        .await?;
         Ok(())
     }
 

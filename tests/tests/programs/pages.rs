@@ -131,7 +131,7 @@ async fn start_traffic(world: &mut DemoEnvironment) -> Result<Vec<TrafficGenerat
     world.east.export("shop", "cart")?;
     world.edge.export("shop", "stock")?;
     world.deploy_search().await?;
-    world.deploy_search_versions()?;
+    world.deploy_search_versions().await?;
     steady_traffic::start(world).await
 }
 

@@ -11,7 +11,7 @@ use anyhow::Result;
 /// Fails if a request fails, or a share differs from its weight.
 pub async fn across_clusters(world: &mut DemoEnvironment, console: &mut DemoConsole) -> Result<()> {
     console.step("One HTTPRoute in west moves east's requests to a canary");
-    world.deploy_search_versions()?;
+    world.deploy_search_versions().await?;
     let mut meter = ShareMeter::open(world.east.pod(MESHED_CLIENT)?.calls("shop/search:80")?).await?;
     let [(stable, stable_pod), (canary, canary_pod)] = SEARCH_VERSIONS;
     for percent in [0, 10, 50, 100] {
