@@ -94,9 +94,13 @@ fn why_not_applied(status: &ReceivedStatus) -> Option<String> {
         }
         ReceivedEffect::Replaced => "an object of this cluster replaces it".to_owned(),
         ReceivedEffect::SenderDown => format!("{} is withdrawn or unreachable", status.sender),
-        ReceivedEffect::BackendNotImported(backend) => format!("the backend {backend} is not imported"),
         ReceivedEffect::NotAccepted => {
             "it is invalid in this cluster, or conflicts with another object".to_owned()
         }
     })
+}
+
+/// Why a route that another cluster sent applies only in part; `None` if no backend is missing.
+fn why_unresolved(status: &ReceivedStatus) -> Option<String> {
+    status.missing_backend.as_ref().map(|backend| format!("the backend {backend} is not imported"))
 }

@@ -1,6 +1,6 @@
 //! Reports which version of an object this agent replica has, and which of its proxies have another.
 
-use super::{object_key, parse, why_not_applied};
+use super::{object_key, parse, why_not_applied, why_unresolved};
 use crate::proxy_api::registry::ProxyWithRoutes;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
 use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus, RouteTables};
@@ -147,7 +147,9 @@ fn received(status: &ReceivedStatus) -> ReceivedObject {
     ReceivedObject {
         service: status.service.to_string(),
         digest: sha256(status.spec.as_bytes()),
-        obstacle: why_not_applied(status).map(|reason| Obstacle { state, reason }),
+        obstacle: why_not_applied(status)
+            .or_else(|| why_unresolved(status))
+            .map(|reason| Obstacle { state, reason }),
     }
 }
 

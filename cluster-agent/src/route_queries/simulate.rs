@@ -2,7 +2,7 @@
 
 use super::rollout::obstacle;
 use super::shares::{TrafficModel, rule_name};
-use super::why_not_applied;
+use super::{why_not_applied, why_unresolved};
 use sealane_agent_model::routing::RouteTables;
 use sealane_api::agent_routes::{SentObject, SentObjects, Simulation};
 use sealane_api::routes::{RuleShares, SharesChange};
@@ -42,6 +42,8 @@ pub(super) fn simulate(
             .iter()
             .filter_map(|s| Some(format!("{} would not apply: {}", s.key, why_not_applied(s)?)));
         simulation.warnings.extend(unused);
+        let unresolved = statuses.iter().filter_map(|s| Some(format!("{}: {}", s.key, why_unresolved(s)?)));
+        simulation.warnings.extend(unresolved);
         callers.insert((Target { kind: TargetKind::Import, service }, None));
     }
     simulation.warnings.extend(keys.iter().filter_map(|key| fault(&tables, key)));

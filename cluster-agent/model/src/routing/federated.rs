@@ -215,7 +215,7 @@ pub(super) fn export_condition(inputs: &RoutingInputs, parent: &Target) -> Route
     }
 }
 
-/// Why the routes that travel with the export of `parent` do not hold in every importer; `None` if they do.
+/// Why some importer of `parent` cannot call a backend of its federation-wide routes; `None` if all can.
 pub(super) fn backend_condition(inputs: &RoutingInputs, parent: &Target) -> Option<RouteCondition> {
     let export = inputs.exports.get(&parent.service)?;
     let routes = inputs.objects.of_parent(parent).filter(|object| travels_with(object, parent));
@@ -230,13 +230,13 @@ pub(super) fn backend_condition(inputs: &RoutingInputs, parent: &Target) -> Opti
                 .is_some_and(|i| i.clusters.iter().any(|c| *c != export.cluster));
         let Some(status) = status.filter(|status| status.ready.is_ok()) else {
             let message =
-                format!("Holds in no other cluster: this cluster does not export the backend {backend}");
+                format!("Other clusters cannot call the backend {backend}: this cluster does not export it");
             return (!is_shared).then(|| federated(RouteReason::BackendNotExported, message));
         };
         let missing = importers.difference(&status.importers).filter(|cluster| **cluster != export.cluster);
         let names = name_list(missing.map(ClusterName::as_str));
         let message =
-            format!("May not hold in {names}: the export of the backend {backend} does not admit them");
+            format!("Calls from {names} to the backend {backend} may fail: its export does not admit them");
         (!names.is_empty()).then(|| federated(RouteReason::BackendNotImported, message))
     })
 }

@@ -6,7 +6,7 @@ use super::{ReceivedEffect, RouteTables, import_target};
 use crate::shared_map;
 use sealane_core::model::routing::FederatedRouting;
 use sealane_core::name::{ClusterName, ServiceKey};
-use sealane_route::object::{ObjectKey, RoutingObject};
+use sealane_route::object::{ObjectKey, RoutingObject, Target};
 use std::sync::Arc;
 
 /// An object that another cluster sent.
@@ -22,6 +22,8 @@ pub struct ReceivedStatus {
     pub spec: Arc<str>,
     /// Whether it applies.
     pub effect: ReceivedEffect,
+    /// If it applies: a backend or mirror that this cluster does not import.
+    pub missing_backend: Option<Target>,
 }
 
 impl RouteTables {
@@ -32,12 +34,14 @@ impl RouteTables {
         let Some(received) = &import.received else { return Vec::new() };
         let parent = self.parents.get(&import_target(service));
         let status = |object: &RoutingObject| {
+            let outcome = parent?.received.as_ref()?;
             Some(ReceivedStatus {
                 key: object.meta.key.clone(),
                 service: service.clone(),
                 sender: received.sender().clone(),
                 spec: received.sent_spec(&object.meta.key)?.clone(),
-                effect: parent?.received.as_ref()?.effects.get(&object.meta.key)?.clone(),
+                effect: outcome.effects.get(&object.meta.key)?.clone(),
+                missing_backend: outcome.missing_backends.get(&object.meta.key).cloned(),
             })
         };
         received.objects.iter().filter_map(status).collect()

@@ -38,8 +38,6 @@ pub enum ReceivedEffect {
     Replaced,
     /// Its cluster is withdrawn or unreachable.
     SenderDown,
-    /// This cluster does not import a backend of the routes.
-    BackendNotImported(Target),
     /// It is invalid here, or conflicts with another object.
     NotAccepted,
 }
@@ -49,6 +47,8 @@ pub enum ReceivedEffect {
 pub(super) struct ReceivedOutcome {
     pub(super) sender: ClusterName,
     pub(super) effects: BTreeMap<ObjectKey, ReceivedEffect>,
+    /// For each route that applies, its first backend or mirror that this cluster does not import.
+    pub(super) missing_backends: BTreeMap<ObjectKey, Target>,
     /// Why they do not apply as written.
     pub(super) problems: Vec<String>,
 }
@@ -227,34 +227,32 @@ impl<'a> ParentCompiler<'a> {
         let received = import.received.as_ref()?;
         let is_refused = inputs.objects.refuses_federated(&parent.service.namespace);
         let exporter = |backend: &Target| (backend.kind == TargetKind::Service).then(|| received.sender());
-        // If one route cannot hold, none does: the others would answer its requests with 404.
-        let mut backends = received.objects.iter().flat_map(own_backends);
-        let missing = backends.find(|backend| !self.is_imported(&backend.service, exporter(backend)));
+        let is_missing = |backend: &Target| !self.is_imported(&backend.service, exporter(backend));
         let effect = |object: &RoutingObject| {
             let is_policy = object.meta.key.kind == ObjectKind::TrafficPolicy;
             let is_replaced = if is_policy { routing.policy.is_some() } else { !routing.ports.is_empty() };
-            match missing.filter(|_| !is_policy) {
-                _ if is_refused => ReceivedEffect::Refused,
-                _ if is_replaced => ReceivedEffect::Replaced,
-                _ if import.is_sender_down => ReceivedEffect::SenderDown,
-                Some(backend) => ReceivedEffect::BackendNotImported(backend.clone()),
-                None => ReceivedEffect::NotAccepted,
+            if is_refused {
+                ReceivedEffect::Refused
+            } else if is_replaced {
+                ReceivedEffect::Replaced
+            } else if import.is_sender_down {
+                ReceivedEffect::SenderDown
+            } else {
+                ReceivedEffect::NotAccepted
             }
         };
         let mut effects: BTreeMap<_, _> =
             received.objects.iter().map(|object| (object.meta.key.clone(), effect(object))).collect();
         let mut problems =
             Vec::from_iter(received.parse_problem().filter(|_| !is_refused && !import.is_sender_down));
-        problems.extend(effects.values().find_map(|effect| match effect {
-            ReceivedEffect::BackendNotImported(backend) => {
-                Some(format!("no route applies, because this cluster does not import the backend {backend}"))
-            }
-            _ => None,
-        }));
         let is_candidate = |object: &&RoutingObject| effects[&object.meta.key] == ReceivedEffect::NotAccepted;
         let objects: Vec<&RoutingObject> = received.objects.iter().filter(is_candidate).collect();
         let resolve = |object: &RoutingObject, backend: &Target, port| {
             check_own_namespace(object, backend)?;
+            if is_missing(backend) {
+                let message = format!("this cluster does not import the backend {backend}");
+                return Err(RouteReason::BackendNotFound.unresolved(message));
+            }
             self.resolve_import(backend, port, exporter(backend))
         };
         let compiled = compile(parent, self.ports().as_deref(), objects, resolve);
@@ -267,7 +265,14 @@ impl<'a> ParentCompiler<'a> {
         }
         routing.ports.extend(compiled.routing.ports);
         routing.policy = routing.policy.take().or(compiled.routing.policy);
-        Some(ReceivedOutcome { sender: received.sender().clone(), effects, problems })
+        let missing_backend = |object: &RoutingObject| {
+            let backend = own_backends(object).find(|backend| is_missing(backend))?;
+            Some((object.meta.key.clone(), backend.clone()))
+        };
+        let is_applied = |object: &&RoutingObject| effects[&object.meta.key] == ReceivedEffect::Applied;
+        let missing_backends =
+            received.objects.iter().filter(is_applied).filter_map(missing_backend).collect();
+        Some(ReceivedOutcome { sender: received.sender().clone(), effects, missing_backends, problems })
     }
 
     fn is_imported(&self, service: &ServiceKey, from: Option<&ClusterName>) -> bool {

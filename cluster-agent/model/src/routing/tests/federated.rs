@@ -19,6 +19,10 @@ fn importer() -> Cluster {
     cluster
 }
 
+fn not_imported(backend: &str) -> String {
+    format!("invalid backend (this cluster does not import the backend {backend})")
+}
+
 fn policy_name(cluster: &Cluster) -> Option<&str> {
     Some(&cluster.routing(CART, "web")?.policy.as_ref()?.name)
 }
@@ -44,7 +48,7 @@ fn a_member_steers_only_the_import_that_it_owns() {
     cluster.service("shop/db", "10.96.0.2");
     cluster.import("shop/db", &["north"]);
     cluster.receive("shop/cart", &[route_spec(CART, &["Service shop/db"])]);
-    assert_eq!(cluster.routing(CART, "web"), None);
+    assert_eq!(cluster.backends(CART, "web"), not_imported("Service shop/db"));
 
     cluster.import("shop/cart", &["north"]);
     cluster.receive("shop/cart", &[route_spec(CART, &["Service shop/v1"])]);
@@ -91,14 +95,39 @@ fn received_objects_lapse_and_return() {
 }
 
 #[test]
-fn no_received_route_holds_while_one_backend_is_not_imported() {
+fn a_deleted_backend_or_mirror_leaves_the_other_received_rules() {
     let mut cluster = importer();
-    let policy = policy_spec(CART, json!({"retries": {}}));
-    cluster
-        .receive("shop/cart", &[route_spec(CART, &["Service shop/v1"]), route_spec(CART, &[CART]), policy]);
-    cluster.remove_import("shop/v1");
-    assert!(cluster.routing(CART, "web").unwrap().ports.is_empty());
-    assert_eq!(policy_name(&cluster), Some("shop/sent-2"));
+    let mut route = route_spec(CART, &[]);
+    let mirror =
+        json!({"type": "RequestMirror", "requestMirror": {"backendRef": reference("Service shop/shadow")}});
+    route["rules"] = json!([
+        {"backendRefs": [reference("Service shop/v1")], "filters": [mirror]},
+        {"backendRefs": [reference("Service shop/v2")], "matches": [{"path": {"value": "/beta"}}]},
+    ]);
+    cluster.import("shop/shadow", &["west"]);
+    cluster.import("shop/v2", &["west"]);
+    cluster.receive("shop/cart", &[route]);
+    let status = |cluster: &Cluster| {
+        let status = cluster.common.routes.received_for(&name("shop/cart")).remove(0);
+        (status.effect, status.missing_backend)
+    };
+    let all = format!("{V1_IN_WEST}, Service shop/shadow:80 in west, Service shop/v2:80 in west");
+    for deleted in ["shop/shadow", "shop/v2"] {
+        let backend = format!("Service {deleted}");
+        cluster.remove_import(deleted);
+        let expected = all.replace(&format!("{backend}:80 in west"), &not_imported(&backend));
+        assert_eq!(cluster.backends(CART, "web"), expected);
+        assert_eq!(backends(cluster.common.routes.gateway_routing(&name("shop/cart"))), expected);
+        assert_eq!(status(&cluster), (ReceivedEffect::Applied, Some(target(&backend))));
+        cluster.import(deleted, &["west"]);
+        assert_eq!(cluster.backends(CART, "web"), all);
+        assert_eq!(status(&cluster), (ReceivedEffect::Applied, None));
+    }
+
+    cluster.state.verdicts.insert(name("west"), (LaneVerdict::Down, None));
+    cluster.remove_import("shop/v2");
+    assert_eq!(cluster.routing(CART, "web"), None, "routes are suspended while their cluster is down");
+    assert_eq!(status(&cluster), (ReceivedEffect::SenderDown, None));
 }
 
 #[test]
@@ -142,7 +171,7 @@ fn the_condition_says_why_a_route_does_not_travel() {
     status(&mut cluster, "shop/v1", &["west"], None);
     let condition = cluster.common.routes.statuses(&route).remove(0).conditions.pop().unwrap();
     assert!(
-        condition.is_problem() && condition.message.starts_with("May not hold in north:"),
+        condition.is_problem() && condition.message.starts_with("Calls from north to the backend"),
         "{condition:?}"
     );
     status(&mut cluster, "shop/v1", &["north", "west"], None);

@@ -110,7 +110,7 @@ fn an_importer_reports_received_routes_that_do_not_apply() {
     cluster.import("shop/cart", &["west"]);
     cluster.receive("shop/cart", &[route_spec(IMPORT, &["Service shop/v1"]), json!("no object")]);
     let expected = "the routes of west for ServiceImport shop/cart: 1 of 2 objects cannot be read or exceed a limit; \
-                    no route applies, because this cluster does not import the backend Service shop/v1";
+                    HTTPRoute shop/sent-0: this cluster does not import the backend Service shop/v1";
     assert_eq!(problems(&statuses(&cluster, RouteSupport::default())), [expected]);
     cluster.import("shop/v1", &["west"]);
     cluster.receive("shop/cart", &[route_spec(IMPORT, &["Service shop/v1"])]);
