@@ -52,8 +52,8 @@ spec:
                     size(dyn(self)) ==
                     (has(self.targetRef) ? 1 : 0) + (has(self.clusters) ? 1 : 0) + (has(self.spillBelowHealthyPercent) ? 1 : 0)
                     + (has(self.affinity) ? 1 : 0) + (has(self.retries) ? 1 : 0) + (has(self.circuitBreaker) ? 1 : 0)
-                    + (has(self.rateLimit) ? 1 : 0) + (has(self.faults) ? 1 : 0)
-                  message: "has an unknown field; its fields are targetRef, clusters, spillBelowHealthyPercent, affinity, retries, circuitBreaker, rateLimit, faults"
+                    + (has(self.rateLimit) ? 1 : 0) + (has(self.faults) ? 1 : 0) + (has(self.failoverOnErrors) ? 1 : 0)
+                  message: "has an unknown field; its fields are targetRef, clusters, spillBelowHealthyPercent, failoverOnErrors, affinity, retries, circuitBreaker, rateLimit, faults"
                 - rule: >-
                     self.targetRef.kind == 'ServiceImport'
                     || !(has(self.spillBelowHealthyPercent) || has(self.clusters) && size(self.clusters) > 0)
@@ -118,6 +118,9 @@ spec:
                   type: integer
                   minimum: 0
                   maximum: 100
+                failoverOnErrors:
+                  description: Whether failed requests may move traffic and retries to a cluster of a lower priority. The default is true.
+                  type: boolean
                 affinity:
                   description: What sends a client to the same endpoint each time. Set exactly one field.
                   type: object
@@ -126,13 +129,32 @@ spec:
                     - rule: >-
                         size(dyn(self)) ==
                         (has(self.cookie) ? 1 : 0) + (has(self.header) ? 1 : 0) + (has(self.clientAddress) ? 1 : 0)
-                      message: "has an unknown field; its fields are cookie, header, clientAddress"
+                        + (has(self.sessionCookie) ? 1 : 0)
+                      message: "has an unknown field; its fields are cookie, sessionCookie, header, clientAddress"
                     - rule: >-
-                        (has(self.cookie) ? 1 : 0) + (has(self.header) ? 1 : 0)
+                        (has(self.cookie) ? 1 : 0) + (has(self.sessionCookie) ? 1 : 0) + (has(self.header) ? 1 : 0)
                         + (has(self.clientAddress) && self.clientAddress ? 1 : 0) == 1
-                      message: must have exactly one of cookie, header and clientAddress
+                      message: must have exactly one of cookie, sessionCookie, header and clientAddress
                   properties:
-                    cookie: {description: The name of a cookie., type: string, pattern: '^[-A-Za-z0-9!#$%&''*+.^_`|~]+$'}
+                    cookie: {description: The name of a cookie that the application sets., type: string, pattern: '^[-A-Za-z0-9!#$%&''*+.^_`|~]+$'}
+                    sessionCookie:
+                      description: A cookie that the proxy sets. It identifies the pod that answered, and reveals no address.
+                      type: object
+                      required: [name]
+                      x-kubernetes-preserve-unknown-fields: true
+                      x-kubernetes-validations:
+                        - rule: >-
+                            size(dyn(self)) ==
+                            (has(self.name) ? 1 : 0) + (has(self.maxAgeSeconds) ? 1 : 0) + (has(self.secure) ? 1 : 0)
+                          message: "has an unknown field; its fields are name, maxAgeSeconds, secure"
+                      properties:
+                        name: {description: The name of the cookie., type: string, pattern: '^[-A-Za-z0-9!#$%&''*+.^_`|~]+$'}
+                        maxAgeSeconds:
+                          description: The attribute Max-Age. Without it, the cookie ends with the browser's session.
+                          type: integer
+                          minimum: 1
+                          maximum: 4294967295
+                        secure: {description: Whether the cookie has the attribute Secure. The default is false., type: boolean}
                     header: {description: The name of a header., type: string, pattern: '^[-A-Za-z0-9!#$%&''*+.^_`|~]+$'}
                     clientAddress: {description: Whether the client's address chooses the endpoint., type: boolean}
                 retries:

@@ -90,6 +90,14 @@ fn compare(
             "{parent}: the affinity, retries, limits or faults of its TrafficPolicy would change; shares do not show those"
         ));
     }
+    let [old_failover, new_failover] = routing
+        .map(|routing| routing?.policy.as_ref()?.spec.failover_on_errors)
+        .map(|set| set.unwrap_or(true));
+    if old_failover != new_failover {
+        simulation
+            .warnings
+            .push(format!("{parent}: failoverOnErrors would become {new_failover}; shares do not show that"));
+    }
     for port in before.ports(parent).into_iter().flatten().map(|port| port.port) {
         let [old, new] = [before, after].map(|model| rules(model, callers, port));
         let empty =

@@ -44,6 +44,14 @@ fn invalid_policy_has_no_effect() {
     let cases = [
         ("rateLimit: {}", "spec.rateLimit: needs"),
         ("affinity: {cookie: a, header: b}", "spec.affinity: must have exactly one"),
+        ("affinity: {cookie: a, sessionCookie: {name: b}}", "spec.affinity: must have exactly one"),
+        ("affinity: {sessionCookie: {}}", "spec.affinity: must be the name"),
+        ("affinity: {sessionCookie: {name: 'a; Domain=b'}}", "spec.affinity: must be the name"),
+        (
+            "affinity: {sessionCookie: {name: a, maxAgeSeconds: 0}}",
+            "spec.affinity.sessionCookie.maxAgeSeconds",
+        ),
+        ("affinity: {sessionCookie: {name: a, path: /}}", "spec.affinity.sessionCookie.path: unknown field"),
         ("retries: {grpcCodes: [OK]}", "spec.retries.grpcCodes"),
         ("faults: {abort: {percent: 1, status: 200}}", "spec.faults.abort.status"),
         ("clusters: [{name: a}, {name: b, weight: 1}]", "spec.clusters[1]: within one priority"),
@@ -75,4 +83,14 @@ fn oldest_policy_wins_and_declares_its_http_ports() {
     );
     let routing = compiled(&policies).routing;
     assert_eq!([80, 5432].map(|port| routing.declares_http(port)), [true, false]);
+}
+
+#[test]
+fn a_session_cookie_declares_http_but_failover_on_errors_does_not() {
+    for (settings, is_http) in
+        [("affinity: {sessionCookie: {name: a}}", true), ("failoverOnErrors: false", false)]
+    {
+        let routing = compiled(&[policy("a", 0, settings)]).routing;
+        assert_eq!((routing.policy.is_some(), routing.declares_http(80)), (true, is_http), "{settings}");
+    }
 }

@@ -1786,22 +1786,53 @@ data:
                         description: Whether the client's address chooses the endpoint.
                         type: boolean
                       cookie:
-                        description: The name of a cookie.
+                        description: The name of a cookie that the application sets.
                         pattern: ^[-A-Za-z0-9!#$%&'*+.^_`|~]+$
                         type: string
                       header:
                         description: The name of a header.
                         pattern: ^[-A-Za-z0-9!#$%&'*+.^_`|~]+$
                         type: string
+                      sessionCookie:
+                        description: A cookie that the proxy sets. It identifies the pod
+                          that answered, and reveals no address.
+                        properties:
+                          maxAgeSeconds:
+                            description: The attribute Max-Age. Without it, the cookie
+                              ends with the browser's session.
+                            maximum: 4294967295
+                            minimum: 1
+                            type: integer
+                          name:
+                            description: The name of the cookie.
+                            pattern: ^[-A-Za-z0-9!#$%&'*+.^_`|~]+$
+                            type: string
+                          secure:
+                            description: Whether the cookie has the attribute Secure.
+                              The default is false.
+                            type: boolean
+                        required:
+                        - name
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                        x-kubernetes-validations:
+                        - message: has an unknown field; its fields are name, maxAgeSeconds,
+                            secure
+                          rule: 'size(dyn(self)) == (has(self.name) ? 1 : 0) + (has(self.maxAgeSeconds)
+                            ? 1 : 0) + (has(self.secure) ? 1 : 0)'
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                     x-kubernetes-validations:
-                    - message: has an unknown field; its fields are cookie, header, clientAddress
+                    - message: has an unknown field; its fields are cookie, sessionCookie,
+                        header, clientAddress
                       rule: 'size(dyn(self)) == (has(self.cookie) ? 1 : 0) + (has(self.header)
-                        ? 1 : 0) + (has(self.clientAddress) ? 1 : 0)'
-                    - message: must have exactly one of cookie, header and clientAddress
-                      rule: '(has(self.cookie) ? 1 : 0) + (has(self.header) ? 1 : 0) +
-                        (has(self.clientAddress) && self.clientAddress ? 1 : 0) == 1'
+                        ? 1 : 0) + (has(self.clientAddress) ? 1 : 0) + (has(self.sessionCookie)
+                        ? 1 : 0)'
+                    - message: must have exactly one of cookie, sessionCookie, header
+                        and clientAddress
+                      rule: '(has(self.cookie) ? 1 : 0) + (has(self.sessionCookie) ? 1
+                        : 0) + (has(self.header) ? 1 : 0) + (has(self.clientAddress) &&
+                        self.clientAddress ? 1 : 0) == 1'
                   circuitBreaker:
                     description: The limits of each calling proxy.
                     properties:
@@ -1870,6 +1901,10 @@ data:
                     maxItems: 32
                     type: array
                     x-kubernetes-list-type: atomic
+                  failoverOnErrors:
+                    description: Whether failed requests may move traffic and retries
+                      to a cluster of a lower priority. The default is true.
+                    type: boolean
                   faults:
                     description: Injected delays and errors.
                     properties:
@@ -2089,12 +2124,12 @@ data:
                 x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
                 - message: has an unknown field; its fields are targetRef, clusters, spillBelowHealthyPercent,
-                    affinity, retries, circuitBreaker, rateLimit, faults
+                    failoverOnErrors, affinity, retries, circuitBreaker, rateLimit, faults
                   rule: 'size(dyn(self)) == (has(self.targetRef) ? 1 : 0) + (has(self.clusters)
                     ? 1 : 0) + (has(self.spillBelowHealthyPercent) ? 1 : 0) + (has(self.affinity)
                     ? 1 : 0) + (has(self.retries) ? 1 : 0) + (has(self.circuitBreaker)
                     ? 1 : 0) + (has(self.rateLimit) ? 1 : 0) + (has(self.faults) ? 1 :
-                    0)'
+                    0) + (has(self.failoverOnErrors) ? 1 : 0)'
                 - message: clusters and spillBelowHealthyPercent need a ServiceImport
                   rule: self.targetRef.kind == 'ServiceImport' || !(has(self.spillBelowHealthyPercent)
                     || has(self.clusters) && size(self.clusters) > 0)
@@ -2160,7 +2195,6 @@ data:
         storage: true
         subresources:
           status: {}
-
 ---
 # Source: sealane-crds/templates/job.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -2223,7 +2257,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # Jobs are immutable, so the name has a hash of the content.
-  name: sealane-crds-0cb60a3817
+  name: sealane-crds-304fdbe1bc
   namespace: sealane-system
   labels:
     app.kubernetes.io/instance: sealane

@@ -92,6 +92,7 @@ fn summary(object: &RoutingObject) -> String {
             let settings = [
                 (!spec.clusters.is_empty(), "clusters"),
                 (spec.spill_below_healthy_percent.is_some(), "spillBelowHealthyPercent"),
+                (spec.failover_on_errors.is_some(), "failoverOnErrors"),
                 (spec.affinity.is_some(), "affinity"),
                 (spec.retries.is_some(), "retries"),
                 (spec.circuit_breaker.is_some(), "circuitBreaker"),

@@ -133,7 +133,8 @@ async fn invalid_policy_is_rejected_or_gets_a_condition(plane: &ControlPlane) ->
     let every_field = json!({
         "clusters": [{"name": "local"}, {"region": "north", "priority": 1, "weight": 20}],
         "spillBelowHealthyPercent": 70,
-        "affinity": {"cookie": "session"},
+        "failoverOnErrors": false,
+        "affinity": {"sessionCookie": {"name": "pod", "maxAgeSeconds": 60, "secure": true}},
         "retries": {"budgetPercent": 20, "minPerSecond": 1, "grpcCodes": ["UNAVAILABLE"], "grpcAttempts": 10},
         "circuitBreaker": {"maxRequests": 10, "maxPending": 1, "consecutiveErrors": 5},
         "rateLimit": {"requestsPerSecond": 500, "perCaller": 100},
@@ -146,6 +147,8 @@ async fn invalid_policy_is_rejected_or_gets_a_condition(plane: &ControlPlane) ->
         (json!({"clusters": [{"name": "west", "wieght": 1}]}), "has an unknown field"),
         (json!({"spillBelowHealthyPercent": 101}), "less than or equal to 100"),
         (json!({"affinity": {"cookie": "a", "header": "b"}}), "exactly one of"),
+        (json!({"affinity": {"cookie": "a", "sessionCookie": {"name": "b"}}}), "exactly one of"),
+        (json!({"affinity": {"sessionCookie": {"name": "a", "path": "/"}}}), "has an unknown field"),
     ] {
         let result = plane.apply(&policy(spec)).await;
         ensure!(result.as_ref().is_err_and(|error| format!("{error:#}").contains(message)), "{result:?}");
