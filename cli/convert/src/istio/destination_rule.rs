@@ -3,7 +3,7 @@
 use crate::field::{Field, InputObject};
 use crate::inventory::ServiceRef;
 use crate::output::Output;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(super) fn convert<'a>(output: &mut Output<'a>, object: &'a InputObject) {
     let spec = object.traffic_spec();
@@ -39,10 +39,38 @@ fn convert_load_balancer<'a>(output: &mut Output<'a>, balancer: &Field<'a>, serv
     if let Some(name) = header.text() {
         output.set_policy(&header, service, ["affinity", "header"], json!(name));
     } else if let Some(name) = cookie.text() {
-        output.set_policy(&cookie, service, ["affinity", "cookie"], json!(name));
+        match session_cookie(&hash.get("httpCookie"), name) {
+            Some(settings) => output.set_policy(&cookie, service, ["affinity", "sessionCookie"], settings),
+            None => output.set_policy(&cookie, service, ["affinity", "cookie"], json!(name)),
+        };
     } else if hash.get("useSourceIp").flag() {
         output.set_policy(&hash, service, ["affinity", "clientAddress"], json!(true));
     }
+}
+
+/// The `sessionCookie` for an `httpCookie`; `None` without a `ttl`, because Istio then sets no cookie.
+fn session_cookie(cookie: &Field<'_>, name: &str) -> Option<Value> {
+    let ttl = cookie.get("ttl");
+    let seconds = ttl.millis()?.div_ceil(1000).min(u32::MAX.into());
+    ttl.warn(format!(
+        "becomes sessionCookie, which overwrites other values of {name}: if the application sets that cookie, use affinity.cookie"
+    ));
+    let mut settings = json!({"name": name});
+    if seconds > 0 {
+        settings["maxAgeSeconds"] = json!(seconds);
+    }
+    cookie.get("path").accept_if(&["/"]);
+    for attribute in cookie.get("attributes").items() {
+        let is_named =
+            |name| attribute.peek()["name"].as_str().is_some_and(|it| it.eq_ignore_ascii_case(name));
+        if is_named("Secure") {
+            settings["secure"] = json!(true);
+        }
+        if is_named("Secure") || is_named("HttpOnly") {
+            attribute.accept();
+        }
+    }
+    Some(settings)
 }
 
 fn convert_limits<'a>(output: &mut Output<'a>, policy: &Field<'a>, service: &ServiceRef) {

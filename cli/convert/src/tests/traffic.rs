@@ -194,3 +194,26 @@ fn a_route_does_not_replace_that_of_an_ingress() {
         converted(&[ingress, "TrafficSplit a {service: cart, backends: [{service: next, weight: 1}]}"]);
     assert_eq!(conversion.objects[0]["metadata"]["name"], "cart-2");
 }
+
+#[test]
+fn a_cookie_with_a_ttl_becomes_a_session_cookie() {
+    let cases: [(&str, &str, &[&str]); 3] = [
+        ("{name: id}", "{cookie: id}", &[]),
+        ("{name: id, ttl: 0s, path: /}", "{sessionCookie: {name: id}}", &["ttl"]),
+        (
+            "{name: id, ttl: 1m0.5s, path: /a, attributes: [{name: Secure}, {name: HttpOnly}, {name: SameSite, value: Lax}]}",
+            "{sessionCookie: {name: id, maxAgeSeconds: 61, secure: true}}",
+            &["attributes[2]", "path", "ttl"],
+        ),
+    ];
+    for (cookie, affinity, warnings) in cases {
+        let balancer = format!("{{consistentHash: {{httpCookie: {cookie}}}}}");
+        let conversion = converted(&[&format!(
+            "DestinationRule a {{host: cart, trafficPolicy: {{loadBalancer: {balancer}}}}}"
+        )]);
+        assert_eq!(conversion.spec("TrafficPolicy", "cart")["affinity"], yaml(affinity));
+        let path = |field| format!("spec.trafficPolicy.loadBalancer.consistentHash.httpCookie.{field}");
+        let fields: Vec<String> = warnings.iter().map(path).collect();
+        conversion.assert_findings(&fields.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+}
