@@ -37,6 +37,8 @@ pub const FEATURE_NODE_WORKER: &str = "node-worker";
 pub const FEATURE_IMPORT_LOOKUPS: &str = "import-lookups";
 /// The proxy or the agent applies routes and TrafficPolicies, or the server stores those that travel.
 pub const FEATURE_ROUTES: &str = "routes";
+/// The proxy applies the TrafficPolicy fields `failoverOnErrors` and `affinity.sessionCookie`.
+pub const FEATURE_TRAFFIC_POLICY_V2: &str = "traffic-policy-v2";
 /// The proxy enforces access rules with methods and paths, and rate limits.
 pub const FEATURE_REQUEST_POLICIES: &str = "request-policies";
 /// The agent or the server accepts aggregates of requests.

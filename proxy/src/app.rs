@@ -479,6 +479,7 @@ fn hello(args: &Args, inbound: SocketAddr) -> wire::ProxyHello {
     });
     hello.features.extend(sealane_proto::required_features::SUPPORTED.map(str::to_owned));
     hello.features.push(sealane_proto::hello::FEATURE_ROUTES.to_owned());
+    hello.features.push(sealane_proto::hello::FEATURE_TRAFFIC_POLICY_V2.to_owned());
     hello.features.push(sealane_proto::hello::FEATURE_SUMMARIES.to_owned());
     if args.node_worker {
         hello.features.push(sealane_proto::hello::FEATURE_NODE_WORKER.to_owned());

@@ -3,6 +3,7 @@
 //! [`RoutingObjects`] holds the cluster's own objects. [`RouteTables`] joins them with the imports and exports, and compiles
 //! only the parents that a change affects. [`RouteStatuses`] reports the result to the objects' authors.
 
+mod compat;
 mod coverage;
 mod facts;
 mod federated;
@@ -12,11 +13,12 @@ mod reason;
 mod status;
 mod wire;
 
+pub use compat::{downgrade_traffic_policies, supports_traffic_policy_v2, traffic_policy_v2_fields};
 pub use coverage::ENFORCED_CONDITION;
 pub use federated::{FEDERATED_CONDITION, ObjectsTooLarge};
 pub use inspect::ReceivedStatus;
 pub use parent::ReceivedEffect;
-pub use status::{RouteStatuses, RouteSupport};
+pub use status::{ProxyNames, RouteStatuses, RouteSupport};
 
 use crate::config_inputs::ProxyConfigInputs;
 use crate::index::{ClusterIndex, IndexedRoute, RoutingObjects};

@@ -4,7 +4,7 @@ use super::channels::AgentChannels;
 use crate::connection_stats::ProxyStatsCollector;
 use crate::uplink::CatalogStreamState;
 use sealane_agent_model::proxy_config::{ProxyStatus, SharedProxyConfig};
-use sealane_agent_model::routing::{RouteStatuses, RouteSupport};
+use sealane_agent_model::routing::{ProxyNames, RouteStatuses, RouteSupport};
 use sealane_agent_model::view::CachedView;
 use sealane_agent_source::SourceStatusPublisher;
 use sealane_core::diagnostics::route_coverage::ImporterCoverage;
@@ -89,15 +89,18 @@ impl RouteStatusBuilder {
         let are_servers_outdated = self.catalog_stream.borrow_and_update().lacks_routes();
         let is_removed = self.cached_view.borrow_and_update().is_removed();
         let (own, others) = (self.proxies.borrow_and_update(), self.other_proxies.borrow_and_update());
-        let outdated = |role: &str| {
-            let all = own.values().chain(others.iter());
-            all.filter(|proxy| proxy.is_outdated && proxy.role == role).map(ProxyStatus::name).collect()
+        let names = |is_selected: fn(&ProxyStatus) -> bool| {
+            let [sidecars, gateways] = ["sidecar", "gateway"].map(|role| {
+                let all = own.values().chain(others.iter());
+                all.filter(|proxy| is_selected(proxy) && proxy.role == role).map(ProxyStatus::name).collect()
+            });
+            ProxyNames { sidecars, gateways }
         };
         RouteSupport {
             are_servers_outdated,
             is_removed,
-            outdated_sidecars: outdated("sidecar"),
-            outdated_gateways: outdated("gateway"),
+            without_routes: names(|proxy| proxy.is_outdated),
+            without_traffic_policy_v2: names(|proxy| proxy.lacks_traffic_policy_v2),
             importers: self
                 .importers
                 .borrow_and_update()

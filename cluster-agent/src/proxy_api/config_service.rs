@@ -14,6 +14,7 @@ use sealane_agent_model::mesh::LocalCallsDelta;
 use sealane_agent_model::proxy_config::{
     OriginsSyncState, ProxyConfigRole, ProxyStatus, SentPodAccess, SharedProxyConfig, WorkloadOrigins, authz,
 };
+use sealane_agent_model::routing::{downgrade_traffic_policies, supports_traffic_policy_v2};
 use sealane_agent_model::sent_routes::SentRoutes;
 use sealane_core::identity::SpiffeId;
 use sealane_core::model::endpoint::Locality;
@@ -120,6 +121,7 @@ impl ConnectedProxy {
     /// Removes from a delta what the proxy does not support.
     fn downgrade(&self, delta: &mut wire::ProxyDelta) {
         required_features::downgrade(delta, &self.hello);
+        downgrade_traffic_policies(delta, &self.hello);
         if !self.supports_long_names {
             compat::downgrade_proxy_config(delta);
         }
@@ -175,6 +177,7 @@ impl Config for ConfigService {
                 uncaptured: None,
                 bypassed: None,
                 is_outdated: !hello::has_feature(&proxy.hello, hello::FEATURE_REQUEST_POLICIES),
+                lacks_traffic_policy_v2: !supports_traffic_policy_v2(&proxy.hello),
                 is_worker: hello::has_feature(&proxy.hello, hello::FEATURE_NODE_WORKER),
                 judged: Vec::new(),
             },

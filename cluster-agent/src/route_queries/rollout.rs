@@ -3,7 +3,7 @@
 use super::{object_key, parse, why_not_applied, why_unresolved};
 use crate::proxy_api::registry::ProxyWithRoutes;
 use sealane_agent_model::proxy_config::SharedProxyConfig;
-use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus, RouteTables};
+use sealane_agent_model::routing::{ReceivedEffect, ReceivedStatus, RouteTables, traffic_policy_v2_fields};
 use sealane_api::agent_routes::{
     ObjectRollout, Obstacle, OwnObject, ReceivedObject, ReplicaRollout, RoutingDocument,
 };
@@ -84,11 +84,18 @@ fn check_object(
 ) -> Result<ObjectRollout, String> {
     let key = object_key(document)?;
     let current = ObjectVersion::of(&config.routes, &key);
+    let applied = current.received.iter().filter(|status| status.effect == ReceivedEffect::Applied);
+    let received_objects = applied.filter_map(|status| config.routes.received_object(&status.service, &key));
+    let v2_field =
+        current.own.as_deref().into_iter().chain(received_objects).flat_map(traffic_policy_v2_fields).next();
     // Most proxies share one version of the tables, so compare each version once.
     let mut is_current: BTreeMap<*const RouteTables, bool> = BTreeMap::new();
     let lagging = lagging(proxies, |proxy| {
         if proxy.routes.is_unsupported {
             return Some("its version does not support routes: upgrade it".to_owned());
+        }
+        if let Some(field) = v2_field.filter(|_| proxy.status.lacks_traffic_policy_v2) {
+            return Some(format!("its version does not support {field}: upgrade it"));
         }
         let has_it = proxy.routes.applied.as_ref().is_some_and(|tables| {
             *is_current

@@ -28,6 +28,7 @@ fn proxy() -> ProxyStatus {
         uncaptured: Some("it runs without --capture-inbound".to_owned()),
         bypassed: Some("the network leads them elsewhere".to_owned()),
         is_outdated: false,
+        lacks_traffic_policy_v2: false,
         is_worker: false,
         judged: vec![],
     }

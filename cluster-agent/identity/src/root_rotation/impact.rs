@@ -140,6 +140,7 @@ mod tests {
             uncaptured: None,
             bypassed: None,
             is_outdated: false,
+            lacks_traffic_policy_v2: false,
             is_worker: false,
             judged: Vec::new(),
         }

@@ -40,6 +40,9 @@ pub struct ProxyStatus {
     /// Whether the proxy is too old for routes, TrafficPolicies, and access rules with methods or paths.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
+    /// Whether the proxy is too old for the TrafficPolicy fields `failoverOnErrors` and `affinity.sessionCookie`.
+    #[serde(skip)]
+    pub lacks_traffic_policy_v2: bool,
     /// Whether the proxy is a worker of the node proxy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_worker: bool,

@@ -47,6 +47,19 @@ impl RouteTables {
         received.objects.iter().filter_map(status).collect()
     }
 
+    /// One of the objects that another cluster sent with an import.
+    #[must_use]
+    pub fn received_object(&self, service: &ServiceKey, key: &ObjectKey) -> Option<&RoutingObject> {
+        self.inputs
+            .imports
+            .get(service)?
+            .received
+            .as_ref()?
+            .objects
+            .iter()
+            .find(|object| object.meta.key == *key)
+    }
+
     /// The objects with this key that other clusters sent.
     #[must_use]
     pub fn received(&self, key: &ObjectKey) -> Vec<ReceivedStatus> {

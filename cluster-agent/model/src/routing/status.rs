@@ -1,8 +1,9 @@
 //! The field `status` of routes and TrafficPolicies, and their problems for `sealane status`.
 
+use super::compat::traffic_policy_v2_fields;
 use super::coverage::{ENFORCED_CONDITION, IMPORTERS_CONDITION, importers_condition};
 use super::federated::FEDERATED_CONDITION;
-use super::parent::ParentRoutes;
+use super::parent::{ParentRoutes, ReceivedOutcome};
 use super::reason::RouteReason;
 use super::{ReceivedEffect, RouteTables};
 use crate::condition::{Condition, ConditionDraft, shorten};
@@ -28,27 +29,51 @@ pub struct RouteSupport {
     pub are_servers_outdated: bool,
     /// Whether the cluster was removed from the federation.
     pub is_removed: bool,
-    /// The sidecars that do not support routes, by `namespace/pod` or identity.
-    pub outdated_sidecars: BTreeSet<String>,
-    /// The gateways that do not support routes.
-    pub outdated_gateways: BTreeSet<String>,
+    /// The proxies that do not support routes.
+    pub without_routes: ProxyNames,
+    /// The proxies that do not support `failoverOnErrors` and `affinity.sessionCookie`.
+    pub without_traffic_policy_v2: ProxyNames,
     /// For each export whose objects travel, which callers of the importers they miss, as the servers report it.
     pub importers: BTreeMap<ServiceKey, ImporterCoverage>,
 }
 
 impl RouteSupport {
-    /// Names the outdated proxies that may call `parent`; `None` if there are none. With `consumer`, only that namespace counts.
-    fn outdated_callers(&self, parent: &Target, consumer: Option<&Namespace>) -> Option<String> {
+    /// Says which proxies that may call `parent` are too old for `object`; `None` if there are none.
+    fn outdated_callers(&self, parent: &Target, object: &RoutingObject) -> Option<String> {
+        let consumer = Some(&object.meta.key.namespace).filter(|own| **own != parent.service.namespace);
+        if let Some(names) = self.without_routes.callers(parent, consumer) {
+            return Some(format!("These proxies are too old for routes, and ignore it: {names}"));
+        }
+        let fields =
+            Some(traffic_policy_v2_fields(object)).filter(|fields| !fields.is_empty())?.join(" and ");
+        let names = self.without_traffic_policy_v2.callers(parent, consumer)?;
+        Some(format!(
+            "These proxies are too old for {fields}, and apply only the rest of the policy: {names}"
+        ))
+    }
+}
+
+/// The names of some proxies of this cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ProxyNames {
+    /// The sidecars, by `namespace/pod` or identity.
+    pub sidecars: BTreeSet<String>,
+    /// The gateways.
+    pub gateways: BTreeSet<String>,
+}
+
+impl ProxyNames {
+    /// Lists those that may call `parent`; `None` if there are none. With `consumer`, only that namespace counts.
+    fn callers(&self, parent: &Target, consumer: Option<&Namespace>) -> Option<String> {
         let is_caller = |name: &&String| {
             consumer.is_none_or(|namespace| {
                 name.starts_with(&format!("{namespace}/")) || name.contains(&format!("/ns/{namespace}/"))
             })
         };
         let gateways =
-            self.outdated_gateways.iter().filter(|_| consumer.is_none() && parent.kind == TargetKind::Import);
-        let names =
-            name_list(gateways.chain(self.outdated_sidecars.iter().filter(is_caller)).map(String::as_str));
-        (!names.is_empty()).then(|| format!("These proxies are too old for routes, and ignore it: {names}"))
+            self.gateways.iter().filter(|_| consumer.is_none() && parent.kind == TargetKind::Import);
+        let names = name_list(gateways.chain(self.sidecars.iter().filter(is_caller)).map(String::as_str));
+        (!names.is_empty()).then_some(names)
     }
 }
 
@@ -87,13 +112,12 @@ impl RouteStatuses {
             if !is_ours || all.iter().any(|(earlier, _)| earlier.written == parent.written) {
                 continue;
             }
-            let consumer = Some(&key.namespace).filter(|own| **own != parent.target.service.namespace);
             for condition in &mut status.conditions {
                 let is_pending = condition.reason == RouteReason::Pending.as_str();
                 let outdated = match condition.kind {
                     ENFORCED_CONDITION => self
                         .support
-                        .outdated_callers(&parent.target, consumer)
+                        .outdated_callers(&parent.target, object)
                         .map(|m| (RouteReason::OutdatedProxies, m)),
                     FEDERATED_CONDITION if is_pending && self.support.are_servers_outdated => Some((
                         RouteReason::OutdatedServers,
@@ -167,8 +191,7 @@ impl RouteStatuses {
             self.tables.objects().all().map(|object| (object.meta.key.to_string(), self.problems_of(object)));
         let received = self.tables.parents.iter().filter_map(|(parent, routes)| {
             let received = routes.received.as_ref()?;
-            let is_applied = received.effects.values().any(|effect| *effect == ReceivedEffect::Applied);
-            let outdated = self.support.outdated_callers(parent, None).filter(|_| is_applied);
+            let outdated = self.outdated_callers_of_received(parent, received);
             let subject = format!("the routes of {} for {parent}", received.sender);
             Some((subject, received.problems.iter().cloned().chain(outdated).collect()))
         });
@@ -195,19 +218,27 @@ impl RouteStatuses {
                                 == self.tables.routing_for(parent, None).is_some_and(has_routes);
                         let is_direct = !in_gateways || !import.direct_clusters.is_empty();
                         gaps.extend(is_direct.then_some(RouteGap::CallersWithoutProxy));
-                        gaps.extend(
-                            self.support.outdated_callers(parent, None).map(|_| RouteGap::OutdatedProxies),
-                        );
                     }
                     ReceivedEffect::Refused | ReceivedEffect::Replaced => gaps.extend([RouteGap::Overridden]),
                     _ => gaps.extend([RouteGap::NotApplied]),
                 }
             }
+            gaps.extend(
+                self.outdated_callers_of_received(parent, received).map(|_| RouteGap::OutdatedProxies),
+            );
             let is_partial = received.effects.is_empty() || !received.problems.is_empty();
             gaps.extend(is_partial.then_some(RouteGap::NotApplied));
             Some(RouteCoverage { service: parent.service.clone(), gaps })
         };
         self.tables.parents.iter().filter_map(of_parent).collect()
+    }
+
+    /// Says which proxies are too old for one of the received objects that apply; `None` if there are none.
+    fn outdated_callers_of_received(&self, parent: &Target, outcome: &ReceivedOutcome) -> Option<String> {
+        let objects = &self.tables.inputs.imports.get(&parent.service)?.received.as_ref()?.objects;
+        let is_applied =
+            |object: &&RoutingObject| outcome.effects.get(&object.meta.key) == Some(&ReceivedEffect::Applied);
+        objects.iter().filter(is_applied).find_map(|object| self.support.outdated_callers(parent, object))
     }
 
     fn problems_of(&self, object: &RoutingObject) -> Vec<String> {

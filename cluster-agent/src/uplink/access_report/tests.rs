@@ -51,6 +51,7 @@ fn proxy(role: &'static str, pod: Option<&str>, judged: Vec<DeniedCalls>) -> Pro
         uncaptured: None,
         bypassed: None,
         is_outdated: false,
+        lacks_traffic_policy_v2: false,
         is_worker: false,
     }
 }

@@ -16,7 +16,7 @@ const MAX_REPORT_AGE_MS: u64 = 3 * TIME_ROUNDING_PERIOD_MS;
 const MAX_CALLS_BYTES: usize = 24_000;
 /// Limit on the listed pods whose sidecar is bypassed. An AccessPolicy condition names fewer pods than this.
 const MAX_UNCAPTURED_PODS: usize = 20;
-/// Byte limit for the listed proxies that are too old. It fits about a hundred pods.
+/// Byte limit for each list of proxies that are too old. It fits about a hundred pods.
 const MAX_OUTDATED_BYTES: usize = 4_000;
 
 /// One replica's report.
@@ -29,6 +29,9 @@ struct ReplicaReport {
     /// The proxies that are too old for rules with methods or paths: a sidecar's pod, or `None` for gateways.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     outdated: Vec<Option<String>>,
+    /// The proxies that are too old only for some fields of a TrafficPolicy, in the same form.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    without_traffic_policy_v2: Vec<Option<String>>,
 }
 
 /// A caller as a proxy reports it. Denied callers sort first, so that they survive truncation.
@@ -52,17 +55,20 @@ fn rounded(ms: u64) -> u64 {
 /// Serializes the report of a replica's proxies; empty if there is nothing to report.
 pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Millis) -> String {
     let (mut calls, mut uncaptured) = (BTreeSet::new(), BTreeSet::new());
-    let mut outdated = BTreeSet::new();
+    let (mut outdated, mut without_v2) = (BTreeSet::new(), BTreeSet::new());
     for proxy in proxies {
-        if proxy.is_outdated && (proxy.pod.is_some() || proxy.role == "gateway") {
+        let can_be_listed = proxy.pod.is_some() || proxy.role == "gateway";
+        if can_be_listed && proxy.is_outdated {
             outdated.insert(proxy.pod.clone());
+        } else if can_be_listed && proxy.lacks_traffic_policy_v2 {
+            without_v2.insert(proxy.pod.clone());
         }
         calls.extend(proxy.judged.iter().map(|denied| ReportedCall::of(proxy, denied)));
         if proxy.uncaptured.is_some() {
             uncaptured.extend(proxy.pod.clone());
         }
     }
-    if calls.is_empty() && uncaptured.is_empty() && outdated.is_empty() {
+    if calls.is_empty() && uncaptured.is_empty() && outdated.is_empty() && without_v2.is_empty() {
         return String::new();
     }
     let mut bytes_left = MAX_CALLS_BYTES;
@@ -75,15 +81,20 @@ pub(super) fn write<'a>(proxies: impl Iterator<Item = &'a ProxyStatus>, now: Mil
     };
     let calls = calls.into_iter().take_while(fits).collect();
     let uncaptured = uncaptured.into_iter().take(MAX_UNCAPTURED_PODS).collect();
+    let [outdated, without_traffic_policy_v2] = [outdated, without_v2].map(truncate_outdated);
+    let report =
+        ReplicaReport { at_ms: rounded(now.0), calls, uncaptured, outdated, without_traffic_policy_v2 };
+    // Serialization cannot fail, because the report holds only strings and numbers.
+    serde_json::to_string(&report).unwrap_or_default()
+}
+
+fn truncate_outdated(proxies: BTreeSet<Option<String>>) -> Vec<Option<String>> {
     let mut bytes = 0;
     let fits = |pod: &Option<String>| {
         bytes += pod.as_ref().map_or(0, String::len) + 3;
         bytes <= MAX_OUTDATED_BYTES
     };
-    let outdated = outdated.into_iter().take_while(fits).collect();
-    // Serialization cannot fail, because the report holds only strings and numbers.
-    serde_json::to_string(&ReplicaReport { at_ms: rounded(now.0), calls, uncaptured, outdated })
-        .unwrap_or_default()
+    proxies.into_iter().take_while(fits).collect()
 }
 
 /// Parses the other replicas' reports into one synthetic proxy per entry. Also returns a parse error, if any.
@@ -105,6 +116,11 @@ pub(super) fn read(
                 let outdated =
                     |pod: Option<String>| ProxyStatus { is_outdated: true, ..proxy(pod.is_none(), pod) };
                 proxies.extend(report.outdated.into_iter().map(outdated));
+                let without_v2 = |pod: Option<String>| ProxyStatus {
+                    lacks_traffic_policy_v2: true,
+                    ..proxy(pod.is_none(), pod)
+                };
+                proxies.extend(report.without_traffic_policy_v2.into_iter().map(without_v2));
             }
             Err(error) => {
                 parse_error = Some(format!("cannot parse the report of the replica {replica}: {error}"))
@@ -151,6 +167,7 @@ fn proxy(gateway: bool, pod: Option<String>) -> ProxyStatus {
         uncaptured: None,
         bypassed: None,
         is_outdated: false,
+        lacks_traffic_policy_v2: false,
         is_worker: false,
         judged: Vec::new(),
     }
@@ -194,7 +211,9 @@ pub(super) mod tests {
         let called = sidecar(vec![denied_calls("b", true, 1, TIME_ROUNDING_PERIOD_MS)]);
         let uncaptured = ProxyStatus { uncaptured: Some(String::new()), ..sidecar(vec![]) };
         let outdated = |proxy| ProxyStatus { is_outdated: true, ..proxy };
-        let all = [gateway, called, uncaptured, outdated(proxy(true, None)), outdated(sidecar(vec![]))];
+        let without_v2 = ProxyStatus { lacks_traffic_policy_v2: true, ..sidecar(vec![]) };
+        let all =
+            [gateway, called, uncaptured, outdated(proxy(true, None)), outdated(sidecar(vec![])), without_v2];
         let text = write(all.iter(), NOW);
         assert_eq!(read_reports(text.clone(), "agent-0", NOW), all);
         assert!(read_reports(text.clone(), "agent-1", NOW).is_empty(), "it knows its own");

@@ -9,7 +9,9 @@ use sealane_core::labels::INJECTED_MESH;
 use sealane_proto::agent::v1 as proto;
 use sealane_proto::agent::v1::{local_destination, proxy_item, proxy_item_key};
 use sealane_proto::federation::v1::Hello;
-use sealane_proto::hello::{FEATURE_GATEWAY_PORTS, FEATURE_REQUEST_POLICIES, FEATURE_ROUTES};
+use sealane_proto::hello::{
+    FEATURE_GATEWAY_PORTS, FEATURE_REQUEST_POLICIES, FEATURE_ROUTES, FEATURE_TRAFFIC_POLICY_V2,
+};
 
 const CART: &str = "ServiceImport shop/cart";
 
@@ -214,5 +216,65 @@ fn a_rate_limit_follows_its_pods_into_other_exports() {
         cluster.remove(&own_policy);
         cluster.remove(&policy);
         assert_eq!(limits_of_v1(&cluster), [None, None], "{parent}");
+    }
+}
+
+/// The encoded tables that a meshed pod gets for an import and for a Service. Each has a route, and a policy with `settings`.
+fn sent_tables(settings: &Value, hello: &Hello) -> Vec<Vec<u8>> {
+    let (mut cluster, mut state) = meshed(true);
+    cluster.import("shop/cart", &["west"]);
+    for (key, parent) in [("shop/import", CART), ("shop/local", "Service shop/cart")] {
+        cluster.route(key, parent, &["Service shop/cart"]);
+        cluster.put_object(key, &policy_spec(parent, settings.clone()), "cluster");
+    }
+    let (mut upserts, _) = sidecar("shop", true).next_delta(&cluster.index, &own(), &cluster.common);
+    state.set_routes(&cluster.index, &cluster.common.routes);
+    let local = state.next_delta(&cluster.index, &own()).upserts.into_iter();
+    upserts.extend(local.map(|local| proto::ProxyItem { kind: Some(proxy_item::Kind::Local(local)) }));
+    let mut delta = proto::ProxyDelta { upserts, ..proto::ProxyDelta::default() };
+    downgrade_traffic_policies(&mut delta, hello);
+    let routing = |item: proto::ProxyItem| match item.kind? {
+        proxy_item::Kind::Outbound(outbound) => outbound.routing,
+        proxy_item::Kind::Local(local) => match local.kind? {
+            local_destination::Kind::Service(service) => service.routing,
+            _ => None,
+        },
+        _ => None,
+    };
+    let mut tables = Vec::new();
+    for routing in delta.upserts.into_iter().filter_map(routing) {
+        for backend in routing.backends {
+            let has_no_table =
+                matches!(backend.kind, Some(local_destination::Kind::Service(s)) if s.routing.is_none());
+            assert!(has_no_table, "the table of a backend would not be downgraded");
+        }
+        tables.push(routing.table);
+    }
+    tables
+}
+
+#[test]
+fn an_older_proxy_keeps_its_routes_and_the_policy_fields_that_it_supports() {
+    let (older, mut current) = (hello(true), hello(true));
+    current.features.push(FEATURE_TRAFFIC_POLICY_V2.to_owned());
+    let decode =
+        |tables: Vec<Vec<u8>>| Vec::from_iter(tables.iter().map(|table| Routing::decode(table).unwrap()));
+    for (settings, supported) in [
+        (json!({"retries": {}, "affinity": {"sessionCookie": {"name": "pod"}}}), json!({"retries": {}})),
+        (
+            json!({"failoverOnErrors": false, "affinity": {"cookie": "id"}}),
+            json!({"affinity": {"cookie": "id"}}),
+        ),
+        (json!({"failoverOnErrors": true}), json!({})),
+    ] {
+        let has_v2_field = |table: &Vec<u8>| {
+            ["failoverOnErrors", "sessionCookie"]
+                .iter()
+                .any(|field| String::from_utf8_lossy(table).contains(field))
+        };
+        let tables = sent_tables(&settings, &older);
+        assert_eq!(Vec::from_iter(tables.iter().map(has_v2_field)), [false; 2], "{settings}");
+        assert_eq!(decode(tables), decode(sent_tables(&supported, &current)));
+        assert_eq!(Vec::from_iter(sent_tables(&settings, &current).iter().map(has_v2_field)), [true; 2]);
     }
 }

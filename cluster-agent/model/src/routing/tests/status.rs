@@ -70,7 +70,7 @@ fn conditions_name_outdated_proxies_and_servers() {
 
     let support = RouteSupport {
         are_servers_outdated: true,
-        outdated_sidecars: ["web/a".to_owned()].into(),
+        without_routes: ProxyNames { sidecars: ["web/a".to_owned()].into(), ..ProxyNames::default() },
         ..RouteSupport::default()
     };
     let outdated = statuses(&cluster, support);
@@ -115,8 +115,10 @@ fn an_importer_reports_received_routes_that_do_not_apply() {
     cluster.import("shop/v1", &["west"]);
     cluster.receive("shop/cart", &[route_spec(IMPORT, &["Service shop/v1"])]);
     assert_eq!(problems(&statuses(&cluster, RouteSupport::default())), [""; 0]);
-    let support =
-        RouteSupport { outdated_gateways: ["gateway-0".to_owned()].into(), ..RouteSupport::default() };
+    let support = RouteSupport {
+        without_routes: ProxyNames { gateways: ["gateway-0".to_owned()].into(), ..ProxyNames::default() },
+        ..RouteSupport::default()
+    };
     assert!(problems(&statuses(&cluster, support))[0].ends_with("ignore it: gateway-0"));
 }
 
@@ -133,4 +135,29 @@ fn a_rate_limit_names_the_backends_that_it_may_not_cover() {
     let condition = last(&cluster);
     assert_eq!((condition.kind, condition.reason), ("sealane.dev/RateLimited", "OtherBackends"));
     assert!(condition.message.contains("Routes send requests to shop/v1:"), "{condition:?}");
+}
+
+#[test]
+fn a_policy_names_the_proxies_that_are_too_old_for_its_fields() {
+    let older = ProxyNames { sidecars: ["web/a".to_owned()].into(), ..ProxyNames::default() };
+    let support = RouteSupport { without_traffic_policy_v2: older, ..RouteSupport::default() };
+    for (settings, field) in [
+        (json!({"failoverOnErrors": true, "affinity": {"cookie": "id"}}), None),
+        (json!({"failoverOnErrors": false}), Some("failoverOnErrors")),
+        (json!({"affinity": {"sessionCookie": {"name": "pod"}}}), Some("affinity.sessionCookie")),
+    ] {
+        let expected = |subject: &str| {
+            Vec::from_iter(field.map(|field| {
+                format!("{subject}: These proxies are too old for {field}, and apply only the rest of the policy: web/a")
+            }))
+        };
+        let (mut cluster, spec) = (Cluster::new(), policy_spec(IMPORT, settings));
+        cluster.import("shop/cart", &["west"]);
+        cluster.receive("shop/cart", &[route_spec(IMPORT, &[IMPORT]), spec.clone()]);
+        let received = statuses(&cluster, support.clone());
+        assert_eq!(problems(&received), expected("the routes of west for ServiceImport shop/cart"));
+        assert_eq!(received.coverage()[0].gaps.is_empty(), field.is_none());
+        cluster.put_object("shop/p", &spec, "cluster");
+        assert_eq!(problems(&statuses(&cluster, support.clone())), expected("TrafficPolicy shop/p"));
+    }
 }
