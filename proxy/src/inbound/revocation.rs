@@ -4,7 +4,8 @@
 //! cluster, never because of new roots or certificates. A connection that an access policy denies ends at once: a denial is
 //! deliberate, while an export may be missing by mistake.
 //!
-//! A session whose backend is no longer ready gets GOAWAY. Its streams go on, but callers stop pooling them for new requests.
+//! A session whose backend is no longer ready, or whose service has left the configuration, gets GOAWAY. Its streams go on,
+//! but callers stop pooling them for new requests.
 
 mod opaque;
 
@@ -36,6 +37,9 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an opaque connection may stay open once its port has a rate limit, so that requests in flight can finish.
 const RATE_LIMIT_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// The delay of the GOAWAY after a service has left the configuration. The gateways get the same change at about the same
+/// time. A caller that reconnected before that would be routed here again, and refused.
+const REMOVED_SERVICE_GOAWAY_DELAY: Duration = Duration::from_millis(100);
 
 /// Forever terminates connections that have been unauthorized for `grace`, and those that access policies deny.
 pub(crate) async fn run_revocation(context: Arc<ProxyContext>, grace: Duration) {
@@ -114,13 +118,23 @@ fn retire_sessions(context: &ProxyContext, before: &InboundServices, now: &Inbou
             unready.extend(ready(old).difference(&ready(new)).map(|application| (key, *application)));
         }
     }
-    if unready.is_empty() {
+    let removed: BTreeSet<&ServiceKey> = before.keys().filter(|key| !now.contains_key(*key)).collect();
+    if unready.is_empty() && removed.is_empty() {
         return;
     }
-    for OpenConnection { service, application, session_goaway, .. } in context.connections.open() {
+    let mut delayed = Vec::new();
+    for OpenConnection { service, application, session_goaway, is_local, .. } in context.connections.open() {
         if service.as_ref().zip(application).is_some_and(|backend| unready.contains(&backend)) {
             session_goaway.inspect(CancellationToken::cancel);
+        } else if !is_local && service.is_some_and(|service| removed.contains(&service)) {
+            delayed.extend(session_goaway);
         }
+    }
+    if !delayed.is_empty() {
+        tokio::spawn(async move {
+            tokio::time::sleep(REMOVED_SERVICE_GOAWAY_DELAY).await;
+            delayed.iter().for_each(CancellationToken::cancel);
+        });
     }
 }
 
