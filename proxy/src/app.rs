@@ -8,6 +8,7 @@ use crate::config::persist::ConfigStore;
 use crate::config::snapshot::SharedConfig;
 use crate::context::ProxyContext;
 use crate::control::discovery::DiscoveryClient;
+use crate::control::endpoint_discovery;
 use crate::control::initial_sync::{self, InitialSync};
 use crate::control::lane_probe;
 use crate::control::queries::ProxyQueryHandler;
@@ -362,6 +363,7 @@ async fn serve(args: Args, drain: Drain) -> anyhow::Result<BackgroundTasks> {
     background.spawn(identity_manager.run_renewal(metrics, discovery.welcomed()));
     let sync_state = discovery.initial_sync();
     background.spawn(discovery.run(probed));
+    background.spawn(endpoint_discovery::run(Arc::clone(&context)));
     background.spawn(revocation::run_revocation(Arc::clone(&context), args.revoked_timeout));
     background.spawn(memory_budget::enforce_budget(Arc::clone(&context.memory_budget)));
     background.spawn(export_spans(Arc::clone(&context)));

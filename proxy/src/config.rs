@@ -4,6 +4,7 @@ pub(crate) mod app_protocol;
 pub(crate) mod builder;
 pub(crate) mod items;
 pub(crate) mod persist;
+pub(crate) mod remote_endpoints;
 pub(crate) mod snapshot;
 pub(crate) mod subscriptions;
 pub(crate) mod workload_index;

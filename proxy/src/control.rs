@@ -1,6 +1,8 @@
-//! The proxy's client for its agent: configuration discovery, probes of other clusters, and diagnostic queries.
+//! The proxy's control connections: configuration and diagnostic queries from its agent, and probes and endpoint discovery at
+//! the gateways of other clusters.
 
 pub(crate) mod discovery;
+pub(crate) mod endpoint_discovery;
 mod import_lookups;
 pub(crate) mod initial_sync;
 pub(crate) mod lane_probe;

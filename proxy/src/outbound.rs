@@ -15,6 +15,7 @@ pub(crate) mod call;
 pub(crate) mod capture;
 mod connect;
 pub(crate) mod connection_route;
+pub(crate) mod endpoint_watch;
 mod failure;
 pub(crate) mod http;
 pub(crate) mod inspection;
@@ -77,6 +78,7 @@ pub(crate) async fn serve(
             Ok(None)
         }
     };
+    endpoint_watch::sync_for_opaque(&context, &destination).await;
     let Some((ConnectionRoute { port, affinity_hash }, connection)) =
         admit(&context, from, &destination, server_name)
     else {

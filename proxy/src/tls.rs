@@ -1,4 +1,4 @@
-//! mTLS between proxies: TLS 1.3, ALPN `sealane-h2/1`, `sealane-tcp/1` or `sealane-continue/1`, one trust domain at a time.
+//! mTLS between proxies: TLS 1.3, one of the ALPN protocols below, one trust domain at a time.
 
 pub(crate) mod client;
 pub(crate) mod client_hello;
@@ -18,6 +18,8 @@ pub(crate) const ALPN: &[u8] = b"sealane-tcp/1";
 pub(crate) const ALPN_SESSION: &[u8] = b"sealane-h2/1";
 /// The protocol of the dedicated connection to which a session stream migrates.
 pub(crate) const ALPN_CONTINUE: &[u8] = b"sealane-continue/1";
+/// The protocol of endpoint discovery, at the server name of a gateway's probes.
+pub(crate) const ALPN_ENDPOINTS: &[u8] = b"sealane-endpoints/1";
 /// HTTP/2, which gRPC clients of foreign meshes require.
 pub(crate) const ALPN_H2: &[u8] = b"h2";
 

@@ -10,6 +10,7 @@
 //! Health state is lock-free. The configuration owns the entries, keyed by (address, cluster, service, port).
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 const INITIAL_EJECTION_PERIOD_MS: u64 = 1_000;
 const MAX_EJECTION_PERIOD_MS: u64 = 30_000;
@@ -37,11 +38,28 @@ pub(crate) struct EndpointHealth {
     last_ejection_end: AtomicU64,
     /// Whether a background probe is running, which decides when the ejection ends.
     is_probing: AtomicBool,
+    /// For a route to a discovered endpoint: the state of its gateway. An ejected gateway ejects all of its routes.
+    gateway: OnceLock<Arc<EndpointHealth>>,
 }
 
 impl EndpointHealth {
+    /// Makes this the state of a route through a gateway.
+    pub(crate) fn set_gateway(&self, gateway: &Arc<EndpointHealth>) {
+        self.gateway.get_or_init(|| Arc::clone(gateway));
+    }
+
+    /// The state of the gateway, if this is a route to a discovered endpoint.
+    pub(crate) fn gateway(&self) -> Option<&Arc<EndpointHealth>> {
+        self.gateway.get()
+    }
+
     /// The ejection state at `now`.
     pub(crate) fn state(&self, now: u64) -> EjectionState {
+        let own = self.own_state(now);
+        self.gateway().map_or(own, |gateway| own.max(gateway.own_state(now)))
+    }
+
+    fn own_state(&self, now: u64) -> EjectionState {
         match self.ejected_until.load(Ordering::Relaxed) {
             0 => EjectionState::Healthy,
             until if now < until || self.is_probing.load(Ordering::Relaxed) => EjectionState::Ejected,
@@ -52,6 +70,11 @@ impl EndpointHealth {
     /// Claims the single trial connection that a half-open endpoint gets. Returns false if another connection has claimed
     /// it.
     pub(crate) fn claim_trial(&self, now: u64) -> bool {
+        let of_gateway = self.gateway().is_some_and(|gateway| gateway.claim_own_trial(now));
+        self.claim_own_trial(now) || of_gateway
+    }
+
+    fn claim_own_trial(&self, now: u64) -> bool {
         let until = self.ejected_until.load(Ordering::Relaxed);
         until != 0
             && now >= until
@@ -91,10 +114,12 @@ impl EndpointHealth {
     /// Whether the endpoint is ejected because it did not respond.
     pub(crate) fn is_silent(&self) -> bool {
         self.ejected_until.load(Ordering::Relaxed) != 0 && self.is_probing.load(Ordering::Relaxed)
+            || self.gateway().is_some_and(|gateway| gateway.is_silent())
     }
 
     /// Records a success, which ends the ejection.
     pub(crate) fn record_success(&self) {
+        self.gateway().inspect(|gateway| gateway.record_success());
         // Write only if the endpoint was ejected. It is almost always healthy already, and the write would invalidate a
         // cache line that all connections share.
         if self.ejected_until.load(Ordering::Relaxed) != 0 {

@@ -5,6 +5,7 @@ mod access;
 mod gateway_ports;
 mod local;
 mod outbound;
+mod remote_endpoints;
 mod routing;
 
 use super::items::local::{LocalItem, MeshItem};
@@ -13,7 +14,9 @@ use crate::authz::mtls::MtlsMode;
 use crate::authz::peer::PeerCluster;
 use crate::authz::pod_access::PodAccess;
 use crate::authz::{CallerFilter, PeersByDomain};
+use crate::balance::address_health::AddressHealth;
 use crate::balance::{EndpointHealth, PreauthLimiter};
+use crate::config::remote_endpoints::DiscoveredEndpoints;
 use crate::config::snapshot::destination::OutboundDestination;
 use crate::config::snapshot::local::{LocalDestination, MeshConfig};
 use crate::config::snapshot::{
@@ -71,6 +74,7 @@ pub(crate) struct SnapshotBuilder {
     access: AccessRegistry,
     gateway_drain: Option<u32>,
     outbound_items: BTreeMap<ServiceKey, OutboundItem>,
+    discovered: DiscoveredEndpoints,
     inbound_items: BTreeMap<ServiceKey, InboundItem>,
     outbound: OrdMap<ServiceKey, Arc<OutboundConfig>>,
     inbound: OrdMap<ServiceKey, Arc<InboundConfig>>,
@@ -92,6 +96,8 @@ pub(crate) struct SnapshotBuilder {
     client_tls: BTreeMap<ClientTlsKey, Weak<rustls::ClientConfig>>,
     /// Each session pool, with the TLS configuration that it was created for. New root certificates need a new pool.
     pools: BTreeMap<PoolCacheKey, (Weak<SessionPool>, Weak<rustls::ClientConfig>)>,
+    /// The health of the addresses of each gateway's DNS name, which its routes to single endpoints share.
+    gateway_addresses: BTreeMap<GatewayAddress, Weak<AddressHealth>>,
     health: BTreeMap<HealthKey, Weak<EndpointHealth>>,
     port_health: BTreeMap<OutboundDestination, Weak<PortHealth>>,
     loads: BTreeMap<SocketAddr, Weak<AtomicU32>>,
@@ -116,6 +122,7 @@ impl SnapshotBuilder {
             access: AccessRegistry::default(),
             gateway_drain: None,
             outbound_items: BTreeMap::new(),
+            discovered: BTreeMap::new(),
             inbound_items: BTreeMap::new(),
             outbound: OrdMap::new(),
             inbound: OrdMap::new(),
@@ -135,6 +142,7 @@ impl SnapshotBuilder {
             gateway_ports: GatewayPortTable::default(),
             client_tls: BTreeMap::new(),
             pools: BTreeMap::new(),
+            gateway_addresses: BTreeMap::new(),
             health: BTreeMap::new(),
             port_health: BTreeMap::new(),
             loads: BTreeMap::new(),
@@ -381,6 +389,7 @@ impl SnapshotBuilder {
         self.preauth.retain(|_, preauth| preauth.strong_count() > 0);
         self.client_tls.retain(|_, dial| dial.strong_count() > 0);
         self.pools.retain(|_, (pool, _)| pool.strong_count() > 0);
+        self.gateway_addresses.retain(|_, health| health.strong_count() > 0);
         self.sweep_at = MIN_SWEEP_THRESHOLD + 2 * cached(self);
     }
 
@@ -458,6 +467,7 @@ impl SnapshotBuilder {
         });
         InboundConfig {
             foreign,
+            endpoint_lists: Default::default(),
             service: Some(item.service.clone()),
             is_local: false,
             importers: item.importers.clone(),
@@ -548,17 +558,33 @@ impl SnapshotBuilder {
         let existing = self.client_tls.get(&key).and_then(Weak::upgrade);
         let tls = existing.unwrap_or_else(|| made(accepted.clone()));
         self.client_tls.insert(key, Arc::downgrade(&tls));
-        let pool = self
-            .pool((address.clone(), server_name.to_str().into_owned(), accepted.clone(), terminator), &tls);
+        let pool = self.pool(
+            (address.clone(), server_name.to_str().into_owned(), accepted.clone(), terminator),
+            &tls,
+            via,
+        );
         let mtls = Some(MtlsDial { target, server_name, accepted, tls });
         Ok(DialConfig { address, mtls, cluster_removed, pool })
     }
 
     /// The session pool for this key and TLS configuration.
-    fn pool(&mut self, key: PoolCacheKey, tls: &Arc<rustls::ClientConfig>) -> Arc<SessionPool> {
+    fn pool(
+        &mut self,
+        key: PoolCacheKey,
+        tls: &Arc<rustls::ClientConfig>,
+        via: &UpstreamRoute,
+    ) -> Arc<SessionPool> {
         let (pool, by) = self.pools.get(&key).cloned().unwrap_or_default();
         let is_same = by.upgrade().is_some_and(|by| Arc::ptr_eq(&by, tls));
-        let pool = pool.upgrade().filter(|_| is_same).unwrap_or_default();
+        let pool = pool.upgrade().filter(|_| is_same).unwrap_or_else(|| {
+            let mut pool = SessionPool::default();
+            if matches!(via, UpstreamRoute::GatewayTo(_)) {
+                let shared = self.gateway_addresses.entry(key.0.clone()).or_default();
+                pool.addresses = shared.upgrade().unwrap_or_default();
+                *shared = Arc::downgrade(&pool.addresses);
+            }
+            Arc::new(pool)
+        });
         self.pools.insert(key, (Arc::downgrade(&pool), Arc::downgrade(tls)));
         pool
     }

@@ -15,6 +15,7 @@ use crate::authz::pod_access::PodAccess;
 use crate::authz::rate_limit::RateLimit;
 use crate::balance::{EndpointHealth, PreauthLimiter};
 use crate::config::app_protocol::AppProtocol;
+use crate::config::remote_endpoints::{EndpointList, EndpointWatches, RemoteEndpoint};
 use crate::config::subscriptions::Subscriptions;
 use crate::config::workload_index::OriginTable;
 use crate::session::pool::SessionPool;
@@ -320,6 +321,24 @@ pub(crate) struct InboundConfig {
     pub(crate) multiplex_mode: MultiplexMode,
     /// Set if the export names foreign callers.
     pub(crate) foreign: Option<ForeignInbound>,
+    /// The ready endpoints of each port. They are listed at the first use, and shared by all callers that watch them.
+    pub(crate) endpoint_lists: OnceLock<BTreeMap<u16, EndpointList>>,
+}
+
+impl InboundConfig {
+    /// The ready endpoints of a port, for endpoint discovery.
+    pub(crate) fn ready_endpoints(&self, port: u16) -> Option<&EndpointList> {
+        let list = |backends: &[Arc<Backend>]| {
+            let ready = backends.iter().filter(|backend| backend.ready);
+            Arc::new(
+                ready
+                    .map(|b| RemoteEndpoint { id: b.endpoint.clone(), has_sidecar: b.inbound_port.is_some() })
+                    .collect(),
+            )
+        };
+        let lists = || self.ports.iter().map(|(port, backends)| (*port, list(backends))).collect();
+        self.endpoint_lists.get_or_init(lists).get(&port)
+    }
 }
 
 /// How an exported service accepts callers from foreign meshes.
@@ -462,6 +481,11 @@ impl ConfigSnapshot {
         of_domain.min_by_key(|peer| peer.is_foreign)
     }
 
+    /// Whether a cluster of an earlier snapshot is still a peer, with the same root certificates.
+    pub(crate) fn has_same_roots(&self, earlier: &PeerCluster) -> bool {
+        self.peers.get(&earlier.name).is_some_and(|peer| peer.bundle == earlier.bundle)
+    }
+
     /// Whether a server name asks for an export that names foreign callers.
     pub(crate) fn accepts_foreign_callers(&self, server_name: Option<&str>) -> bool {
         let Some(Ok(ServerName::Service(target))) = server_name.map(ServerName::parse) else { return false };
@@ -505,6 +529,8 @@ pub(crate) struct SharedConfig {
     pub(crate) origins: OriginTable,
     /// The local addresses that the proxy is subscribed to.
     pub(crate) subscriptions: Arc<Subscriptions>,
+    /// The destinations whose endpoints the proxy watches at gateways.
+    pub(crate) endpoint_watches: EndpointWatches,
     /// Whether the gateway ports (the listeners for pods without a proxy) are bound, and why not.
     pub(crate) gateway_port_status: watch::Sender<GatewayPortStatus>,
 }
@@ -517,6 +543,7 @@ impl SharedConfig {
             version: watch::Sender::new(0),
             origins: OriginTable::default(),
             subscriptions: Arc::default(),
+            endpoint_watches: EndpointWatches::default(),
             gateway_port_status: watch::Sender::new(GatewayPortStatus::default()),
         })
     }

@@ -263,12 +263,13 @@ impl DiscoveryClient {
         }
     }
 
-    /// Applies the imports from a worker's supervisor, until `end` is ready.
+    /// Applies the imports from a worker's supervisor and the endpoints from gateways, until `end` is ready.
     async fn with_fallback<T>(&mut self, end: impl Future<Output = T>) -> T {
         let mut end = pin!(end);
         loop {
             tokio::select! {
                 output = &mut end => return output,
+                result = self.current.endpoint_watches.next_result() => self.builder.apply_discovered(result, &self.current),
                 imports = self.current.subscriptions.next_fallback_imports() => self.apply_fallback(imports),
             }
         }
@@ -429,6 +430,7 @@ impl DiscoveryClient {
                 }
                 _ = stats_timer.tick(), if accepts_stats => self.send_stats(&requests)?,
                 () = &mut subscribing, if has_delta && answers_lookups => return Err(ConfigStreamError::Ended),
+                result = self.current.endpoint_watches.next_result() => self.builder.apply_discovered(result, &self.current),
                 imports = subscribed.next_fallback_imports() => self.apply_fallback(imports),
                 Some(results) = probes.recv() => {
                     send(&requests, Request::Probes(wire::ProbeReport { results }))?;

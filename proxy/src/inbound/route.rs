@@ -195,6 +195,7 @@ mod tests {
             tls,
             multiplex_mode,
             foreign: None,
+            endpoint_lists: Default::default(),
         };
         ConfigSnapshot {
             cluster: Some(ClusterName::parse("us").unwrap()),

@@ -3,6 +3,8 @@
 //! A slow attempt keeps running while the next candidate is tried (hedging). Outlier detection ejects a candidate whose
 //! attempt fails or loses to a later one, unless the fault is local or the attempt was a stream of a pooled session.
 
+mod gateway_routes;
+
 use super::call::OutboundCall;
 use super::upstream::{self, DialTarget, OpenedUpstream, PoolPolicy, PreparedAttempt};
 use crate::balance::picker::{CandidateState, PickSeed, pick};
@@ -299,6 +301,10 @@ impl<'a> ConnectAttempts<'a> {
         if kind == AttemptKind::Handshake && index != winner.key.0.index && loser.is_overtaken_by(winner) {
             let why = "another candidate responded first";
             self.eject(context, loser, why);
+            // The gateway or only the endpoint may be unresponsive. A background probe of each tells which.
+            if !gateway_routes::is_same_gateway(choice, winner.key.0.choice) {
+                self.eject_gateway(context, loser, why);
+            }
             self.record_failure(
                 choice,
                 why,
@@ -318,7 +324,14 @@ impl<'a> ConnectAttempts<'a> {
         let why = format!("{error}{hint}");
         let had_no_time = !attempt.is_slow() && Instant::now() >= self.deadline;
         if !error.is_local_exhaustion() && !had_no_time {
-            self.eject(context, attempt, &why);
+            match choice.health.gateway() {
+                Some(_) if error.is_unreachable() => self.eject_gateway(context, attempt, &why),
+                gateway => {
+                    // An alert shows that the gateway works.
+                    gateway.filter(|_| error.is_alert()).inspect(|gateway| gateway.record_success());
+                    self.eject(context, attempt, &why);
+                }
+            }
         }
         self.record_failure(
             choice,
@@ -351,6 +364,24 @@ impl<'a> ConnectAttempts<'a> {
         }
     }
 
+    /// Ejects the gateway of a failed attempt to a discovered endpoint, and with it the routes to all of its endpoints.
+    fn eject_gateway(&self, context: &ProxyContext, attempt: &CandidateAttempt<'a>, why: &str) {
+        let DialCandidate { choice, dial, .. } = attempt.key.0;
+        let Some(health) = choice.health.gateway() else { return };
+        if health.record_failure(attempt.started_ms, now_ms()) {
+            context.metrics.ejections.inc();
+            tracing::info!(cluster = %choice.cluster, address = %dial.address, why, "ejected a gateway after a failure");
+        }
+        let mut unnamed = self.call.choices.iter().filter(|other| gateway_routes::is_unnamed(other));
+        if attempt.is_slow()
+            && let Some(unnamed) = unnamed.find(|other| gateway_routes::is_same_gateway(other, choice))
+            && let Ok(DialConfig { mtls: Some(mtls), address, pool, .. }) = &unnamed.dial
+        {
+            let dialer = upstream::dialer(context, self.call, mtls);
+            dialer.reprobe(health, CALLER_HEDGE_DELAY, address.clone(), Arc::clone(&pool.addresses));
+        }
+    }
+
     fn take_preferred(&mut self) -> Option<(DialCandidate<'a>, PoolPolicy)> {
         let (index, slot) = self.preferred.take()?;
         let choice = self.call.choices.get(index)?;
@@ -372,7 +403,7 @@ impl<'a> ConnectAttempts<'a> {
         }
         loop {
             let now = now_ms();
-            let states: Vec<CandidateState> = (self.call.choices.iter().zip(&self.tried))
+            let mut states: Vec<CandidateState> = (self.call.choices.iter().zip(&self.tried))
                 .map(|(c, tried)| CandidateState {
                     priority: c.order(),
                     weight: c.share,
@@ -381,6 +412,9 @@ impl<'a> ConnectAttempts<'a> {
                     affinity_hash: c.affinity_hash,
                 })
                 .collect();
+            // A client with affinity tries a second endpoint by its hash, so that it keeps that one.
+            let max_endpoints = if self.call.client.is_some() { 2 } else { 1 };
+            gateway_routes::restrict(self.call.choices, &mut states, max_endpoints, now);
             let at = pick(
                 &states,
                 self.call.client.map_or_else(|| PickSeed::Random(rand::random()), PickSeed::Client),

@@ -101,6 +101,12 @@ pub(crate) async fn serve(
     }
     let _active = GaugeGuard::new(requests.connections.clone());
     let (protocol, first_bytes) = read_protocol(stream).await.ok()?;
+    let _watch = match protocol {
+        ClientProtocol::Opaque => None,
+        ClientProtocol::Http1 | ClientProtocol::Http2 => {
+            super::endpoint_watch::acquire(context, destination).await
+        }
+    };
     let client = HttpClient {
         context,
         from,

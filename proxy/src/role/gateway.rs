@@ -5,13 +5,14 @@
 //! gateway terminates TLS under the gateway identity, unless the caller accepts only proxies. It never forwards to another
 //! gateway or cluster, or unauthenticated bytes to an application.
 //!
-//! A caller that pools sessions puts a slot number in the SNI. The gateway maps slots to endpoints, so that the caller's
-//! sessions go to different endpoints.
+//! A caller that knows the endpoints from endpoint discovery names one in the SNI. Any other caller that pools sessions puts a
+//! slot number there. The gateway maps slots to endpoints, so that the caller's sessions go to different endpoints.
 //!
 //! An inbound proxy whose application does not answer, or whose certificate has expired, sends the alert `internal_error`.
 //! That counts as a failure of its endpoint, and the same ClientHello is retried on the next endpoint. A ClientHello that
 //! gets no response is retried too.
 
+mod endpoint_discovery;
 pub(crate) mod gateway_port;
 pub(crate) mod port_listeners;
 
@@ -101,6 +102,10 @@ pub(crate) async fn handle_connection(
             // Boxed, so that a connection that sends nothing does not pay for this future's memory.
             let incoming = IncomingTls { stream, hello, from };
             Box::pin(route_to_backend(&context, &permit, incoming, &service, (backends, slot))).await;
+        }
+        Ok(InboundRoute::Probe) if hello.parsed.offers(tls::ALPN_ENDPOINTS) => {
+            drop(snapshot);
+            Box::pin(endpoint_discovery::serve(&context, &permit, IncomingTls { stream, hello, from })).await;
         }
         Ok(InboundRoute::Probe) => {
             Box::pin(answer_probe(&context, &permit, IncomingTls { stream, hello, from }, &snapshot)).await;

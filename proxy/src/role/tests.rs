@@ -32,7 +32,7 @@ use sealane_trust::tls::TlsIdentity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -146,7 +146,7 @@ impl TestCluster {
 /// A proxy under test: its context and its configuration.
 pub(crate) struct TestProxy {
     pub(crate) context: Arc<ProxyContext>,
-    builder: SnapshotBuilder,
+    builder: Arc<Mutex<SnapshotBuilder>>,
     version: u64,
     mesh: Option<MeshItem>,
 }
@@ -160,7 +160,23 @@ impl TestProxy {
         let context = with_identity(identity.clone(), own, Drain::default());
         let mut builder = SnapshotBuilder::new(identity);
         builder.set_cluster(name(cluster.name));
-        TestProxy { context, builder, version: 0, mesh: None }
+        TestProxy { context, builder: Arc::new(Mutex::new(builder)), version: 0, mesh: None }
+    }
+
+    fn builder(&self) -> MutexGuard<'_, SnapshotBuilder> {
+        self.builder.lock().unwrap()
+    }
+
+    /// Starts endpoint discovery. Without it, the proxy uses slots as earlier releases do.
+    pub(crate) fn discover_endpoints(&self) {
+        tokio::spawn(crate::control::endpoint_discovery::run(Arc::clone(&self.context)));
+        let (current, builder) = (Arc::clone(&self.context.current), Arc::clone(&self.builder));
+        tokio::spawn(async move {
+            loop {
+                let result = current.endpoint_watches.next_result().await;
+                builder.lock().unwrap().apply_discovered(result, &current);
+            }
+        });
     }
 
     /// Makes this proxy's pod meshed, at the address 127.0.0.1 and without lookup ranges.
@@ -195,7 +211,7 @@ impl TestProxy {
             mesh: self.mesh.clone(),
             ..ConfigDelta::default()
         };
-        self.context.current.store(self.builder.apply(change));
+        self.context.current.store(self.builder().apply(change));
     }
 
     /// Sets the gateway drain time in seconds, as its agent would.
@@ -209,7 +225,7 @@ impl TestProxy {
             mesh: self.mesh.clone(),
             ..ConfigDelta::default()
         };
-        self.context.current.store(self.builder.apply(change));
+        self.context.current.store(self.builder().apply(change));
     }
 
     /// Installs a certificate that expired five minutes ago.

@@ -8,7 +8,7 @@ use crate::timeouts::{
     ADDRESS_HEDGE_DELAY, CANDIDATE_TIMEOUT, DNS_TIMEOUT, HANDSHAKE_TIMEOUT, PROXY_CONNECT_TIMEOUT,
 };
 use crate::tls::expected_peer::TlsTerminator;
-use crate::tls::{ALPN_CONTINUE, ALPN_SESSION, alert_of, error_text};
+use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_ENDPOINTS, ALPN_SESSION, alert_of, error_text};
 use futures::future::BoxFuture;
 use rustix::io::Errno;
 use sealane_core::identity::SpiffeId;
@@ -72,6 +72,17 @@ pub(crate) fn for_migration(config: &rustls::ClientConfig) -> Arc<rustls::Client
     Arc::new(config)
 }
 
+/// A client configuration for endpoint discovery. It also offers `sealane-tcp/1`, so that a gateway of an earlier release
+/// sees a probe and not a failed handshake.
+pub(crate) fn for_endpoint_discovery(
+    identity: &TlsIdentity,
+    bundle: Bundle,
+    gateway: SpiffeId,
+) -> Arc<rustls::ClientConfig> {
+    let policy = TrustDomainPolicy::matching(bundle, move |svid| svid.spiffe_id == gateway);
+    sealane_trust::tls::client_config(Some(identity), Arc::new(policy), &[ALPN_ENDPOINTS, ALPN])
+}
+
 /// Why a dial failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
@@ -108,6 +119,22 @@ impl DialError {
         | DialError::Connect { source, .. }
         | DialError::Handshake { source, .. }) = self;
         retry::is_local_exhaustion(source)
+    }
+
+    /// Whether no proxy answered at the address. A load balancer without backends may accept a connection and then close it.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        match self {
+            DialError::Resolve { .. } | DialError::Connect { .. } => true,
+            DialError::Handshake { source, .. } => {
+                matches!(source.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+            }
+        }
+    }
+
+    /// Whether the peer answered with a TLS alert.
+    pub(crate) fn is_alert(&self) -> bool {
+        matches!(self, DialError::Handshake { source, .. } if alert_of(source).is_some())
     }
 
     /// Whether the peer does not serve the requested name, which does not count against its address.

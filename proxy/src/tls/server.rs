@@ -7,7 +7,7 @@ use crate::io::linger::{end_on_drop, reset_on_drop};
 use crate::io::tcp_stream::{BufferedTcpStream, FilledBuffer, ServerStream};
 use crate::timeouts::HANDSHAKE_TIMEOUT;
 use crate::tls::read_hello::close_after_refusal;
-use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_H2, ALPN_SESSION};
+use crate::tls::{ALPN, ALPN_CONTINUE, ALPN_ENDPOINTS, ALPN_H2, ALPN_SESSION};
 use rustls::pki_types::CertificateDer;
 use sealane_core::identity::SpiffeId;
 use sealane_core::time::Millis;
@@ -123,6 +123,13 @@ pub(crate) fn without_sessions(config: &rustls::ServerConfig) -> Arc<rustls::Ser
 pub(crate) fn for_migration(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
     let mut config = config.clone();
     config.alpn_protocols = vec![ALPN_CONTINUE.to_vec()];
+    Arc::new(config)
+}
+
+/// Copies a server configuration with only the endpoint discovery protocol in ALPN.
+pub(crate) fn for_endpoint_discovery(config: &rustls::ServerConfig) -> Arc<rustls::ServerConfig> {
+    let mut config = config.clone();
+    config.alpn_protocols = vec![ALPN_ENDPOINTS.to_vec()];
     Arc::new(config)
 }
 

@@ -199,7 +199,10 @@ async fn wait_for_exit(mut proxy: ChildProcess) -> Result<()> {
 }
 
 async fn wait_for_both_gateways(caller_admin: SocketAddr) -> Result<()> {
-    let has_both = async || Ok(inspect::config(caller_admin).await?.candidates("shop/echo").count() == 2);
+    let has_both = async || {
+        let config = inspect::config(caller_admin).await?;
+        Ok(config.candidates("shop/echo").filter(|candidate| candidate.path == "gateway").count() == 2)
+    };
     wait::until_true("the caller has both gateways", WAIT_TIMEOUT, has_both).await?;
     Ok(())
 }

@@ -54,6 +54,7 @@ impl SnapshotBuilder {
                 tls,
                 multiplex_mode,
                 foreign: None,
+                endpoint_lists: Default::default(),
             })
         };
         let mut ports = BTreeMap::new();

@@ -25,11 +25,18 @@ use sealane_core::view::{Candidate, CandidateRoute, MILLI_WEIGHT, TlsTermination
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-struct ChoiceSpec {
-    via: UpstreamRoute,
-    share: u32,
-    address: Result<GatewayAddress, UndialableReason>,
-    identities: BTreeSet<SpiffeId>,
+pub(super) struct ChoiceSpec {
+    pub(super) via: UpstreamRoute,
+    pub(super) share: u32,
+    pub(super) address: Result<GatewayAddress, UndialableReason>,
+    pub(super) identities: BTreeSet<SpiffeId>,
+}
+
+/// A gateway candidate's weight for a port, in units of 1/[`MILLI_WEIGHT`] endpoint.
+pub(super) fn milli_weight(candidate: &Candidate, port: &Port) -> u32 {
+    let CandidateRoute::Gateway { weights, milli_weights, .. } = &candidate.path else { return 0 };
+    let whole = || weights.get(&port.name).map_or(0, |weight| weight.saturating_mul(MILLI_WEIGHT));
+    milli_weights.get(&port.name).copied().unwrap_or_else(whole)
 }
 
 impl SnapshotBuilder {
@@ -45,12 +52,13 @@ impl SnapshotBuilder {
                     choices.extend(self.foreign_choice(item, port, candidate, foreign));
                     continue;
                 }
-                let by_endpoint = self.affinity_choices(item, port, candidate);
+                let by_endpoint = self.discovered_choices(item, port, candidate).or_else(|| {
+                    Some(self.affinity_choices(item, port, candidate)).filter(|named| !named.is_empty())
+                });
                 // Also add the gateway as a last resort with no endpoint named in the SNI, so that the gateway picks the
                 // endpoint. It may know pods that started while no federation server was reachable.
-                let rest =
-                    (!by_endpoint.is_empty()).then(|| Candidate { draining: true, ..candidate.clone() });
-                choices.extend(by_endpoint);
+                let rest = by_endpoint.is_some().then(|| Candidate { draining: true, ..candidate.clone() });
+                choices.extend(by_endpoint.into_iter().flatten());
                 let candidate = rest.as_ref().unwrap_or(candidate);
                 self.choices(&item.import.service, port, (candidate, item.traffic), &mut choices);
             }
@@ -182,7 +190,7 @@ impl SnapshotBuilder {
     }
 
     /// The failover priority of a candidate, from its tier, its zone and whether it is draining.
-    fn priority(&self, candidate: &Candidate, traffic: TrafficPolicy) -> FailoverPriority {
+    pub(super) fn priority(&self, candidate: &Candidate, traffic: TrafficPolicy) -> FailoverPriority {
         let priority = traffic.priority(candidate.tier, self.is_same_zone(&candidate.path));
         if candidate.draining { priority.of_draining() } else { priority }
     }
@@ -223,10 +231,8 @@ impl SnapshotBuilder {
                     }),
                 }
             }
-            CandidateRoute::Gateway { address, weights, milli_weights, identities, answered, .. } => {
-                let whole =
-                    || weights.get(&port.name).map_or(0, |weight| weight.saturating_mul(MILLI_WEIGHT));
-                let milli_weight = milli_weights.get(&port.name).copied().unwrap_or_else(whole);
+            CandidateRoute::Gateway { address, identities, answered, .. } => {
+                let milli_weight = milli_weight(candidate, port);
                 let by = answered.get(&port.name).copied();
                 self.gateway_choices(candidate, (address, identities), milli_weight, by, &mut specs);
             }
@@ -286,7 +292,7 @@ impl SnapshotBuilder {
     }
 
     /// Builds one upstream choice for a candidate, with its dial settings, health state and affinity hash.
-    fn choice(
+    pub(super) fn choice(
         &mut self,
         service: &ServiceKey,
         port: u16,

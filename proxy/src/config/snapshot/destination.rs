@@ -6,6 +6,7 @@ use super::{ConfigSnapshot, ImportPort, OutboundPort};
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_route::table::{Backend, Rule};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -109,6 +110,22 @@ impl ConfigSnapshot {
         let at = rule.pick_backend(draw).ok_or(BackendError::NoWeight);
         let resolved = at.and_then(|at| Ok((at, self.resolve_backend(routing, &rule.backends[at].backend)?)));
         resolved.map_err(|cause| RouteBackendError { route: rule.route.clone(), cause })
+    }
+
+    /// The ports of imports that can serve calls to a destination: its own, and the backends of its routes.
+    pub(crate) fn import_ports(&self, destination: &OutboundDestination) -> BTreeSet<ImportPort> {
+        let matcher = self.resolve(destination).and_then(|to| to.port.routing.as_ref()?.matcher.clone());
+        let rules = matcher.iter().flat_map(|matcher| &matcher.routes().rules);
+        let mut ports = BTreeSet::new();
+        for weighted in rules.flat_map(|rule| &rule.backends) {
+            if let Backend::Import { service, port, .. } = &weighted.backend {
+                ports.insert(ImportPort { service: service.clone(), port: *port });
+            }
+        }
+        if let OutboundDestination::Import(own) = destination {
+            ports.insert(own.clone());
+        }
+        ports
     }
 
     /// The number of the Service port that a destination is; `None` for a port of a pod.

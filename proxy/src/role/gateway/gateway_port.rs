@@ -16,6 +16,7 @@ use crate::listen::conn_limit::ConnectionLimiter;
 use crate::outbound;
 use crate::outbound::call::{DelegatedCaller, OutboundCall};
 use crate::outbound::connection_route::{self, ConnectionRoute, ConnectionRouteError, read_server_name};
+use crate::outbound::endpoint_watch;
 use crate::outbound::http::{self, DelegatedClient};
 use crate::outbound::inspection::Inspection;
 use crate::telemetry::connection_stats::ConnectFailure;
@@ -224,6 +225,9 @@ async fn forward(
         replay = ReplayBuffer::with_first_bytes(first_bytes);
     } else if inspection == Inspection::ClientHello {
         server_name = Box::pin(read_server_name(&mut client, &mut replay)).await;
+    }
+    if endpoint.is_none() {
+        endpoint_watch::sync_for_opaque(context, &destination).await;
     }
     let route = match endpoint {
         // A port for a single endpoint has no routes, and never fails over to another endpoint.

@@ -139,7 +139,7 @@ async fn open_connection_keeps_its_own_pod_when_another_takes_the_address() {
     let next = with_policy(target(OTHER_ENDPOINT, None, app), PolicyMode::Enforce, "pay");
     chain.server.apply(vec![inbound(vec![next], &["east"])]);
     assert!(chain.server.context.connections.open()[0].access.as_ref().unwrap().table().is_empty());
-    assert_eq!(chain.server.builder.unlisted_pods(), ["shop/cart-0"]);
+    assert_eq!(chain.server.builder().unlisted_pods(), ["shop/cart-0"]);
     drop((client, server));
-    eventually("the pod is no longer in use", || chain.server.builder.unlisted_pods().is_empty()).await;
+    eventually("the pod is no longer in use", || chain.server.builder().unlisted_pods().is_empty()).await;
 }

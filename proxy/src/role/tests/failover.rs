@@ -13,13 +13,13 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MODES: [MultiplexMode; 2] = [MultiplexMode::Sessions, MultiplexMode::Dedicated];
 
 /// A TCP relay that can behave like a stopped process: the kernel accepts connections, but nothing responds.
-struct Freezer {
-    address: SocketAddr,
+pub(super) struct Freezer {
+    pub(super) address: SocketAddr,
     is_frozen: watch::Sender<bool>,
 }
 
 impl Freezer {
-    async fn before(to: SocketAddr) -> Self {
+    pub(super) async fn before(to: SocketAddr) -> Self {
         Freezer::on(listener().await.0, to)
     }
 
@@ -48,7 +48,7 @@ impl Freezer {
 
     /// Freezes the relay, and waits until sessions through it have been silent so long that their streams no longer send
     /// data before the peer accepts them.
-    async fn freeze(&self) {
+    pub(super) async fn freeze(&self) {
         self.is_frozen.send_replace(true);
         wait_for_silence().await;
     }

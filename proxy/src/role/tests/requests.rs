@@ -85,6 +85,10 @@ impl TestMesh {
     async fn new(apps: &[SocketAddr], topology: Topology, mode: MultiplexMode) -> Self {
         let mut mesh = TestMesh::unmeshed(apps, topology, mode).await;
         mesh.chain.client.enable_mesh();
+        // Tests with one pod follow single upstream connections, which the first endpoint list would replace.
+        if apps.len() > 1 {
+            mesh.chain.client.discover_endpoints();
+        }
         mesh
     }
 
@@ -150,6 +154,16 @@ impl TestMesh {
             weights.insert(port_name(), u32::try_from(self.endpoints.len()).unwrap());
         }
         vec![candidate]
+    }
+
+    /// The number of the caller's routes that lead to a single endpoint.
+    fn named_routes(&self) -> usize {
+        let snapshot = self.chain.client.context.current.load();
+        snapshot.outbound[&service()].ports[&80]
+            .choices
+            .iter()
+            .filter_map(|choice| choice.via.endpoint())
+            .count()
     }
 
     /// Opens a raw client connection.

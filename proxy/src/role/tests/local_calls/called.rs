@@ -94,7 +94,7 @@ async fn sidecar_dials_the_pod_address_also_in_strict_mode() {
     pod.proxy
         .context
         .current
-        .store(ConfigSnapshot { mtls: MtlsMode::Strict, ..pod.proxy.builder.snapshot() });
+        .store(ConfigSnapshot { mtls: MtlsMode::Strict, ..pod.proxy.builder().snapshot() });
     assert_eq!(call_dedicated(&east, &east, pod.sidecar, app.port()).await.as_deref(), Ok("cart"));
     assert!(call_dedicated(&east, &east, pod.sidecar, pod.app.port()).await.is_err());
 }

@@ -249,6 +249,7 @@ async fn repeated_request_goes_to_another_pod() {
         client.expect("HTTP/1.1 204 No Content\r\n\r\n").await;
         mesh.endpoints = vec![0, 1];
         mesh.configure();
+        eventually("a route to each pod", || mesh.named_routes() == 2).await;
         let closed = std::cell::Cell::new(0);
         let close_all = async {
             loop {

@@ -64,7 +64,9 @@ async fn refused_stream_counts_against_its_endpoint_and_goes_to_another() {
 #[tokio::test]
 async fn pod_that_denies_the_caller_does_not_eject_its_gateway() {
     let apps = [serve_h2(usize::MAX, answer_ok).await, serve_h2(usize::MAX, answer_ok).await];
-    let mut mesh = TestMesh::new(&apps, Topology::Gateway, MultiplexMode::Sessions).await;
+    let mut mesh = TestMesh::unmeshed(&apps, Topology::Gateway, MultiplexMode::Sessions).await;
+    // Without endpoint discovery, the gateway is the only candidate that could be ejected.
+    mesh.chain.client.enable_mesh();
     let pod = &mut mesh.pods[0];
     pod.proxy.apply(vec![with_sessions(inbound(vec![target(&pod.endpoint, None, pod.app)], &["west"]))]);
     let client = mesh.connect_h2().await;

@@ -2,6 +2,7 @@
 
 mod closed_clients;
 mod connections;
+mod endpoint_discovery;
 mod mirrors;
 mod policies;
 mod retries;
