@@ -14,6 +14,8 @@ pub struct PodSpec {
     pub id: u64,
     /// A hash of the pod's cluster.
     pub cluster: u64,
+    /// The pods of a cluster with the same value are judged together, such as those in the caller's zone.
+    pub zone_group: u8,
     /// Lower values are used first.
     pub priority: u64,
     /// The weight within the priority.
@@ -61,15 +63,11 @@ impl Balancer {
         let (mut pod_states, mut locality_states) = (lock(&health.pods), lock(&health.localities));
         let mut specs: Vec<_> = specs.iter().enumerate().collect();
         specs.sort_by_key(|(_, spec)| (spec.priority, mix(spec.id ^ subset_seed)));
-        let mut priorities_of_cluster = BTreeMap::new();
         let priorities = specs.chunk_by(|a, b| a.1.priority == b.1.priority).map(|specs| {
             let (mut pods, mut localities, mut weight_sum) = (Vec::new(), BTreeMap::new(), 0);
             for &(position, spec) in specs {
-                let locality = localities.entry(spec.cluster).or_insert_with(|| {
-                    let id = (
-                        spec.cluster,
-                        *priorities_of_cluster.entry(spec.cluster).and_modify(|n| *n += 1).or_insert(0),
-                    );
+                let id = (spec.cluster, spec.zone_group);
+                let locality = localities.entry(id).or_insert_with(|| {
                     let state = Arc::clone(locality_states.entry(id).or_default());
                     Locality { id, is_last_resort: spec.is_last_resort, state }
                 });

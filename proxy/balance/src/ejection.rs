@@ -30,6 +30,8 @@ pub(crate) struct Ejection {
     since: u64,
     backoff_ms: u64,
     next_probe_ms: u64,
+    /// The number of the last probe among those of the port.
+    last_probe: Option<u64>,
     /// The evidence of a recovery. It is above 0 during the slow start.
     score: f64,
     slow_start_ms: u64,
@@ -39,7 +41,14 @@ impl Ejection {
     pub(crate) fn new(stats: &mut PortStats, now: u64) -> Self {
         stats.record_ejection();
         let (backoff_ms, next_probe_ms) = (INITIAL_BACKOFF_MS, now + INITIAL_BACKOFF_MS);
-        Ejection { since: stats.sequence, backoff_ms, next_probe_ms, score: 0.0, slow_start_ms: now }
+        Ejection {
+            since: stats.sequence,
+            backoff_ms,
+            next_probe_ms,
+            last_probe: None,
+            score: 0.0,
+            slow_start_ms: now,
+        }
     }
 
     fn slow_start_progress(&self, now: u64) -> f64 {
@@ -58,14 +67,15 @@ impl Ejection {
     pub(crate) fn admission(&self, stats: &PortStats, roll: f64, now: u64) -> Admission {
         if roll < self.share(now) {
             Admission::Admitted
-        } else if now >= self.next_probe_ms && stats.allows_probe() {
+        } else if now >= self.next_probe_ms && stats.allows_probe(self.last_probe) {
             Admission::Probe
         } else {
             Admission::Avoided
         }
     }
 
-    pub(crate) fn begin_probe(&mut self, now: u64) {
+    pub(crate) fn begin_probe(&mut self, stats: &PortStats, now: u64) {
+        self.last_probe = Some(stats.probes);
         self.backoff_ms = (2 * self.backoff_ms).min(MAX_BACKOFF_MS);
         self.next_probe_ms = now + self.backoff_ms;
     }

@@ -16,8 +16,8 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A cluster, and the position of a priority among those that its pods have.
-pub(crate) type LocalityId = (u64, usize);
+/// A cluster, and a zone group in it.
+pub(crate) type LocalityId = (u64, u8);
 
 /// The health of a port's pods. It outlives the port's balancers, which are rebuilt with each change of the configuration.
 #[derive(Debug, Default)]
@@ -74,7 +74,9 @@ pub struct Attempt {
     pub(crate) kind: AttemptKind,
     pub(crate) trial: Option<TrialEntry>,
     pub(crate) key: Option<u64>,
+    /// The port's sequence number at the pick.
     pub(crate) began: u64,
+    pub(crate) began_ms: u64,
     /// Whether the attempt has cost its client a failure.
     pub(crate) has_failed: bool,
 }
@@ -91,6 +93,12 @@ impl Attempt {
     /// Records how long the application took to answer, or a lower bound of that.
     pub fn record_latency(&self, latency_ms: f64, now: u64) {
         lock(&self.pod).load.record_latency(latency_ms, now);
+    }
+
+    /// Whether the port has never had a success, as when all its responses are streams that clients cancel.
+    #[must_use]
+    pub fn port_lacks_successes(&self) -> bool {
+        lock(&self.health.stats).total.successes == 0
     }
 
     /// Records the outcome. `consecutive_errors` is the TrafficPolicy's rule for ejecting a pod, if it has one.
@@ -139,7 +147,7 @@ impl Drop for Attempt {
             stats.refund_probe();
         }
         if self.is_diverted() {
-            lock(&self.locality).trial_requests -= 1;
+            lock(&self.locality).end_trial_request(self.began_ms);
         }
     }
 }

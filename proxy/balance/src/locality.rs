@@ -6,6 +6,7 @@
 
 use crate::ejection::{Admission, Ejection};
 use crate::failure_run::FailureRun;
+use crate::pod::PodState;
 use crate::port_stats::{PortStats, Sample};
 
 /// The number of outcomes over which failure rates are averaged.
@@ -26,6 +27,8 @@ const EVIDENCE_DECAY: f64 = 0.005;
 /// The trial requests in flight at one locality: the first number, and one more for each success in a row.
 const MIN_TRIAL_CONCURRENCY: u32 = 2;
 const MAX_TRIAL_CONCURRENCY: u32 = 16;
+/// A trial request counts against that limit for this long, so that open streams cannot stop a trial.
+const TRIAL_REQUEST_TTL_MS: u64 = 2_000;
 /// After this many failures in a row, a trial includes users with affinity, and may use an ejected locality.
 const OUTAGE_FAILURES: u32 = 4;
 
@@ -33,8 +36,8 @@ const OUTAGE_FAILURES: u32 = 4;
 pub(crate) struct LocalityState {
     pub(crate) run: FailureRun,
     pub(crate) ejection: Option<Ejection>,
-    /// The requests in flight that other localities' trials sent here.
-    pub(crate) trial_requests: u32,
+    /// When each request in flight began that another locality's trial sent here.
+    trial_requests: Vec<u64>,
     consecutive_successes: u32,
     failure_rate: f64,
     evidence: f64,
@@ -43,6 +46,8 @@ pub(crate) struct LocalityState {
 
 #[derive(Debug, Default)]
 struct Trial {
+    /// The port's sequence number at the start.
+    began: u64,
     /// All failures at the own locality during the trial.
     own_failures: FailureRun,
     /// These three describe the requests that were sent to another locality.
@@ -64,10 +69,21 @@ impl LocalityState {
         self.ejection.as_ref().map_or(Admission::Admitted, |ejection| ejection.admission(stats, roll, now))
     }
 
-    /// The probability with which a request goes to another locality; `None` if it is in no trial.
-    pub(crate) fn trial_share(&self, stats: &PortStats, key: Option<u64>) -> Option<f64> {
-        let has_broken_pods = self.trial.as_ref()?.own_failures.users >= OUTAGE_FAILURES && stats.is_quiet();
-        let takes_part = has_broken_pods || key.is_none_or(|key| self.run.affects(key, OUTAGE_FAILURES));
+    /// The probability with which a request for this pod goes to another locality; `None` if it is in no trial.
+    ///
+    /// A user with affinity takes part only if the own pod may be broken. A session would be lost, so its pod must have failed.
+    pub(crate) fn trial_share(
+        &self,
+        stats: &PortStats,
+        pod: &PodState,
+        key: Option<u64>,
+        has_session: bool,
+    ) -> Option<f64> {
+        let trial = self.trial.as_ref()?;
+        let may_be_broken = pod.run.len > 0 || !has_session && pod.last_success < trial.began;
+        let has_broken_pods = trial.own_failures.users >= OUTAGE_FAILURES && stats.is_quiet();
+        let takes_part = key
+            .is_none_or(|key| may_be_broken && (has_broken_pods || self.run.affects(key, OUTAGE_FAILURES)));
         takes_part.then(|| {
             (1.0 / (1.0 + (-self.evidence).exp()))
                 .min(2.0 * self.failure_rate)
@@ -76,9 +92,20 @@ impl LocalityState {
     }
 
     /// Whether this locality takes a trial request of one that has had `failures` in a row.
-    pub(crate) fn takes_trial_request(&self, failures: u32) -> bool {
-        self.trial_requests < MIN_TRIAL_CONCURRENCY + self.consecutive_successes
+    pub(crate) fn takes_trial_request(&mut self, failures: u32, now: u64) -> bool {
+        self.trial_requests.retain(|began| now < began + TRIAL_REQUEST_TTL_MS);
+        (self.trial_requests.len() as u32) < MIN_TRIAL_CONCURRENCY + self.consecutive_successes
             && (self.ejection.is_none() || failures >= OUTAGE_FAILURES)
+    }
+
+    pub(crate) fn begin_trial_request(&mut self, now: u64) {
+        self.trial_requests.push(now);
+    }
+
+    pub(crate) fn end_trial_request(&mut self, began_ms: u64) {
+        if let Some(at) = self.trial_requests.iter().position(|began| *began == began_ms) {
+            self.trial_requests.swap_remove(at);
+        }
     }
 
     /// Records the outcome of a request at this locality. A standby that fails a trial request is on trial itself when it gets traffic.
@@ -96,7 +123,7 @@ impl LocalityState {
         if self.ejection.is_some() {
             self.ejection.take_if(|ejection| ejection.record(sample, stats));
         } else if self.failure_rate >= TRIAL_START_RATE {
-            self.trial.get_or_insert_default();
+            self.trial.get_or_insert_with(|| Trial { began: stats.sequence, ..Trial::default() });
         } else if self.failure_rate < TRIAL_END_RATE {
             (self.trial, self.evidence) = (None, (self.evidence + EVIDENCE_DECAY).min(0.0));
         }

@@ -60,10 +60,11 @@ impl Balancer {
         stats.begin_attempt(now);
         lock(&attempt.pod).load.in_flight += 1;
         if attempt.is_probe() {
+            stats.probes += 1;
             stats.charge_probe();
         }
         if attempt.is_diverted() {
-            lock(&attempt.locality).trial_requests += 1;
+            lock(&attempt.locality).begin_trial_request(now);
         }
         Some(attempt)
     }
@@ -76,9 +77,14 @@ impl<'a> Picker<'a> {
             !locality.is_last_resort
                 && allowed.as_ref().is_none_or(|clusters| clusters.contains(&locality.id.0))
         };
-        let first = self.session_pod().or_else(|| self.by_priority(&is_allowed, random))?;
+        let first = self.session_pod(&is_allowed).or_else(|| self.by_priority(&is_allowed, random))?;
         let (mut pod, mut trial) = (first, None);
-        let share = lock(&first.locality.state).trial_share(self.stats, self.request.key);
+        let share = lock(&first.locality.state).trial_share(
+            self.stats,
+            &lock(&first.state),
+            self.request.key,
+            self.request.session_pod == Some(first.id),
+        );
         if let Some(share) = share
             && let Some(other) = self.trial_pod(&first.locality, &is_allowed, random)
         {
@@ -99,6 +105,7 @@ impl<'a> Picker<'a> {
             trial,
             key: self.request.key,
             began: self.stats.sequence,
+            began_ms: self.now,
             has_failed: false,
         })
     }
@@ -135,16 +142,16 @@ impl<'a> Picker<'a> {
             (Admission::Admitted, _) if is_ejected => return AttemptKind::Recovery,
             _ => return AttemptKind::Regular,
         };
-        probed.iter_mut().for_each(|ejection| ejection.begin_probe(self.now));
+        probed.iter_mut().for_each(|ejection| ejection.begin_probe(self.stats, self.now));
         kind
     }
 
     /// The pod of the request's session, unless it is avoided. A slow start limits only new sessions.
-    fn session_pod(&self) -> Option<&'a Pod> {
+    fn session_pod(&self, is_allowed: &dyn Fn(&Locality) -> bool) -> Option<&'a Pod> {
         let id = self.request.session_pod?;
         self.balancer.pods().find(|pod| {
             pod.id == id
-                && !pod.locality.is_last_resort
+                && is_allowed(&pod.locality)
                 && self.is_open(pod, self.request.tried)
                 && self.admits(&pod.locality, 0.0)
                 && lock(&pod.state).admission(self.stats, self.request.key, 0.0, self.now)
@@ -173,8 +180,8 @@ impl<'a> Picker<'a> {
         let own_failures = lock(&own.state).run.len;
         let localities = self.balancer.priorities.iter().flat_map(|priority| &priority.localities);
         let others = localities.filter(|other| other.id != own.id && is_allowed(other)).filter_map(|other| {
-            let state = lock(&other.state);
-            state.takes_trial_request(own_failures).then_some((state.run.len, other.id))
+            let mut state = lock(&other.state);
+            state.takes_trial_request(own_failures, self.now).then_some((state.run.len, other.id))
         });
         let mut others: Vec<_> = others.collect();
         others.sort_by_key(|(failures, _)| *failures);

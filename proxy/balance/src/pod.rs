@@ -21,6 +21,8 @@ pub(crate) struct PodState {
     pub(crate) load: EndpointLoad,
     pub(crate) run: FailureRun,
     pub(crate) ejection: Option<Ejection>,
+    /// The port's sequence number at the pod's last success.
+    pub(crate) last_success: u64,
     /// The port's number of successes at the pod's last failure.
     successes_at_failure: u64,
     comparison: Option<Box<Comparison>>,
@@ -63,7 +65,7 @@ impl Comparison {
 impl PodState {
     pub(crate) fn new(now: u64) -> Self {
         let (load, run) = (EndpointLoad::new(now), FailureRun::default());
-        PodState { load, run, ejection: None, successes_at_failure: 0, comparison: None }
+        PodState { load, run, ejection: None, last_success: 0, successes_at_failure: 0, comparison: None }
     }
 
     /// Whether another pod has succeeded since this one failed. Failures without a success between them may share one cause.
@@ -78,7 +80,7 @@ impl PodState {
         let is_failing = key.map_or(self.run.len > 0, |key| self.run.affects(key, AFFINITY_FAILURES));
         if !is_failing || stats.has_background_failures() {
             Admission::Admitted
-        } else if stats.allows_probe() && (key.is_some() || self.is_outdone(stats)) {
+        } else if stats.allows_probe(None) && (key.is_some() || self.is_outdone(stats)) {
             Admission::Probe
         } else {
             Admission::Avoided
@@ -97,7 +99,7 @@ impl PodState {
             self.run.push(sample.key);
             self.successes_at_failure = stats.total.successes;
         } else {
-            self.run = FailureRun::default();
+            (self.run, self.last_success) = (FailureRun::default(), stats.sequence);
             self.comparison.iter_mut().for_each(|comparison| comparison.consecutive_failures = 0);
         }
     }

@@ -6,6 +6,8 @@
 /// A failed probe is paid for by this many attempts, so probes fail at most 0.5 % of the requests.
 const PROBE_COST: i32 = 200;
 const MAX_PROBE_BUDGET: i32 = 2 * PROBE_COST;
+/// The extra budget that a second probe in a row at one target needs, so that other targets get their turn.
+const PROBE_RESERVE: u64 = 40;
 /// At a low rate, the budget grows with time instead: by one attempt in this period, which makes one probe in 30 s.
 const BUDGET_PERIOD_MS: u64 = 150;
 /// The most that one attempt earns in this way. So at any rate, at most one request in 20 is a failed probe.
@@ -69,6 +71,8 @@ pub(crate) struct PortStats {
     pub(crate) last_success_key: Option<u64>,
     /// The recent failure rate of the pods that are in use.
     pub(crate) baseline: f64,
+    /// The number of probes so far.
+    pub(crate) probes: u64,
     last_transient: Option<u64>,
     spent_budget: i32,
     last_attempt_ms: u64,
@@ -108,8 +112,10 @@ impl PortStats {
         self.had_transient_within(FREE_PROBE_OUTCOMES)
     }
 
-    pub(crate) fn allows_probe(&self) -> bool {
-        self.spent_budget + PROBE_COST <= MAX_PROBE_BUDGET || self.has_background_failures()
+    /// `last_probe` is the number of the target's last probe. The older that is, the earlier the target gets the next one.
+    pub(crate) fn allows_probe(&self, last_probe: Option<u64>) -> bool {
+        let reserve = last_probe.map_or(0, |last| PROBE_RESERVE / (self.probes - last).max(1));
+        self.spent_budget + PROBE_COST + reserve as i32 <= MAX_PROBE_BUDGET || self.has_background_failures()
     }
 
     pub(crate) fn charge_probe(&mut self) {

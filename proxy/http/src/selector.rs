@@ -44,7 +44,7 @@ pub trait EndpointSelector: Send {
     }
 
     /// A change to the head of the current attempt's final response. It is applied after the edits of filters.
-    fn response_edit(&self) -> Option<HeaderEdit> {
+    fn response_edit(&self, _status: u16) -> Option<HeaderEdit> {
         None
     }
 

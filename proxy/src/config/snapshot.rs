@@ -215,6 +215,8 @@ pub(crate) struct UpstreamChoice {
     pub(crate) rank: u32,
     /// The priority within the rank; lower values are used first.
     pub(crate) priority: FailoverPriority,
+    /// The priority without a TrafficPolicy.
+    pub(crate) base_priority: FailoverPriority,
     /// The load balancing weight among choices of the same priority; one endpoint weighs [`ENDPOINT_SHARE`]. Every endpoint
     /// has the same total, however many routes reach it.
     pub(crate) share: u32,

@@ -31,6 +31,18 @@ fn a_broken_cluster_loses_its_traffic() {
 }
 
 #[test]
+fn open_streams_do_not_stop_a_trial() {
+    check(
+        |scenario, random| {
+            break_first_cluster(scenario);
+            (scenario.has_streams, scenario.kind) = (true, FailureKind::Status(500));
+            recovers_within_ten_seconds(scenario, random)
+        },
+        &[],
+    );
+}
+
+#[test]
 fn a_broken_standby_is_skipped() {
     check(
         |scenario, random| {

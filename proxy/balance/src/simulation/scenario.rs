@@ -69,6 +69,8 @@ pub(super) struct Scenario {
     /// The share of its requests that a broken pod fails.
     pub(super) failure_rate: f64,
     pub(super) bad_requests: Option<BadRequests>,
+    /// Whether every second successful response stays open for an hour.
+    pub(super) has_streams: bool,
     /// The number of affinity keys; 0 without affinity.
     pub(super) users: u64,
     pub(super) retries: u32,
@@ -100,6 +102,7 @@ impl Scenario {
             fault: one_of(random, &[0, 150])..u64::MAX,
             failure_rate: 1.0,
             bad_requests: None,
+            has_streams: false,
             users: 0,
             retries: 0,
             fails_over: true,

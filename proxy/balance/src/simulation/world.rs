@@ -76,6 +76,7 @@ impl Scenario {
             (0..cluster.pods as u64).map(move |pod| PodSpec {
                 id: mix(slots << 40 | number << 20 | pod),
                 cluster: number,
+                zone_group: 0,
                 priority: cluster.priority,
                 weight: 1,
                 is_last_resort: cluster.is_excluded,
@@ -163,6 +164,7 @@ impl World<'_> {
             }
         }
         let latency_ms = match failure {
+            None if scenario.has_streams && at.is_multiple_of(2) => 3_600_000,
             None => self.random.random_range(scenario.latency_ms / 2..=scenario.latency_ms * 3 / 2),
             Some(FailureKind::Hang | FailureKind::Stall | FailureKind::Abandoned) => scenario.timeout_ms,
             Some(_) => 1,

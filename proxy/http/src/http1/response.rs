@@ -180,7 +180,7 @@ impl ResponseForwarder {
             report(dispatch, RequestEvent::SidecarError(outcome));
         }
         let mut edits = Cow::Borrowed(request.response_edits());
-        if let Some(edit) = dispatch.selector().response_edit() {
+        if let Some(edit) = dispatch.selector().response_edit(head.status) {
             edits.to_mut().push(edit);
         }
         let is_rewritten = connection != ConnectionHeaders::Keep || head.is_ambiguous || !edits.is_empty();

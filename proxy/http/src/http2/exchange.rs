@@ -470,7 +470,10 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         if let Some(plan) = self.plan.0.take() {
             edit_header_map(&mut head.headers, &plan.response_edits);
         }
-        edit_header_map(&mut head.headers, self.dispatch.selector().response_edit().as_slice());
+        edit_header_map(
+            &mut head.headers,
+            self.dispatch.selector().response_edit(head.status.as_u16()).as_slice(),
+        );
         report(&mut self.dispatch, RequestEvent::Response(head.status.as_u16()));
         self.record_grpc_status(grpc_status(&head.headers));
         let body = BodyForwarder::response(body);

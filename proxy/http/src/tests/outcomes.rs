@@ -80,7 +80,7 @@ impl EndpointSelector for TrackedRequest {
         self.proxy.connect(&())
     }
 
-    fn response_edit(&self) -> Option<HeaderEdit> {
+    fn response_edit(&self, _status: u16) -> Option<HeaderEdit> {
         Some(HeaderEdit::add("Set-Cookie", "pod=a"))
     }
 

@@ -223,7 +223,18 @@ impl SnapshotBuilder {
     ) -> Arc<UpstreamChoice> {
         let health = self.health(via.to_string(), of.cluster, of.service, of.port);
         let (cluster, tier, share) = (of.cluster.clone(), Tier::Local, ENDPOINT_SHARE);
-        Arc::new(UpstreamChoice { cluster, tier, rank: 0, priority, share, via, dial, health, affinity_hash })
+        Arc::new(UpstreamChoice {
+            cluster,
+            tier,
+            rank: 0,
+            base_priority: priority,
+            priority,
+            share,
+            via,
+            dial,
+            health,
+            affinity_hash,
+        })
     }
 
     fn sidecar_dial(

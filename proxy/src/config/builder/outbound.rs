@@ -318,6 +318,7 @@ impl SnapshotBuilder {
             cluster,
             tier: candidate.tier,
             rank: 0,
+            base_priority: priority,
             priority,
             share,
             via,

@@ -140,6 +140,7 @@ impl LocalPod {
             cluster: self.cluster.clone(),
             tier: Tier::Local,
             rank: 0,
+            base_priority: FailoverPriority::First,
             priority: FailoverPriority::First,
             share: ENDPOINT_SHARE,
             via: UpstreamRoute::Pod(application),

@@ -95,6 +95,7 @@ impl RequestBalancer {
             specs.push(PodSpec {
                 id: same[0].pod,
                 cluster: stable_hash(choice.cluster.as_str().as_bytes()),
+                zone_group: choice.base_priority as u8,
                 priority: u64::from(choice.rank) << 8 | choice.priority as u64,
                 weight: same.iter().map(weight).sum(),
                 is_last_resort: choice.priority >= FailoverPriority::Draining

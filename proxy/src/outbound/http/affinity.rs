@@ -1,6 +1,7 @@
 //! A request's affinity: a key that the client sends, or a session cookie that the proxy sets.
 
 use sealane_balance::hash::stable_hash;
+use sealane_balance::outcome::Outcome;
 use sealane_http::HeaderEdit;
 use sealane_route::matches::RouteRequest;
 use sealane_route::policy::{Affinity, SessionCookie};
@@ -61,9 +62,10 @@ impl RequestAffinity {
         self.session.as_ref()?.pod
     }
 
-    /// The header that binds the session to the pod that has answered; `None` if the cookie already names it.
-    pub(super) fn set_cookie(&self, pod: u64) -> Option<HeaderEdit> {
-        let session = self.session.as_ref().filter(|session| session.pod != Some(pod))?;
+    /// The header that binds the session to the pod that has answered. A session moves only to a pod that succeeds.
+    pub(super) fn set_cookie(&self, pod: u64, status: u16) -> Option<HeaderEdit> {
+        let moves = |own| own != pod && Outcome::of_response(status, None) == Outcome::Success;
+        let session = self.session.as_ref().filter(|session| session.pod.is_none_or(moves))?;
         let SessionCookie { name, max_age_seconds, secure } = &session.cookie;
         let max_age = max_age_seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
         let (hash, secure) = (self.hash?, if *secure { "; Secure" } else { "" });

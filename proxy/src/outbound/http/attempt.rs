@@ -15,7 +15,8 @@ pub(super) struct ObservedAttempt {
     sent: Option<Instant>,
     /// The time from which the application's latency counts, until the response's head arrives.
     latency_start: Option<Instant>,
-    has_response: bool,
+    /// What the response's statuses say so far; `None` before its head.
+    response: Option<Outcome>,
     is_refused: bool,
     is_resent: bool,
 }
@@ -26,7 +27,7 @@ impl ObservedAttempt {
             attempt,
             sent: None,
             latency_start: None,
-            has_response: false,
+            response: None,
             is_refused: false,
             is_resent: false,
         }
@@ -37,16 +38,17 @@ impl ObservedAttempt {
         match event {
             // Leave the network's delay out, with a margin for its jitter. The traffic policy decides how much traffic a
             // distant cluster gets.
-            RequestEvent::Sent { round_trip } if !self.has_response => {
+            RequestEvent::Sent { round_trip } if self.response.is_none() => {
                 self.latency_start =
                     Some(*self.sent.get_or_insert_with(Instant::now) + round_trip + round_trip / 2);
             }
             RequestEvent::Response(status) => {
-                self.has_response = true;
-                // A pod that fails or sheds load answers at once, and must not look fast for that.
-                self.latency_start.take_if(|_| Outcome::of_response(status, None) != Outcome::Success);
+                self.response = Some(Outcome::of_response(status, None));
+                // The time of an HTTP error says nothing about the pod's speed.
+                self.latency_start.take_if(|_| self.response != Some(Outcome::Success));
                 self.record_latency();
             }
+            RequestEvent::GrpcStatus(status) => self.response = Some(Outcome::of_response(200, Some(status))),
             RequestEvent::Failed(AttemptFailure::Refused(_)) => self.is_refused = true,
             RequestEvent::Resent => self.is_resent = true,
             _ => {}
@@ -72,9 +74,17 @@ impl ObservedAttempt {
         consecutive_errors: Option<u32>,
     ) -> NewEjections {
         let outcome = match outcome {
-            _ if is_rerouted || self.is_refused => Outcome::NotDelivered,
+            _ if is_rerouted || self.is_refused && self.is_resent => Outcome::NotDelivered,
             // The balancer assumes that an undelivered request is sent again. This one has failed for its client.
             Outcome::NotDelivered if !self.is_resent => Outcome::BrokenResponse,
+            // The called sidecar is at a limit of its own, which other pods may not be.
+            Outcome::RefusedByMesh if self.response.is_some_and(|response| response != Outcome::Success) => {
+                Outcome::Overload
+            }
+            // A service that has only watches gives no success to compare them with.
+            Outcome::Cancelled if self.response.is_some() && self.attempt.port_lacks_successes() => {
+                return NewEjections::default();
+            }
             outcome => outcome,
         };
         if matches!(outcome, Outcome::Timeout | Outcome::Cancelled) {

@@ -274,13 +274,17 @@ impl EndpointSelector for ServiceSelector<'_> {
         }))
     }
 
-    fn response_edit(&self) -> Option<HeaderEdit> {
+    fn response_edit(&self, status: u16) -> Option<HeaderEdit> {
         self.affinity.session.as_ref()?;
-        self.affinity.set_cookie(self.last_pods()?[1])
+        self.affinity.set_cookie(self.last_pods()?[1], status)
     }
 
     #[inline]
     fn observe(&mut self, event: RequestEvent<'_>) {
+        // No attempt follows the last one, so its refusal fails the request.
+        if matches!(event, RequestEvent::Resent) && self.attempts >= MAX_ATTEMPTS {
+            return;
+        }
         if let Some(attempt) = &mut self.attempt {
             attempt.observe(event);
         }

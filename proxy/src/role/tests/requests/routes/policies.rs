@@ -155,6 +155,21 @@ async fn clusters_get_requests_by_priority_weight_and_health() {
 }
 
 #[tokio::test]
+async fn cluster_with_more_refusing_pods_than_attempts_is_left() {
+    let refuse = |(_, mut respond): H2Stream| respond.send_reset(h2::Reason::REFUSED_STREAM);
+    let answer = |(_, mut respond): H2Stream| drop(respond.send_response(Response::new(()), true));
+    let mut apps = vec![serve_h2(usize::MAX, refuse).await; 9];
+    apps.push(serve_h2(usize::MAX, answer).await);
+    let mut mesh = TestMesh::new(&apps, Topology::Direct, MultiplexMode::Sessions).await;
+    let mut candidates = mesh.candidates();
+    candidates[..9].iter_mut().for_each(|candidate| candidate.tier = Tier::Local);
+    mesh.set_import(candidates, routing(&[http_route("{backendRefs: [CART]}")], &[]));
+    let client = mesh.connect_h2().await;
+    within("a success", async { while client.call(h2_request(Method::GET, "/")).await.status() != 200 {} })
+        .await;
+}
+
+#[tokio::test]
 async fn preferred_cluster_that_refuses_fails_no_request() {
     let refusing = closed_address();
     let (mut mesh, candidates, _pod) = two_clusters(named_app("east").await, refusing).await;
