@@ -1,6 +1,6 @@
 //! What a caller has learned about the pods of one port, and how each attempt adds to it.
 //!
-//! Lock order: the port's statistics first. A pod and a locality are locked together only under that lock.
+//! Lock order: the port's statistics first. Several pods or localities are locked together only under that lock.
 
 use crate::locality::{LocalityState, TrialDraw};
 use crate::outcome::Outcome;

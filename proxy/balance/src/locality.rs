@@ -29,6 +29,8 @@ const MIN_TRIAL_CONCURRENCY: u32 = 2;
 const MAX_TRIAL_CONCURRENCY: u32 = 16;
 /// A trial request counts against that limit for this long, so that open streams cannot stop a trial.
 const TRIAL_REQUEST_TTL_MS: u64 = 2_000;
+/// The same if the failures are cancellations, which may only be long polls.
+const LONG_POLL_TTL_MS: u64 = 20_000;
 /// After this many failures in a row, a trial includes users with affinity, and may use an ejected locality.
 const OUTAGE_FAILURES: u32 = 4;
 
@@ -38,6 +40,7 @@ pub(crate) struct LocalityState {
     pub(crate) ejection: Option<Ejection>,
     /// When each request in flight began that another locality's trial sent here.
     trial_requests: Vec<u64>,
+    is_last_failure_cancelled: bool,
     consecutive_successes: u32,
     failure_rate: f64,
     evidence: f64,
@@ -91,11 +94,12 @@ impl LocalityState {
         })
     }
 
-    /// Whether this locality takes a trial request of one that has had `failures` in a row.
-    pub(crate) fn takes_trial_request(&mut self, failures: u32, now: u64) -> bool {
-        self.trial_requests.retain(|began| now < began + TRIAL_REQUEST_TTL_MS);
+    /// Whether this locality takes a trial request of a failing one.
+    pub(crate) fn takes_trial_request(&mut self, failing: &Self, now: u64) -> bool {
+        let ttl = if failing.is_last_failure_cancelled { LONG_POLL_TTL_MS } else { TRIAL_REQUEST_TTL_MS };
+        self.trial_requests.retain(|began| now < began + ttl);
         (self.trial_requests.len() as u32) < MIN_TRIAL_CONCURRENCY + self.consecutive_successes
-            && (self.ejection.is_none() || failures >= OUTAGE_FAILURES)
+            && (self.ejection.is_none() || failing.run.len >= OUTAGE_FAILURES)
     }
 
     pub(crate) fn begin_trial_request(&mut self, now: u64) {
@@ -113,7 +117,7 @@ impl LocalityState {
         if sample.is_failure {
             self.run.push(sample.key);
             self.trial.iter_mut().for_each(|trial| trial.own_failures.push(sample.key));
-            self.consecutive_successes = 0;
+            (self.consecutive_successes, self.is_last_failure_cancelled) = (0, sample.is_cancelled);
         } else {
             self.run = FailureRun::default();
             self.consecutive_successes =

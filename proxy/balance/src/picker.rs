@@ -177,13 +177,14 @@ impl<'a> Picker<'a> {
         is_allowed: &dyn Fn(&Locality) -> bool,
         random: &mut impl Rng,
     ) -> Option<&'a Pod> {
-        let own_failures = lock(&own.state).run.len;
+        let failing = lock(&own.state);
         let localities = self.balancer.priorities.iter().flat_map(|priority| &priority.localities);
         let others = localities.filter(|other| other.id != own.id && is_allowed(other)).filter_map(|other| {
             let mut state = lock(&other.state);
-            state.takes_trial_request(own_failures, self.now).then_some((state.run.len, other.id))
+            state.takes_trial_request(&failing, self.now).then_some((state.run.len, other.id))
         });
         let mut others: Vec<_> = others.collect();
+        drop(failing);
         others.sort_by_key(|(failures, _)| *failures);
         others
             .iter()
