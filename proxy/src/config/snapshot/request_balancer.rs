@@ -7,7 +7,6 @@ use super::{ENDPOINT_SHARE, UpstreamChoice, UpstreamRoute};
 use crate::balance::EjectionState;
 use crate::session::request_endpoint::RequestEndpoint;
 use rand::Rng;
-use rand::seq::IteratorRandom;
 use sealane_balance::hash::stable_hash;
 use sealane_balance::{Attempt, Balancer, PickRequest, PodSpec, PortHealth};
 use sealane_core::model::service::FailoverPriority;
@@ -135,7 +134,15 @@ impl RequestBalancer {
                 random,
             )?;
             let routes = &self.routes[attempt.position];
-            let drawn = if routes.len() > 1 { open(attempt.position).choose(random) } else { None };
+            let drawn = (routes.len() > 1).then(|| {
+                let weight = |at: usize| u64::from(choices[self.targets[at].choice].share);
+                let mut sum = 0;
+                // Reservoir sampling by the gateways' weights.
+                open(attempt.position).fold(routes.start, |drawn, at| {
+                    sum += weight(at);
+                    if random.random_range(0..sum.max(1)) < weight(at) { at } else { drawn }
+                })
+            });
             Some((attempt, drawn.unwrap_or(routes.start)))
         })
     }
