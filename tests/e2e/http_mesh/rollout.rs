@@ -49,12 +49,13 @@ fn no_request_fails_during_a_rollout_or_a_control_plane_outage() {
         )?;
         fixture::export(&west, "echo")?;
         let admin = east.pod("caller")?.admin;
-        wait_for_both_gateways(admin).await?;
+        wait_for_routes(admin, "gateway").await?;
         let address = fixture::wait_until_callable(east.pod("caller")?, "echo").await?;
 
         let load = Load::default();
         let phases = async {
             load.wait_for_responses("echo-1", PHASE_RESPONSES).await?;
+            wait_for_routes(admin, "gateway-to-endpoint").await?;
             let new_server = change_everything(lab, &mut east, &mut west, &load, old_server).await?;
 
             load.phase.set("the agents and the server are down");
@@ -103,7 +104,7 @@ async fn change_everything(
     let (west_manifests, is_done) = (LabCluster::stopped(lab, west.spec().clone()), Cell::new(false));
     let steps = async {
         let new_server = roll_out(lab, west, load, old_server).await?;
-        wait_for_both_gateways(caller).await?;
+        wait_for_routes(caller, "gateway").await?;
 
         load.phase.set("the previous roots are withdrawn");
         caller_before.wait_for_new_root_alone(caller, "west").await?;
@@ -198,10 +199,11 @@ async fn wait_for_exit(mut proxy: ChildProcess) -> Result<()> {
     Ok(())
 }
 
-async fn wait_for_both_gateways(caller_admin: SocketAddr) -> Result<()> {
+/// Waits until the caller has a candidate with this path through each of the two gateways.
+async fn wait_for_routes(caller_admin: SocketAddr, path: &str) -> Result<()> {
     let has_both = async || {
         let config = inspect::config(caller_admin).await?;
-        Ok(config.candidates("shop/echo").filter(|candidate| candidate.path == "gateway").count() == 2)
+        Ok(config.candidates("shop/echo").filter(|candidate| candidate.path == path).count() == 2)
     };
     wait::until_true("the caller has both gateways", WAIT_TIMEOUT, has_both).await?;
     Ok(())
