@@ -1,5 +1,7 @@
-//! Fault injection: connection floods, forged certificates, impostors, power loss and preloaded shims.
+//! Fault injection: failing applications, connection floods, forged certificates, impostors, power loss and preloaded shims.
 
+pub mod application;
+pub mod client;
 pub mod flood;
 pub mod forge;
 pub mod impostor;

@@ -1,5 +1,6 @@
 //! The topologies and scenarios that tests of several tiers share.
 
+pub mod balancing;
 pub mod canary;
 pub mod dns;
 pub mod federation_root;
