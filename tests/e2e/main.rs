@@ -7,6 +7,7 @@ mod administrators;
 mod agent;
 mod alone;
 mod backup;
+mod balancing;
 mod check;
 mod demo;
 mod dns;
