@@ -11,10 +11,10 @@ use sealane_lab::fixtures::balancing::FailureKind;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The concurrency limit of each scenario with hanging requests. They would take all permits of the shared limit.
-const MAX_HANGING_REQUESTS: usize = 3;
+/// The concurrency limit of a scenario that does not use the shared one.
+const OWN_CONCURRENCY_LIMIT: usize = 3;
 
-pub(super) const SCENARIOS: [(&str, Scenario); 19] = [
+pub(super) const SCENARIOS: [(&str, Scenario); 20] = [
     ("priority-500", Scenario::PriorityFails(FailureKind::ServerError)),
     ("priority-grpc-error", Scenario::PriorityFails(FailureKind::GrpcError)),
     ("priority-route-timeout", Scenario::PriorityFails(FailureKind::RouteTimeout)),
@@ -28,7 +28,8 @@ pub(super) const SCENARIOS: [(&str, Scenario); 19] = [
     ("one-path-fails", Scenario::OnePathFails),
     ("failover-off", Scenario::FailoverDisabled),
     ("zero-weight", Scenario::StandbyWithZeroWeight),
-    ("selector-change", Scenario::SelectorChange),
+    ("selector-change-http1", Scenario::SelectorChange(Protocol::Http1)),
+    ("selector-change-grpc", Scenario::SelectorChange(Protocol::Grpc)),
     ("affinity-cookie", Scenario::CookieAffinity),
     ("affinity-two-callers", Scenario::AffinityOfTwoCallers),
     ("affinity-scale-up", Scenario::AffinityAfterScaleUp),
@@ -44,7 +45,7 @@ pub(super) enum Scenario {
     OnePathFails,
     FailoverDisabled,
     StandbyWithZeroWeight,
-    SelectorChange,
+    SelectorChange(Protocol),
     CookieAffinity,
     AffinityOfTwoCallers,
     AffinityAfterScaleUp,
@@ -80,28 +81,37 @@ impl Scenario {
         }
     }
 
+    /// Hanging requests would take all permits of the shared concurrency limit. And requests that wait for those permits
+    /// would miss the seconds after a selector change.
+    fn has_own_limit(self) -> bool {
+        match self {
+            Self::PriorityFails(kind) | Self::OnePodFails(kind) => {
+                matches!(kind.behavior(), Behavior::Hang | Behavior::Stall)
+            }
+            _ => matches!(self, Self::SelectorChange(_)),
+        }
+    }
+
     pub(super) async fn run(
         self,
         service: &TestService<'_>,
         east: &LabCluster,
         permits: &Arc<Semaphore>,
     ) -> Result<()> {
-        let client_of = |caller: usize, name: &str| {
+        let client_of = |caller: usize, name: &str, permits: &Arc<Semaphore>| {
             let address = east.pod(service.path.callers[caller])?.calls(&format!("shop/{name}:80"))?;
             let client = match self {
                 Self::PriorityFails(kind) | Self::OnePodFails(kind) => kind.client(address),
+                Self::SelectorChange(protocol) => RecordingClient::new(address, protocol, WAIT_TIMEOUT),
                 _ => RecordingClient::new(address, Protocol::Http1, WAIT_TIMEOUT),
             };
             anyhow::Ok(client.with_concurrency_limit(permits.clone()))
         };
-        let mut client = client_of(0, &service.name)?;
-        service.warm_up(&client).await?;
-        if let Self::PriorityFails(kind) | Self::OnePodFails(kind) = self
-            && matches!(kind.behavior(), Behavior::Hang | Behavior::Stall)
-        {
-            client = client.with_concurrency_limit(Arc::new(Semaphore::new(MAX_HANGING_REQUESTS)));
-        }
-        let (client, second) = (&client, &client_of(1, &service.name)?);
+        service.warm_up(&client_of(0, &service.name, permits)?).await?;
+        let own_permits = Arc::new(Semaphore::new(OWN_CONCURRENCY_LIMIT));
+        let permits = if self.has_own_limit() { &own_permits } else { permits };
+        let (client, second) =
+            (&client_of(0, &service.name, permits)?, &client_of(1, &service.name, permits)?);
         match self {
             Self::PriorityFails(kind) => failures::standby_takes_over(service, client, kind).await,
             Self::OnePodFails(kind) => failures::failing_pod_is_avoided(service, client, kind).await,
@@ -110,9 +120,15 @@ impl Scenario {
             Self::FailoverDisabled | Self::StandbyWithZeroWeight => {
                 failures::standby_stays_unused(service, client).await
             }
-            Self::SelectorChange => {
+            Self::SelectorChange(_) => {
                 let marker = service.marker().context("the scenario has no marker service")?;
-                failures::removed_pods_lose_traffic(service, client, &marker, &client_of(0, &marker)?).await
+                failures::removed_pods_lose_traffic(
+                    service,
+                    client,
+                    &marker,
+                    &client_of(0, &marker, permits)?,
+                )
+                .await
             }
             Self::CookieAffinity => affinity::cookie_keeps_its_pod(client).await,
             Self::AffinityOfTwoCallers => affinity::callers_pick_the_same_pod(client, second).await,

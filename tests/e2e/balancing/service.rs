@@ -61,7 +61,7 @@ impl<'a> TestService<'a> {
 
     /// The name of a second service, if the scenario needs one to see that a change has reached the proxies.
     pub(super) fn marker(&self) -> Option<String> {
-        (self.scenario == Scenario::SelectorChange).then(|| format!("{}-marker", self.name))
+        matches!(self.scenario, Scenario::SelectorChange(_)).then(|| format!("{}-marker", self.name))
     }
 
     pub(super) fn set_primary(&self, behavior: Behavior) {
