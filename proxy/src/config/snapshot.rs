@@ -397,6 +397,17 @@ impl UpstreamChoice {
         (self.rank, self.priority)
     }
 
+    /// Whether the gateway picks the endpoint on this route.
+    pub(crate) fn is_unnamed(&self) -> bool {
+        matches!(self.via, UpstreamRoute::Gateway | UpstreamRoute::GatewayItself)
+    }
+
+    /// Whether both candidates dial the same address.
+    pub(crate) fn is_same_gateway(&self, other: &Self) -> bool {
+        self.cluster == other.cluster
+            && matches!((&self.dial, &other.dial), (Ok(a), Ok(b)) if a.address == b.address)
+    }
+
     /// The number of endpoints that the candidate represents, rounded up.
     pub(crate) fn weight(&self) -> u32 {
         self.share.div_ceil(ENDPOINT_SHARE)

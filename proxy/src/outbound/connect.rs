@@ -302,7 +302,7 @@ impl<'a> ConnectAttempts<'a> {
             let why = "another candidate responded first";
             self.eject(context, loser, why);
             // The gateway or only the endpoint may be unresponsive. A background probe of each tells which.
-            if !gateway_routes::is_same_gateway(choice, winner.key.0.choice) {
+            if !choice.is_same_gateway(winner.key.0.choice) {
                 self.eject_gateway(context, loser, why);
             }
             self.record_failure(
@@ -372,9 +372,9 @@ impl<'a> ConnectAttempts<'a> {
             context.metrics.ejections.inc();
             tracing::info!(cluster = %choice.cluster, address = %dial.address, why, "ejected a gateway after a failure");
         }
-        let mut unnamed = self.call.choices.iter().filter(|other| gateway_routes::is_unnamed(other));
+        let mut unnamed = self.call.choices.iter().filter(|other| other.is_unnamed());
         if attempt.is_slow()
-            && let Some(unnamed) = unnamed.find(|other| gateway_routes::is_same_gateway(other, choice))
+            && let Some(unnamed) = unnamed.find(|other| other.is_same_gateway(choice))
             && let Ok(DialConfig { mtls: Some(mtls), address, pool, .. }) = &unnamed.dial
         {
             let dialer = upstream::dialer(context, self.call, mtls);

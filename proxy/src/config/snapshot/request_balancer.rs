@@ -4,7 +4,7 @@
 
 use super::cluster_groups::ZERO_WEIGHT_RANK;
 use super::{ENDPOINT_SHARE, UpstreamChoice, UpstreamRoute};
-use crate::balance::EjectionState;
+use crate::balance::{EjectionState, EndpointHealth};
 use crate::session::request_endpoint::RequestEndpoint;
 use rand::Rng;
 use sealane_balance::hash::stable_hash;
@@ -29,6 +29,8 @@ pub(crate) struct RequestTarget {
     pub(crate) endpoint: Arc<RequestEndpoint>,
     /// The pod's id, which is the same on every route.
     pub(crate) pod: u64,
+    /// For a slot of a gateway that has listed its endpoints: that gateway's health. Such a slot is only a fallback.
+    listing_gateway: Option<Arc<EndpointHealth>>,
 }
 
 /// The request load balancer of one port.
@@ -42,7 +44,7 @@ pub(crate) struct RequestBalancer {
 
 /// How many endpoints a candidate reaches. The gateways of a cluster share the weight of its endpoints.
 pub(crate) fn endpoint_count(choice: &UpstreamChoice, all: &[Arc<UpstreamChoice>]) -> u32 {
-    if !matches!(choice.via, UpstreamRoute::Gateway | UpstreamRoute::GatewayItself) {
+    if !choice.is_unnamed() {
         return 1;
     }
     let gateways = all.iter().filter(|other| other.via == choice.via && other.cluster == choice.cluster);
@@ -73,6 +75,11 @@ impl RequestBalancer {
         for (index, choice) in choices.iter().enumerate() {
             let Ok(dial) = &choice.dial else { continue };
             let slots = endpoint_count(choice, choices).min(EndpointSlot::MAX_SLOTS.into()) as u16;
+            let mut same_gateway = choices
+                .iter()
+                .take_while(|_| choice.is_unnamed())
+                .filter(|other| other.is_same_gateway(choice));
+            let listing_gateway = same_gateway.find_map(|other| other.health.gateway());
             for (slot, endpoint) in (0..slots).zip(dial.pool.request_endpoints(slots)) {
                 targets.push(RequestTarget {
                     choice: index,
@@ -80,6 +87,7 @@ impl RequestBalancer {
                     slots,
                     endpoint,
                     pod: pod_id(choice, slot, &mut local_pods),
+                    listing_gateway: listing_gateway.cloned(),
                 });
             }
         }
@@ -95,7 +103,9 @@ impl RequestBalancer {
                 id: same[0].pod,
                 cluster: stable_hash(choice.cluster.as_str().as_bytes()),
                 zone_group: choice.base_priority as u8,
-                priority: u64::from(choice.rank) << 8 | choice.priority as u64,
+                priority: u64::from(choice.rank) << 8
+                    | (choice.priority as u64) << 1
+                    | u64::from(same[0].listing_gateway.is_some()),
                 weight: same.iter().map(weight).sum(),
                 is_last_resort: choice.priority >= FailoverPriority::Draining
                     || choice.rank == ZERO_WEIGHT_RANK,
@@ -121,8 +131,13 @@ impl RequestBalancer {
         random: &mut impl Rng,
     ) -> Option<(Attempt, usize)> {
         [false, true].into_iter().find_map(|includes_ejected| {
-            let is_up =
-                |at: usize| choices[self.targets[at].choice].health.state(now) != EjectionState::Ejected;
+            let is_up = |at: usize| {
+                let RequestTarget { choice, listing_gateway, .. } = &self.targets[at];
+                listing_gateway
+                    .iter()
+                    .chain([&choices[*choice].health])
+                    .all(|health| health.state(now) != EjectionState::Ejected)
+            };
             let open = |pod: usize| {
                 self.routes[pod]
                     .clone()

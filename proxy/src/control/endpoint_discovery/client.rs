@@ -11,6 +11,7 @@ use crate::context::ProxyContext;
 use crate::io::tcp_stream::ClientStream;
 use crate::tls;
 use sealane_core::net::sni::ServerName;
+use sealane_runtime::aligned_timer;
 use sealane_runtime::backoff::{Backoff, Jitter};
 use sealane_trust::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 const INITIAL_RECONNECT_BACKOFF: Duration = Duration::from_millis(200);
@@ -146,8 +147,7 @@ impl ClientTask {
         let stream = Box::pin(self.connect(&peer)).await?;
         let expiry = tls::client::peer_cert_expiry(&stream);
         let mut stream = FramedStream::new(stream, MAX_UPDATE_SIZE);
-        let (mut subscribed, mut heartbeats) = (BTreeSet::new(), interval(HEARTBEAT_INTERVAL));
-        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut subscribed, mut heartbeats) = (BTreeSet::new(), aligned_timer::interval(HEARTBEAT_INTERVAL));
         self.wanted.mark_changed();
         loop {
             tokio::select! {

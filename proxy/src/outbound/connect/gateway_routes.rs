@@ -3,18 +3,9 @@
 
 use crate::balance::EjectionState;
 use crate::balance::picker::CandidateState;
-use crate::config::snapshot::{UpstreamChoice, UpstreamRoute};
+use crate::config::snapshot::UpstreamChoice;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// Whether two candidates dial the same address.
-pub(super) fn is_same_gateway(a: &UpstreamChoice, b: &UpstreamChoice) -> bool {
-    a.cluster == b.cluster && matches!((&a.dial, &b.dial), (Ok(a), Ok(b)) if a.address == b.address)
-}
-
-/// Whether the gateway picks the endpoint on this route.
-pub(super) fn is_unnamed(choice: &UpstreamChoice) -> bool {
-    matches!(choice.via, UpstreamRoute::Gateway | UpstreamRoute::GatewayItself)
-}
 
 fn is_discovered(choice: &UpstreamChoice) -> bool {
     choice.health.gateway().is_some() && choice.dial.is_ok()
@@ -39,19 +30,23 @@ pub(super) fn restrict(
         return;
     }
     for (choice, state) in choices.iter().zip(&mut *states) {
-        let is_gateway_down = failed_gateways.iter().any(|failed| is_same_gateway(failed, choice));
-        let is_exhausted = failed_endpoints.iter().filter(|failed| failed.cluster == choice.cluster).count()
-            >= max_endpoints;
+        let is_gateway_down = failed_gateways.iter().any(|failed| failed.is_same_gateway(choice));
+        let failed = || failed_endpoints.iter().filter(|failed| failed.cluster == choice.cluster);
+        let is_exhausted =
+            failed().map(|failed| failed.via.endpoint()).collect::<BTreeSet<_>>().len() >= max_endpoints;
         if is_discovered(choice) {
-            state.tried |= is_gateway_down || is_exhausted;
-        } else if is_unnamed(choice) && is_gateway_down {
+            // An endpoint that has failed through two gateways is itself at fault.
+            state.tried |= is_gateway_down
+                || is_exhausted
+                || failed().filter(|failed| failed.via == choice.via).count() >= 2;
+        } else if choice.is_unnamed() && is_gateway_down {
             state.state = EjectionState::Ejected;
-        } else if is_unnamed(choice) && is_exhausted {
+        } else if choice.is_unnamed() && is_exhausted {
             let is_untried = |other: &UpstreamChoice| {
                 !failed_endpoints.iter().any(|failed| std::ptr::eq(&***failed, other))
             };
             let mut named =
-                choices.iter().filter(|other| is_discovered(other) && is_same_gateway(other, choice));
+                choices.iter().filter(|other| is_discovered(other) && other.is_same_gateway(choice));
             let usable =
                 named.find(|other| is_untried(other) && other.health.state(now) != EjectionState::Ejected);
             state.priority = usable.map_or(state.priority, |other| other.order());

@@ -6,6 +6,7 @@ use super::attempt::ObservedAttempt;
 use super::policy::RequestPolicy;
 use super::upstream::{self, ConnectRequest, NoEndpointReason};
 use crate::config::snapshot::destination::ResolvedDestination;
+use crate::config::snapshot::request_balancer::RequestTarget;
 use crate::config::snapshot::routing::PortRouting;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice};
 use crate::outbound::call::{client_draw, pool_key};
@@ -118,14 +119,14 @@ impl<'a> ServiceSelector<'a> {
         Some(&port.choices[port.balancer().targets[target].choice])
     }
 
-    /// The pod that was picked for the last attempt, and the one that got it. They differ if the connection failed over.
-    fn last_pods(&self) -> Option<[u64; 2]> {
+    /// The target that was picked for the last attempt, and the one that got it. They differ if the connection failed over.
+    fn last_targets(&self) -> Option<[&RequestTarget; 2]> {
         let targets = &self.port.as_ref()?.balancer().targets;
         let picked = &targets[self.target?];
         let other =
             self.reached.get().and_then(|reached| reached.get()).filter(|choice| **choice != picked.choice);
         let reached = other.and_then(|choice| targets.iter().find(|target| target.choice == *choice));
-        Some([picked.pod, reached.unwrap_or(picked).pod])
+        Some([picked, reached.unwrap_or(picked)])
     }
 
     /// Sends the request to a route's backend, or else to the dialled service.
@@ -149,7 +150,7 @@ impl<'a> ServiceSelector<'a> {
     /// Counts the outcome of the current attempt for or against its pod.
     pub(super) fn end_attempt(&mut self, outcome: Outcome) {
         let (Some(attempt), Some(port)) = (self.attempt.take(), &self.port) else { return };
-        let is_rerouted = self.last_pods().is_some_and(|[picked, reached]| picked != reached);
+        let is_rerouted = self.last_targets().is_some_and(|[picked, reached]| picked.pod != reached.pod);
         let ejections = attempt.end(
             outcome,
             is_rerouted,
@@ -207,7 +208,8 @@ impl<'a> ServiceSelector<'a> {
 
     /// Notes that the last attempt's pod has failed the request, so that later attempts avoid it.
     fn mark_tried(&mut self) {
-        self.tried_pods.extend(self.last_pods().into_iter().flatten());
+        let pods = self.last_targets().map(|targets| targets.map(|target| target.pod));
+        self.tried_pods.extend(pods.into_iter().flatten());
     }
 
     /// The error for a request that no endpoint is left for.
@@ -268,7 +270,7 @@ impl EndpointSelector for ServiceSelector<'_> {
             from: self.client.from,
             port: Arc::clone(port),
             target: *target,
-            affinity_hash: self.affinity.key(),
+            affinity_hash: self.affinity.hash,
             reached: Arc::clone(self.reached.get_or_init(Arc::default)),
             delegated: self.client.delegated.clone(),
         }))
@@ -276,7 +278,12 @@ impl EndpointSelector for ServiceSelector<'_> {
 
     fn response_edit(&self, status: u16) -> Option<HeaderEdit> {
         self.affinity.session.as_ref()?;
-        self.affinity.set_cookie(self.last_pods()?[1], status)
+        let [_, reached] = self.last_targets()?;
+        // A slot does not say which pod has answered, so it must not replace the session's pod.
+        if self.affinity.session_pod().is_some() && self.port.as_ref()?.choices[reached.choice].is_unnamed() {
+            return None;
+        }
+        self.affinity.set_cookie(reached.pod, status)
     }
 
     #[inline]
@@ -294,7 +301,9 @@ impl EndpointSelector for ServiceSelector<'_> {
                 self.refusal = Some(error.clone());
             }
             // A connection that was closing must not cost a user the own pod.
-            RequestEvent::Resent if self.affinity.key().is_some() => self.attempt = None,
+            RequestEvent::Resent if self.affinity.key().is_some() && self.refused_by.len() < 2 => {
+                self.attempt = None
+            }
             RequestEvent::Resent => self.mark_tried(),
             RequestEvent::Retried(_) => {
                 self.mark_tried();

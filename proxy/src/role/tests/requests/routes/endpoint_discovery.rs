@@ -170,6 +170,15 @@ async fn dead_gateway_is_ejected_as_a_whole_and_moves_no_user() {
 }
 
 #[tokio::test]
+async fn failed_connect_to_the_only_gateway_moves_no_user() {
+    let remote = RemoteService::start(5, false).await;
+    let before = remote.pods_of_users().await;
+    let now = sealane_runtime::monotonic_clock::now_ms();
+    remote.port().choices[0].health.gateway().unwrap().record_failure(now, now);
+    assert_eq!(remote.pods_of_users().await, before);
+}
+
+#[tokio::test]
 async fn many_failing_routes_leave_an_attempt_for_the_next_cluster() {
     for is_frozen in [false, true] {
         let mut remote = RemoteService::start(12, false).await;
