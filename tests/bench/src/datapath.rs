@@ -8,7 +8,7 @@
 mod backend;
 mod baseline;
 mod clusters;
-mod envoy;
+pub(crate) mod envoy;
 mod figure;
 mod grpc;
 mod haproxy;

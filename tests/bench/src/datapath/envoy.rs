@@ -45,8 +45,13 @@ impl PeerProduct for EnvoyProduct<'_> {
     }
 
     fn command(&self, configuration: &Path) -> Vec<String> {
-        let (binary, file) = (self.binary.to_string_lossy(), configuration.to_string_lossy());
-        let args = [&binary, "-c", &file, "--concurrency", "1", "--disable-hot-restart", "-l", "warning"];
-        args.map(String::from).into()
+        command(self.binary, configuration)
     }
+}
+
+/// The command that starts Envoy with one worker thread.
+pub(crate) fn command(binary: &Path, configuration: &Path) -> Vec<String> {
+    let (binary, file) = (binary.to_string_lossy(), configuration.to_string_lossy());
+    let args = [&binary, "-c", &file, "--concurrency", "1", "--disable-hot-restart", "-l", "warning"];
+    args.map(String::from).into()
 }

@@ -68,7 +68,7 @@ pub(crate) fn inbound_sidecar(
 }
 
 /// Sets the upstream protocol of an Envoy cluster.
-fn with_protocol(mut cluster: Value, protocol: EnvoyProtocol) -> Value {
+pub(crate) fn with_protocol(mut cluster: Value, protocol: EnvoyProtocol) -> Value {
     if matches!(protocol, EnvoyProtocol::Http2 | EnvoyProtocol::Grpc) {
         cluster["typed_extension_protocol_options"] = json!({
             "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
@@ -147,16 +147,16 @@ fn bootstrap(listener: &Value, clusters: Vec<Value>) -> Value {
     json!({ "static_resources": { "listeners": [listener], "clusters": clusters } })
 }
 
-fn address(at: SocketAddr) -> Value {
+pub(crate) fn address(at: SocketAddr) -> Value {
     json!({ "socket_address": { "address": at.ip().to_string(), "port_value": at.port() } })
 }
 
-fn listener(name: &str, at: SocketAddr, chains: Vec<Value>) -> Value {
+pub(crate) fn listener(name: &str, at: SocketAddr, chains: Vec<Value>) -> Value {
     json!({ "name": name, "address": address(at), "filter_chains": chains })
 }
 
 /// A filter chain with these properties that proxies to an Envoy cluster.
-fn chain(cluster: &str, mut properties: Value, protocol: EnvoyProtocol) -> Value {
+pub(crate) fn chain(cluster: &str, mut properties: Value, protocol: EnvoyProtocol) -> Value {
     let filter = match protocol {
         EnvoyProtocol::Tcp => tcp_filter(cluster),
         EnvoyProtocol::Http1 => http_filter(cluster, "HTTP1"),
