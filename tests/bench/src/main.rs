@@ -10,6 +10,7 @@ mod fleet;
 mod growth;
 mod host;
 mod kubernetes;
+mod outliers;
 mod pages;
 mod propagation;
 mod quantile;
@@ -71,6 +72,8 @@ enum BenchCommand {
     /// Measure head-of-line blocking in a session between two proxies on a slow link, caused by a large transfer, a client
     /// that does not read, or packet loss.
     Link(datapath::link::LinkArgs),
+    /// Measure failed requests and the time to recovery when pods fail, compared with Envoy's outlier detection.
+    Outliers(outliers::OutliersArgs),
     /// Measure node mode on a Kubernetes node, compared with sidecars: requests, the start of a pod, and memory and CPU at rest.
     /// This needs root.
     Node(datapath::node::NodeArgs),
@@ -111,6 +114,7 @@ async fn measure(what: BenchCommand) -> Result<report::BenchReport> {
         BenchCommand::Pages(args) => pages::run(args).await,
         BenchCommand::Datapath(args) => datapath::run(args).await,
         BenchCommand::Node(args) => datapath::node::run(args).await,
+        BenchCommand::Outliers(args) => outliers::run(args).await,
         BenchCommand::Link(args) => datapath::link::run(args).await,
     }
 }
