@@ -100,6 +100,28 @@ pub struct SessionCookie {
     pub secure: bool,
 }
 
+impl SessionCookie {
+    fn validate(&self) -> Result<(), SpecError> {
+        ensure(
+            is_token(&self.name),
+            "spec.affinity.sessionCookie.name",
+            "must be the name of a cookie, such as cart-pod",
+        )?;
+        let needs_secure =
+            ["__host-", "__secure-"].iter().any(|prefix| self.name.to_ascii_lowercase().starts_with(prefix));
+        ensure(
+            self.secure || !needs_secure,
+            "spec.affinity.sessionCookie.secure",
+            "must be true, or browsers reject a cookie with this name",
+        )?;
+        ensure(
+            self.max_age_seconds != Some(0),
+            "spec.affinity.sessionCookie.maxAgeSeconds",
+            "must be at least 1",
+        )
+    }
+}
+
 /// The retry budget, and retries of gRPC calls.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -214,18 +236,17 @@ impl TrafficPolicySpec {
         };
         percent(self.spill_below_healthy_percent.unwrap_or(0), "spec.spillBelowHealthyPercent")?;
         if let Some(Affinity { cookie, header, client_address, session_cookie }) = &self.affinity {
-            let mut names =
-                cookie.iter().chain(header).chain(session_cookie.iter().map(|cookie| &cookie.name));
-            let sources = names.clone().count() + usize::from(*client_address);
+            let sources = cookie.iter().chain(header).count()
+                + usize::from(*client_address)
+                + usize::from(session_cookie.is_some());
             ensure(
                 sources == 1,
                 "spec.affinity",
                 "must have exactly one of cookie, sessionCookie, header and clientAddress",
             )?;
-            let is_name = names.all(|name| is_token(name));
+            let is_name = cookie.iter().chain(header).all(|name| is_token(name));
             ensure(is_name, "spec.affinity", "must be the name of a cookie or a header")?;
-            let max_age = session_cookie.as_ref().and_then(|cookie| cookie.max_age_seconds);
-            positive(max_age, "spec.affinity.sessionCookie.maxAgeSeconds")?;
+            session_cookie.iter().try_for_each(SessionCookie::validate)?;
         }
         if let Some(retries) = &self.retries {
             percent(retries.budget_percent, "spec.retries.budgetPercent")?;
