@@ -35,13 +35,15 @@ impl PortHealth {
     }
 }
 
-/// What an outcome has ejected. The numbers are positions in the balancer's list of pods.
+/// Which ejections an outcome has begun or ended. The numbers are positions in the balancer's list of pods.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct NewEjections {
+pub struct EjectionChanges {
     /// The attempt's pod.
     pub pod: Option<usize>,
     /// One pod of an ejected locality.
     pub locality_of: Option<usize>,
+    /// The attempt's pod, if it or its locality has completed the slow start.
+    pub recovered: Option<usize>,
 }
 
 /// Why an attempt goes to its pod.
@@ -102,8 +104,8 @@ impl Attempt {
     }
 
     /// Records the outcome. `consecutive_errors` is the TrafficPolicy's rule for ejecting a pod, if it has one.
-    pub fn end(mut self, outcome: Outcome, consecutive_errors: Option<u32>, now: u64) -> NewEjections {
-        let mut ejections = NewEjections::default();
+    pub fn end(mut self, outcome: Outcome, consecutive_errors: Option<u32>, now: u64) -> EjectionChanges {
+        let mut ejections = EjectionChanges::default();
         let (stats, pod) = (&mut *lock(&self.health.stats), &mut *lock(&self.pod));
         let (is_failure, is_cancelled) = (outcome != Outcome::Success, outcome == Outcome::Cancelled);
         if outcome == Outcome::RefusedByMesh {
@@ -111,9 +113,9 @@ impl Attempt {
         }
         stats.sequence += 1;
         let sample = Sample { is_failure, is_cancelled, key: self.key, began: self.began, now };
-        let is_in_use =
-            !self.is_diverted() && pod.ejection.is_none() && lock(&self.locality).ejection.is_none();
-        if is_in_use && pod.compare(&sample, stats, consecutive_errors) {
+        let is_ejected = |pod: &PodState| pod.ejection.is_some() || lock(&self.locality).ejection.is_some();
+        let was_ejected = is_ejected(pod);
+        if !was_ejected && !self.is_diverted() && pod.compare(&sample, stats, consecutive_errors) {
             ejections.pod = Some(self.position);
         }
         pod.record(&sample, stats);
@@ -133,6 +135,7 @@ impl Attempt {
             ejections.locality_of = trial.map(|trial| trial.position);
             lock(&self.locality).record(&sample, stats, self.is_diverted());
         }
+        ejections.recovered = (was_ejected && !is_ejected(pod)).then_some(self.position);
         self.has_failed = is_failure;
         ejections
     }

@@ -1,7 +1,7 @@
 //! What the balancer learns from one attempt: its latency and its outcome.
 
 use sealane_balance::outcome::Outcome;
-use sealane_balance::{Attempt, NewEjections};
+use sealane_balance::{Attempt, EjectionChanges};
 use sealane_http::{AttemptFailure, RequestEvent};
 use sealane_runtime::monotonic_clock::now_ms;
 use std::time::{Duration, Instant};
@@ -72,7 +72,7 @@ impl ObservedAttempt {
         outcome: Outcome,
         is_rerouted: bool,
         consecutive_errors: Option<u32>,
-    ) -> NewEjections {
+    ) -> EjectionChanges {
         let outcome = match outcome {
             _ if is_rerouted || self.is_refused && self.is_resent => Outcome::NotDelivered,
             // The balancer assumes that an undelivered request is sent again. This one has failed for its client.
@@ -83,7 +83,7 @@ impl ObservedAttempt {
             }
             // A service that has only watches gives no success to compare them with.
             Outcome::Cancelled if self.response.is_some() && self.attempt.port_lacks_successes() => {
-                return NewEjections::default();
+                return EjectionChanges::default();
             }
             outcome => outcome,
         };

@@ -157,11 +157,15 @@ impl<'a> ServiceSelector<'a> {
             self.policy.as_ref().and_then(|policy| policy.consecutive_errors()),
         );
         let (metrics, service) = (&self.client.context.metrics, self.service());
+        let choice = |pod: usize| &port.choices[port.balancer().targets_of(pod)[0].choice];
         let count = |pod: usize| {
             metrics.ejections.inc();
             metrics.requests.record_ejection(service);
-            &port.choices[port.balancer().targets_of(pod)[0].choice]
+            choice(pod)
         };
+        if let Some(choice) = ejections.recovered.map(choice) {
+            tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, "an ejection has ended, because requests succeed again");
+        }
         if let Some(choice) = ejections.pod.map(count) {
             tracing::info!(%service, cluster = %choice.cluster, via = %choice.via, ?outcome, "ejected an endpoint after failed requests");
         }
