@@ -99,10 +99,23 @@ impl Balancer {
         lock(&self.health.localities).retain(|(cluster, _), _| clusters.contains(cluster));
     }
 
-    /// The position of each ejected pod, and the part of its normal traffic that it has regained.
-    pub fn ejected_pods(&self, now: u64) -> impl Iterator<Item = (usize, f64)> {
+    /// The position of each pod that is avoided for its failures, and the part of its normal traffic that it has regained.
+    #[must_use]
+    pub fn avoided_pods(&self, now: u64) -> Vec<(usize, f64)> {
+        let stats = lock(&self.health.stats);
         self.pods()
-            .filter_map(move |pod| Some((pod.position, lock(&pod.state).ejection.as_ref()?.share(now))))
+            .filter_map(|pod| Some((pod.position, lock(&pod.state).reduced_share(&stats, now)?)))
+            .collect()
+    }
+
+    /// Whether the port has this pod, and requests have shown no fault of it or its locality.
+    #[must_use]
+    pub fn is_healthy(&self, id: u64) -> bool {
+        let pods = self.pods().filter(|pod| pod.id == id);
+        pods.filter(|pod| lock(&pod.locality.state).ejection.is_none()).any(|pod| {
+            let state = lock(&pod.state);
+            state.run.len == 0 && state.ejection.is_none()
+        })
     }
 
     /// The number of pods whose last attempt failed.

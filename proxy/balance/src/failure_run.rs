@@ -24,7 +24,7 @@ impl KeySet {
 #[derive(Debug, Default)]
 pub(crate) struct FailureRun {
     pub(crate) len: u32,
-    /// The number of different users among them.
+    /// The number of different affinity keys among them.
     pub(crate) users: u32,
     keys: KeySet,
 }
@@ -32,7 +32,7 @@ pub(crate) struct FailureRun {
 impl FailureRun {
     pub(crate) fn push(&mut self, key: Option<u64>) {
         self.len = self.len.saturating_add(1);
-        self.users = self.users.saturating_add(self.keys.insert(key).into());
+        self.users = self.users.saturating_add((key.is_some() && self.keys.insert(key)).into());
     }
 
     /// Whether there are at least `min_len` failures, and they are of that many users or include this one.

@@ -57,7 +57,7 @@ impl Balancer {
         let roll = request.key.map_or_else(|| random.random(), |key| mix(!key) as u32);
         let roll = f64::from(roll) / (f64::from(u32::MAX) + 1.0);
         let attempt = Picker { balancer: self, stats: &stats, request, roll, now }.pick(random)?;
-        stats.begin_attempt(now);
+        stats.begin_attempt(request.key.is_some(), now);
         lock(&attempt.pod).load.in_flight += 1;
         if attempt.is_probe() {
             stats.probes += 1;
@@ -167,6 +167,8 @@ impl<'a> Picker<'a> {
         untried_first
             .iter()
             .find_map(|tried| preferred.iter().find_map(|filter| self.among(filter, tried, random)))
+            // While a cluster's only gateway drains, all its pods are a last resort.
+            .or_else(|| self.session_pod(&|_| true))
             .or_else(|| untried_first.iter().find_map(|tried| self.among(&|_| true, tried, random)))
     }
 
@@ -273,4 +275,48 @@ fn by_affinity<'a>(pods: &'a [Pod], key: u64, is_eligible: &dyn Fn(&Pod) -> bool
         }
     }
     best
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::balancer::PodSpec;
+    use crate::outcome::Outcome;
+    use rand::SeedableRng;
+    use rand::rngs::SmallRng;
+
+    fn four_pods(is_last_resort: bool) -> Balancer {
+        let specs = [0, 1, 2, 3].map(|id| PodSpec {
+            id,
+            cluster: 0,
+            zone_group: 0,
+            priority: 0,
+            weight: 1,
+            is_last_resort,
+        });
+        Balancer::new(&Arc::default(), &specs, 0, 0)
+    }
+
+    #[test]
+    fn session_keeps_its_pod_if_all_pods_are_a_last_resort() {
+        let (balancer, random) = (four_pods(true), &mut SmallRng::seed_from_u64(1));
+        for pod in 0..4 {
+            let request = PickRequest { key: Some(7), session_pod: Some(pod), ..PickRequest::default() };
+            assert_eq!(balancer.pick(request, 0, random).unwrap().position as u64, pod);
+        }
+    }
+
+    #[test]
+    fn pods_that_wait_for_a_probe_count_for_spill_over_unless_all_fail() {
+        for (broken, avoided) in [(3, 3), (4, 0)] {
+            let (balancer, random) = (four_pods(false), &mut SmallRng::seed_from_u64(1));
+            for now in 0..50 {
+                let attempt = balancer.pick(PickRequest::default(), now, random).unwrap();
+                let outcome =
+                    if attempt.position < broken { Outcome::ApplicationFailure } else { Outcome::Success };
+                attempt.end(outcome, None, now);
+            }
+            assert_eq!(balancer.avoided_pods(50).len(), avoided);
+        }
+    }
 }

@@ -87,6 +87,13 @@ impl PodState {
         }
     }
 
+    /// The part of its normal traffic that the pod gets, if it is ejected or gets only probes.
+    pub(crate) fn reduced_share(&self, stats: &PortStats, now: u64) -> Option<f64> {
+        let is_avoided =
+            self.run.len > 0 && self.is_outdone(stats) && stats.is_quiet() && !stats.has_keyed_traffic();
+        self.ejection.as_ref().map(|ejection| ejection.share(now)).or(is_avoided.then_some(0.0))
+    }
+
     /// Whether panic mode prefers this pod, because it may only have had bad requests.
     pub(crate) fn may_be_healthy(&self) -> bool {
         self.ejection.is_none() && self.run.len < CONSECUTIVE_FAILURES
@@ -121,7 +128,8 @@ impl PodState {
             });
             return false;
         }
-        if self.run.len > 0 && !self.is_outdone(stats) {
+        // With affinity, pods get different mixes of requests. Clients without a key avoid a failing pod, but cannot eject it for others.
+        if self.run.len > 0 && !self.is_outdone(stats) || sample.key.is_none() && stats.has_keyed_traffic() {
             return false;
         }
         let comparison = self.comparison.get_or_insert_with(|| {

@@ -73,13 +73,18 @@ pub(crate) struct PortStats {
     pub(crate) baseline: f64,
     /// The number of probes so far.
     pub(crate) probes: u64,
+    /// The sequence numbers of the last attempt with an affinity key, and of the last transient failure.
+    last_keyed: Option<u64>,
     last_transient: Option<u64>,
     spent_budget: i32,
     last_attempt_ms: u64,
 }
 
 impl PortStats {
-    pub(crate) fn begin_attempt(&mut self, now: u64) {
+    pub(crate) fn begin_attempt(&mut self, has_key: bool, now: u64) {
+        if has_key {
+            self.last_keyed = Some(self.sequence);
+        }
         let pause = now.saturating_sub(std::mem::replace(&mut self.last_attempt_ms, now));
         self.spend(-((pause / BUDGET_PERIOD_MS).clamp(1, MAX_BUDGET_STEP) as i32));
         self.in_flight += 1;
@@ -97,6 +102,10 @@ impl PortStats {
             self.total.failures += u64::from(failures);
             self.last_transient = Some(self.sequence);
         }
+    }
+
+    pub(crate) fn has_keyed_traffic(&self) -> bool {
+        self.last_keyed.is_some_and(|at| self.sequence - at < QUIET_OUTCOMES)
     }
 
     pub(crate) fn is_quiet(&self) -> bool {

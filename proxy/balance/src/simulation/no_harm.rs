@@ -37,8 +37,10 @@ fn bad_requests_leave_the_whole_capacity_in_use() {
 fn a_bad_user_moves_no_other_user() {
     check(
         |scenario, random| {
-            (scenario.users, scenario.bad_requests) =
-                (50, Some(BadRequests::User(one_of(random, &[0.05, 0.3, 0.9]))));
+            let bad_share = one_of(random, &[0.05, 0.3, 0.9]);
+            scenario.users = 50;
+            scenario.bad_requests =
+                Some(one_of(random, &[BadRequests::User(bad_share), BadRequests::Anonymous(bad_share)]));
             let (history, mut pods) = (scenario.run(random), BTreeMap::new());
             let good = history.requests.iter().filter(|request| !request.is_bad);
             let moved = good

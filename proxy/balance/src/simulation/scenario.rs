@@ -30,6 +30,8 @@ pub(super) enum BadRequests {
     },
     /// One user, who sends this share of the requests.
     User(f64),
+    /// The same, from a client without an affinity key.
+    Anonymous(f64),
 }
 
 /// A known way to get balancing wrong, which the simulation must catch.

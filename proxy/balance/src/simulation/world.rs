@@ -88,7 +88,9 @@ impl Scenario {
     fn request(&self, number: u64, random: &mut SmallRng) -> Request {
         let is_bad = self.fault.contains(&number)
             && self.bad_requests.is_some_and(|bad| match bad {
-                BadRequests::Share(share) | BadRequests::User(share) => random.random_bool(share),
+                BadRequests::Share(share) | BadRequests::User(share) | BadRequests::Anonymous(share) => {
+                    random.random_bool(share)
+                }
                 BadRequests::Bursts { len, period } => number % period < len,
             });
         let is_bad_user = is_bad && matches!(self.bad_requests, Some(BadRequests::User(_)));
@@ -137,8 +139,9 @@ impl Scenario {
 impl World<'_> {
     fn send(&mut self, at: usize, now: u64) {
         let (scenario, request) = (self.scenario, &mut self.history.requests[at]);
+        let is_anonymous = request.is_bad && matches!(scenario.bad_requests, Some(BadRequests::Anonymous(_)));
         let pick = PickRequest {
-            key: (scenario.users > 0).then(|| mix(!request.user)),
+            key: (scenario.users > 0 && !is_anonymous).then(|| mix(!request.user)),
             tried: if scenario.defect == Some(Defect::RetryForgetsPods) { &[] } else { &request.pods },
             fails_over: scenario.fails_over && scenario.defect != Some(Defect::FirstPriorityKeepsTraffic),
             ..PickRequest::default()

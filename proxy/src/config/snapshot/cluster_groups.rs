@@ -96,7 +96,7 @@ impl ClusterGroups {
         // For each candidate, the part of its endpoints that requests have not ejected.
         let mut available = vec![1.0; port.choices.len()];
         if port.fails_over_on_errors() && !port.health.is_empty() {
-            for (pod, share) in port.balancer().pods.ejected_pods(now) {
+            for (pod, share) in port.balancer().pods.avoided_pods(now) {
                 for target in port.balancer().targets_of(pod) {
                     available[target.choice] -= (1.0 - share.max(MIN_POD_HEALTH)) / f64::from(target.slots);
                 }

@@ -18,6 +18,7 @@ pub(super) struct ObservedAttempt {
     /// What the response's statuses say so far; `None` before its head.
     response: Option<Outcome>,
     is_refused: bool,
+    is_aborted: bool,
     is_resent: bool,
 }
 
@@ -29,6 +30,7 @@ impl ObservedAttempt {
             latency_start: None,
             response: None,
             is_refused: false,
+            is_aborted: false,
             is_resent: false,
         }
     }
@@ -50,6 +52,7 @@ impl ObservedAttempt {
             }
             RequestEvent::GrpcStatus(status) => self.response = Some(Outcome::of_response(200, Some(status))),
             RequestEvent::Failed(AttemptFailure::Refused(_)) => self.is_refused = true,
+            RequestEvent::Aborted(_) => self.is_aborted = true,
             RequestEvent::Resent => self.is_resent = true,
             _ => {}
         }
@@ -66,15 +69,13 @@ impl ObservedAttempt {
         self.sent.is_some_and(|sent| sent.elapsed() >= HALF_CLOSE_PERIOD)
     }
 
-    /// `is_rerouted` says that the connection went to another pod, because the picked one did not accept it.
-    pub(super) fn end(
-        mut self,
-        outcome: Outcome,
-        is_rerouted: bool,
-        consecutive_errors: Option<u32>,
-    ) -> EjectionChanges {
+    pub(super) fn end(mut self, outcome: Outcome, consecutive_errors: Option<u32>) -> EjectionChanges {
         let outcome = match outcome {
-            _ if is_rerouted || self.is_refused && self.is_resent => Outcome::NotDelivered,
+            // A failed connect ejects its route, which may be a gateway.
+            Outcome::NotDelivered if self.is_aborted && !self.is_refused => {
+                return EjectionChanges::default();
+            }
+            _ if self.is_refused && self.is_resent => Outcome::NotDelivered,
             // The balancer assumes that an undelivered request is sent again. This one has failed for its client.
             Outcome::NotDelivered if !self.is_resent => Outcome::BrokenResponse,
             // The called sidecar is at a limit of its own, which other pods may not be.

@@ -150,12 +150,12 @@ impl<'a> ServiceSelector<'a> {
     /// Counts the outcome of the current attempt for or against its pod.
     pub(super) fn end_attempt(&mut self, outcome: Outcome) {
         let (Some(attempt), Some(port)) = (self.attempt.take(), &self.port) else { return };
-        let is_rerouted = self.last_targets().is_some_and(|[picked, reached]| picked.pod != reached.pod);
-        let ejections = attempt.end(
-            outcome,
-            is_rerouted,
-            self.policy.as_ref().and_then(|policy| policy.consecutive_errors()),
-        );
+        // The outcome is not the picked pod's, if its connection failed over to another.
+        if self.last_targets().is_some_and(|[picked, reached]| picked.pod != reached.pod) {
+            return;
+        }
+        let ejections =
+            attempt.end(outcome, self.policy.as_ref().and_then(|policy| policy.consecutive_errors()));
         let (metrics, service) = (&self.client.context.metrics, self.service());
         let choice = |pod: usize| &port.choices[port.balancer().targets_of(pod)[0].choice];
         let count = |pod: usize| {
@@ -283,8 +283,14 @@ impl EndpointSelector for ServiceSelector<'_> {
     fn response_edit(&self, status: u16) -> Option<HeaderEdit> {
         self.affinity.session.as_ref()?;
         let [_, reached] = self.last_targets()?;
-        // A slot does not say which pod has answered, so it must not replace the session's pod.
-        if self.affinity.session_pod().is_some() && self.port.as_ref()?.choices[reached.choice].is_unnamed() {
+        // A session outlasts a failure of the route to its pod. And a slot does not say which pod has answered.
+        let port = self.port.as_ref()?;
+        let stays = |own| {
+            own == reached.pod
+                || port.choices[reached.choice].is_unnamed()
+                || port.balancer().pods.is_healthy(own)
+        };
+        if self.affinity.session_pod().is_some_and(stays) {
             return None;
         }
         self.affinity.set_cookie(reached.pod, status)
