@@ -131,8 +131,8 @@ impl<'a> Picker<'a> {
 
     /// Classifies an attempt at this pod. If it is a probe, starts the backoff for the next one.
     fn claim(&self, pod: &Pod) -> AttemptKind {
-        let of_pod = self.pod_admission(pod);
         let (mut pod, mut locality) = (lock(&pod.state), lock(&pod.locality.state));
+        let of_pod = pod.admission(self.stats, self.request.key, self.roll, self.now);
         let is_ejected = pod.ejection.is_some() || locality.ejection.is_some();
         let (kind, probed) = match (locality.admission(self.stats, self.roll, self.now), of_pod) {
             (Admission::Probe, _) => (AttemptKind::LocalityProbe, &mut locality.ejection),

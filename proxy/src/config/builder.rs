@@ -563,7 +563,7 @@ impl SnapshotBuilder {
             &tls,
             via,
         );
-        let mtls = Some(MtlsDial { target, server_name, accepted, tls });
+        let mtls = Some(MtlsDial { target, server_name, accepted, tls, peer_name: Default::default() });
         Ok(DialConfig { address, mtls, cluster_removed, pool })
     }
 

@@ -279,6 +279,20 @@ pub(crate) struct MtlsDial {
     /// The TLS client configuration. It accepts only the identities in `accepted`, verified against the upstream cluster's
     /// roots.
     pub(crate) tls: Arc<rustls::ClientConfig>,
+    /// The cache of [`Self::peer_name`].
+    pub(crate) peer_name: OnceLock<Option<Box<(String, String)>>>,
+}
+
+impl MtlsDial {
+    /// The upstream's name in telemetry; `None` if any of several identities may answer, as behind a gateway.
+    pub(crate) fn peer_name(&self, is_foreign: bool) -> Option<(&str, &str)> {
+        let name = self.peer_name.get_or_init(|| {
+            let (scope, name) =
+                self.accepted.first().filter(|_| self.accepted.len() == 1)?.telemetry_name(is_foreign)?;
+            Some(Box::new((scope.to_owned(), name.to_owned())))
+        });
+        name.as_deref().map(|(scope, name)| (scope.as_str(), name.as_str()))
+    }
 }
 
 /// Why a candidate cannot be dialled.

@@ -42,7 +42,7 @@ pub(crate) struct OutliersArgs {
     /// For how many seconds the pods fail.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(10..=3600))]
     seconds: u64,
-    /// How many rows run at the same time. Lower it for a debug build on a busy machine.
+    /// How many rows run at the same time. Lower it for a debug build.
     #[arg(long, default_value_t = 21, value_parser = clap::value_parser!(u8).range(1..))]
     concurrent_rows: u8,
 }

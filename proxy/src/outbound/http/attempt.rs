@@ -11,10 +11,8 @@ const HALF_CLOSE_PERIOD: Duration = Duration::from_millis(20);
 
 pub(super) struct ObservedAttempt {
     attempt: Attempt,
-    /// When the whole request was sent.
-    sent: Option<Instant>,
-    /// The time from which the application's latency counts, until the response's head arrives.
-    latency_start: Option<Instant>,
+    /// When the whole request was sent, and the network's round-trip time.
+    sent: Option<(Instant, Duration)>,
     /// What the response's statuses say so far; `None` before its head.
     response: Option<Outcome>,
     is_refused: bool,
@@ -27,7 +25,7 @@ impl ObservedAttempt {
         ObservedAttempt {
             attempt,
             sent: None,
-            latency_start: None,
+
             response: None,
             is_refused: false,
             is_aborted: false,
@@ -38,17 +36,15 @@ impl ObservedAttempt {
     #[inline]
     pub(super) fn observe(&mut self, event: RequestEvent<'_>) {
         match event {
-            // Leave the network's delay out, with a margin for its jitter. The traffic policy decides how much traffic a
-            // distant cluster gets.
-            RequestEvent::Sent { round_trip } if self.response.is_none() => {
-                self.latency_start =
-                    Some(*self.sent.get_or_insert_with(Instant::now) + round_trip + round_trip / 2);
+            RequestEvent::Sent { round_trip } if self.sent.is_none() => {
+                self.sent = Some((Instant::now(), round_trip))
             }
             RequestEvent::Response(status) => {
                 self.response = Some(Outcome::of_response(status, None));
                 // The time of an HTTP error says nothing about the pod's speed.
-                self.latency_start.take_if(|_| self.response != Some(Outcome::Success));
-                self.record_latency();
+                if self.response == Some(Outcome::Success) {
+                    self.record_latency();
+                }
             }
             RequestEvent::GrpcStatus(status) => self.response = Some(Outcome::of_response(200, Some(status))),
             RequestEvent::Failed(AttemptFailure::Refused(_)) => self.is_refused = true,
@@ -58,18 +54,20 @@ impl ObservedAttempt {
         }
     }
 
-    fn record_latency(&mut self) {
-        if let Some(start) = self.latency_start.take() {
-            self.attempt.record_latency(start.elapsed().as_secs_f64() * 1000.0, now_ms());
-        }
+    fn record_latency(&self) {
+        let Some((sent, round_trip)) = self.sent else { return };
+        // Leave the network's delay out, with a margin for its jitter. The traffic policy decides how much traffic a distant
+        // cluster gets.
+        let seconds = (sent.elapsed().as_secs_f64() - 1.5 * round_trip.as_secs_f64()).max(0.0);
+        self.attempt.record_latency(seconds * 1000.0, now_ms());
     }
 
     /// Whether an HTTP/1 client that sends its FIN now has given up.
     pub(super) fn is_abandoned(&self) -> bool {
-        self.sent.is_some_and(|sent| sent.elapsed() >= HALF_CLOSE_PERIOD)
+        self.sent.is_some_and(|(sent, _)| sent.elapsed() >= HALF_CLOSE_PERIOD)
     }
 
-    pub(super) fn end(mut self, outcome: Outcome, consecutive_errors: Option<u32>) -> EjectionChanges {
+    pub(super) fn end(self, outcome: Outcome, consecutive_errors: Option<u32>) -> EjectionChanges {
         let outcome = match outcome {
             // A failed connect ejects its route, which may be a gateway.
             Outcome::NotDelivered if self.is_aborted && !self.is_refused => {
@@ -88,7 +86,7 @@ impl ObservedAttempt {
             }
             outcome => outcome,
         };
-        if matches!(outcome, Outcome::Timeout | Outcome::Cancelled) {
+        if self.response.is_none() && matches!(outcome, Outcome::Timeout | Outcome::Cancelled) {
             self.record_latency();
         }
         self.attempt.end(outcome, consecutive_errors, now_ms())

@@ -118,15 +118,13 @@ impl OutboundRecorder {
         let (backend, choice) = (selector.backend.as_ref(), selector.choice_of(self.target));
         let (dial, duration) = (choice.and_then(|choice| choice.dial.as_ref().ok()), self.began.elapsed());
         let mtls = dial.and_then(|dial| dial.mtls.as_ref());
-        // Behind a gateway, any of the service's identities may answer.
-        let peer = mtls.filter(|mtls| mtls.accepted.len() == 1).and_then(|mtls| mtls.accepted.first());
         let is_foreign = choice.is_some_and(|choice| matches!(choice.via, UpstreamRoute::Foreign(..)));
         let workload = client.delegated.as_ref().map(|delegated| &delegated.workload);
         let labels = EdgeRef {
             backend,
             route: self.rule.as_ref().map_or("", |(matcher, at)| &matcher.routes().rules[*at].route),
             peer_cluster: choice.map(|choice| &choice.cluster),
-            peer_workload: peer.and_then(|id| id.telemetry_name(is_foreign)),
+            peer_workload: mtls.and_then(|mtls| mtls.peer_name(is_foreign)),
             workload: workload.map(|own| (own.namespace.as_str(), own.account.as_str())),
             // A request that tried no endpoint was not sent in plaintext.
             is_encrypted: dial.is_none() || mtls.is_some(),
