@@ -9,6 +9,8 @@ use crate::port_stats::{PortStats, Sample, Tally};
 
 /// This many failures in a row eject a pod, if the port has no transient failures.
 const CONSECUTIVE_FAILURES: u32 = 3;
+/// From this failure rate of the other pods, such a run may have been chance. One success then ends the ejection.
+const NOISY_BASELINE: f64 = 0.05;
 /// A user with affinity leaves a pod only after this many failures in a row.
 const AFFINITY_FAILURES: u32 = 2;
 /// An ejection by failure rate needs this many failures, and this log-likelihood ratio (G-test). Chance reaches that about once
@@ -26,6 +28,8 @@ pub(crate) struct PodState {
     /// The port's number of successes at the pod's last failure.
     successes_at_failure: u64,
     comparison: Option<Box<Comparison>>,
+    /// Whether the ejection rests only on [`CONSECUTIVE_FAILURES`].
+    is_ejection_provisional: bool,
 }
 
 /// Compares a pod with the others, from a failure until it no longer does worse.
@@ -65,7 +69,15 @@ impl Comparison {
 impl PodState {
     pub(crate) fn new(now: u64) -> Self {
         let (load, run) = (EndpointLoad::new(now), FailureRun::default());
-        PodState { load, run, ejection: None, last_success: 0, successes_at_failure: 0, comparison: None }
+        PodState {
+            load,
+            run,
+            ejection: None,
+            last_success: 0,
+            successes_at_failure: 0,
+            comparison: None,
+            is_ejection_provisional: false,
+        }
     }
 
     /// Whether another pod has succeeded since this one failed. Failures without a success between them may share one cause.
@@ -101,7 +113,11 @@ impl PodState {
 
     /// Records an outcome without comparing it with other pods.
     pub(crate) fn record(&mut self, sample: &Sample, stats: &mut PortStats) {
-        self.ejection.take_if(|ejection| ejection.record(sample, stats));
+        let is_refuted = self.is_ejection_provisional
+            && !sample.is_failure
+            && stats.has_background_failures()
+            && stats.baseline >= NOISY_BASELINE;
+        self.ejection.take_if(|ejection| is_refuted || ejection.record(sample, stats));
         if sample.is_failure {
             self.run.push(sample.key);
             self.successes_at_failure = stats.total.successes;
@@ -154,6 +170,7 @@ impl PodState {
             }
         };
         if is_ejected {
+            self.is_ejection_provisional = consecutive_errors.is_none() && !comparison.is_outlier(stats);
             (self.ejection, self.comparison) = (Some(Ejection::new(stats, sample.now)), None);
         }
         is_ejected

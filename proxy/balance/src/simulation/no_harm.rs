@@ -34,6 +34,24 @@ fn bad_requests_leave_the_whole_capacity_in_use() {
 }
 
 #[test]
+fn a_pod_that_a_new_bad_path_has_ejected_returns() {
+    check(
+        |scenario, random| {
+            (scenario.clusters[0].pods, scenario.kind) = (3, FailureKind::Status(500));
+            (scenario.fault.start, scenario.requests) = (0, 500);
+            scenario.bad_requests = Some(BadRequests::Bursts { len: 1, period: 3 });
+            let requests = scenario.run(random).requests;
+            let least = scenario.pod_specs()[..3]
+                .iter()
+                .map(|pod| share(&requests[200..], |request| request.pods[0] == pod.id))
+                .fold(1.0, f64::min);
+            ensure(least > 0.1, format!("{least:.3} at one pod"))
+        },
+        &[],
+    );
+}
+
+#[test]
 fn a_bad_user_moves_no_other_user() {
     check(
         |scenario, random| {
