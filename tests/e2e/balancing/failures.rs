@@ -10,8 +10,8 @@ use sealane_lab::faults::application::{Behavior, FAILING_PATH};
 use sealane_lab::faults::client::{RecordingClient, RequestRecord, open_loop};
 use sealane_lab::fixtures::balancing::FailureKind;
 
-/// The number of requests that show that traffic stays: 20 for each pod, four times what ejects one.
-const SAMPLE_SIZE: usize = 60;
+/// The number of requests that show that traffic stays. It outlasts the start of a trial, whose share is high and random.
+const SAMPLE_SIZE: usize = 300;
 
 pub(super) async fn standby_takes_over(
     service: &TestService<'_>,
