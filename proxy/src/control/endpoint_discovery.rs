@@ -5,7 +5,7 @@ mod client;
 pub(crate) mod protocol;
 
 use crate::config::remote_endpoints::{DiscoveredEndpoints, DiscoveryResult, EndpointList, RemoteGateway};
-use crate::config::snapshot::{ConfigSnapshot, ImportPort, UpstreamRoute};
+use crate::config::snapshot::{ConfigSnapshot, ImportPort};
 use crate::context::ProxyContext;
 use client::{GatewayClient, ListState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,11 +84,11 @@ fn reconcile(
 fn gateways_of(snapshot: &ConfigSnapshot, port: &ImportPort) -> impl Iterator<Item = RemoteGateway> {
     let port = snapshot.outbound.get(&port.service).and_then(|import| import.ports.get(&port.port));
     let choices = port.into_iter().flat_map(|port| &port.choices);
-    choices.filter_map(|choice| match (&choice.via, &choice.dial) {
-        (UpstreamRoute::Gateway | UpstreamRoute::GatewayItself, Ok(dial)) => {
-            Some(RemoteGateway { cluster: choice.cluster.clone(), address: dial.address.clone() })
-        }
-        _ => None,
+    choices.filter(|choice| choice.is_unnamed()).filter_map(|choice| {
+        Some(RemoteGateway {
+            cluster: choice.cluster.clone(),
+            address: choice.dial.as_ref().ok()?.address.clone(),
+        })
     })
 }
 

@@ -54,7 +54,7 @@ pub(crate) fn endpoint_count(choice: &UpstreamChoice, all: &[Arc<UpstreamChoice>
 
 fn pod_id(choice: &UpstreamChoice, slot: u16, local_pods: &mut BTreeSet<u64>) -> u64 {
     match choice.via {
-        UpstreamRoute::Gateway | UpstreamRoute::GatewayItself => {
+        _ if choice.is_unnamed() => {
             stable_hash(format!("{} {} {slot}", choice.cluster, choice.via).as_bytes())
         }
         // A Service without a selector can have several endpoints at one address.

@@ -1,7 +1,6 @@
 //! A request's affinity: a key that the client sends, or a session cookie that the proxy sets.
 
 use sealane_balance::hash::stable_hash;
-use sealane_balance::outcome::Outcome;
 use sealane_http::HeaderEdit;
 use sealane_route::matches::RouteRequest;
 use sealane_route::policy::{Affinity, SessionCookie};
@@ -62,11 +61,9 @@ impl RequestAffinity {
         self.session.as_ref()?.pod
     }
 
-    /// The header that binds the session to the pod that has answered. A session moves only to a pod that succeeds.
-    pub(super) fn set_cookie(&self, pod: u64, status: u16) -> Option<HeaderEdit> {
-        let moves = |own| own != pod && Outcome::of_response(status, None) == Outcome::Success;
-        let session = self.session.as_ref().filter(|session| session.pod.is_none_or(moves))?;
-        let SessionCookie { name, max_age_seconds, secure } = &session.cookie;
+    /// The header that binds the session to a pod.
+    pub(super) fn set_cookie(&self, pod: u64) -> Option<HeaderEdit> {
+        let SessionCookie { name, max_age_seconds, secure } = &self.session.as_ref()?.cookie;
         let max_age = max_age_seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
         let (hash, secure) = (self.hash?, if *secure { "; Secure" } else { "" });
         Some(HeaderEdit::add(

@@ -25,7 +25,6 @@ impl ObservedAttempt {
         ObservedAttempt {
             attempt,
             sent: None,
-
             response: None,
             is_refused: false,
             is_aborted: false,

@@ -283,17 +283,19 @@ impl EndpointSelector for ServiceSelector<'_> {
     fn response_edit(&self, status: u16) -> Option<HeaderEdit> {
         self.affinity.session.as_ref()?;
         let [_, reached] = self.last_targets()?;
-        // A session outlasts a failure of the route to its pod. And a slot does not say which pod has answered.
+        // A session moves only to a pod that succeeds, and outlasts a failure of the route to its own.
+        // A slot does not say which pod has answered.
         let port = self.port.as_ref()?;
         let stays = |own| {
             own == reached.pod
+                || Outcome::of_response(status, None) != Outcome::Success
                 || port.choices[reached.choice].is_unnamed()
                 || port.balancer().pods.is_healthy(own)
         };
         if self.affinity.session_pod().is_some_and(stays) {
             return None;
         }
-        self.affinity.set_cookie(reached.pod, status)
+        self.affinity.set_cookie(reached.pod)
     }
 
     #[inline]
