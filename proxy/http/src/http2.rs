@@ -49,7 +49,7 @@ where
     F: RequestFilter<D>,
     D: Dispatch,
 {
-    let client = BatchedStream::new(ClientStream::new(first_bytes, client, limits.peer));
+    let client = BatchedStream::new(ClientStream::new(first_bytes, client, &limits, ()));
     let cancellations = CancellationScore::default();
     let mut connection = settings::server(&limits).handshake::<_, Bytes>(client).await?;
     let mut exchanges = FuturesUnordered::new();

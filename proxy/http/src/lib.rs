@@ -13,6 +13,7 @@ mod dispatch;
 mod error;
 mod event;
 mod filter;
+mod frame;
 pub mod http1;
 pub mod http2;
 mod identity_header;

@@ -1,0 +1,235 @@
+//! Replaces, removes and inserts frames in one direction of an HTTP/2 connection.
+//!
+//! A head is the header of a DATA frame, a header block with all its frames, or any other frame. The rewriter holds a head back
+//! until it is complete. It never holds the payload of a DATA frame, and copies nothing while heads arrive whole and stay
+//! unchanged.
+//!
+//! Invariant: the output does not depend on how the input is split.
+
+use super::{CONTINUATION, DATA, END_HEADERS, FRAME_HEADER_BYTES, FrameHeader, HEADERS, MAX_PAYLOAD_BYTES};
+use crate::limits::Limits;
+use bytes::{Buf, BytesMut};
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, ReadBuf};
+
+/// What becomes of a head.
+pub(crate) enum FrameEdit {
+    Keep,
+    /// These frames take its place.
+    Replace(Vec<u8>),
+}
+
+/// Why the rewriter cannot follow a connection any further.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum FrameError {
+    #[error("an HTTP/2 frame is too large")]
+    TooLarge,
+    #[error("an HTTP/2 header block has too many CONTINUATION frames")]
+    TooManyContinuations,
+    #[error("another frame interrupts an HTTP/2 header block")]
+    InterruptedBlock,
+}
+
+impl From<FrameError> for io::Error {
+    fn from(error: FrameError) -> Self {
+        io::Error::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct FrameRewriter {
+    max_payload_bytes: usize,
+    /// The most frames without END_HEADERS in a header block.
+    max_open_frames: usize,
+    /// The rest of the preface, or of the payload of a DATA frame.
+    passing: usize,
+    unfinished: Vec<u8>,
+    heads: u64,
+    /// Frames that wait for the end of the current DATA frame.
+    inserted: Vec<u8>,
+    output: BytesMut,
+    error: Option<FrameError>,
+}
+
+impl FrameRewriter {
+    /// For the bytes of a peer. The limits equal those of the HTTP/2 library, so that it answers a violation with its GOAWAY.
+    pub(crate) fn incoming(preface_bytes: usize, limits: &Limits) -> Self {
+        let frames = limits.max_head_bytes / MAX_PAYLOAD_BYTES;
+        FrameRewriter {
+            max_payload_bytes: MAX_PAYLOAD_BYTES,
+            max_open_frames: 1 + (frames + frames / 4).max(5),
+            passing: preface_bytes,
+            ..Self::default()
+        }
+    }
+
+    /// The number of complete heads so far.
+    pub(crate) fn heads(&self) -> u64 {
+        self.heads
+    }
+
+    pub(crate) fn unfinished_bytes(&self) -> usize {
+        self.unfinished.len()
+    }
+
+    /// Adds a frame at the next frame boundary outside a header block.
+    pub(crate) fn insert(&mut self, frame: &[u8]) {
+        if self.passing == 0 {
+            self.output.extend_from_slice(frame);
+        } else {
+            self.inserted.extend_from_slice(frame);
+        }
+    }
+
+    /// Reads once from `stream`, unless output is waiting. `edit` gets each head except those of DATA frames.
+    /// Returns false if everything that was read is held back or removed, so that the caller must read again.
+    pub(crate) fn poll_read(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+        edit: impl FnMut(FrameHeader, &[u8]) -> Result<FrameEdit, FrameError>,
+    ) -> Poll<io::Result<bool>> {
+        let start = into.filled().len();
+        if self.output.is_empty() {
+            if let Some(error) = self.error {
+                return Poll::Ready(Err(error.into()));
+            }
+            ready!(Pin::new(stream).poll_read(cx, into))?;
+            if into.filled().len() == start {
+                return Poll::Ready(Ok(true));
+            }
+            let unchanged = self.rewrite(&into.filled()[start..], edit);
+            into.set_filled(start + unchanged);
+        }
+        if self.output.is_empty() {
+            return Poll::Ready(Ok(into.filled().len() > start));
+        }
+        let length = self.output.len().min(into.remaining());
+        into.put_slice(&self.output[..length]);
+        self.consume_output(length);
+        Poll::Ready(Ok(true))
+    }
+
+    fn consume_output(&mut self, length: usize) {
+        self.output.advance(length);
+        if self.output.is_empty() {
+            self.output = BytesMut::new();
+        }
+    }
+
+    /// Takes the next bytes. Returns how many at their start stay as they are. What follows those is in `output`.
+    fn rewrite(
+        &mut self,
+        bytes: &[u8],
+        mut edit: impl FnMut(FrameHeader, &[u8]) -> Result<FrameEdit, FrameError>,
+    ) -> usize {
+        let (mut at, mut unchanged) = (0, 0);
+        while at < bytes.len() && self.error.is_none() {
+            let rest = &bytes[at..];
+            let (length, is_kept) = if self.passing > 0 {
+                let length = self.passing.min(rest.len());
+                self.passing -= length;
+                (length, true)
+            } else if self.unfinished.is_empty()
+                && let Some(head) = self.head_length(rest).ok().and_then(|length| rest.get(..length))
+            {
+                (head.len(), self.end_head(head, &mut edit))
+            } else {
+                (self.collect(rest, &mut edit), false)
+            };
+            if is_kept && unchanged == at && self.output.is_empty() {
+                unchanged += length;
+            } else if is_kept {
+                self.output.extend_from_slice(&rest[..length]);
+            }
+            if self.passing == 0 && !self.inserted.is_empty() {
+                self.output.extend_from_slice(&std::mem::take(&mut self.inserted));
+            }
+            at += length;
+        }
+        unchanged
+    }
+
+    /// The length of the head at the start of `bytes`. If that is more than `bytes` has, it is a lower bound.
+    fn head_length(&self, bytes: &[u8]) -> Result<usize, FrameError> {
+        let Some(first) = FrameHeader::parse(bytes) else { return Ok(FRAME_HEADER_BYTES) };
+        if first.kind == DATA {
+            return Ok(FRAME_HEADER_BYTES);
+        }
+        let (mut frame, mut length, mut open_frames) = (first, 0, 0);
+        loop {
+            if frame.length > self.max_payload_bytes {
+                return Err(FrameError::TooLarge);
+            }
+            length += FRAME_HEADER_BYTES + frame.length;
+            let Some(rest) = bytes.get(length..) else { return Ok(length) };
+            if open_frames > 0 && (frame.kind != CONTINUATION || frame.stream != first.stream) {
+                return Err(FrameError::InterruptedBlock);
+            }
+            if first.kind != HEADERS || frame.has(END_HEADERS) {
+                return Ok(length);
+            }
+            open_frames += 1;
+            if open_frames > self.max_open_frames {
+                return Err(FrameError::TooManyContinuations);
+            }
+            let Some(next) = FrameHeader::parse(rest) else { return Ok(length + FRAME_HEADER_BYTES) };
+            frame = next;
+        }
+    }
+
+    /// Adds to the unfinished head. Returns how many bytes it took.
+    fn collect(
+        &mut self,
+        bytes: &[u8],
+        edit: &mut impl FnMut(FrameHeader, &[u8]) -> Result<FrameEdit, FrameError>,
+    ) -> usize {
+        let (mut head, mut taken) = (std::mem::take(&mut self.unfinished), 0);
+        let is_kept = loop {
+            match self.head_length(&head).map(|length| length - head.len()) {
+                Ok(0) => break self.end_head(&head, edit),
+                Ok(_) if taken == bytes.len() => {
+                    self.unfinished = head;
+                    return taken;
+                }
+                Ok(missing) => {
+                    let end = bytes.len().min(taken + missing);
+                    head.extend_from_slice(&bytes[taken..end]);
+                    taken = end;
+                }
+                // The library gets the invalid frames, and ends the connection with the right error code.
+                Err(error) => {
+                    self.error = Some(error);
+                    break true;
+                }
+            }
+        };
+        if is_kept {
+            self.output.extend_from_slice(&head);
+        }
+        taken
+    }
+
+    /// Returns whether a complete head stays. Otherwise its replacement is in `output`.
+    fn end_head(
+        &mut self,
+        head: &[u8],
+        edit: &mut impl FnMut(FrameHeader, &[u8]) -> Result<FrameEdit, FrameError>,
+    ) -> bool {
+        let header = FrameHeader::parse(head).expect("a complete head begins with a frame header");
+        self.heads += 1;
+        if header.kind == DATA {
+            self.passing = header.length;
+            return true;
+        }
+        match edit(header, head) {
+            Ok(FrameEdit::Keep) => return true,
+            Ok(FrameEdit::Replace(frames)) => self.output.extend_from_slice(&frames),
+            Err(error) => self.error = Some(error),
+        }
+        false
+    }
+}
