@@ -39,7 +39,9 @@ impl AttemptTracker {
             RequestEvent::Response(status) => self.record.status = status,
             RequestEvent::GrpcStatus(status) => self.record.grpc_status = Some(status),
             RequestEvent::ResponseEnd => self.complete(),
-            RequestEvent::Failed(AttemptFailure::Broken) => self.interrupt(Outcome::BrokenResponse),
+            RequestEvent::Failed(AttemptFailure::Broken | AttemptFailure::Unresponsive) => {
+                self.interrupt(Outcome::BrokenResponse)
+            }
             RequestEvent::Failed(AttemptFailure::Stale) => self.interrupt(Outcome::NotDelivered),
             RequestEvent::Failed(AttemptFailure::Refused(error)) | RequestEvent::Aborted(error) => {
                 self.interrupt(error.kind.outcome());

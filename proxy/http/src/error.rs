@@ -66,6 +66,12 @@ impl ProxyErrorKind {
         }
     }
 
+    /// For the error of a request that got no connection: whether a direct connection would have failed too.
+    #[must_use]
+    pub fn means_no_server(self) -> bool {
+        matches!(self, Self::Unavailable | Self::BadResponse)
+    }
+
     /// The HTTP status, the error type of RFC 9209, and the gRPC status.
     fn codes(self) -> (StatusCode, &'static str, u8) {
         match self {

@@ -44,6 +44,17 @@ pub enum RequestEvent<'a> {
     },
 }
 
+impl<'a> RequestEvent<'a> {
+    /// The proxy ends a gRPC call with the status of its error.
+    pub(crate) fn grpc_error(error: &'a ProxyError) -> Self {
+        RequestEvent::LocalResponse {
+            status: 200,
+            grpc_status: Some(error.grpc_status()),
+            error: Some(error),
+        }
+    }
+}
+
 /// How an attempt failed at its endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptFailure<'a> {
@@ -51,6 +62,8 @@ pub enum AttemptFailure<'a> {
     Refused(&'a ProxyError),
     /// The connection broke, or the response was invalid.
     Broken,
+    /// The application did not answer the client's HTTP/2 ping, and the client gave up.
+    Unresponsive,
     /// A pooled connection ended or got GOAWAY before any response byte. Idle timeouts cause that too, so the endpoint may be
     /// healthy.
     Stale,

@@ -1,15 +1,16 @@
-//! Serves an HTTP/2 client connection. Each stream may go to another endpoint, over a pooled HTTP/2 connection.
+//! Serves an HTTP/2 client connection. Each stream may go to another endpoint, over one of the client's upstream connections.
 //!
 //! [`steps`](crate::steps) has the order in which a request is handled. A stream that the application refuses, or that is above
 //! the last stream of its GOAWAY, reached no application.
 
 mod body;
-mod cancellations;
 mod client_stream;
 mod edit;
 mod exchange;
 mod grpc_retry;
+mod held_pings;
 mod mirror;
+mod reachability;
 mod replay;
 mod wake;
 
@@ -19,42 +20,103 @@ use crate::limits::Limits;
 use crate::settings;
 use crate::write_batch::BatchedStream;
 use bytes::Bytes;
-use cancellations::CancellationScore;
 use client_stream::ClientStream;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use held_pings::HeldPings;
+use reachability::Admission;
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
 use wake::PartWaker;
 
+pub use crate::pool::http2::{ClientPools, IsolationPermit};
 pub(crate) use mirror::forward_mirror;
+pub use reachability::Reachability;
 
 /// How often one poll of the task alternates between the streams and the connection, before other tasks get their turn.
 const MAX_ROUNDS: usize = 4;
+/// How long the streams of a closed connection may take to report their outcomes.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// What the streams of one client connection share.
+struct ClientConnection<'a> {
+    limits: Limits,
+    pools: ClientPools,
+    /// `None` if the connection stays open while its destination has no server.
+    destination: Option<&'a dyn Reachability>,
+    must_close: AtomicBool,
+}
+
+impl<'a> ClientConnection<'a> {
+    fn new(limits: Limits, destination: Option<&'a dyn Reachability>) -> Self {
+        ClientConnection {
+            limits,
+            pools: ClientPools::isolated(limits),
+            destination,
+            must_close: false.into(),
+        }
+    }
+
+    /// Sends GOAWAY before the next frame of any stream.
+    fn close_gracefully(&self) {
+        self.must_close.store(true, Ordering::Relaxed);
+    }
+}
 
 /// Serves a connection whose first bytes were already read. `filters` and `dispatch` are called for each request.
 ///
 /// # Errors
 /// Fails if the client breaks the protocol, exceeds a limit or resets its connection.
-pub async fn serve<C, F, D>(
-    client: &mut C,
+pub async fn serve<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
+    stream: &mut C,
     first_bytes: Vec<u8>,
     limits: Limits,
     filters: impl Fn() -> F,
     dispatch: impl Fn() -> D,
-) -> Result<(), h2::Error>
-where
-    C: AsyncRead + AsyncWrite + Unpin,
-    F: RequestFilter<D>,
-    D: Dispatch,
-{
-    let client = BatchedStream::new(ClientStream::new(first_bytes, client, &limits, ()));
-    let cancellations = CancellationScore::default();
-    let mut connection = settings::server(&limits).handshake::<_, Bytes>(client).await?;
+) -> Result<(), h2::Error> {
+    serve_streams(stream, first_bytes, &ClientConnection::new(limits, None), filters, dispatch).await
+}
+
+/// Like [`serve`], but a gRPC client has a connection only while `destination` has a server.
+///
+/// # Errors
+/// As for [`serve`].
+pub async fn serve_while_reachable<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
+    stream: &mut C,
+    mut first_bytes: Vec<u8>,
+    limits: Limits,
+    destination: &dyn Reachability,
+    filters: impl Fn() -> F,
+    dispatch: impl Fn() -> D,
+) -> Result<(), h2::Error> {
+    let mut client = ClientConnection::new(limits, Some(destination));
+    if destination.is_in_doubt() {
+        match reachability::admit(stream, &mut first_bytes, destination, &client.pools).await {
+            Admission::Reachable => {}
+            Admission::EarlyRequest => client.destination = None,
+            Admission::Close => return Ok(()),
+        }
+    }
+    serve_streams(stream, first_bytes, &client, filters, dispatch).await
+}
+
+async fn serve_streams<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch>(
+    stream: &mut C,
+    first_bytes: Vec<u8>,
+    client: &ClientConnection<'_>,
+    filters: impl Fn() -> F,
+    dispatch: impl Fn() -> D,
+) -> Result<(), h2::Error> {
+    let stream = ClientStream::new(first_bytes, stream, &client.limits, HeldPings::new(&client.pools));
+    let mut connection =
+        settings::server(&client.limits).handshake::<_, Bytes>(BatchedStream::new(stream)).await?;
     let mut exchanges = FuturesUnordered::new();
     let (exchanges_waker, connection_waker) = (PartWaker::new(), PartWaker::new());
-    poll_fn(|task| {
+    let ended = poll_fn(|task| {
         exchanges_waker.unregister();
         connection_waker.unregister();
         for _ in 0..MAX_ROUNDS {
@@ -63,6 +125,9 @@ where
                 while let Poll::Ready(Some(())) = exchanges.poll_next_unpin(&mut cx) {}
             }
             let Some(mut cx) = connection_waker.take_wake() else { continue };
+            if client.must_close.load(Ordering::Relaxed) {
+                connection.graceful_shutdown();
+            }
             while let Poll::Ready(accepted) = connection.poll_accept(&mut cx) {
                 let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
                 let dispatch = dispatch();
@@ -73,14 +138,7 @@ where
                     respond.send_reset(h2::Reason::REFUSED_STREAM);
                     continue;
                 }
-                exchanges.push(exchange::forward(
-                    request,
-                    respond,
-                    &limits,
-                    &cancellations,
-                    filters(),
-                    dispatch,
-                ));
+                exchanges.push(exchange::forward(request, respond, client, filters(), dispatch));
                 exchanges_waker.wake();
             }
         }
@@ -88,5 +146,11 @@ where
         connection_waker.register(task);
         Poll::Pending
     })
-    .await
+    .await;
+    if client.pools.has_unresponsive_server() {
+        // The client's keepalive has timed out. Let the streams see their end, so that they report the server.
+        drop(connection);
+        let _ = timeout(REPORT_TIMEOUT, exchanges.count()).await;
+    }
+    ended
 }

@@ -4,6 +4,7 @@ use crate::error::ProxyError;
 use crate::event::RequestEvent;
 use crate::plan::HeaderEdit;
 use crate::pool::ConnectionPool;
+use crate::pool::http2::IsolationPermit;
 use crate::stream::ConnectFuture;
 use sealane_balance::retry::{RetryCause, RetryLimits};
 use std::sync::Arc;
@@ -37,6 +38,11 @@ pub trait EndpointSelector: Send {
 
     /// Opens a new connection to the picked endpoint. If that fails, only a route's retry can follow.
     fn connect(&self, endpoint: &Self::Endpoint) -> ConnectFuture;
+
+    /// Allows the client another HTTP/2 connection of its own; `None` if it must share one.
+    fn isolation_permit(&self) -> Option<IsolationPermit> {
+        Some(IsolationPermit::default())
+    }
 
     /// Whether an idempotent HTTP/2 request is repeated after its reused connection broke. Only one proxy on a path may do so.
     fn repeats_idempotent_http2(&self) -> bool {

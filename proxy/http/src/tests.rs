@@ -5,6 +5,7 @@
 mod filters;
 mod http1;
 mod http2;
+mod isolation;
 mod outcomes;
 
 use crate::{

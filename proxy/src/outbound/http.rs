@@ -11,6 +11,7 @@ mod failure_summary;
 mod filters;
 mod mirror;
 mod policy;
+mod reachability;
 mod recorder;
 mod selector;
 pub(crate) mod transport;
@@ -130,8 +131,15 @@ pub(crate) async fn serve(
         ClientProtocol::Http2 => {
             // HTTP/2 marks the end of each response itself, and a reset could destroy a GOAWAY frame.
             stream.end_on_drop();
-            if let Err(error) =
-                Box::pin(http2::serve(stream, first_bytes, limits, outbound_filters, dispatch)).await
+            if let Err(error) = Box::pin(http2::serve_while_reachable(
+                stream,
+                first_bytes,
+                limits,
+                &client,
+                outbound_filters,
+                dispatch,
+            ))
+            .await
             {
                 tracing::debug!(%from, %error, "the HTTP/2 connection of a local application failed");
             }

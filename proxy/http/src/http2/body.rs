@@ -58,6 +58,8 @@ pub(super) struct BodyForwarder {
     trailers: Option<HeaderMap>,
     /// The gRPC status in the trailers.
     grpc_status: Option<u8>,
+    /// Whether data or trailers have arrived since [`Self::take_has_progress`].
+    has_progress: bool,
     is_request: bool,
     is_sent: bool,
     allowance: usize,
@@ -83,6 +85,7 @@ impl BodyForwarder {
             is_received: is_empty,
             trailers: None,
             grpc_status: None,
+            has_progress: false,
             is_request: false,
             is_sent: is_empty,
             allowance: INITIAL_ALLOWANCE_BYTES,
@@ -99,6 +102,10 @@ impl BodyForwarder {
 
     pub(super) fn grpc_status(&self) -> Option<u8> {
         self.grpc_status
+    }
+
+    pub(super) fn take_has_progress(&mut self) -> bool {
+        std::mem::take(&mut self.has_progress)
     }
 
     pub(super) fn disable_replay(&mut self) {
@@ -149,6 +156,7 @@ impl BodyForwarder {
             self.grpc_status = self.trailers.as_ref().and_then(grpc_status);
         }
         self.is_received = data.is_none() || self.receive.is_end_stream();
+        self.has_progress = true;
         for mirror in &self.mirrors {
             mirror.send_data(data.as_deref().unwrap_or_default());
             if self.is_received {

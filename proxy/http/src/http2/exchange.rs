@@ -1,19 +1,18 @@
 //! Forwards one HTTP/2 request and its response. A reset is passed on with its error code.
 
+use super::ClientConnection;
 use super::body::{BodyError, BodyForwarder, grpc_status, sidecar_error};
-use super::cancellations::CancellationScore;
 use super::edit::{RequestView, edit_request};
 use super::grpc_retry;
+use super::reachability::has_channel_state;
 use crate::attempt::is_cancellation;
 use crate::budget::{self, Purpose, Reservation};
 use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
-use crate::limits::Limits;
 use crate::plan::{HeaderEdit, LazyPlan, LocalResponse, edit_header_map};
-use crate::pool::CheckoutError;
-use crate::pool::http2::StreamPermit;
+use crate::pool::http2::{CheckoutError, StreamPermit};
 use crate::selector::EndpointSelector;
 use crate::steps::{self, FilterRun, or_timeout, report};
 use bytes::Bytes;
@@ -43,6 +42,8 @@ enum ExchangeError {
     Revoked,
     /// The proxy answers with its own error.
     Reply(ProxyError),
+    /// The gRPC call reached no application, and its destination has no server.
+    Unreachable(ProxyError),
 }
 
 impl From<ProxyError> for ExchangeError {
@@ -52,8 +53,7 @@ impl From<ProxyError> for ExchangeError {
 }
 
 struct Exchange<'a, F, D> {
-    limits: &'a Limits,
-    cancellations: &'a CancellationScore,
+    client: &'a ClientConnection<'a>,
     /// The request's head, until the response begins. The HTTP/2 library consumes a clone for each attempt.
     head: Request<()>,
     filters: F,
@@ -66,6 +66,8 @@ struct Exchange<'a, F, D> {
     deadline: Option<Instant>,
     /// Whether the request has had its default repetition.
     is_repeated: bool,
+    /// How many attempts an application may have processed.
+    deliveries: u32,
 }
 
 /// The stream to the application.
@@ -89,23 +91,22 @@ struct OpenResponse {
 pub(super) fn forward<'a, D: Dispatch>(
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
-    limits: &'a Limits,
-    cancellations: &'a CancellationScore,
+    client: &'a ClientConnection<'a>,
     filters: impl RequestFilter<D>,
     dispatch: D,
 ) -> impl Future<Output = ()> {
     let (head, body) = request.into_parts();
     let mut exchange = Exchange {
-        limits,
-        cancellations,
+        client,
         is_grpc: is_grpc(&head.headers),
         head: Request::from_parts(head, ()),
         filters,
         dispatch,
         plan: LazyPlan::default(),
         respond,
-        request_body: BodyForwarder::request(body, limits.peer),
+        request_body: BodyForwarder::request(body, client.limits.peer),
         is_repeated: false,
+        deliveries: 0,
         deadline: None,
     };
     async move {
@@ -202,7 +203,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     }
 
     fn reserve_head(&self) -> Result<Reservation, ProxyError> {
-        let mut reservation = Reservation::new(self.limits.peer);
+        let mut reservation = Reservation::new(self.client.limits.peer);
         if !reservation.try_cover(head_size(&self.head), Purpose::Head) {
             return Err(budget::exhausted());
         }
@@ -223,6 +224,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 Ok(Some(permit)) => permit,
                 Ok(None) => continue,
                 Err(error) if self.retries_checkout(&error) => continue,
+                Err(ExchangeError::Reply(error)) => return Err(self.classify_checkout_error(error).await),
                 Err(error) => return Err(error),
             };
             if is_retry {
@@ -242,6 +244,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                     return Err(ExchangeError::Reply(ProxyError::new(ProxyErrorKind::BadRequest, &details)));
                 }
             };
+            self.deliveries += 1;
             let mut upstream = UpstreamRequest { send, is_stopped: false, permit };
             let head = poll_fn(|cx| {
                 let head = self.poll_response_head(&mut upstream, &mut response, cx);
@@ -265,6 +268,15 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             if !self.retries_failure(&error, &mut upstream.permit) {
                 return Err(ExchangeError::Upstream(error));
             }
+        }
+    }
+
+    /// Decides whether a call that got no connection also ends the client's.
+    async fn classify_checkout_error(&mut self, error: ProxyError) -> ExchangeError {
+        let may_refuse = self.deliveries == 0 && self.is_grpc && has_channel_state(self.head.headers());
+        match self.client.destination.filter(|_| may_refuse && error.kind.means_no_server()) {
+            Some(to) if to.confirm_unreachable(&self.client.pools).await => ExchangeError::Unreachable(error),
+            _ => ExchangeError::Reply(error),
         }
     }
 
@@ -338,6 +350,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         let is_refused = reset_reason(error) == Some(Reason::REFUSED_STREAM);
         let is_go_away = error.is_go_away() && error.is_remote();
         let trigger = if is_refused || is_go_away {
+            self.deliveries -= 1;
             RetryTrigger::Unprocessed
         } else if error.is_io() && permit.is_reused && self.dispatch.selector().repeats_idempotent_http2() {
             RetryTrigger::ReusedConnectionLost
@@ -377,16 +390,15 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
 
     /// Picks an endpoint, and reserves a stream to it; `None` if the endpoint failed.
     async fn checkout(&mut self) -> Result<Option<StreamPermit>, ExchangeError> {
-        let (pool, endpoint) = steps::pick(&mut self.dispatch)?;
+        let picked = steps::pick(&mut self.dispatch)?;
         let mut pending = None;
         let checkout = poll_fn(|cx| {
             // A stream that is already reset never reaches the application.
             if let Poll::Ready(reset) = self.respond.poll_reset(cx) {
                 return Poll::Ready(Err(cancelled(reset)));
             }
-            let selector = self.dispatch.selector();
-            let (owner, connect) = (self.cancellations.owner(), || selector.connect(&endpoint));
-            let checkout = pool.poll_checkout_http2(&mut pending, owner, self.limits, connect, cx);
+            let checkout =
+                self.client.pools.poll_checkout(self.dispatch.selector(), &picked, &mut pending, cx);
             if checkout.is_pending() {
                 self.request_body.poll_blocked(&self.dispatch, cx).map_err(request_error)?;
             }
@@ -476,6 +488,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         );
         report(&mut self.dispatch, RequestEvent::Response(head.status.as_u16()));
         self.record_grpc_status(grpc_status(&head.headers));
+        upstream.permit.record_response();
         let body = BodyForwarder::response(body);
         let send = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()).ok()?;
         Some(OpenResponse { body, send, upstream })
@@ -496,6 +509,9 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         };
         let is_complete =
             body.is_sent() || body.poll(send, &self.dispatch, cx).map_err(response_error)?.is_ready();
+        if body.take_has_progress() {
+            upstream.permit.record_response();
+        }
         // If the client is still sending at the end, dropping the stream resets it with NO_ERROR, after the response.
         if self.poll_request_body(upstream, cx)?.is_ready() && is_complete {
             return Poll::Ready(Ok(()));
@@ -511,12 +527,11 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             report(&mut self.dispatch, RequestEvent::ResponseEnd);
         }
         match forwarded.map_err(|error| self.cancel(upstream, error)) {
-            Ok(()) => {
-                upstream.permit.record_end();
-                self.cancellations.record_completed();
-            }
+            Ok(()) => upstream.permit.record_end(),
             Err(ExchangeError::Cancelled(_)) => {}
-            Err(ExchangeError::Reply(error)) => self.abort_response(send, &error, Reason::CANCEL),
+            Err(ExchangeError::Reply(error) | ExchangeError::Unreachable(error)) => {
+                self.abort_response(send, &error, Reason::CANCEL)
+            }
             Err(ExchangeError::Revoked) => send.send_reset(Reason::CANCEL),
             Err(ExchangeError::OverBudget) => {
                 report(&mut self.dispatch, RequestEvent::Aborted(&budget::exhausted()));
@@ -539,14 +554,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             report(&mut self.dispatch, RequestEvent::Aborted(error));
             return send.send_reset(reason);
         }
-        report(
-            &mut self.dispatch,
-            RequestEvent::LocalResponse {
-                status: 200,
-                grpc_status: Some(error.grpc_status()),
-                error: Some(error),
-            },
-        );
+        report(&mut self.dispatch, RequestEvent::grpc_error(error));
         // This fails only if the client is gone.
         let _ = send.send_trailers(error.to_grpc_trailers());
     }
@@ -570,6 +578,11 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 return self.respond.send_reset(Reason::REFUSED_STREAM);
             }
             ExchangeError::Reply(error) => error,
+            ExchangeError::Unreachable(error) => {
+                report(&mut self.dispatch, RequestEvent::grpc_error(&error));
+                self.client.close_gracefully();
+                return self.respond.send_reset(Reason::REFUSED_STREAM);
+            }
             // The request was not processed, but is too large for a retry here. The client may send it again.
             ExchangeError::Upstream(error) if error.is_go_away() && error.is_remote() => {
                 return self.respond.send_reset(Reason::REFUSED_STREAM);
@@ -595,10 +608,12 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     }
 
     /// Passes a client's reset on with its code. In all other cases, dropping the stream cancels it.
-    fn cancel(&self, upstream: &mut UpstreamRequest, error: ExchangeError) -> ExchangeError {
+    fn cancel(&mut self, upstream: &mut UpstreamRequest, error: ExchangeError) -> ExchangeError {
         if let ExchangeError::Cancelled(reason) = error {
             upstream.send.send_reset(reason);
-            self.cancellations.record_cancelled();
+            if upstream.permit.is_unresponsive() {
+                report(&mut self.dispatch, RequestEvent::Failed(AttemptFailure::Unresponsive));
+            }
         }
         error
     }

@@ -6,9 +6,7 @@ use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
-use crate::pool::CheckoutError;
-use crate::pool::http2::ConnectionOwner;
-use crate::selector::EndpointSelector;
+use crate::pool::http2::{CheckoutError, ClientPools};
 use crate::steps::{self, report};
 use bytes::Bytes;
 use h2::SendStream;
@@ -26,14 +24,9 @@ pub(crate) async fn forward_mirror(
     limits: &Limits,
     mut dispatch: impl Dispatch,
 ) -> Option<()> {
-    let ((pool, endpoint), mut opening) = (steps::pick(&mut dispatch).ok()?, None);
-    let checkout = {
-        let selector = dispatch.selector();
-        poll_fn(move |cx| {
-            let connect = || selector.connect(&endpoint);
-            pool.poll_checkout_http2(&mut opening, ConnectionOwner::SHARED, limits, connect, cx)
-        })
-    };
+    let (picked, mut opening) = (steps::pick(&mut dispatch).ok()?, None);
+    let (pools, selector) = (ClientPools::shared(*limits), dispatch.selector());
+    let checkout = poll_fn(move |cx| pools.poll_checkout(selector, &picked, &mut opening, cx));
     let mut permit = match checkout.await {
         Ok(permit) => permit,
         Err(CheckoutError::Final(error) | CheckoutError::Refused(error)) => {

@@ -1,239 +1,143 @@
-//! An HTTP/2 connection to an application, which the requests of many client connections share.
+//! A pool of HTTP/2 connections to one endpoint: those of one client connection, or those that clients share.
 //!
-//! The proxy sends no pings to applications: gRPC servers close connections that ping too often.
+//! Dropping the pool closes each connection after its last stream.
 
-use super::CheckoutError;
+mod client;
+mod connection;
+mod keepalive;
+
+use super::ConnectionPool;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
-use crate::settings::{self, MAX_UPSTREAM_STREAMS};
-use crate::stream::UpstreamStream;
-use crate::write_batch::BatchedStream;
-use bytes::Bytes;
-use h2::SendStream;
-use h2::client::{ResponseFuture, SendRequest};
-use http::Request;
-use std::future::poll_fn;
-use std::io;
-use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use crate::stream::ConnectFuture;
+use connection::Http2Connection;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use keepalive::ClientPings;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{sleep, timeout};
+use tokio::sync::SemaphorePermit;
 
-/// How long an application may take to send its SETTINGS frame.
-const SETTINGS_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval between checks whether a connection is idle or no longer reusable.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a connection without new streams stays pooled. Servers announce a close with GOAWAY, so it can be long.
-const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A connection takes no new streams after this many resets by the proxy. With the resets of its open streams, that stays below
-/// the 200 at which Netty and gRPC for Java end a connection (rapid reset).
-const MAX_RESETS: usize = 100;
+pub use client::ClientPools;
+pub(crate) use connection::StreamPermit;
+pub(crate) use keepalive::PendingPongs;
 
-/// Whose streams a connection carries: those of one isolated client connection, or those of all others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ConnectionOwner(pub(crate) usize);
-
-impl ConnectionOwner {
-    pub(crate) const SHARED: ConnectionOwner = ConnectionOwner(0);
+/// Why no HTTP/2 stream is available.
+#[derive(Debug, Clone)]
+pub(crate) enum CheckoutError {
+    /// The request fails.
+    Final(ProxyError),
+    /// The request reached no application, so another endpoint may be tried.
+    Refused(ProxyError),
 }
 
-/// The stream of a connection, shared between the HTTP/2 library and the pool.
-#[derive(Clone)]
-struct SharedStream(Arc<Mutex<Box<dyn UpstreamStream>>>);
+/// Allows one HTTP/2 connection that only one client connection uses. The default counts against no limit.
+#[derive(Debug, Default)]
+pub struct IsolationPermit {
+    _permit: Option<SemaphorePermit<'static>>,
+}
 
-impl SharedStream {
-    fn lock(&self) -> MutexGuard<'_, Box<dyn UpstreamStream>> {
-        // Ignore poisoning: a panic also ends the connection's task.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl From<SemaphorePermit<'static>> for IsolationPermit {
+    fn from(permit: SemaphorePermit<'static>) -> Self {
+        IsolationPermit { _permit: Some(permit) }
     }
 }
 
-impl AsyncRead for SharedStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut **self.lock()).poll_read(cx, into)
-    }
+/// A connection that is being opened.
+pub(crate) type PendingConnection = Shared<BoxFuture<'static, Result<Arc<Http2Connection>, CheckoutError>>>;
+
+/// What a pool has for a request.
+enum Checkout {
+    Stream(StreamPermit),
+    Pending(PendingConnection),
 }
 
-impl AsyncWrite for SharedStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let mut stream = self.lock();
-        let written = Pin::new(&mut **stream).poll_write(cx, bytes);
-        if written.is_pending() {
-            stream.poll_blocked(cx);
+/// What it takes to open a connection.
+struct NewConnection {
+    connect: ConnectFuture,
+    limits: Limits,
+    /// The endpoint's pool, which lives as long as the connection.
+    endpoint: Arc<ConnectionPool>,
+    /// For an isolated connection: its permit, and the pings of its client.
+    owner: Option<(IsolationPermit, Arc<ClientPings>)>,
+}
+
+#[derive(Default)]
+pub(super) struct Http2Pool(Mutex<PoolState>);
+
+#[derive(Default)]
+struct PoolState {
+    /// The connections that take new streams.
+    reusable: Vec<Arc<Http2Connection>>,
+    /// These, and the connections that only finish their streams.
+    all: Vec<Weak<Http2Connection>>,
+    /// All requests that find no free stream wait for this connection.
+    pending: Option<PendingConnection>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Ignore poisoning: no update under these locks can be left half done.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Http2Pool {
+    /// Reserves a stream, or opens a connection if all are full; `None` if `new` allows none.
+    fn checkout(self: &Arc<Self>, new: impl FnOnce() -> Option<NewConnection>) -> Option<Checkout> {
+        let mut state = lock(&self.0);
+        let reuse =
+            |connection: &Arc<Http2Connection>| connection.reserve(true).filter(|_| connection.is_reusable());
+        if let Some(permit) = state.reusable.iter().find_map(reuse) {
+            return Some(Checkout::Stream(permit));
         }
-        written
+        state.reusable.retain(|connection| connection.is_reusable());
+        if state.pending.is_none() {
+            state.pending = Some(open(Arc::downgrade(self), new()?));
+        }
+        state.pending.clone().map(Checkout::Pending)
     }
 
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut **self.lock()).poll_flush(cx)
+    fn connections(&self) -> Vec<Arc<Http2Connection>> {
+        lock(&self.0).all.iter().filter_map(Weak::upgrade).collect()
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut **self.lock()).poll_shutdown(cx)
+    fn is_empty(&self) -> bool {
+        let state = lock(&self.0);
+        state.pending.is_none() && state.all.iter().all(|connection| connection.strong_count() == 0)
+    }
+
+    /// Ends the opening of a connection, which may have failed.
+    fn end_opening(&self, opened: Option<&Arc<Http2Connection>>) {
+        let mut state = lock(&self.0);
+        state.pending = None;
+        state.reusable.extend(opened.cloned());
+        state.all.retain(|connection| connection.strong_count() > 0);
+        state.all.extend(opened.map(Arc::downgrade));
+    }
+
+    fn evict(&self, connection: &Weak<Http2Connection>) {
+        lock(&self.0).reusable.retain(|other| Arc::as_ptr(other) != connection.as_ptr());
     }
 }
 
-/// The handle that opens streams. The connection closes when the handle is dropped and its last stream has ended.
-pub(crate) struct Http2Connection {
-    requests: SendRequest<Bytes>,
-    stream: SharedStream,
-    streams: AtomicUsize,
-    max_streams: usize,
-    /// The [`ConnectionOwner`] of the open streams.
-    owner: AtomicUsize,
-    /// How many streams the proxy has reset.
-    resets: AtomicUsize,
-    round_trip: Duration,
-    /// Whether a stream was opened since the last idle check.
-    was_used: AtomicBool,
-    is_retired: AtomicBool,
-}
-
-/// Reads and writes the frames of a connection.
-pub(super) struct ConnectionDriver {
-    connection: h2::client::Connection<BatchedStream<SharedStream>, Bytes>,
-    stream: SharedStream,
-}
-
-/// Starts HTTP/2, and waits for the application's settings. They show that it accepts the connection, and how many streams.
-pub(super) async fn handshake(
-    stream: Box<dyn UpstreamStream>,
-    limits: &Limits,
-) -> Result<(Arc<Http2Connection>, ConnectionDriver), CheckoutError> {
-    let stream = SharedStream(Arc::new(Mutex::new(stream)));
-    let handshake = async {
-        let (requests, mut connection) =
-            settings::client(limits).handshake(BatchedStream::new(stream.clone())).await.ok()?;
-        let max_streams = poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
-            Poll::Ready(_) => Poll::Ready(None),
-            Poll::Pending if connection.max_concurrent_send_streams() == 0 => Poll::Pending,
-            Poll::Pending => Poll::Ready(Some(connection.max_concurrent_send_streams())),
-        });
-        Some((max_streams.await?, requests, connection))
-    };
-    let Ok(Some((max_streams, requests, connection))) = timeout(SETTINGS_TIMEOUT, handshake).await else {
-        let details = "the application did not answer the HTTP/2 connection preface with its settings";
-        let refusal = stream.lock().refusal();
-        let error = refusal.unwrap_or_else(|| ProxyError::new(ProxyErrorKind::BadResponse, details));
-        return Err(CheckoutError::Refused(error));
-    };
-    let round_trip = stream.lock().round_trip();
-    let handle = Http2Connection {
-        requests,
-        stream: stream.clone(),
-        streams: AtomicUsize::new(0),
-        max_streams: max_streams.min(MAX_UPSTREAM_STREAMS as usize),
-        owner: AtomicUsize::new(ConnectionOwner::SHARED.0),
-        resets: AtomicUsize::new(0),
-        round_trip,
-        was_used: AtomicBool::new(false),
-        is_retired: AtomicBool::new(false),
-    };
-    Ok((Arc::new(handle), ConnectionDriver { connection, stream }))
-}
-
-impl ConnectionDriver {
-    /// Runs the connection until it ends. Calls `evict` when it should leave its pool.
-    pub(super) async fn run(self, handle: Weak<Http2Connection>, evict: impl FnOnce()) {
-        let ConnectionDriver { connection, stream } = self;
-        let mut connection = pin!(connection);
-        let has_ended = tokio::select! {
-            _ = &mut connection => true,
-            () = wait_unused(handle) => false,
+/// Opens a connection in a task of its own, so that cancelled requests do not keep it from ever opening.
+fn open(pool: Weak<Http2Pool>, new: NewConnection) -> PendingConnection {
+    let NewConnection { connect, limits, endpoint, owner } = new;
+    let (permit, pings) = owner.unzip();
+    let opening = tokio::spawn(async move {
+        let opened = match connect.await {
+            Ok(stream) => connection::handshake(stream, &limits, pings).await,
+            Err(error) => Err(CheckoutError::Final(error)),
         };
-        evict();
-        // The streams of a connection that fails report the error themselves.
-        if !has_ended && connection.await.is_ok() {
-            // Wait for the application's close, so that it sees no reset.
-            let closed = poll_fn(|cx| {
-                let mut stream = stream.lock();
-                while let length @ 1.. =
-                    ready!(Pin::new(&mut **stream).poll_fill_buf(cx)).map_or(0, <[u8]>::len)
-                {
-                    Pin::new(&mut **stream).consume(length);
-                }
-                Poll::Ready(())
-            });
-            let _ = timeout(CHECK_INTERVAL, closed).await;
+        if let Some(pool) = pool.upgrade() {
+            pool.end_opening(opened.as_ref().ok().map(|(connection, _)| connection));
         }
-    }
-}
-
-/// Waits until a connection has been idle for the idle timeout, or may take no more streams.
-async fn wait_unused(handle: Weak<Http2Connection>) {
-    let mut idle = Duration::ZERO;
-    while idle < HTTP2_IDLE_TIMEOUT {
-        sleep(CHECK_INTERVAL).await;
-        let Some(handle) = handle.upgrade().filter(|handle| handle.is_reusable()) else { return };
-        let is_used =
-            handle.was_used.swap(false, Ordering::Relaxed) || handle.streams.load(Ordering::Relaxed) > 0;
-        idle = if is_used { Duration::ZERO } else { idle + CHECK_INTERVAL };
-    }
-}
-
-impl Http2Connection {
-    pub(super) fn is_reusable(&self) -> bool {
-        !self.is_retired.load(Ordering::Relaxed) && self.stream.lock().is_reusable()
-    }
-
-    /// Reserves a stream; `None` if the connection is full, or carries another owner's streams. Call it under the pool's lock.
-    pub(super) fn reserve(self: &Arc<Self>, owner: ConnectionOwner, is_reused: bool) -> Option<StreamPermit> {
-        let streams = self.streams.load(Ordering::Relaxed);
-        if streams >= self.max_streams || streams > 0 && self.owner.load(Ordering::Relaxed) != owner.0 {
-            return None;
-        }
-        self.streams.fetch_add(1, Ordering::Relaxed);
-        self.owner.store(owner.0, Ordering::Relaxed);
-        self.was_used.store(true, Ordering::Relaxed);
-        Some(StreamPermit { connection: Arc::clone(self), is_reused, is_open: false })
-    }
-}
-
-/// Counts one stream of a connection until dropped.
-pub(crate) struct StreamPermit {
-    connection: Arc<Http2Connection>,
-    /// Whether the connection was open before the request arrived.
-    pub(crate) is_reused: bool,
-    /// Whether the stream is open, so that dropping it sends a reset.
-    is_open: bool,
-}
-
-impl StreamPermit {
-    /// Opens the stream.
-    pub(crate) fn send(
-        &mut self,
-        request: Request<()>,
-        is_end_of_stream: bool,
-    ) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
-        // Use a clone, because a handle refuses a second stream while its last one waits to be opened.
-        let opened = self.connection.requests.clone().send_request(request, is_end_of_stream);
-        self.is_open = opened.is_ok();
-        opened
-    }
-
-    /// Records that the stream has ended without a reset by the proxy.
-    pub(crate) fn record_end(&mut self) {
-        self.is_open = false;
-    }
-
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.connection.round_trip
-    }
-
-    /// Keeps new streams off the connection.
-    pub(crate) fn retire_connection(&self) {
-        self.connection.is_retired.store(true, Ordering::Relaxed);
-    }
-}
-
-impl Drop for StreamPermit {
-    fn drop(&mut self) {
-        if self.is_open && self.connection.resets.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_RESETS {
-            self.retire_connection();
-        }
-        self.connection.streams.fetch_sub(1, Ordering::Relaxed);
-    }
+        let (connection, driver) = opened?;
+        let handle = Arc::downgrade(&connection);
+        tokio::spawn(async move {
+            driver.run(&handle, || pool.upgrade().iter().for_each(|pool| pool.evict(&handle))).await;
+            drop((permit, endpoint));
+        });
+        Ok(connection)
+    });
+    let stopped = || CheckoutError::Final(ProxyError::new(ProxyErrorKind::Unavailable, "the proxy stopped"));
+    opening.map(move |joined| joined.unwrap_or_else(|_| Err(stopped()))).boxed().shared()
 }

@@ -20,11 +20,11 @@ const END_HEADERS: u8 = 4;
 /// The HPACK block of `POST http://a/`.
 const POST: &[u8] = b"\x83\x86\x84\x01\x01a";
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-fn handshake() -> Vec<u8> {
+pub(super) fn handshake() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
 }
 
@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Opens a stream and cancels it. Returns the number of the application's connection that carried it.
-    async fn cancel_one(&self, app: &mut mpsc::UnboundedReceiver<AppStream>) -> usize {
+    pub(super) async fn cancel_one(&self, app: &mut mpsc::UnboundedReceiver<AppStream>) -> usize {
         let (_response, mut send) = self.post(HeaderMap::new());
         let (number, _request, _respond) = within(app.recv()).await.unwrap();
         send.send_reset(Reason::CANCEL);
@@ -219,38 +219,6 @@ async fn unary_call_polls_the_client_connection_twice() {
         settle().await;
     }
     assert_eq!(polls.load(Ordering::Relaxed), 2);
-}
-
-/// Case 35: a client that cancels many requests leaves the connection that other clients share.
-#[tokio::test(start_paused = true)]
-async fn heavy_canceller_gets_its_own_upstream_connection() {
-    let (proxy, app) = TestProxy::new();
-    let mut app = serve_app(app);
-    let (other, canceller) =
-        (Client::new(proxy.connect_http2()).await, Client::new(proxy.connect_http2()).await);
-    let _long = (other.post(HeaderMap::new()), within(app.recv()).await.unwrap());
-    let mut shared_resets = 0;
-    for _ in 0..50 {
-        shared_resets += usize::from(canceller.cancel_one(&mut app).await == 0);
-    }
-    assert!((1..20).contains(&shared_resets), "{shared_resets}");
-    assert_eq!(other.cancel_one(&mut app).await, 0);
-}
-
-/// Case 35: no connection gets the 200 resets at which Netty ends it, even if each comes from a new client connection.
-#[tokio::test(start_paused = true)]
-async fn upstream_connection_is_retired_after_many_resets() {
-    let (proxy, app) = TestProxy::new();
-    let (other, mut app) = (Client::new(proxy.connect_http2()).await, serve_app(app));
-    let ((response, _send), (_, _request, mut respond)) =
-        (other.post(HeaderMap::new()), within(app.recv()).await.unwrap());
-    let mut resets = 0;
-    while Client::new(proxy.connect_http2()).await.cancel_one(&mut app).await == 0 {
-        resets += 1;
-        assert!(resets < 200);
-    }
-    respond.send_response(Response::new(()), true).unwrap();
-    assert_eq!(within(response).await.unwrap().status(), 200);
 }
 
 #[tokio::test(start_paused = true)]

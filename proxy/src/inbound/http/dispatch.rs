@@ -95,12 +95,6 @@ impl InboundClient {
     }
 }
 
-impl Drop for InboundClient {
-    fn drop(&mut self) {
-        self.pool.retire_http2();
-    }
-}
-
 /// The state of one request.
 pub(super) struct InboundDispatch<'a> {
     pub(super) client: &'a InboundClient,

@@ -4,12 +4,13 @@ use super::HttpClient;
 use super::selector::ServiceSelector;
 use crate::config::snapshot::UpstreamChoice;
 use crate::config::snapshot::UpstreamRoute;
-use crate::telemetry::connection_stats::StatsKey;
+use crate::telemetry::connection_stats::{ConnectFailure, StatsKey};
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::{EdgeRef, RequestStatus};
 use crate::telemetry::sinks::{CompletedRequest, RequestDetail};
 use sealane_balance::outcome::{AttemptRecord, Outcome};
-use sealane_http::{ProxyError, ProxyErrorKind, RequestEvent};
+use sealane_core::diagnostics::summary::CallFailureReason;
+use sealane_http::{AttemptFailure, ProxyError, ProxyErrorKind, RequestEvent};
 use sealane_route::matcher::RouteMatcher;
 use std::sync::Arc;
 use std::time::Instant;
@@ -67,6 +68,9 @@ impl OutboundRecorder {
             RequestEvent::Aborted(error) if self.has_response && error.kind() == ProxyErrorKind::Timeout => {
                 self.on_error(client, error, selector.choice_of(self.target));
             }
+            RequestEvent::Failed(AttemptFailure::Unresponsive) => {
+                self.on_unresponsive(client, selector.choice_of(self.target));
+            }
             RequestEvent::LocalResponse { error, .. } => {
                 self.is_local = true;
                 if let Some(error) = error {
@@ -100,6 +104,16 @@ impl OutboundRecorder {
             .request_failed(StatsKey { direction, service: &client.service, cluster }, error);
         if let Some(detail) = &mut self.detail {
             error.details().clone_into(&mut detail.reason);
+        }
+    }
+
+    fn on_unresponsive(&mut self, client: &HttpClient<'_>, choice: Option<&UpstreamChoice>) {
+        let why = "the application did not answer a client's HTTP/2 keepalive ping";
+        let failure = ConnectFailure::new(CallFailureReason::ApplicationHangs, why);
+        let failure = choice.into_iter().fold(failure, |failure, choice| failure.in_cluster(&choice.cluster));
+        client.context.connections.failed(TrafficDirection::Outbound, &client.service, failure);
+        if let Some(detail) = &mut self.detail {
+            why.clone_into(&mut detail.reason);
         }
     }
 
@@ -140,7 +154,10 @@ impl OutboundRecorder {
             client.metrics.record(&mut None, || labels, (status, duration), application);
         }
         if let Some(mut detail) = self.detail.take() {
-            if status.outcome == Outcome::BrokenResponse && status.http != last.status {
+            if status.outcome == Outcome::BrokenResponse
+                && status.http != last.status
+                && detail.reason.is_empty()
+            {
                 detail.reason = format!("the response broke after its status {}", last.status);
             }
             let (edge, address) = (client.metrics.edge(labels), address(choice));

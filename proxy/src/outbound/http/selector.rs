@@ -11,12 +11,14 @@ use crate::config::snapshot::routing::PortRouting;
 use crate::config::snapshot::{OutboundPort, UpstreamChoice};
 use crate::outbound::call::{client_draw, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
+use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::RetryResult;
 use sealane_balance::outcome::Outcome;
 use sealane_balance::retry::RetryLimits;
 use sealane_balance::{Attempt, PickRequest};
 use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
+use sealane_http::http2::IsolationPermit;
 use sealane_http::{
     AttemptFailure, ConnectFuture, ConnectionPool, EndpointSelector, HeaderEdit, ProxyError, ProxyErrorKind,
     RequestEvent, RetryCause,
@@ -25,6 +27,10 @@ use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
+use tokio::sync::Semaphore;
+
+/// Limits the HTTP/2 connections that belong to one client each, because each has its own buffers. Further clients share.
+static ISOLATED_CONNECTIONS: Semaphore = Semaphore::const_new(1024);
 
 /// The backend or a mirror of a request.
 pub(super) struct RequestBackend {
@@ -278,6 +284,13 @@ impl EndpointSelector for ServiceSelector<'_> {
             reached: Arc::clone(self.reached.get_or_init(Arc::default)),
             delegated: self.client.delegated.clone(),
         }))
+    }
+
+    fn isolation_permit(&self) -> Option<IsolationPermit> {
+        // Isolation must not use up the connections that requests need.
+        let context = self.client.context;
+        let open = usize::try_from(context.metrics.active(TrafficDirection::Outbound).get()).unwrap_or(0);
+        (open < context.max_outbound / 2).then(|| ISOLATED_CONNECTIONS.try_acquire().ok().map(Into::into))?
     }
 
     fn response_edit(&self, status: u16) -> Option<HeaderEdit> {

@@ -5,6 +5,7 @@ mod connections;
 mod endpoint_discovery;
 mod mirrors;
 mod policies;
+mod reachability;
 mod retries;
 
 use super::*;

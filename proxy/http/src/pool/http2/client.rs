@@ -1,0 +1,120 @@
+//! The upstream HTTP/2 connections of one client connection.
+//!
+//! Servers have limits for each connection: on running streams, unread data, resets and pings. So a client has its own
+//! connections to each endpoint, which close when it leaves. It uses shared ones only if it gets no [`super::IsolationPermit`].
+
+use super::keepalive::{ClientPings, PendingPongs, Pinger};
+use super::{Checkout, CheckoutError, Http2Pool, NewConnection, PendingConnection, StreamPermit, lock};
+use crate::error::ProxyError;
+use crate::event::{AttemptFailure, RequestEvent};
+use crate::limits::Limits;
+use crate::pool::ConnectionPool;
+use crate::selector::EndpointSelector;
+use futures::FutureExt;
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, ready};
+
+/// The HTTP/2 pools of one client connection, one for each endpoint.
+pub struct ClientPools {
+    limits: Limits,
+    /// `None` for a client that always shares.
+    pings: Option<Arc<ClientPings>>,
+    /// The endpoint's common pool identifies it.
+    pools: Mutex<Vec<(Weak<ConnectionPool>, Arc<Http2Pool>)>>,
+}
+
+impl fmt::Debug for ClientPools {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientPools").finish_non_exhaustive()
+    }
+}
+
+impl ClientPools {
+    pub(crate) fn isolated(limits: Limits) -> Self {
+        ClientPools { pings: Some(Arc::default()), ..Self::shared(limits) }
+    }
+
+    /// For a request without a client connection, such as a mirror's.
+    pub(crate) fn shared(limits: Limits) -> Self {
+        ClientPools { limits, pings: None, pools: Mutex::default() }
+    }
+
+    fn checkout_own(
+        &self,
+        endpoint: &Arc<ConnectionPool>,
+        new: impl FnOnce() -> Option<NewConnection>,
+    ) -> Option<Checkout> {
+        let mut pools = lock(&self.pools);
+        if let Some((_, pool)) = pools.iter().find(|(of, _)| of.as_ptr() == Arc::as_ptr(endpoint)) {
+            return pool.checkout(new);
+        }
+        let (new, pool) = (new()?, Arc::<Http2Pool>::default());
+        pools.retain(|(_, pool)| !pool.is_empty());
+        pools.push((Arc::downgrade(endpoint), Arc::clone(&pool)));
+        pool.checkout(|| Some(new))
+    }
+
+    /// Reserves a stream to a picked endpoint. `pending` is the caller's state between polls, and begins as `None`.
+    pub(crate) fn poll_checkout<S: EndpointSelector>(
+        &self,
+        selector: &S,
+        (pool, endpoint): &(Arc<ConnectionPool>, S::Endpoint),
+        pending: &mut Option<PendingConnection>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<StreamPermit, CheckoutError>> {
+        let new = |owner| {
+            let connect = selector.connect(endpoint);
+            Some(NewConnection { connect, limits: self.limits, endpoint: Arc::clone(pool), owner })
+        };
+        let new_own = || {
+            let pings = self.pings.clone()?;
+            new(Some((selector.isolation_permit()?, pings)))
+        };
+        loop {
+            if let Some(opening) = pending
+                && let Some(permit) = ready!(opening.poll_unpin(cx))?.reserve(false)
+            {
+                return Poll::Ready(Ok(permit));
+            }
+            let checkout = self.checkout_own(pool, new_own).or_else(|| pool.http2.checkout(|| new(None)));
+            match checkout.expect("a shared pool may always open a connection") {
+                Checkout::Stream(permit) => return Poll::Ready(Ok(permit)),
+                Checkout::Pending(opening) => *pending = Some(opening),
+            }
+        }
+    }
+
+    /// Finds an endpoint that accepts an HTTP/2 connection, and keeps that connection for the client's requests.
+    ///
+    /// # Errors
+    /// Returns the error that a request would get.
+    pub async fn preconnect(&self, mut selector: impl EndpointSelector) -> Result<(), ProxyError> {
+        loop {
+            let (picked, mut pending, picker) = (selector.pick()?, None, &mut selector);
+            match poll_fn(move |cx| self.poll_checkout(picker, &picked, &mut pending, cx)).await {
+                Ok(_) => return Ok(()),
+                Err(CheckoutError::Final(error)) => return Err(error),
+                Err(CheckoutError::Refused(error)) => {
+                    selector.observe(RequestEvent::Failed(AttemptFailure::Refused(&error)));
+                    selector.observe(RequestEvent::Resent);
+                }
+            }
+        }
+    }
+
+    /// Whether a server with open streams has not answered the client's last ping.
+    pub(crate) fn has_unresponsive_server(&self) -> bool {
+        let pools = lock(&self.pools);
+        let mut connections = pools.iter().flat_map(|(_, pool)| pool.connections());
+        connections.any(|connection| connection.active_pinger().is_some_and(Pinger::is_unresponsive))
+    }
+
+    /// Passes a ping of the client to the servers at which it has open streams.
+    pub(crate) fn forward_ping(&self) -> PendingPongs {
+        let pools = lock(&self.pools);
+        let connections = pools.iter().flat_map(|(_, pool)| pool.connections());
+        self.pings.as_ref().map(|pings| pings.forward(connections)).unwrap_or_default()
+    }
+}
