@@ -136,7 +136,7 @@ sections:
 
   - title: Routes
     introduction: |
-      These control the routes and TrafficPolicies that travel between clusters.
+      These control federation-wide routes and TrafficPolicies.
     keys:
       - name: scope
         kind: annotation
