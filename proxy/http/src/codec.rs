@@ -15,10 +15,11 @@ mod owned_header;
 mod request;
 mod response;
 mod rewrite;
+pub(crate) mod upgrade;
 
 pub use body::BodyScanner;
 pub(crate) use head::is_token_byte;
-pub(crate) use owned_header::{TrailerFilter, is_same_name, replace_header};
+pub(crate) use owned_header::{TrailerFilter, is_same_name, remove_http_upgrades, replace_header};
 pub use request::{RequestHead, parse_request};
 pub use response::{ResponseHead, parse_response};
 pub use rewrite::ConnectionHeaders;

@@ -135,10 +135,15 @@ impl<R: RequestRecorder> HttpObserver<R> {
     }
 
     /// Reads the next bytes that the server sent.
-    pub fn on_server_bytes(&mut self, bytes: &[u8]) {
+    pub fn on_server_bytes(&mut self, mut bytes: &[u8]) {
         let followed = match &mut self.state {
             ObserverState::Http1(observer) => {
-                observer.on_server_bytes(bytes, &mut self.recorder, &self.limits)
+                let followed = observer.on_server_bytes(&mut bytes, &mut self.recorder, &self.limits);
+                if let Some(request) = observer.upgraded.take() {
+                    self.state = ObserverState::Http2(Box::new(Http2Observer::after_upgrade(request)));
+                    return self.on_server_bytes(bytes);
+                }
+                followed
             }
             ObserverState::Http2(observer) => {
                 observer.on_server_bytes(bytes, &mut self.recorder, &self.limits)

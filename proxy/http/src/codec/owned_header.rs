@@ -1,22 +1,15 @@
 //! Removes a header that the proxy owns from the head and the trailers of a request, and writes the proxy's value.
+//! The proxy also owns the offers of upgrades that carry requests.
 
 use super::head::{self, KnownHeader};
+use super::upgrade::{HTTP2_SETTINGS, carries_requests, protocols};
 use super::{BodyScanner, ParseError, RequestHead};
 use http::{HeaderName, HeaderValue};
-
-const HTTP2_SETTINGS: &[u8] = b"http2-settings";
 
 /// Whether some server reads both names as one. CGI servers and PHP ignore case, and read punctuation as `_`.
 pub(crate) fn is_same_name(one: &[u8], other: &[u8]) -> bool {
     let fold = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'_' };
     one.len() == other.len() && one.iter().map(fold).eq(other.iter().map(fold))
-}
-
-/// Whether a protocol in an Upgrade header would carry further requests, which the proxy could not see.
-fn carries_requests(protocol: &[u8]) -> bool {
-    [&b"h2"[..], b"http/", b"tls"]
-        .iter()
-        .any(|start| protocol.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start)))
 }
 
 /// Replaces the header `name` in the head at the start of `buffer`, and updates the head's length. Also removes the name from
@@ -27,57 +20,60 @@ pub(crate) fn replace_header(
     name: &HeaderName,
     value: Option<&HeaderValue>,
 ) {
-    let (request_line, rest) = head::split_start_line(&buffer[..request.len]);
-    let line_ending: &[u8] = if rest.ends_with(b"\r\n") { b"\r\n" } else { b"\n" };
-    let (start, mut end) = (request_line.len(), request.len - line_ending.len());
-    let headers = &buffer[start..end];
-    let removal = Removal::new(headers, name.as_ref(), request.offers_upgrade);
-    if head::lines(headers).any(|line| removal.rewrite(line).is_some()) {
-        let mut kept = Vec::with_capacity(headers.len());
-        for line in head::lines(headers) {
-            kept.extend_from_slice(removal.rewrite(line).as_deref().unwrap_or(line));
-        }
-        let replaced = start..end;
-        end = start + kept.len();
-        buffer.splice(replaced, kept);
-    }
+    remove_headers(buffer, request, Some(name.as_ref()));
+    let line_ending: &[u8] = if buffer[..request.len].ends_with(b"\r\n") { b"\r\n" } else { b"\n" };
     if let Some(value) = value {
         let before = buffer.len();
         for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), line_ending] {
             buffer.extend_from_slice(part);
         }
         let added = buffer.len() - before;
-        buffer[end..].rotate_right(added);
-        end += added;
+        buffer[request.len - line_ending.len()..].rotate_right(added);
+        request.len += added;
     }
-    request.len = end + line_ending.len();
+}
+
+/// Removes offers of upgrades that carry requests from the head at the start of `buffer`, and updates the head's length.
+pub(crate) fn remove_http_upgrades(buffer: &mut Vec<u8>, request: &mut RequestHead) {
+    if request.offers_upgrade {
+        remove_headers(buffer, request, None);
+    }
+}
+
+fn remove_headers(buffer: &mut Vec<u8>, request: &mut RequestHead, name: Option<&[u8]>) {
+    let bytes = &buffer[..request.len];
+    let (request_line, headers) = head::split_start_line(bytes);
+    let removal = Removal::new(bytes, name, request.offers_upgrade);
+    if head::lines(headers).any(|line| removal.rewrite(line).is_some()) {
+        let mut kept = Vec::with_capacity(headers.len());
+        for line in head::lines(headers) {
+            kept.extend_from_slice(removal.rewrite(line).as_deref().unwrap_or(line));
+        }
+        let replaced = request_line.len()..request.len;
+        request.len = replaced.start + kept.len();
+        buffer.splice(replaced, kept);
+    }
 }
 
 /// What is removed from one head.
 struct Removal<'a> {
-    name: &'a [u8],
+    name: Option<&'a [u8]>,
     removes_some_upgrade: bool,
     removes_all_upgrades: bool,
 }
 
 impl<'a> Removal<'a> {
-    fn new(headers: &[u8], name: &'a [u8], offers_upgrade: bool) -> Self {
-        let protocols = || {
-            head::lines(headers)
-                .filter_map(head::split_header)
-                .filter(|(name, _)| KnownHeader::from_name(name) == Some(KnownHeader::Upgrade))
-                .flat_map(|(_, value)| head::list_elements(value))
-        };
-        let removes_some_upgrade = offers_upgrade && protocols().any(carries_requests);
+    fn new(bytes: &[u8], name: Option<&'a [u8]>, offers_upgrade: bool) -> Self {
+        let removes_some_upgrade = offers_upgrade && protocols(bytes).any(carries_requests);
         Removal {
             name,
             removes_some_upgrade,
-            removes_all_upgrades: removes_some_upgrade && protocols().all(carries_requests),
+            removes_all_upgrades: removes_some_upgrade && protocols(bytes).all(carries_requests),
         }
     }
 
     fn removes_header(&self, name: &[u8]) -> bool {
-        is_same_name(name, self.name)
+        self.name.is_some_and(|owned| is_same_name(name, owned))
             || self.removes_some_upgrade && name.eq_ignore_ascii_case(HTTP2_SETTINGS)
             || self.removes_all_upgrades && name.eq_ignore_ascii_case(b"upgrade")
     }

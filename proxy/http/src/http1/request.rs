@@ -5,8 +5,10 @@
 use super::buffer::{MAX_REPLAY_BYTES, RequestBuffer};
 use super::edit::RequestView;
 use crate::budget::Purpose;
+use crate::codec::upgrade::UpgradeOffer;
 use crate::codec::{
-    BodyFraming, BodyScanner, ParseError, RequestHead, TrailerFilter, parse_request, replace_header,
+    BodyFraming, BodyScanner, ParseError, RequestHead, TrailerFilter, parse_request, remove_http_upgrades,
+    replace_header,
 };
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::identity_header::IdentityHeader;
@@ -43,6 +45,7 @@ enum WriteState {
 
 pub(super) struct RequestForwarder<'a> {
     pub(super) head: RequestHead,
+    pub(super) upgrade: UpgradeOffer,
     pub(super) limits: &'a Limits,
     plan: Option<&'a RequestPlan>,
     buffer: &'a mut RequestBuffer,
@@ -88,7 +91,12 @@ impl<'a> RequestForwarder<'a> {
             }
             replace_header(&mut buffer.bytes, &mut head, &identity.name, identity.value.as_ref());
         }
+        let upgrade = UpgradeOffer::of(&head, &buffer.bytes);
+        if upgrade != UpgradeOffer::DockerSession {
+            remove_http_upgrades(&mut buffer.bytes, &mut head);
+        }
         let mut request = RequestForwarder {
+            upgrade,
             body: BodyScanner::request(head.body, limits),
             trailer_filter: identity
                 .filter(|_| head.body == BodyFraming::Chunked)

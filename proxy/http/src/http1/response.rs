@@ -155,6 +155,9 @@ impl ResponseForwarder {
             self.partial_head = if earlier > 0 { partial } else { bytes.to_vec() };
             return Ok(bytes.len());
         };
+        if head.status == 101 && !request.upgrade.allows(&received[..head.len]) {
+            return Err(ParseError::Invalid("switch to a protocol that was not offered"));
+        }
         self.is_upgrade = head.status == 101 || request.head.is_connect && (200..300).contains(&head.status);
         if head.status < 200 && !self.is_upgrade {
             if !request.head.is_http10 {

@@ -2,6 +2,7 @@
 
 use super::outline::{HeadOutline, RequestMethod};
 use super::{HeadBuffer, ObservedResponse, RequestRecorder};
+use crate::codec::upgrade::names_only_h2c;
 use crate::codec::{BodyFraming, BodyScanner, ParseError};
 use crate::http1::{RequestView, may_end_head};
 use crate::limits::Limits;
@@ -17,6 +18,10 @@ pub(super) struct Http1Observer<T> {
     request_body: Option<BodyScanner>,
     /// Whether the client sent bytes that are no request. The earlier requests may still get their responses.
     is_client_lost: bool,
+    /// Whether the last request has HTTP2-Settings, so that the server may switch to HTTP/2.
+    offers_h2c: bool,
+    /// The request at which the server switched to HTTP/2. Its response follows on stream 1.
+    pub(super) upgraded: Option<T>,
     waiting: VecDeque<(RequestMethod, T)>,
     response_head: HeadBuffer,
     /// The response to the first waiting request, once its head is complete.
@@ -30,6 +35,8 @@ impl<T> Default for Http1Observer<T> {
             request_head,
             request_body: None,
             is_client_lost: false,
+            offers_h2c: false,
+            upgraded: None,
             waiting,
             response_head,
             response: None,
@@ -97,6 +104,7 @@ impl<T> Http1Observer<T> {
             return Some(());
         }
         let read = |outline: &HeadOutline<'_>, bytes: &[u8]| {
+            self.offers_h2c = outline.has_http2_settings;
             Ok((outline.request()?, recorder.begin(&RequestView::new(bytes))))
         };
         if let Some(((method, framing), request)) = self.request_head.take_head(bytes, limits, read)? {
@@ -107,16 +115,17 @@ impl<T> Http1Observer<T> {
         (self.waiting.len() < MAX_PIPELINED_REQUESTS).then_some(())
     }
 
+    /// Leaves in `bytes` what follows a switch to HTTP/2.
     pub(super) fn on_server_bytes(
         &mut self,
-        mut bytes: &[u8],
+        bytes: &mut &[u8],
         recorder: &mut impl RequestRecorder<Request = T>,
         limits: &Limits,
     ) -> Option<()> {
-        while !bytes.is_empty() {
+        while !bytes.is_empty() && self.upgraded.is_none() {
             match &mut self.response {
-                Some((_, body)) => bytes = &bytes[body.scan(bytes).ok()?..],
-                None => self.read_response_head(&mut bytes, limits)?,
+                Some((_, body)) => *bytes = &bytes[body.scan(bytes).ok()?..],
+                None => self.read_response_head(bytes, limits)?,
             }
             if let Some((response, _)) = self.response.take_if(|(_, body)| body.is_done()) {
                 let (method, request) = self.waiting.pop_front()?;
@@ -132,13 +141,19 @@ impl<T> Http1Observer<T> {
 
     fn read_response_head(&mut self, bytes: &mut &[u8], limits: &Limits) -> Option<()> {
         let (method, _) = self.waiting.front()?;
+        let mut is_h2c = false;
         let read = |outline: &HeadOutline<'_>, bytes: &[u8]| {
             let (status, framing) = outline.response(*method)?;
+            is_h2c = status == 101 && self.offers_h2c && names_only_h2c(bytes);
             let mut response = ObservedResponse::new(status, None, ProxyStatus::of_http1(status, bytes));
             response.record.end = (framing == BodyFraming::UntilClose).then_some(AttemptEnd::Complete);
             Ok((response, BodyScanner::response(framing, limits)))
         };
         let response = self.response_head.take_head(bytes, limits, read)?;
+        if is_h2c {
+            self.upgraded = self.waiting.pop_front().map(|(_, request)| request);
+            return Some(());
+        }
         self.response =
             response.filter(|(response, _)| response.record.status >= 200 || response.record.status == 101);
         Some(())

@@ -149,6 +149,12 @@ fn number<N: std::str::FromStr>(digits: &[u8]) -> Option<N> {
 }
 
 impl<T> Http2Observer<T> {
+    /// Continues an HTTP/1 connection after `Upgrade: h2c`. The request that offered it becomes stream 1.
+    pub(super) fn after_upgrade(request: T) -> Self {
+        let streams = BTreeMap::from([(1, (request, ObservedResponse::default()))]);
+        Http2Observer { last_stream: 1, streams, ..Self::default() }
+    }
+
     pub(super) fn on_client_bytes(
         &mut self,
         mut bytes: &[u8],

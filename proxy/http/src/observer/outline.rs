@@ -1,7 +1,7 @@
 //! Finds where an HTTP/1 head ends, and how its body is framed.
 //!
-//! The observer refuses nothing, so it does not validate a head as the codec does. It reads only the start line and the two
-//! framing headers.
+//! The observer refuses nothing, so it does not validate a head as the codec does. It reads only the start line, the two
+//! framing headers and HTTP2-Settings.
 
 use crate::codec::ParseError::{self, Invalid};
 use crate::codec::{BodyFraming, head};
@@ -10,6 +10,7 @@ use crate::codec::{BodyFraming, head};
 pub(super) struct HeadOutline<'a> {
     /// The length in bytes, with any empty lines before the start line.
     pub(super) len: usize,
+    pub(super) has_http2_settings: bool,
     start_line: &'a [u8],
     /// An error matters only if Content-Length decides the framing.
     content_length: Option<Result<u64, ParseError>>,
@@ -54,8 +55,13 @@ fn header_value<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
 impl<'a> HeadOutline<'a> {
     /// Reads the head at the start of `bytes`; `None` if it is incomplete.
     pub(super) fn scan(bytes: &'a [u8]) -> Option<Self> {
-        let mut outline =
-            HeadOutline { len: 0, start_line: &[], content_length: None, transfer_framing: None };
+        let mut outline = HeadOutline {
+            len: 0,
+            has_http2_settings: false,
+            start_line: &[],
+            content_length: None,
+            transfer_framing: None,
+        };
         while outline.len < bytes.len() {
             let rest = &bytes[outline.len..];
             let line = &rest[..=line_end(rest)?];
@@ -66,6 +72,9 @@ impl<'a> HeadOutline<'a> {
                 _ if outline.start_line.is_empty() => outline.start_line = line,
                 [b'c' | b'C', ..] => outline.add_content_length(line),
                 [b't' | b'T', ..] => outline.add_transfer_encoding(line),
+                [b'h' | b'H', b't' | b'T', ..] => {
+                    outline.has_http2_settings |= header_value(line, b"http2-settings").is_some()
+                }
                 _ => {}
             }
         }

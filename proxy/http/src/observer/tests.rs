@@ -69,6 +69,19 @@ fn http1_requests_are_paired_with_their_responses() {
 }
 
 #[test]
+fn requests_after_an_h2c_upgrade_are_observed() {
+    // The frames are HEADERS with entries of the static table: status 200, `GET /` and status 500.
+    let transcript: [(bool, &[u8]); 5] = [
+        (true, b"GET /first HTTP/1.1\r\nUpgrade: h2c\r\nHTTP2-Settings: AA\r\n\r\n"),
+        (false, b"HTTP/1.1 101 Go\r\nUpgrade: h2c\r\n\r\n\0\0\x01\x01\x05\0\0\0\x01\x88"),
+        (true, crate::codec::detect::HTTP2_PREFACE),
+        (true, b"\0\0\x02\x01\x05\0\0\0\x03\x82\x84"),
+        (false, b"\0\0\x01\x01\x05\0\0\0\x03\x8e"),
+    ];
+    assert_eq!(observe(&transcript), ["GET /first: 200", "GET /: 500"]);
+}
+
+#[test]
 fn tunnels_and_other_protocols_are_ignored() {
     let (get, ok) =
         ((true, "GET /inner HTTP/1.1\r\n\r\n"), (false, "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"));

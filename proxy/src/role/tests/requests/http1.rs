@@ -39,11 +39,7 @@ const UNCHANGED: &[(&str, &str)] = &[
         "HTTP/1.1 200 OK|Transfer-Encoding: chunked||2;x|ok|a|0123456789|0|X-Sum: 1||",
     ),
     // Case 21: an upgrade that is only offered.
-    ("GET / HTTP/1.1|Host: cart|Connection: Upgrade|Upgrade: TLS/1.2||", OK),
-    (
-        "GET / HTTP/1.1|Host: cart|Connection: Upgrade, HTTP2-Settings|Upgrade: h2c|HTTP2-Settings: AAMAAABk||",
-        OK,
-    ),
+    ("GET / HTTP/1.1|Host: cart|Connection: Upgrade|Upgrade: websocket||", OK),
     // Responses without a body.
     ("HEAD / HTTP/1.1|Host: cart||", "HTTP/1.1 200 OK|Content-Length: 100||"),
     ("HEAD / HTTP/1.1|Host: cart||", CHUNKED_HEAD),
