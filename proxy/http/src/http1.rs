@@ -7,6 +7,7 @@ mod client_probe;
 mod edit;
 mod request;
 mod response;
+mod upstreams;
 
 use crate::budget::{self, Purpose};
 use crate::codec::{BodyScanner, RequestHead, parse_request};
@@ -17,10 +18,10 @@ use crate::filter::{FilterAction, NoFilters, RequestFilter};
 use crate::limits::Limits;
 use crate::mirror::MirrorReceiver;
 use crate::plan::{HeaderEdit, LazyPlan, LocalResponse};
-use crate::pool::ConnectionPool;
+use crate::pool::http1::{PoolClient, ReuseScope};
 use crate::read::HEAD_TIMEOUT;
 use crate::refuse::reply_and_linger;
-use crate::selector::EndpointSelector;
+use crate::selector::{EndpointPin, EndpointSelector};
 use crate::steps::{self, FilterRun, or_timeout, report};
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use buffer::RequestBuffer;
@@ -32,14 +33,16 @@ use response::{ResponseError, ResponseForwarder};
 use sealane_balance::retry::{RetryAction, RetryLimits, RetryState, RetryTrigger, decide_request_retry};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
+use upstreams::{ClientUpstreams, Upstream};
 
 /// How long a closing connection discards what the client still sends.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A pooled connection that ends within this time and two round trips of its checkout was probably closing already.
+const CLOSE_RACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// What to do with the client's connection at the end.
 pub enum ConnectionEnd {
@@ -72,9 +75,7 @@ struct ClientConnection<'a, C> {
     client: &'a mut C,
     limits: Limits,
     buffer: RequestBuffer,
-    /// The upstream connection that only this client may use, for example because NTLM or Negotiate authenticates
-    /// connections. The client's connection ends with it.
-    pinned: Option<Box<dyn UpstreamStream>>,
+    upstreams: ClientUpstreams,
     /// Whether a request has completed on this connection.
     is_reused: bool,
 }
@@ -88,8 +89,9 @@ pub fn serve<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: Dispatch
     dispatch: impl Fn() -> D,
 ) -> impl Future<Output = ConnectionEnd> {
     let buffer = RequestBuffer::new(first_bytes, limits.peer);
+    let upstreams = ClientUpstreams::new(PoolClient::new());
     serve_requests(
-        ClientConnection { client, limits, buffer, pinned: None, is_reused: false },
+        ClientConnection { client, limits, buffer, upstreams, is_reused: false },
         filters,
         dispatch,
     )
@@ -105,8 +107,10 @@ pub fn serve_pinned<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, D: D
     dispatch: impl Fn() -> D,
 ) -> impl Future<Output = ConnectionEnd> {
     let buffer = RequestBuffer::new(first_bytes, limits.peer);
+    let mut upstreams = ClientUpstreams::new(PoolClient::new());
+    upstreams.pin(EndpointPin::default(), upstream);
     serve_requests(
-        ClientConnection { client, limits, buffer, pinned: Some(upstream), is_reused: false },
+        ClientConnection { client, limits, buffer, upstreams, is_reused: false },
         filters,
         dispatch,
     )
@@ -120,7 +124,8 @@ pub(crate) async fn forward_mirror(
 ) -> bool {
     let (client, buffer) =
         (&mut tokio::io::join(copy, tokio::io::sink()), RequestBuffer::new(Vec::new(), limits.peer));
-    let mut connection = ClientConnection { client, limits, buffer, pinned: None, is_reused: false };
+    let upstreams = ClientUpstreams::new(PoolClient::for_mirror());
+    let mut connection = ClientConnection { client, limits, buffer, upstreams, is_reused: false };
     let Ok(Some(head)) = connection.read_head().await else { return false };
     let after = connection.forward(head, NoFilters, &mut dispatch).await;
     matches!(after, AfterRequest::KeepAlive | AfterRequest::End(ConnectionEnd::Close))
@@ -155,13 +160,14 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, 
                 error.to_http1(!is_head)
             }
         };
-        drop((dispatch, std::mem::take(&mut connection.buffer)));
+        drop((dispatch, connection.buffer));
+        connection.upstreams.close();
         // The connection closes in any case, so errors and the timeout change nothing.
         let _ =
             Box::pin(timeout(LINGER_TIMEOUT, reply_and_linger(connection.client, reply.as_bytes()))).await;
-        break ConnectionEnd::Close;
+        return ConnectionEnd::Close;
     };
-    connection.pinned.into_iter().for_each(close_gracefully);
+    connection.upstreams.close();
     end
 }
 
@@ -181,8 +187,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
             return Err(budget::exhausted());
         }
         let read = poll_fn(|cx| {
-            if self.pinned.as_mut().is_some_and(|pinned| Pin::new(&mut **pinned).poll_fill_buf(cx).is_ready())
-            {
+            if self.upstreams.poll_pinned_end(cx).is_ready() {
                 return Poll::Ready(Ok(0));
             }
             self.buffer.poll_read(self.client, cx)
@@ -257,12 +262,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         };
         let mut is_repeated = false;
         loop {
-            if self.pinned.as_mut().is_some_and(|pinned| !is_quiet(&mut **pinned)) {
-                return AfterRequest::Linger;
-            }
-            // After one pooled connection has died, the others may have too.
-            let checkout = checkout(self.client, &mut request, dispatch, &mut self.pinned, !is_repeated);
-            let (pool, mut upstream, is_reused) = match checkout.await {
+            let scope = match request.is_repeatable() && dispatch.allows_repeat() {
+                _ if is_repeated => ReuseScope::None,
+                true => ReuseScope::AnyClient,
+                false => ReuseScope::OwnClient,
+            };
+            let checkout = checkout(self.client, &mut request, dispatch, &mut self.upstreams, scope);
+            let mut upstream = match checkout.await {
                 Ok(checked_out) => checked_out,
                 Err(AfterRequest::Reply(error)) => {
                     let trigger = steps::fail_checkout(dispatch, &error);
@@ -274,33 +280,32 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
                 }
                 Err(after) => return after,
             };
-            let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive, pool.is_none());
-            let error = match exchange(self.client, &mut *upstream, &mut request, &mut response, dispatch)
+            let is_pinned = upstream.lease.is_none();
+            let mut response = ResponseForwarder::new(must_close || !request.head.keep_alive, is_pinned);
+            let error = match exchange(self.client, &mut upstream, &mut request, &mut response, dispatch)
                 .await
             {
-                Ok(()) if response.is_upgrade() => return upgrade(upstream, request.unsent()).await,
+                Ok(()) if response.is_upgrade() => return upgrade(upstream.stream, request.unsent()).await,
                 Ok(()) => {
                     let after = after_response(&request, &response);
-                    self.pinned = release(upstream, pool, &request, &response);
+                    if let Some(stream) = self.upstreams.release(upstream, &request, &response) {
+                        self.upstreams.pin(dispatch.selector().pin(), stream);
+                    }
                     request.finish();
                     return after;
                 }
                 Err(ExchangeError::Response(ResponseError::Retried)) => {
                     if response.is_received() {
-                        release(upstream, pool, &request, &response).into_iter().for_each(close_gracefully);
+                        let pinned = self.upstreams.release(upstream, &request, &response);
+                        pinned.into_iter().for_each(close_gracefully);
                     }
                     request.rewind();
                     continue;
                 }
                 Err(error) => error,
             };
-            let is_stale = is_reused || !upstream.is_accepted();
-            let attempt = FailedAttempt {
-                refusal: upstream.refusal(),
-                is_stale,
-                is_reused: is_stale || self.is_reused,
-                request: RetryState { is_repeated, is_pinned: pool.is_none(), ..request.retry_state() },
-            };
+            let state = RetryState { is_repeated, is_pinned, ..request.retry_state() };
+            let attempt = FailedAttempt { upstream, is_client_reused: self.is_reused, request: state };
             match after_failure(error, attempt, &response, dispatch) {
                 Ok(action) => is_repeated |= action == RetryAction::Repeat,
                 Err(after) => return after,
@@ -317,6 +322,9 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         plan: &mut LazyPlan,
         dispatch: &mut D,
     ) -> impl Future<Output = Result<FilterAction, AfterRequest>> {
+        if head.pins_connection || self.upstreams.has_pinned() {
+            dispatch.selector().enable_pinning();
+        }
         let (mut run, mut has_client_closed) = (FilterRun::default(), false);
         poll_fn(move |cx| {
             let action =
@@ -371,35 +379,43 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
 
 /// What is known of a failed attempt.
 struct FailedAttempt {
-    /// The reason, if no byte reached an application.
-    refusal: Option<ProxyError>,
-    /// Whether the upstream connection may have been closing already.
-    is_stale: bool,
-    /// Whether the upstream connection is stale, or the client's has carried a request before.
-    is_reused: bool,
+    upstream: Upstream,
+    /// Whether the client's connection has carried a request before.
+    is_client_reused: bool,
     request: RetryState,
 }
 
 /// Reports a failed attempt. Returns the kind of retry, or what the client gets if there is none.
 fn after_failure(
     error: ExchangeError,
-    attempt: FailedAttempt,
+    mut attempt: FailedAttempt,
     response: &ResponseForwarder,
     dispatch: &mut impl Dispatch,
 ) -> Result<RetryAction, AfterRequest> {
     let is_lost = matches!(error, ExchangeError::Response(ResponseError::Closed | ResponseError::Broken))
         && !response.has_received_bytes();
     let is_timeout = matches!(error, ExchangeError::Timeout(_)) && !response.has_begun();
-    let trigger = match attempt.refusal {
+    let Upstream { stream, lease } = attempt.upstream;
+    let (refusal, reused) = (stream.refusal(), lease.filter(|lease| lease.is_reused()));
+    // Whether the connection may have been closing already.
+    let is_stale = reused.is_some() || !stream.is_accepted();
+    if let Some(lease) =
+        reused.filter(|lease| is_lost && lease.elapsed() < CLOSE_RACE_PERIOD + 2 * stream.round_trip())
+    {
+        lease.on_found_closed();
+        // A client that has half-closed so soon still waits for its response.
+        attempt.request.has_client_closed &= !attempt.request.is_idempotent;
+    }
+    let trigger = match refusal {
         Some(_) if is_lost => RetryTrigger::Unprocessed,
-        None if is_lost && attempt.is_reused => RetryTrigger::ReusedConnectionLost,
+        None if is_lost && (is_stale || attempt.is_client_reused) => RetryTrigger::ReusedConnectionLost,
         None if is_lost || is_timeout => RetryTrigger::NoResponse,
         _ => RetryTrigger::Aborted,
     };
     let action = decide_request_retry(trigger, attempt.request);
-    let failure = match &attempt.refusal {
+    let failure = match &refusal {
         Some(refusal) => (action == RetryAction::Resend).then_some(AttemptFailure::Refused(refusal)),
-        None if action == RetryAction::Repeat && attempt.is_stale => Some(AttemptFailure::Stale),
+        None if action == RetryAction::Repeat && is_stale => Some(AttemptFailure::Stale),
         None if error.is_upstream_fault() && !attempt.request.has_client_closed => {
             Some(AttemptFailure::Broken)
         }
@@ -413,32 +429,37 @@ fn after_failure(
     if steps::retries(dispatch, action, RetryLimits::default()) {
         return Ok(action);
     }
-    Err(attempt.refusal.map_or_else(|| after_error(error, response), AfterRequest::Reply))
+    Err(refusal.map_or_else(|| after_error(error, response), AfterRequest::Reply))
 }
 
-/// Waits for the selector, and takes the pinned connection or one to a picked endpoint. Returns the endpoint's pool, the
-/// connection, and whether it came from the pool.
+/// Waits for the selector, and takes the pinned connection or one to a picked endpoint.
 async fn checkout(
     client: &mut (impl AsyncRead + Unpin),
     request: &mut RequestForwarder<'_>,
     dispatch: &mut impl Dispatch,
-    pinned: &mut Option<Box<dyn UpstreamStream>>,
-    may_reuse: bool,
-) -> Result<(Option<Arc<ConnectionPool>>, Box<dyn UpstreamStream>, bool), AfterRequest> {
+    upstreams: &mut ClientUpstreams,
+    scope: ReuseScope,
+) -> Result<Upstream, AfterRequest> {
     wait(client, request, dispatch, steps::poll_ready).await?;
-    if let Some(stream) = pinned.take() {
-        return Ok((None, stream, false));
+    if let Some(mut stream) = upstreams.take_pinned(dispatch.selector()) {
+        if !is_quiet(&mut *stream) {
+            close_gracefully(stream);
+            return Err(AfterRequest::Linger);
+        }
+        report(dispatch, RequestEvent::Picked);
+        return Ok(Upstream { stream, lease: None });
     }
     let (pool, endpoint) = steps::pick(dispatch).map_err(AfterRequest::Reply)?;
-    if may_reuse && let Some(stream) = pool.checkout_http1() {
-        return Ok((Some(pool), stream, true));
+    let (lease, pooled) = upstreams.pooled.checkout(pool, scope);
+    if let Some(stream) = pooled {
+        return Ok(Upstream { stream, lease: Some(lease) });
     }
     let mut connecting = dispatch.selector().connect(&endpoint);
     let stream = wait(client, request, dispatch, |dispatch, cx| {
         or_timeout(connecting.as_mut().poll(cx), dispatch, cx)
     })
     .await?;
-    Ok((Some(pool), stream, false))
+    Ok(Upstream { stream, lease: Some(lease) })
 }
 
 /// Waits for `poll`, unless the client resets first.
@@ -461,30 +482,15 @@ fn wait<D: Dispatch, T>(
     })
 }
 
-/// Pools or closes an upstream connection after a complete response. Returns it instead if it is pinned to the client.
-fn release(
-    upstream: Box<dyn UpstreamStream>,
-    pool: Option<Arc<ConnectionPool>>,
-    request: &RequestForwarder<'_>,
-    response: &ResponseForwarder,
-) -> Option<Box<dyn UpstreamStream>> {
-    match pool.filter(|_| !request.head.pins_connection && !response.pins_connection()) {
-        _ if !request.is_sent() => drop(upstream),
-        _ if !request.keeps_upstream() || !response.keeps_upstream() => close_gracefully(upstream),
-        Some(pool) => pool.checkin_http1(upstream),
-        None => return Some(upstream),
-    }
-    None
-}
-
 /// Forwards a request and its response at the same time, until the response is complete and the request is too, or cannot be.
 async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
     client: &mut C,
-    upstream: &mut dyn UpstreamStream,
+    upstream: &mut Upstream,
     request: &mut RequestForwarder<'_>,
     response: &mut ResponseForwarder,
     dispatch: &mut impl Dispatch,
 ) -> Result<(), ExchangeError> {
+    let (lease, upstream) = (&mut upstream.lease, &mut *upstream.stream);
     let (mut was_complete, mut probe) = (false, ClientProbe::default());
     poll_fn(|cx| {
         // Poll the response first: an early response must be seen even if the application has stopped reading.
@@ -492,6 +498,9 @@ async fn exchange<C: AsyncRead + AsyncWrite + Unpin>(
             .poll(upstream, client, request, dispatch, cx)
             .map_err(ExchangeError::Response)?
             .is_ready();
+        if let Some(lease) = lease.as_mut().filter(|_| response.has_received_bytes()) {
+            lease.on_answered();
+        }
         if is_complete && !std::mem::replace(&mut was_complete, true) {
             report(dispatch, RequestEvent::ResponseEnd);
         }

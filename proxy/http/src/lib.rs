@@ -4,7 +4,8 @@
 //! [`RequestFilter`]s, and a [`Dispatch`] with an [`EndpointSelector`] and a recorder. The module `steps` has their order.
 //!
 //! Invariant: without a [`RequestPlan`], the proxy is invisible. Both ends see the messages that they would see without it,
-//! except for the headers `Connection` and `Keep-Alive`, and for ambiguous framing. There is no default timeout.
+//! except for the headers `Connection` and `Keep-Alive`, for offers to upgrade to HTTP/2 or TLS, and for ambiguous framing.
+//! There is no default timeout.
 
 mod attempt;
 mod budget;
@@ -48,7 +49,7 @@ pub use read::{ClientProtocol, read_protocol};
 pub use refuse::refuse;
 pub use request_limiter::{RequestLimiter, RequestPermit};
 pub use sealane_balance::retry::RetryCause;
-pub use selector::EndpointSelector;
+pub use selector::{EndpointPin, EndpointSelector};
 pub use stream::{ConnectFuture, UpstreamStream};
 
 #[cfg(test)]

@@ -7,8 +7,18 @@ use crate::pool::ConnectionPool;
 use crate::pool::http2::IsolationPermit;
 use crate::stream::ConnectFuture;
 use sealane_balance::retry::{RetryCause, RetryLimits};
+use sealane_route::table::Backend;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+
+/// Where an HTTP/1 connection leads that is pinned to its client.
+#[derive(Debug, Default)]
+pub struct EndpointPin {
+    /// The route's backend; `None` for the destination that the client dialled.
+    pub backend: Option<Box<Backend>>,
+    /// The pod's id, if it is known.
+    pub pod: Option<u64>,
+}
 
 /// Selects the endpoints for the attempts of one request.
 pub trait EndpointSelector: Send {
@@ -35,6 +45,20 @@ pub trait EndpointSelector: Send {
     /// # Errors
     /// Fails if no endpoint or no attempt is left.
     fn pick(&mut self) -> Result<(Arc<ConnectionPool>, Self::Endpoint), ProxyError>;
+
+    /// Called before the filters if the client authenticates its connection. A rule with several backends must then choose the
+    /// same one for all requests of that connection.
+    fn enable_pinning(&mut self) {}
+
+    /// Where the current attempt went.
+    fn pin(&self) -> EndpointPin {
+        EndpointPin::default()
+    }
+
+    /// Picks a pinned endpoint for the next attempt; false if the request has another backend.
+    fn pick_pinned(&mut self, _pin: &EndpointPin) -> bool {
+        true
+    }
 
     /// Opens a new connection to the picked endpoint. If that fails, only a route's retry can follow.
     fn connect(&self, endpoint: &Self::Endpoint) -> ConnectFuture;

@@ -10,6 +10,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWrite, AsyncWriteExt};
 
 /// How long a graceful close waits for the application to close its side.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the proxy waits for a close that the application has announced.
+const ANNOUNCED_CLOSE_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Opens an upstream connection.
 pub type ConnectFuture = BoxFuture<'static, Result<Box<dyn UpstreamStream>, ProxyError>>;
@@ -43,4 +45,14 @@ pub(crate) fn close_gracefully(mut stream: Box<dyn UpstreamStream>) {
         stream.shutdown().await?;
         stream.fill_buf().await.map(drop)
     }));
+}
+
+/// Closes a connection whose close the application has announced. The side that closes first keeps the socket in TIME_WAIT,
+/// which on the connecting side occupies an ephemeral port.
+pub(crate) fn close_after_peer(mut stream: Box<dyn UpstreamStream>) {
+    tokio::spawn(async move {
+        // The connection closes in any case, so errors and the timeout change nothing.
+        let _ = tokio::time::timeout(ANNOUNCED_CLOSE_TIMEOUT, stream.fill_buf()).await;
+        close_gracefully(stream);
+    });
 }

@@ -4,6 +4,7 @@
 
 mod filters;
 mod http1;
+mod http1_pool;
 mod http1_upgrades;
 mod http2;
 mod isolation;

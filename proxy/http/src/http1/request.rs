@@ -79,6 +79,8 @@ impl<'a> RequestForwarder<'a> {
             buffer.bytes.splice(..head.len, edited);
             head = parsed.map_err(ProxyError::invalid_request)?;
         }
+        // Only clients with repeatable requests can share a connection, so the application may close it after any other.
+        head.close_header.take_if(|_| !head.is_idempotent || head.body != BodyFraming::None);
         if let Some(line) = head.close_header.clone() {
             head.len -= line.len();
             buffer.bytes.drain(line);
@@ -263,6 +265,15 @@ impl<'a> RequestForwarder<'a> {
     /// The received bytes that were not written, including those after the request.
     pub(super) fn unsent(&self) -> &[u8] {
         &self.buffer.bytes[self.sent..]
+    }
+
+    pub(super) fn asks_for_tunnel(&self) -> bool {
+        self.head.is_connect || self.upgrade != UpgradeOffer::None
+    }
+
+    /// Whether it is certain that the request can be sent again. A body that is still arriving may exceed the buffer.
+    pub(super) fn is_repeatable(&self) -> bool {
+        self.head.is_idempotent && self.body.is_done() && !self.has_client_closed
     }
 
     pub(super) fn retry_state(&self) -> RetryState {

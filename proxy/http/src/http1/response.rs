@@ -221,8 +221,8 @@ impl ResponseForwarder {
             return ConnectionHeaders::Keep;
         }
         if head.keep_alive {
-            // If the application got the client's wish to close, its answer stays.
-            let expects_keep_alive = request.head.keep_alive || request.head.close_header.is_some();
+            // An HTTP/1.1 client may reuse its connection unless the response confirms the close.
+            let expects_keep_alive = request.head.keep_alive || !request.head.is_http10;
             return if self.closes_client && expects_keep_alive {
                 ConnectionHeaders::Close
             } else {
@@ -266,8 +266,12 @@ impl ResponseForwarder {
         self.needs_half_close
     }
 
-    pub(super) fn pins_connection(&self) -> bool {
-        self.head.as_ref().is_some_and(|(head, _)| head.pins_connection)
+    pub(super) fn status(&self) -> Option<u16> {
+        self.head.as_ref().map(|(head, _)| head.status)
+    }
+
+    pub(super) fn announces_close(&self) -> bool {
+        self.head.as_ref().is_some_and(|(head, _)| head.announces_close)
     }
 
     pub(super) fn keeps_client(&self) -> bool {

@@ -1,72 +1,204 @@
-//! The idle HTTP/1 connections to one endpoint.
+//! The idle HTTP/1 connections to one endpoint. [`state`] decides, and this module adds the lock, the timer and the I/O.
+
+mod state;
 
 use super::ConnectionPool;
 use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+pub(crate) use state::ReuseScope;
+use state::{ClientProfile, ConnectionUse, IdleConnection, PoolState, UnansweredId};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
-/// How long an HTTP/1 connection stays pooled. It must end before the server's idle timeout does, or a request could meet a
-/// closing connection. The shortest common default is 2 s.
-const HTTP1_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most idle HTTP/1 connections in a pool.
-const MAX_IDLE_CONNECTIONS: usize = 256;
+type Stream = Box<dyn UpstreamStream>;
+
+/// Identifies a client connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ClientId(u64);
+
+impl ClientId {
+    fn next() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        ClientId(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+/// All mirrors count as one client that never leaves. Otherwise each copy of a POST would need a new connection.
+static MIRROR_CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::next);
 
 #[derive(Default)]
-pub(super) struct Http1Pool(Mutex<PoolState>);
-
-#[derive(Default)]
-struct PoolState {
-    /// Each idle HTTP/1 connection with the end of its idle timeout, oldest first.
-    idle: VecDeque<(Instant, Box<dyn UpstreamStream>)>,
-    has_eviction_task: bool,
+pub(super) struct Http1Pool {
+    state: Mutex<PoolState<Stream>>,
+    /// Wakes the timer task, which runs while the state has a deadline.
+    deadline_moved: Notify,
 }
 
 impl Http1Pool {
-    fn state(&self) -> MutexGuard<'_, PoolState> {
+    fn state(&self) -> MutexGuard<'_, PoolState<Stream>> {
         // Ignore poisoning: no update under this lock can be left half done.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl ConnectionPool {
-    /// Takes the most recently used HTTP/1 connection that is still open.
-    pub(crate) fn checkout_http1(&self) -> Option<Box<dyn UpstreamStream>> {
+/// Changes the pool's state, and carries out what it has decided.
+fn update<T>(pool: &Arc<ConnectionPool>, change: impl FnOnce(&mut PoolState<Stream>) -> T) -> T {
+    let mut state = pool.http1.state();
+    let before = state.deadline;
+    let result = change(&mut state);
+    let (after, evicted) = (state.deadline, std::mem::take(&mut state.evicted));
+    drop(state);
+    match (before, after) {
+        (None, Some(deadline)) => drop(tokio::spawn(run_timer(Arc::clone(pool), deadline))),
+        (Some(before), Some(after)) if after < before => pool.http1.deadline_moved.notify_one(),
+        _ => {}
+    }
+    evicted.into_iter().for_each(|idle| close(pool, idle));
+    result
+}
+
+/// Closes an idle connection, and tells the pool whether the server had kept it open.
+fn close(pool: &Arc<ConnectionPool>, mut idle: IdleConnection<Stream>) {
+    let (is_open, now) = (is_quiet(&mut *idle.stream), Instant::now());
+    update(pool, |state| match is_open {
+        true => state.on_found_open(now - idle.since),
+        false => state.on_found_closed(idle.last_use, now),
+    });
+    close_gracefully(idle.stream);
+}
+
+/// Applies the pool's timeouts, and keeps the pool alive, until it has none.
+async fn run_timer(pool: Arc<ConnectionPool>, first: Instant) {
+    let mut next = Some(first);
+    while let Some(deadline) = next {
+        // Both results mean that the state must be looked at again.
+        let _ = timeout_at(deadline, pool.http1.deadline_moved.notified()).await;
+        next = update(&pool, |state| {
+            state.on_timer(Instant::now());
+            state.deadline
+        });
+    }
+}
+
+/// One client connection as a user of pools. Dropping it tells them that the client has left.
+pub(crate) struct PoolClient {
+    profile: ClientProfile,
+    /// The pools to which it has returned a connection.
+    pools: Vec<Weak<ConnectionPool>>,
+}
+
+impl PoolClient {
+    pub(crate) fn new() -> Self {
+        let profile = ClientProfile {
+            id: ClientId::next(),
+            is_new: true,
+            is_balanced: false,
+            needs_own_connection: false,
+        };
+        PoolClient { profile, pools: Vec::new() }
+    }
+
+    pub(crate) fn for_mirror() -> Self {
+        let profile = ClientProfile {
+            id: *MIRROR_CLIENT,
+            is_new: false,
+            is_balanced: true,
+            needs_own_connection: false,
+        };
+        PoolClient { profile, pools: Vec::new() }
+    }
+
+    /// Begins an exchange. If this returns no connection, the caller opens one.
+    pub(crate) fn checkout(
+        &mut self,
+        pool: Arc<ConnectionPool>,
+        scope: ReuseScope,
+    ) -> (PoolLease, Option<Stream>) {
+        self.profile.needs_own_connection |= scope == ReuseScope::OwnClient;
+        let now = Instant::now();
         loop {
-            let (expiry, mut stream) = self.http1.state().idle.pop_back()?;
-            if Instant::now() < expiry && is_quiet(&mut *stream) && stream.is_reusable() {
-                return Some(stream);
+            let Some(mut idle) = pool.http1.state().take(self.profile, scope, now) else { break };
+            if is_quiet(&mut *idle.stream) && idle.stream.is_reusable() {
+                return (
+                    PoolLease { pool, checked_out: now, last_use: Some(idle.last_use), unanswered: None },
+                    Some(idle.stream),
+                );
             }
-            close_gracefully(stream);
+            close(&pool, idle);
+        }
+        let unanswered = Some(update(&pool, |state| state.on_connect(self.profile.id, scope, now)));
+        (PoolLease { pool, checked_out: now, last_use: None, unanswered }, None)
+    }
+
+    /// Returns a connection after a complete exchange. `may_close` says that servers often close it after such an exchange.
+    pub(crate) fn checkin(&mut self, lease: &PoolLease, stream: Stream, may_close: bool) {
+        if !self.pools.iter().any(|pool| pool.as_ptr() == Arc::as_ptr(&lease.pool)) {
+            self.pools.retain(|pool| pool.strong_count() > 0);
+            self.pools.push(Arc::downgrade(&lease.pool));
+            self.profile.is_new = false;
+            self.profile.is_balanced |= self.pools.len() > 1;
+        }
+        let this_use = ConnectionUse {
+            opened: lease.last_use.map_or(lease.checked_out, |last| last.opened),
+            checked_out: lease.checked_out,
+            is_reused: lease.is_reused(),
+            may_close,
+        };
+        let now = Instant::now();
+        update(&lease.pool, |state| state.put(stream, this_use, self.profile, now));
+    }
+}
+
+impl Drop for PoolClient {
+    fn drop(&mut self) {
+        // Closing a connection spawns a task, which panics outside a runtime.
+        if self.profile.id == *MIRROR_CLIENT || tokio::runtime::Handle::try_current().is_err() {
+            return;
+        }
+        for pool in self.pools.iter().filter_map(Weak::upgrade) {
+            update(&pool, |state| state.on_client_left(self.profile, Instant::now()));
+        }
+    }
+}
+
+/// The pool's record of one exchange in progress.
+pub(crate) struct PoolLease {
+    pool: Arc<ConnectionPool>,
+    checked_out: Instant,
+    /// The connection's previous exchange; `None` if the connection is new.
+    last_use: Option<ConnectionUse>,
+    unanswered: Option<UnansweredId>,
+}
+
+impl PoolLease {
+    pub(crate) fn is_reused(&self) -> bool {
+        self.last_use.is_some()
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.checked_out.elapsed()
+    }
+
+    /// Reports that the server has sent bytes.
+    pub(crate) fn on_answered(&mut self) {
+        if let Some(id) = self.unanswered.take() {
+            self.pool.http1.state().on_answered(id);
         }
     }
 
-    /// Returns an HTTP/1 connection after a complete exchange.
-    pub(crate) fn checkin_http1(self: Arc<Self>, stream: Box<dyn UpstreamStream>) {
-        let mut state = self.http1.state();
-        if state.idle.len() >= MAX_IDLE_CONNECTIONS {
-            return close_gracefully(stream);
-        }
-        state.idle.push_back((Instant::now() + HTTP1_IDLE_TIMEOUT, stream));
-        if !std::mem::replace(&mut state.has_eviction_task, true) {
-            tokio::spawn(Arc::clone(&self).evict_idle());
+    /// Reports that the server was already closing the connection.
+    pub(crate) fn on_found_closed(&self) {
+        if let Some(last_use) = self.last_use {
+            update(&self.pool, |state| state.on_found_closed(last_use, Instant::now()));
         }
     }
+}
 
-    /// Closes HTTP/1 connections at the end of their idle timeout, until none is left.
-    async fn evict_idle(self: Arc<Self>) {
-        loop {
-            let next = {
-                let (mut state, now) = (self.http1.state(), Instant::now());
-                while let Some((_, stream)) = state.idle.pop_front_if(|(expiry, _)| *expiry <= now) {
-                    close_gracefully(stream);
-                }
-                state.has_eviction_task = !state.idle.is_empty();
-                state.idle.front().map(|(expiry, _)| *expiry)
-            };
-            let Some(next) = next else { return };
-            sleep_until(next).await;
+impl Drop for PoolLease {
+    fn drop(&mut self) {
+        if let Some(id) = self.unanswered {
+            self.pool.http1.state().on_abandoned(id);
         }
     }
 }

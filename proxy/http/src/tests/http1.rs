@@ -158,6 +158,8 @@ async fn upload_passes_without_a_replay_copy_while_the_budget_is_exhausted() {
         let mut server = app.accept().await;
         received(&mut server).await;
         send(&mut server, OK).await;
+        // An upload reuses a connection only once the server has kept it open.
+        sleep(Duration::from_millis(100)).await;
         send(&mut client, &request).await;
         assert!(received(&mut server).await == request);
         drop(server);

@@ -16,6 +16,7 @@ pub(super) struct ObservedAttempt {
     /// What the response's statuses say so far; `None` before its head.
     response: Option<Outcome>,
     is_refused: bool,
+    is_stale: bool,
     is_aborted: bool,
     is_resent: bool,
 }
@@ -27,6 +28,7 @@ impl ObservedAttempt {
             sent: None,
             response: None,
             is_refused: false,
+            is_stale: false,
             is_aborted: false,
             is_resent: false,
         }
@@ -47,6 +49,7 @@ impl ObservedAttempt {
             }
             RequestEvent::GrpcStatus(status) => self.response = Some(Outcome::of_response(200, Some(status))),
             RequestEvent::Failed(AttemptFailure::Refused(_)) => self.is_refused = true,
+            RequestEvent::Failed(AttemptFailure::Stale) => self.is_stale = true,
             RequestEvent::Aborted(_) => self.is_aborted = true,
             RequestEvent::Resent => self.is_resent = true,
             _ => {}
@@ -68,6 +71,8 @@ impl ObservedAttempt {
 
     pub(super) fn end(self, outcome: Outcome, consecutive_errors: Option<u32>) -> EjectionChanges {
         let outcome = match outcome {
+            // A healthy server may close a pooled connection at any time.
+            _ if self.is_stale && self.is_resent => return EjectionChanges::default(),
             // A failed connect ejects its route, which may be a gateway.
             Outcome::NotDelivered if self.is_aborted && !self.is_refused => {
                 return EjectionChanges::default();

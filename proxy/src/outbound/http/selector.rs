@@ -13,6 +13,7 @@ use crate::outbound::call::{client_draw, pool_key};
 use crate::outbound::connect::MAX_ATTEMPTS;
 use crate::telemetry::metrics::TrafficDirection;
 use crate::telemetry::requests::RetryResult;
+use sealane_balance::hash::stable_hash;
 use sealane_balance::outcome::Outcome;
 use sealane_balance::retry::RetryLimits;
 use sealane_balance::{Attempt, PickRequest};
@@ -20,8 +21,8 @@ use sealane_core::model::service::SessionAffinity;
 use sealane_core::name::ServiceKey;
 use sealane_http::http2::IsolationPermit;
 use sealane_http::{
-    AttemptFailure, ConnectFuture, ConnectionPool, EndpointSelector, HeaderEdit, ProxyError, ProxyErrorKind,
-    RequestEvent, RetryCause,
+    AttemptFailure, ConnectFuture, ConnectionPool, EndpointPin, EndpointSelector, HeaderEdit, ProxyError,
+    ProxyErrorKind, RequestEvent, RetryCause,
 };
 use sealane_route::table::Backend;
 use sealane_runtime::monotonic_clock::now_ms;
@@ -37,7 +38,7 @@ pub(super) struct RequestBackend {
     pub(super) service: ServiceKey,
     pub(super) port: Arc<OutboundPort>,
     pub(super) affinity: SessionAffinity,
-    /// The route's reference, if the rule has retries. They resolve it again.
+    /// The route's reference, if a retry may resolve it again, or a connection may be pinned to it.
     pub(super) reference: Option<Box<Backend>>,
 }
 
@@ -65,6 +66,8 @@ pub(super) struct ServiceSelector<'a> {
     backend_reference: Option<Box<Backend>>,
     pub(super) policy: Option<Box<RequestPolicy>>,
     affinity: RequestAffinity,
+    /// The hash of the client's connection, if upstream connections may be pinned to it.
+    pub(super) pinning_hash: Option<u64>,
     /// Whether the TrafficPolicies of the dialled service and of the backend allow failover on errors.
     fails_over: bool,
     attempt: Option<ObservedAttempt>,
@@ -93,6 +96,7 @@ impl<'a> ServiceSelector<'a> {
             backend: None,
             backend_reference: None,
             policy: None,
+            pinning_hash: None,
             affinity: RequestAffinity { hash: has_affinity.then(|| client.address_hash()), session: None },
             attempt: None,
             target: None,
@@ -291,6 +295,26 @@ impl EndpointSelector for ServiceSelector<'_> {
         let context = self.client.context;
         let open = usize::try_from(context.metrics.active(TrafficDirection::Outbound).get()).unwrap_or(0);
         (open < context.max_outbound / 2).then(|| ISOLATED_CONNECTIONS.try_acquire().ok().map(Into::into))?
+    }
+
+    fn enable_pinning(&mut self) {
+        self.pinning_hash = Some(stable_hash(self.client.from.to_string().as_bytes()));
+    }
+
+    fn pin(&self) -> EndpointPin {
+        EndpointPin {
+            backend: self.backend_reference.clone(),
+            pod: self.last_targets().map(|[_, reached]| reached.pod),
+        }
+    }
+
+    fn pick_pinned(&mut self, pin: &EndpointPin) -> bool {
+        if pin.backend != self.backend_reference {
+            return false;
+        }
+        let mut targets = self.port.iter().flat_map(|port| &port.balancer().targets);
+        self.target = targets.position(|target| Some(target.pod) == pin.pod);
+        true
     }
 
     fn response_edit(&self, status: u16) -> Option<HeaderEdit> {

@@ -39,7 +39,8 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for RouteFilter {
         let (Some(snapshot), Some(routing)) = (snapshot.take(), selector.routing()) else {
             return Poll::Ready(FilterAction::Continue);
         };
-        let decision = decide(&snapshot, client, routing, context.request, std::mem::take(context.plan));
+        let plan = std::mem::take(context.plan);
+        let decision = decide(&snapshot, client, routing, context.request, plan, selector.pinning_hash);
         *context.plan = decision.plan;
         recorder.rule = decision.rule.and_then(|at| Some((routing.matcher.clone()?, at)));
         selector.policy = decision.policy;
@@ -67,6 +68,8 @@ struct RouteDecision {
     /// The mirrors that get this request; `None` for one that is invalid.
     mirrors: Vec<Option<RequestBackend>>,
     affinity: RequestAffinity,
+    /// Selects the backend for a client that authenticates its connection.
+    pinning_hash: Option<u64>,
     /// The timeouts, retries and waits; `None` if there are none.
     policy: Option<Box<RequestPolicy>>,
 }
@@ -78,11 +81,16 @@ fn decide(
     routing: &Arc<PortRouting>,
     request: &impl RouteRequest,
     plan: LazyPlan,
+    pinning_hash: Option<u64>,
 ) -> RouteDecision {
     let affinity = routing.service.policy.as_ref().and_then(|policy| policy.spec.affinity.as_ref());
     let affinity = affinity.map(|affinity| RequestAffinity::of(affinity, request, || client.address_hash()));
-    let mut decision =
-        RouteDecision { plan, affinity: affinity.unwrap_or_default(), ..RouteDecision::default() };
+    let mut decision = RouteDecision {
+        plan,
+        pinning_hash,
+        affinity: affinity.unwrap_or_default(),
+        ..RouteDecision::default()
+    };
     let matched = match routing.matcher.as_ref().map(|matcher| matcher.find(request)) {
         Some(None) => {
             let service = &client.service;
@@ -134,9 +142,15 @@ impl RouteDecision {
         if self.is_answered() {
             return;
         }
-        match snapshot.pick_backend(routing, rule, client_draw(self.affinity.hash, 0)) {
+        if self.pinning_hash.is_some() && self.affinity.session.is_some() && self.affinity.key().is_none() {
+            // A new session's random hash would change the backend during an authentication.
+            self.affinity.hash = self.pinning_hash;
+        }
+        let hash = self.affinity.hash.or(self.pinning_hash);
+        match snapshot.pick_backend(routing, rule, client_draw(hash, 0)) {
             Ok((at, backend)) => {
-                let reference = rule.retry.as_ref().map(|_| Box::new(rule.backends[at].backend.clone()));
+                let needs_reference = rule.retry.is_some() || self.pinning_hash.is_some();
+                let reference = needs_reference.then(|| Box::new(rule.backends[at].backend.clone()));
                 self.backend =
                     RequestBackend::new(backend).map(|backend| RequestBackend { reference, ..backend });
                 self.apply_filters(snapshot, routing, matched, &rule.backends[at].filters, request);

@@ -1,6 +1,7 @@
 //! Routes and TrafficPolicies at the caller, and their harness. The parent is the import `shop/cart`.
 
 mod closed_clients;
+mod connection_state;
 mod connections;
 mod endpoint_discovery;
 mod mirrors;
@@ -211,7 +212,7 @@ async fn filters_change_only_what_they_name_in_http1() {
     let head =
         "POST /old/a?b=%2F HTTP/1.1|Host: cart|x-SET: 1|X-Add: 1|X-Remove: 1|keep:  it|Content-Length: 3";
     let mut client = mesh.send(&format!("{head}|Connection: close||pay")).await;
-    let edited = "POST /new/a?b=%2F HTTP/1.1|X-Add: 1|keep:  it|Content-Length: 3|X-Add: 2|x-set: backend";
+    let edited = "POST /new/a?b=%2F HTTP/1.1|X-Add: 1|keep:  it|Content-Length: 3|Connection: close|X-Add: 2|x-set: backend";
     let mut server = app.expect(&format!("{edited}|Host: new.example||pay")).await;
     server
         .send("HTTP/1.1 103 Early Hints|Server: a||HTTP/1.1 200 OK|server: a| folded|Content-Length: 2||ok")
