@@ -15,6 +15,7 @@ mod error;
 mod event;
 mod filter;
 mod frame;
+mod hpack;
 pub mod http1;
 pub mod http2;
 mod identity_header;

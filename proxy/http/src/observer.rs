@@ -3,10 +3,9 @@
 //! Invariant: the observer only reads. It never delays, changes or refuses a byte. If it cannot follow a connection, it ignores
 //! the rest of it.
 
-mod hpack;
+mod fields;
 mod http1;
 mod http2;
-mod huffman;
 mod outline;
 #[cfg(test)]
 mod tests;
@@ -150,7 +149,7 @@ impl<R: RequestRecorder> HttpObserver<R> {
             }
             ObserverState::Opaque => Some(()),
             // An HTTP/2 server may send its SETTINGS frame first. Any other greeting is not HTTP.
-            ObserverState::Detecting(earlier) if bytes.get(3) == Some(&http2::SETTINGS) => {
+            ObserverState::Detecting(earlier) if bytes.get(3) == Some(&crate::frame::SETTINGS) => {
                 let earlier = std::mem::take(earlier);
                 self.state = ObserverState::Http2(Box::default());
                 self.on_client_bytes(&earlier);

@@ -90,7 +90,7 @@ impl FrameRewriter {
         stream: &mut (impl AsyncRead + Unpin),
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
-        edit: impl FnMut(FrameHeader, &[u8]) -> Result<FrameEdit, FrameError>,
+        edit: impl FnMut(FrameHeader, &[u8]) -> FrameEdit,
     ) -> Poll<io::Result<bool>> {
         let start = into.filled().len();
         if self.output.is_empty() {
@@ -121,11 +121,7 @@ impl FrameRewriter {
     }
 
     /// Takes the next bytes. Returns how many at their start stay as they are. What follows those is in `output`.
-    fn rewrite(
-        &mut self,
-        bytes: &[u8],
-        mut edit: impl FnMut(FrameHeader, &[u8]) -> Result<FrameEdit, FrameError>,
-    ) -> usize {
+    fn rewrite(&mut self, bytes: &[u8], mut edit: impl FnMut(FrameHeader, &[u8]) -> FrameEdit) -> usize {
         let (mut at, mut unchanged) = (0, 0);
         while at < bytes.len() && self.error.is_none() {
             let rest = &bytes[at..];
@@ -182,11 +178,7 @@ impl FrameRewriter {
     }
 
     /// Adds to the unfinished head. Returns how many bytes it took.
-    fn collect(
-        &mut self,
-        bytes: &[u8],
-        edit: &mut impl FnMut(FrameHeader, &[u8]) -> Result<FrameEdit, FrameError>,
-    ) -> usize {
+    fn collect(&mut self, bytes: &[u8], edit: &mut impl FnMut(FrameHeader, &[u8]) -> FrameEdit) -> usize {
         let (mut head, mut taken) = (std::mem::take(&mut self.unfinished), 0);
         let is_kept = loop {
             match self.head_length(&head).map(|length| length - head.len()) {
@@ -214,22 +206,15 @@ impl FrameRewriter {
     }
 
     /// Returns whether a complete head stays. Otherwise its replacement is in `output`.
-    fn end_head(
-        &mut self,
-        head: &[u8],
-        edit: &mut impl FnMut(FrameHeader, &[u8]) -> Result<FrameEdit, FrameError>,
-    ) -> bool {
+    fn end_head(&mut self, head: &[u8], edit: &mut impl FnMut(FrameHeader, &[u8]) -> FrameEdit) -> bool {
         let header = FrameHeader::parse(head).expect("a complete head begins with a frame header");
         self.heads += 1;
         if header.kind == DATA {
             self.passing = header.length;
             return true;
         }
-        match edit(header, head) {
-            Ok(FrameEdit::Keep) => return true,
-            Ok(FrameEdit::Replace(frames)) => self.output.extend_from_slice(&frames),
-            Err(error) => self.error = Some(error),
-        }
+        let FrameEdit::Replace(frames) = edit(header, head) else { return true };
+        self.output.extend_from_slice(&frames);
         false
     }
 }

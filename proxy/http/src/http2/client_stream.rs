@@ -93,8 +93,8 @@ impl<S: AsyncRead + Unpin, P: PingGate> AsyncRead for ClientStream<S, P> {
                 this.frames.insert(&frame::encode(PING, 0, 0, &payload));
             }
             let edit = |header, head: &[u8]| match ping_payload(header, head) {
-                Some(payload) if this.pings.hold(payload) => Ok(FrameEdit::Replace(Vec::new())),
-                _ => Ok(FrameEdit::Keep),
+                Some(payload) if this.pings.hold(payload) => FrameEdit::Replace(Vec::new()),
+                _ => FrameEdit::Keep,
             };
             let heads = this.frames.heads();
             let read = if this.prefix.is_empty() {

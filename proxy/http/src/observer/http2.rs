@@ -1,9 +1,13 @@
 //! Follows the frames of an HTTP/2 connection. Only header blocks are copied.
 
-use super::hpack::{HeaderFields, HpackDecoder};
+use super::fields::{FieldDecoder, HeaderFields};
 use super::{HeadBuffer, ObservedResponse, RequestRecorder};
 use crate::attempt::is_cancellation;
 use crate::codec::detect::HTTP2_PREFACE;
+use crate::frame::{
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_HEADER_BYTES, HEADERS, PADDED, PRIORITY, PUSH_PROMISE,
+    RST_STREAM,
+};
 use crate::limits::Limits;
 use crate::proxy_status::ProxyStatus;
 use h2::Reason;
@@ -12,18 +16,6 @@ use std::collections::BTreeMap;
 
 /// Further concurrent streams of a connection are not observed.
 const MAX_STREAMS: usize = 1024;
-
-const FRAME_HEADER_BYTES: usize = 9;
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-pub(super) const SETTINGS: u8 = 4;
-const PUSH_PROMISE: u8 = 5;
-const CONTINUATION: u8 = 9;
-const END_STREAM: u8 = 0x1;
-const END_HEADERS: u8 = 0x4;
-const PADDED: u8 = 0x8;
-const PRIORITY: u8 = 0x20;
 
 /// A complete frame, or a complete header block, that matters for a stream.
 enum StreamEvent<'a> {
@@ -44,7 +36,7 @@ struct FrameReader {
     fragment_start: usize,
     /// The type and the flags of the frame that began the block.
     block_frame: (u8, u8),
-    hpack: HpackDecoder,
+    hpack: FieldDecoder,
     /// The error code of the current RST_STREAM frame.
     reset_code: u32,
 }

@@ -180,7 +180,7 @@ proptest! {
     fn no_bytes_cause_a_panic(bytes in prop::collection::vec(prop_oneof![Just(0), 0..12_u8, any::<u8>()], 0..200)) {
         fuzz(&bytes);
         fuzz(&[b"GET / HTTP/1.1\r\n", &bytes[..]].concat());
-        drop(huffman::decode(&bytes));
-        hpack::HpackDecoder::default().decode(&bytes);
+        drop(crate::hpack::huffman::decode(&bytes));
+        fields::FieldDecoder::default().decode(&bytes);
     }
 }

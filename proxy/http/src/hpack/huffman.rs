@@ -36,11 +36,24 @@ static RANGES: LazyLock<Vec<CodeRange>> = LazyLock::new(|| {
     (5..=30).filter_map(range).collect()
 });
 
+/// For each byte, the symbol whose code it begins with and the length of that code. The length is 0 if the code is longer.
+static SHORT_CODES: LazyLock<[(u8, u8); 256]> = LazyLock::new(|| {
+    std::array::from_fn(|byte| {
+        find((byte as u64) << 24).filter(|(_, length)| *length <= 8).unwrap_or_default()
+    })
+});
+
+/// The symbol whose code these 32 bits begin with, and the length of that code.
+fn find(code: u64) -> Option<(u8, u8)> {
+    let range = RANGES.iter().find(|range| code < range.end)?;
+    Some((range.symbols[((code - range.first) >> (32 - range.length)) as usize], range.length as u8))
+}
+
 /// Decodes a string; `None` if it has the end symbol, or an invalid padding.
-pub(super) fn decode(encoded: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decode(encoded: &[u8]) -> Option<Vec<u8>> {
     let (mut decoded, mut bytes) = (Vec::with_capacity(encoded.len() * 8 / 5), encoded.iter());
     // The unread bits, aligned to the left, and their number.
-    let (mut bits, mut count, ranges) = (0_u64, 0, &*RANGES);
+    let (mut bits, mut count, short_codes) = (0_u64, 0, &*SHORT_CODES);
     loop {
         while count <= 56
             && let Some(byte) = bytes.next()
@@ -50,9 +63,11 @@ pub(super) fn decode(encoded: &[u8]) -> Option<Vec<u8>> {
         if count < 8 && bits.leading_ones() == count {
             return Some(decoded);
         }
-        let code = bits >> 32;
-        let range = ranges.iter().find(|range| code < range.end).filter(|range| range.length <= count)?;
-        decoded.push(range.symbols[((code - range.first) >> (32 - range.length)) as usize]);
-        (bits, count) = (bits << range.length, count - range.length);
+        let (symbol, length) = match short_codes[(bits >> 56) as usize] {
+            (_, 0) => find(bits >> 32)?,
+            short => short,
+        };
+        decoded.push(symbol);
+        (bits, count) = (bits << length, count.checked_sub(length.into())?);
     }
 }
