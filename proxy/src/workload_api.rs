@@ -58,6 +58,8 @@ pub(crate) async fn serve(context: Arc<ProxyContext>, listener: UnixListener) {
         while connections.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) if connections.len() < MAX_CONNECTIONS => {
+                // Some gRPC clients send the socket's path as the authority.
+                let stream = sealane_http::http2::accept_any_authority(stream);
                 connections.spawn(http2.serve_connection(TokioIo::new(stream), service.clone()));
             }
             Ok(_) => tracing::warn!(limit = MAX_CONNECTIONS, "the Workload API has too many connections"),

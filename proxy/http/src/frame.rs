@@ -2,7 +2,10 @@
 
 pub(crate) mod rewriter;
 
+use std::borrow::Cow;
+
 pub(crate) const FRAME_HEADER_BYTES: usize = 9;
+const PRIORITY_BYTES: usize = 5;
 /// The largest payload that every peer accepts. The proxy announces no larger one.
 pub(crate) const MAX_PAYLOAD_BYTES: usize = 16 * 1024;
 
@@ -44,4 +47,28 @@ impl FrameHeader {
 /// Encodes one frame.
 pub(crate) fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// The header block in a HEADERS frame and its CONTINUATION frames; `None` if the padding or the priority does not fit.
+pub(crate) fn header_block(header: FrameHeader, frames: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let (mut first, mut rest) = frames.get(FRAME_HEADER_BYTES..)?.split_at_checked(header.length)?;
+    let padding = if header.has(PADDED) { usize::from(*first.split_off_first()?) } else { 0 };
+    let start = if header.has(PRIORITY) { PRIORITY_BYTES } else { 0 };
+    let mut block = Cow::Borrowed(first.get(start..first.len().checked_sub(padding)?)?);
+    while let Some(next) = FrameHeader::parse(rest) {
+        let frame = rest.split_off(..FRAME_HEADER_BYTES + next.length)?;
+        block.to_mut().extend_from_slice(&frame[FRAME_HEADER_BYTES..]);
+    }
+    Some(block)
+}
+
+/// Encodes a header block with the stream and the END_STREAM flag of `original`.
+pub(crate) fn encode_header_block(original: FrameHeader, mut block: &[u8]) -> Vec<u8> {
+    let (mut frames, mut kind, mut flags) = (Vec::new(), HEADERS, original.flags & END_STREAM);
+    while block.len() > MAX_PAYLOAD_BYTES {
+        frames.extend(encode(kind, flags, original.stream, &block[..MAX_PAYLOAD_BYTES]));
+        (block, kind, flags) = (&block[MAX_PAYLOAD_BYTES..], CONTINUATION, 0);
+    }
+    frames.extend(encode(kind, flags | END_HEADERS, original.stream, block));
+    frames
 }

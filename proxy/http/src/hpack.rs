@@ -108,6 +108,15 @@ impl<'a> FieldName<'a> {
     pub(crate) fn new(text: &'a [u8]) -> Self {
         FieldName { kind: FieldKind::parse(text), length: text.len(), static_index: 0, text }
     }
+
+    /// Appends a field with this name to a block, without using the dynamic table.
+    pub(crate) fn encode(self, value: StringLiteral<'_>, block: &mut Vec<u8>) {
+        wire::write_integer(self.static_index.into(), 0, 4, block);
+        if self.static_index == 0 {
+            StringLiteral::plain(self.text).write(block);
+        }
+        value.write(block);
+    }
 }
 
 struct TableEntry {
@@ -117,6 +126,16 @@ struct TableEntry {
     name: Box<[u8]>,
     value: Vec<u8>,
     size: usize,
+}
+
+/// How a block has changed the dynamic table.
+#[derive(Default)]
+struct TableChanges {
+    size_before: usize,
+    max_size_before: usize,
+    inserted: usize,
+    /// The evicted entries of earlier blocks, oldest first.
+    evicted: Vec<TableEntry>,
 }
 
 /// The decoder of one direction.
@@ -129,6 +148,7 @@ pub(crate) struct HpackDecoder {
     /// The largest `max_size` that the encoder may choose.
     size_limit: usize,
     keeps_other_fields: bool,
+    last_block: TableChanges,
 }
 
 impl HpackDecoder {
@@ -137,12 +157,28 @@ impl HpackDecoder {
         HpackDecoder { max_size: DEFAULT_TABLE_BYTES, size_limit, ..Self::default() }
     }
 
+    /// A decoder for a peer of the proxy itself, which announces the default table size.
+    pub(crate) fn for_all_fields() -> Self {
+        HpackDecoder { keeps_other_fields: true, ..Self::for_known_fields(DEFAULT_TABLE_BYTES) }
+    }
+
+    /// Takes back the last block's changes to the table, so that the block can be decoded again.
+    pub(crate) fn undo_block(&mut self) {
+        let changes = &mut self.last_block;
+        self.table.drain(..std::mem::take(&mut changes.inserted).min(self.table.len()));
+        self.table.extend(changes.evicted.drain(..).rev());
+        (self.size, self.max_size) = (changes.size_before, changes.max_size_before);
+    }
+
     /// Calls `visit` for each field of a whole block; `None` if the block is invalid, or `visit` returns `None`.
     pub(crate) fn decode(
         &mut self,
         mut block: &[u8],
         mut visit: impl FnMut(FieldName<'_>, StringLiteral<'_>) -> Option<()>,
     ) -> Option<()> {
+        let changes = &mut self.last_block;
+        (changes.size_before, changes.max_size_before, changes.inserted) = (self.size, self.max_size, 0);
+        changes.evicted.clear();
         while !block.is_empty() {
             match Representation::read(&mut block)? {
                 Representation::Indexed(index) => {
@@ -170,7 +206,11 @@ impl HpackDecoder {
                 }
             }
             while self.size > self.max_size {
-                self.size -= self.table.pop_back()?.size;
+                let oldest = self.table.pop_back()?;
+                self.size -= oldest.size;
+                if self.table.len() >= self.last_block.inserted {
+                    self.last_block.evicted.push(oldest);
+                }
             }
         }
         Some(())
@@ -203,6 +243,7 @@ impl HpackDecoder {
 
     fn insert(&mut self, entry: TableEntry) {
         self.size += entry.size;
+        self.last_block.inserted += 1;
         self.table.push_front(entry);
     }
 }

@@ -34,6 +34,7 @@ use tokio::time::timeout;
 use wake::PartWaker;
 
 pub use crate::pool::http2::{ClientPools, IsolationPermit};
+pub use client_stream::accept_any_authority;
 pub(crate) use mirror::forward_mirror;
 pub use reachability::Reachability;
 

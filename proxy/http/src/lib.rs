@@ -28,6 +28,7 @@ mod pool;
 mod proxy_status;
 mod read;
 mod refuse;
+mod repair;
 mod request_limiter;
 mod selector;
 mod settings;
@@ -48,6 +49,8 @@ pub use plan::{HeaderEdit, LazyPlan, LocalResponse, RequestPlan};
 pub use pool::ConnectionPool;
 pub use read::{ClientProtocol, read_protocol};
 pub use refuse::refuse;
+#[cfg(any(test, fuzzing))]
+pub use repair::check::fuzz_repair;
 pub use request_limiter::{RequestLimiter, RequestPermit};
 pub use sealane_balance::retry::RetryCause;
 pub use selector::{EndpointPin, EndpointSelector};

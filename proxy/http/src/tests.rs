@@ -9,6 +9,8 @@ mod http1_upgrades;
 mod http2;
 mod isolation;
 mod outcomes;
+mod raw_http2;
+mod repairs;
 
 use crate::{
     ConnectFuture, ConnectionPool, Dispatch, EndpointSelector, IdentityHeader, Limits, NoFilters, ProxyError,

@@ -12,7 +12,7 @@ use bytes::{Buf, BytesMut};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// What becomes of a head.
 pub(crate) enum FrameEdit {
@@ -65,6 +65,16 @@ impl FrameRewriter {
         }
     }
 
+    /// For the bytes that the HTTP/2 library writes.
+    pub(crate) fn outgoing(preface_bytes: usize) -> Self {
+        FrameRewriter {
+            max_payload_bytes: usize::MAX,
+            max_open_frames: usize::MAX,
+            passing: preface_bytes,
+            ..Self::default()
+        }
+    }
+
     /// The number of complete heads so far.
     pub(crate) fn heads(&self) -> u64 {
         self.heads
@@ -111,6 +121,45 @@ impl FrameRewriter {
         into.put_slice(&self.output[..length]);
         self.consume_output(length);
         Poll::Ready(Ok(true))
+    }
+
+    /// Takes all of `bytes` once the earlier output is written. What `stream` does not accept at once waits in the output.
+    pub(crate) fn poll_write(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+        edit: impl FnMut(FrameHeader, &[u8]) -> FrameEdit,
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_write_output(stream, cx))?;
+        let mut unchanged = &bytes[..self.rewrite(bytes, edit)];
+        // The bytes are parsed, so they count as taken even if this write fails. Writing the output then reports the failure.
+        while self.output.is_empty()
+            && !unchanged.is_empty()
+            && let Poll::Ready(Ok(length @ 1..)) = Pin::new(&mut *stream).poll_write(cx, unchanged)
+        {
+            unchanged = &unchanged[length..];
+        }
+        if !unchanged.is_empty() {
+            let rest = std::mem::replace(&mut self.output, unchanged.into());
+            self.output.extend_from_slice(&rest);
+        }
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    /// Ready when no output waits.
+    pub(crate) fn poll_write_output(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        while !self.output.is_empty() {
+            match ready!(Pin::new(&mut *stream).poll_write(cx, &self.output))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                length => self.consume_output(length),
+            }
+        }
+        Poll::Ready(self.error.map_or(Ok(()), |error| Err(error.into())))
     }
 
     fn consume_output(&mut self, length: usize) {

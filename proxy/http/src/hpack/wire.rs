@@ -21,6 +21,11 @@ impl<'a> StringLiteral<'a> {
         Some(StringLiteral { bytes: bytes.split_off(..length)?, is_huffman })
     }
 
+    pub(super) fn write(self, block: &mut Vec<u8>) {
+        write_integer(self.bytes.len(), u8::from(self.is_huffman) << 7, 7, block);
+        block.extend_from_slice(self.bytes);
+    }
+
     pub(crate) fn decode(self) -> Option<Cow<'a, [u8]>> {
         if self.is_huffman { huffman::decode(self.bytes).map(Cow::Owned) } else { Some(self.bytes.into()) }
     }
@@ -79,4 +84,16 @@ fn integer(bytes: &mut &[u8], bits: u32) -> Option<usize> {
         }
     }
     None
+}
+
+/// Writes an integer whose first byte has `bits` bits of it, below the bits of `prefix`.
+pub(super) fn write_integer(value: usize, prefix: u8, bits: u32, block: &mut Vec<u8>) {
+    let mask = (1 << bits) - 1;
+    block.push(prefix | value.min(mask) as u8);
+    let Some(mut rest) = value.checked_sub(mask) else { return };
+    while rest >= 0x80 {
+        block.push(0x80 | rest as u8);
+        rest >>= 7;
+    }
+    block.push(rest as u8);
 }

@@ -1,5 +1,5 @@
 //! A client's byte stream under the HTTP/2 library. It adds what the library lacks: a timeout for heads, a memory limit for the
-//! unfinished heads of all connections, and control over when a PING is acknowledged.
+//! unfinished heads of all connections, control over when a PING is acknowledged, and the repair of requests.
 
 use crate::budget::{Purpose, Reservation};
 use crate::codec::detect::HTTP2_PREFACE;
@@ -7,6 +7,8 @@ use crate::frame::rewriter::{FrameEdit, FrameRewriter};
 use crate::frame::{self, ACK, FRAME_HEADER_BYTES, FrameHeader, PING};
 use crate::limits::{Limits, PeerBucket};
 use crate::read::HEAD_TIMEOUT;
+use crate::repair::BlockRepairer;
+use crate::repair::request::RequestRules;
 use bytes::{Buf, Bytes};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -45,10 +47,19 @@ pub(super) struct ClientStream<S, P> {
     prefix: Bytes,
     stream: S,
     frames: FrameRewriter,
+    requests: Box<BlockRepairer<RequestRules>>,
     pings: P,
     /// Present only once a read has had to wait inside the current head.
     unfinished: Option<(Pin<Box<Sleep>>, Reservation)>,
     peer: Option<PeerBucket>,
+}
+
+/// Wraps a client's connection to another HTTP/2 server of the proxy, so that the server accepts any `:authority`.
+/// A request whose authority is invalid reaches that server without one.
+pub fn accept_any_authority<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+) -> impl AsyncRead + AsyncWrite + Unpin {
+    ClientStream::new(Vec::new(), stream, &Limits::DEFAULT, ())
 }
 
 // The gate is never pinned.
@@ -60,6 +71,7 @@ impl<S, P: PingGate> ClientStream<S, P> {
             prefix: first_bytes.into(),
             stream,
             frames: FrameRewriter::incoming(HTTP2_PREFACE.len(), limits),
+            requests: Box::new(BlockRepairer::new(limits)),
             pings,
             unfinished: None,
             peer: limits.peer,
@@ -94,7 +106,7 @@ impl<S: AsyncRead + Unpin, P: PingGate> AsyncRead for ClientStream<S, P> {
             }
             let edit = |header, head: &[u8]| match ping_payload(header, head) {
                 Some(payload) if this.pings.hold(payload) => FrameEdit::Replace(Vec::new()),
-                _ => FrameEdit::Keep,
+                _ => this.requests.edit(header, head),
             };
             let heads = this.frames.heads();
             let read = if this.prefix.is_empty() {
@@ -141,5 +153,52 @@ impl<S: AsyncWrite + Unpin, P> AsyncWrite for ClientStream<S, P> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::{CONTINUATION, DATA, END_HEADERS, HEADERS};
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    #[derive(Default)]
+    struct TestGate {
+        held: Option<[u8; 8]>,
+        is_open: bool,
+    }
+
+    impl PingGate for TestGate {
+        fn hold(&mut self, payload: [u8; 8]) -> bool {
+            self.held.replace(payload).is_none()
+        }
+
+        fn poll_release(&mut self, _: &mut Context<'_>) -> Poll<[u8; 8]> {
+            self.held.take_if(|_| self.is_open).map_or(Poll::Pending, Poll::Ready)
+        }
+    }
+
+    #[tokio::test]
+    async fn held_ping_returns_between_frames_and_outside_header_blocks() {
+        let (ping, ack) = (frame::encode(PING, 0, 0, b"12345678"), frame::encode(PING, ACK, 0, &[0; 8]));
+        let block =
+            [frame::encode(HEADERS, 0, 1, b"\x83"), frame::encode(CONTINUATION, END_HEADERS, 1, b"\x84")]
+                .concat();
+        let (start, data) = ([HTTP2_PREFACE, &ack].concat(), frame::encode(DATA, 0, 1, b"body"));
+        let sent = [&start[..], &ping, &block, &data].concat();
+        for split in 1..sent.len() {
+            let ((mut client, stream), mut read) = (duplex(1024), Vec::new());
+            let mut stream =
+                ClientStream::new(sent[..split].to_vec(), stream, &Limits::DEFAULT, TestGate::default());
+            assert!(stream.read_to_end(&mut read).now_or_never().is_none());
+            assert!(!read.windows(8).any(|part| part == b"12345678"));
+            stream.pings.is_open = true;
+            client.write_all(&sent[split..]).await.unwrap();
+            drop(client);
+            stream.read_to_end(&mut read).await.unwrap();
+            let orders = [[&ping[..], &block, &data], [&block, &ping, &data], [&block, &data, &ping]];
+            assert!(orders.iter().any(|order| read[start.len()..] == order.concat()), "{split}");
+        }
     }
 }

@@ -1,13 +1,23 @@
 //! Reads and edits the head of an HTTP/2 request for routes.
+//!
+//! Invariant: routes and access rules see the host and the target that the application gets, also where a carrier has them.
 
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::plan::{RequestPlan, edit_header_map};
+use crate::repair::carrier::{self, Carrier, PLACEHOLDER_PATH};
+use crate::repair::request::can_carry_target;
 use http::header::HOST;
+use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Uri};
 use sealane_route::matches::{RouteRequest, join_header_lines};
 use std::borrow::Cow;
 
 pub(super) struct RequestView<'a>(pub(super) &'a Request<()>);
+
+fn carried_target(head: &Request<()>) -> Option<&[u8]> {
+    head.uri().path_and_query().filter(|target| *target == PLACEHOLDER_PATH)?;
+    Carrier::Path.get(head)
+}
 
 impl RouteRequest for RequestView<'_> {
     fn method(&self) -> &[u8] {
@@ -15,20 +25,32 @@ impl RouteRequest for RequestView<'_> {
     }
 
     fn target(&self) -> &[u8] {
-        self.0.uri().path_and_query().map_or(b"", |target| target.as_str().as_bytes())
+        carried_target(self.0)
+            .unwrap_or_else(|| self.0.uri().path_and_query().map_or(b"", |target| target.as_str().as_bytes()))
     }
 
     fn path(&self) -> &[u8] {
         let target = self.target();
-        &target[..target.len() - self.0.uri().query().map_or(0, |query| query.len() + 1)]
+        &target[..memchr::memchr(b'?', target).unwrap_or(target.len())]
     }
 
     fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
-        match self.0.uri().authority() {
-            Some(authority) if name == "host" => Some(authority.as_str().as_bytes().into()),
-            _ => join_header_lines(name, self.0.headers().get_all(name).iter().map(HeaderValue::as_bytes)),
+        if name == "host" {
+            let authority = self.0.uri().authority().map(|authority| authority.as_str().as_bytes());
+            if let Some(authority) = authority.or_else(|| Carrier::Authority.get(self.0)) {
+                return Some(authority.into());
+            }
         }
+        join_header_lines(name, self.0.headers().get_all(name).iter().map(HeaderValue::as_bytes))
     }
+}
+
+/// Fails if a request does not say which of several hosts it is for.
+pub(super) fn check_host(head: &Request<()>) -> Result<(), ProxyError> {
+    if head.uri().authority().is_none() && head.headers().get_all(HOST).iter().count() > 1 {
+        return Err(ProxyError::new(ProxyErrorKind::BadRequest, "the request has several Host headers"));
+    }
+    Ok(())
 }
 
 /// Applies a plan's changes to a head.
@@ -45,13 +67,22 @@ pub(super) fn edit_request(head: &mut Request<()>, plan: &RequestPlan) -> Result
 fn rewrite_uri(head: &mut Request<()>, plan: &RequestPlan) -> Result<(), http::Error> {
     let mut uri = head.uri().clone().into_parts();
     if let Some(target) = &plan.target {
-        uri.path_and_query = Some(target.as_slice().try_into()?);
+        head.headers_mut().remove(Carrier::Path.name());
+        uri.path_and_query = Some(match PathAndQuery::try_from(target.as_slice()) {
+            Err(_) if can_carry_target(target) => {
+                head.headers_mut().try_insert(Carrier::Path.name(), target.as_slice().try_into()?)?;
+                PathAndQuery::from_static(PLACEHOLDER_PATH)
+            }
+            parsed => parsed?,
+        });
     }
     if let Some(host) = &plan.host {
         head.headers_mut().remove(HOST);
+        head.headers_mut().remove(Carrier::Authority.name());
         uri.authority = Some(host.parse()?);
         uri.scheme.get_or_insert(http::uri::Scheme::HTTP);
     }
     *head.uri_mut() = Uri::from_parts(uri)?;
+    carrier::prepare_request(head);
     Ok(())
 }

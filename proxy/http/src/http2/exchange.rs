@@ -2,7 +2,7 @@
 
 use super::ClientConnection;
 use super::body::{BodyError, BodyForwarder, grpc_status, sidecar_error};
-use super::edit::{RequestView, edit_request};
+use super::edit::{RequestView, check_host, edit_request};
 use super::grpc_retry;
 use super::reachability::has_channel_state;
 use crate::attempt::is_cancellation;
@@ -13,6 +13,7 @@ use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
 use crate::plan::{HeaderEdit, LazyPlan, LocalResponse, edit_header_map};
 use crate::pool::http2::{CheckoutError, StreamPermit};
+use crate::repair::carrier;
 use crate::selector::EndpointSelector;
 use crate::steps::{self, FilterRun, or_timeout, report};
 use bytes::Bytes;
@@ -109,6 +110,7 @@ pub(super) fn forward<'a, D: Dispatch>(
         deliveries: 0,
         deadline: None,
     };
+    carrier::prepare_request(&mut exchange.head);
     async move {
         match exchange.run_filters().await {
             Ok(FilterAction::Continue) => {}
@@ -189,6 +191,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
 
     /// Edits the head as the filters have planned, sets the identity header, and starts the mirrors' copies.
     fn apply_plan(&mut self) -> Result<(), ProxyError> {
+        check_host(&self.head)?;
         if let Some(plan) = &self.plan.0 {
             edit_request(&mut self.head, plan)?;
             self.is_grpc = is_grpc(self.head.headers());
@@ -479,6 +482,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         self.head = Request::default();
         self.request_body.disable_replay();
         let (mut head, body) = response.into_parts();
+        carrier::restore_response(&mut head);
         if let Some(plan) = self.plan.0.take() {
             edit_header_map(&mut head.headers, &plan.response_edits);
         }

@@ -5,6 +5,7 @@ use super::keepalive::{ClientPings, Pinger};
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::limits::Limits;
 use crate::read::discard_to_end;
+use crate::repair::app_stream::AppStream;
 use crate::settings::{self, MAX_UPSTREAM_STREAMS};
 use crate::stream::UpstreamStream;
 use crate::write_batch::BatchedStream;
@@ -87,7 +88,7 @@ pub(crate) struct Http2Connection {
 
 /// Reads and writes the frames of a connection.
 pub(super) struct ConnectionDriver {
-    connection: h2::client::Connection<BatchedStream<SharedStream>, Bytes>,
+    connection: h2::client::Connection<BatchedStream<Box<AppStream<SharedStream>>>, Bytes>,
     stream: SharedStream,
     pings: Option<Arc<ClientPings>>,
 }
@@ -100,8 +101,10 @@ pub(super) async fn handshake(
 ) -> Result<(Arc<Http2Connection>, ConnectionDriver), CheckoutError> {
     let stream = SharedStream(Arc::new(Mutex::new(stream)));
     let handshake = async {
-        let (requests, mut connection) =
-            settings::client(limits).handshake(BatchedStream::new(stream.clone())).await.ok()?;
+        let (requests, mut connection) = settings::client(limits)
+            .handshake(BatchedStream::new(AppStream::boxed(stream.clone(), limits)))
+            .await
+            .ok()?;
         let max_streams = poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
             Poll::Ready(_) => Poll::Ready(None),
             Poll::Pending if connection.max_concurrent_send_streams() == 0 => Poll::Pending,
