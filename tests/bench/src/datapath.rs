@@ -5,6 +5,7 @@
 //! comes from the kernel. On loopback, each repetition restarts every process. Between Kubernetes clusters, processes run
 //! until the end.
 
+mod access_rule;
 mod backend;
 mod baseline;
 mod clusters;
@@ -16,6 +17,7 @@ mod hop;
 mod identities;
 pub(crate) mod link;
 mod load;
+mod loopback;
 mod namespace;
 pub(crate) mod node;
 mod peer;
@@ -28,20 +30,15 @@ mod telemetry;
 
 use crate::report::BenchReport;
 use anyhow::{Context, Result, bail, ensure};
-use backend::BenchBackend;
 use baseline::BaselinePrograms;
 use envoy::EnvoyProduct;
 use envoy::config::EnvoyProtocol;
 use haproxy::HaproxyProduct;
-use hop::HopProcesses;
 use load::{LoadResult, LoadTarget};
-use peer::PeerChain;
-use sealane::{ChainOptions, SealaneChain};
 use sealane_demo::harness::LocalLab;
 use sealane_runtime::process::raise_descriptor_limit;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long connections stay idle before memory is measured.
@@ -70,6 +67,9 @@ pub(crate) struct DatapathArgs {
     /// Compare Sealane only with these products; all of them by default.
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with = "clusters")]
     beside: Vec<Contender>,
+    /// Measure only these configurations of Sealane; all of them by default.
+    #[arg(long, value_enum, value_delimiter = ',', conflicts_with = "clusters")]
+    modes: Vec<SealaneMode>,
     /// The `sealane-proxy` binary under test [default: the one beside `sealane`].
     #[arg(long, value_name = "FILE", conflicts_with = "clusters")]
     proxy: Option<PathBuf>,
@@ -99,13 +99,37 @@ impl DatapathArgs {
     fn includes_peer(&self, peer: Contender) -> bool {
         self.beside.is_empty() || self.beside.contains(&peer)
     }
+
+    fn includes_mode(&self, mode: SealaneMode) -> bool {
+        self.modes.is_empty() || self.modes.contains(&mode)
+    }
+}
+
+/// A configuration of Sealane's proxies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum SealaneMode {
+    /// The pods are not meshed, so the proxies forward opaque TCP.
+    Tcp,
+    /// The pods are meshed, with the default settings.
+    Http,
+    /// The pods are meshed, and the called sidecar enforces an `http` access rule.
+    HttpRule,
+}
+
+impl SealaneMode {
+    fn contender(self) -> Contender {
+        match self {
+            SealaneMode::Tcp => Contender::Sealane,
+            SealaneMode::Http => Contender::SealaneHttp,
+            SealaneMode::HttpRule => Contender::SealaneHttpRule,
+        }
+    }
 }
 
 /// The proxy under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Contender {
-    /// No proxy between client and backend.
-    #[value(skip)]
+    /// No proxy between client and backend. It is always measured.
     Direct,
     /// Envoy as a TCP proxy.
     #[value(name = "envoy-tcp")]
@@ -124,6 +148,9 @@ pub(crate) enum Contender {
     /// Sealane's proxies in meshed pods, handling HTTP.
     #[value(skip)]
     SealaneHttp,
+    /// The same, with an `http` access rule in the called sidecar.
+    #[value(skip)]
+    SealaneHttpRule,
 }
 
 /// The products that Sealane is compared with.
@@ -149,6 +176,7 @@ impl Contender {
             Contender::Baseline => "baseline",
             Contender::Sealane => "Sealane",
             Contender::SealaneHttp => "Sealane HTTP",
+            Contender::SealaneHttpRule => "Sealane HTTP with access rule",
         }
     }
 }
@@ -173,8 +201,10 @@ pub(crate) enum LoadKind {
     Upload,
     /// One bulk stream from the backend.
     Download,
-    /// A load that opens new connections.
+    /// New connections, each with one GET.
     Connects,
+    /// New connections, each with one POST.
+    Posts,
     /// Closed loop of unary gRPC calls.
     Grpc,
     /// Open loop over ten pods behind a gateway, of which one is slow.
@@ -187,8 +217,17 @@ pub(crate) enum LoadKind {
     Services,
 }
 
-/// The loads that run on the HTTP/1.1 backend of every target.
-const LOADS: [LoadKind; 5] =
+/// The loads that run on the HTTP/1.1 backend of every target on loopback.
+const LOADS: [LoadKind; 6] = [
+    LoadKind::Requests,
+    LoadKind::Paced,
+    LoadKind::Upload,
+    LoadKind::Download,
+    LoadKind::Connects,
+    LoadKind::Posts,
+];
+/// The loads that run between Kubernetes clusters. Those chains forward opaque TCP, so the method makes no difference.
+const CLUSTER_LOADS: [LoadKind; 5] =
     [LoadKind::Requests, LoadKind::Paced, LoadKind::Upload, LoadKind::Download, LoadKind::Connects];
 
 impl LoadKind {
@@ -222,20 +261,12 @@ pub(crate) struct Repetition {
     services: Option<[services::SidecarMemory; 2]>,
 }
 
-impl Repetition {
-    /// The number of measured requests through [`Contender::SealaneHttp`].
-    fn http_requests(&self) -> u64 {
-        let loads = self.loads.iter().filter(|((_, contender), _)| *contender == Contender::SealaneHttp);
-        loads.map(|(_, result)| result.count).sum()
-    }
-}
-
 pub(crate) async fn run(args: DatapathArgs) -> Result<BenchReport> {
     match args.clusters.clone() {
         Some(folder) => {
             ensure!(
-                args.only.iter().all(|load| LOADS.contains(load)),
-                "grpc, slow-pod, rules, telemetry and services do not run with --clusters"
+                args.only.iter().all(|load| CLUSTER_LOADS.contains(load)),
+                "posts, grpc, slow-pod, rules, telemetry and services do not run with --clusters"
             );
             clusters::run(DatapathArgs { idle: 0, ..args }, &folder).await
         }
@@ -270,8 +301,11 @@ async fn on_loopback(args: DatapathArgs) -> Result<BenchReport> {
     let mut repetitions = Vec::new();
     for number in 0..args.repetitions {
         eprintln!("repetition {} of {}", number + 1, args.repetitions);
-        let mut repetition =
-            if needs_chains { repeat(&args, &programs, number.into()).await? } else { Repetition::default() };
+        let mut repetition = if needs_chains {
+            loopback::repeat(&args, &programs, number.into()).await?
+        } else {
+            Repetition::default()
+        };
         if args.includes_load(LoadKind::SlowPod) {
             repetition.slow_pod = Some(slow_pod::measure(&args, &programs).await?);
         }
@@ -316,82 +350,6 @@ impl ProxyPrograms {
     fn envoy(&self, protocol: EnvoyProtocol) -> EnvoyProduct<'_> {
         EnvoyProduct { binary: &self.envoy, protocol }
     }
-}
-
-/// One of Sealane's chains with its backend. Each has its own lab, so that they share no process.
-struct SealaneDeployment {
-    chain: SealaneChain,
-    target: LoadTarget,
-    lab: LocalLab,
-}
-
-impl SealaneDeployment {
-    async fn start(sealane: &Path, options: ChainOptions<'_>) -> Result<Self> {
-        let lab = LocalLab::new(sealane.to_owned(), &std::env::temp_dir(), "info")?;
-        let chain = SealaneChain::start(&lab, &options).await?;
-        let backend = Arc::new(BenchBackend::start(sealane::backend(&lab))?);
-        let entry = chain.wait_until_reachable().await?;
-        let target = LoadTarget { entry, hops: chain.hops()?, backend, client: None };
-        Ok(SealaneDeployment { chain, target, lab })
-    }
-}
-
-async fn repeat(args: &DatapathArgs, programs: &ProxyPrograms, number: usize) -> Result<Repetition> {
-    let options = |proxy, meshed| ChainOptions::through_gateway(proxy, meshed, args.workers);
-    let proxy = Some(programs.proxy.as_path());
-    let opaque = SealaneDeployment::start(&programs.sealane, options(proxy, false)).await?;
-    let http = SealaneDeployment::start(&programs.sealane, options(proxy, true)).await?;
-    let baseline = match &programs.baseline {
-        Some(BaselinePrograms { sealane, proxy }) => Some(
-            SealaneDeployment::start(sealane, options(proxy.as_deref(), false))
-                .await
-                .context("the baseline")?,
-        ),
-        None => None,
-    };
-    let mut deployments = vec![(Contender::Sealane, &opaque), (Contender::SealaneHttp, &http)];
-    deployments.extend(baseline.iter().map(|baseline| (Contender::Baseline, baseline)));
-    let (lab, at) = (&opaque.lab, sealane::backend(&opaque.lab));
-    let target = |entry, hops| LoadTarget { entry, hops, ..opaque.target.clone() };
-    let mut targets = BTreeMap::from([(Contender::Direct, target(at, HopProcesses::default()))]);
-    targets.extend(deployments.iter().map(|(contender, deployment)| (*contender, deployment.target.clone())));
-    let mut peers = Vec::new();
-    for contender in PEERS.into_iter().filter(|peer| args.includes_peer(*peer)) {
-        let chain = match contender {
-            Contender::Haproxy => PeerChain::start(lab, &programs.haproxy, at).await?,
-            Contender::EnvoyHttp1 => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Http1), at).await?,
-            Contender::EnvoyHttp2 => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Http2), at).await?,
-            _ => PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Tcp), at).await?,
-        };
-        targets.insert(contender, target(chain.entry, chain.hops.clone()));
-        peers.push(chain);
-    }
-    let mut found = measure_blocking(args.clone(), &LOADS, targets, number).await?;
-    drop(peers);
-    http.chain.check_requests_counted(found.http_requests()).await?;
-    if args.includes_load(LoadKind::Grpc) {
-        let (at, mut backends) = (sealane::grpc_backend(lab), Vec::new());
-        let mut targets = BTreeMap::from([(Contender::Direct, target(at, HopProcesses::default()))]);
-        for (contender, SealaneDeployment { chain, lab, .. }) in deployments {
-            backends.push(grpc::GrpcBackend::start(sealane::grpc_backend(lab))?);
-            targets.insert(contender, target(chain.export_grpc(lab).await?, chain.hops()?));
-        }
-        let envoy = if args.includes_peer(Contender::EnvoyHttp2) {
-            Some(PeerChain::start(lab, &programs.envoy(EnvoyProtocol::Grpc), at).await?)
-        } else {
-            None
-        };
-        targets.extend(
-            envoy.iter().map(|chain| (Contender::EnvoyHttp2, target(chain.entry, chain.hops.clone()))),
-        );
-        let before = http.chain.requests_total().await?;
-        let calls =
-            measure_blocking(DatapathArgs { idle: 0, ..args.clone() }, &[LoadKind::Grpc], targets, number)
-                .await?;
-        http.chain.check_requests_counted(before + calls.http_requests()).await?;
-        found.loads.extend(calls.loads);
-    }
-    Ok(found)
 }
 
 /// Runs [`measure`] off the async runtime, because the load generators block while their own threads run.
@@ -446,7 +404,8 @@ fn apply(load: LoadKind, args: &DatapathArgs, target: &LoadTarget) -> Result<Loa
         LoadKind::Paced | LoadKind::SlowPod => target.paced(args.rate, span),
         LoadKind::Upload => target.upload(span),
         LoadKind::Download => target.download(span),
-        LoadKind::Connects => target.connects(span),
+        LoadKind::Connects => target.connects(backend::REQUEST, span),
+        LoadKind::Posts => target.connects(&backend::post_request(), span),
         LoadKind::Grpc => grpc::unary_calls(target, args.clients, span),
         LoadKind::Services => bail!("the load `services` does not run on a chain"),
     })

@@ -10,15 +10,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-/// The HTTP request that the load generators send.
+/// The GET request that the load generators send.
 pub(crate) const REQUEST: &[u8] =
     b"GET /1k HTTP/1.1\r\nHost: echo.shop\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n";
+/// The body of a POST request.
+const POST_BODY: &[u8] = &[b'x'; 256];
 /// Asks the backend to discard everything that follows.
 pub(crate) const UPLOAD_REQUEST: &[u8] = b"S";
 /// The request for an endless download.
 pub(crate) const DOWNLOAD_REQUEST: &[u8] = b"D";
 /// The request for a download of [`PIECE_BYTES`]. More requests may follow it.
-pub(crate) const PIECE_REQUEST: &[u8] = b"P";
+pub(crate) const PIECE_REQUEST: &[u8] = b"F";
 /// The size of a fixed-size download.
 pub(crate) const PIECE_BYTES: usize = 4 * CHUNK;
 /// The size of one read or write.
@@ -26,6 +28,20 @@ pub(crate) const CHUNK: usize = 256 * 1024;
 
 /// The size of a response body, in bytes.
 const RESPONSE_BODY_BYTES: usize = 1024;
+
+/// The POST request that the load generators send.
+pub(crate) fn post_request() -> Vec<u8> {
+    let head = format!(
+        "POST /1k HTTP/1.1\r\nHost: echo.shop\r\nUser-Agent: bench\r\nAccept: */*\r\nContent-Length: {}\r\n\r\n",
+        POST_BODY.len()
+    );
+    [head.as_bytes(), POST_BODY].concat()
+}
+
+/// Whether these bytes are a complete HTTP request. Only its end is compared, because a proxy may have added headers.
+fn is_complete_request(request: &[u8]) -> bool {
+    request.ends_with(if request.starts_with(b"POST ") { POST_BODY } else { b"\r\n\r\n" })
+}
 
 /// A buffer for a response, with room for headers that proxies add.
 pub(crate) fn response_buffer() -> [u8; 2 * RESPONSE_BODY_BYTES] {
@@ -136,12 +152,11 @@ async fn serve(
         match request[0] {
             b'S' => return discard_input(stream, bytes_received).await,
             b'D' => return send_forever(stream).await,
-            b'P' => {
+            b'F' => {
                 have = 0;
                 stream.write_all(&vec![b'x'; PIECE_BYTES]).await?;
             }
-            // Detect the request only by the blank line at its end, because a proxy may have added headers.
-            _ if request[..have].ends_with(b"\r\n\r\n") => {
+            _ if is_complete_request(&request[..have]) => {
                 have = 0;
                 let delay_ms = state.delay_ms.load(Ordering::Relaxed);
                 if delay_ms > 0 {
@@ -177,6 +192,16 @@ async fn send_forever(mut stream: TcpStream) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_is_complete_with_its_last_byte() {
+        for request in [REQUEST, &post_request()] {
+            assert_eq!(
+                (0..=request.len()).find(|n| is_complete_request(&request[..*n])),
+                Some(request.len())
+            );
+        }
+    }
 
     #[test]
     fn an_answer_is_whole_with_its_last_byte() {

@@ -64,7 +64,8 @@ async fn measure(sides: BenchClusters<'_>, args: &DatapathArgs) -> Result<BenchR
         for ((route, targets), found) in ROUTES.iter().zip(&stage.routes).zip(&mut found) {
             eprintln!("{}repetition {} of {}", route.name, number + 1, args.repetitions);
             found.push(
-                super::measure_blocking(args.clone(), &super::LOADS, targets.clone(), number.into()).await?,
+                super::measure_blocking(args.clone(), &super::CLUSTER_LOADS, targets.clone(), number.into())
+                    .await?,
             );
         }
         migration_counts.push(MigrationCounts::read(&stage.called_gateways)?);

@@ -110,10 +110,14 @@ pub(crate) struct LoadTarget {
     pub(crate) client: Option<PodNetwork>,
 }
 
-/// Sends one request on an open connection, and reads the response.
+/// Sends one GET request on an open connection, and reads the response.
 pub(crate) async fn round_trip(stream: &mut TcpStream, answer: &mut [u8]) -> Result<()> {
+    send_request(stream, REQUEST, answer).await
+}
+
+async fn send_request(stream: &mut TcpStream, request: &[u8], answer: &mut [u8]) -> Result<()> {
     let exchange = async {
-        stream.write_all(REQUEST).await?;
+        stream.write_all(request).await?;
         let mut have = 0;
         while !is_complete_response(&answer[..have])? {
             have += nonzero_read(stream.read(&mut answer[have..]).await)?;
@@ -279,17 +283,17 @@ impl LoadTarget {
     }
 
     /// Opens new connections with one request each, from a few closed-loop clients.
-    pub(crate) fn connects(&self, span: Duration) -> Result<LoadResult> {
+    pub(crate) fn connects(&self, request: &[u8], span: Duration) -> Result<LoadResult> {
         block_on_local(async {
             let latency = Rc::new(RefCell::new(LatencySamples::default()));
             let mut tasks = JoinSet::new();
             for _ in 0..CONNECT_CONCURRENCY {
-                let (entry, latency) = (self.entry, Rc::clone(&latency));
+                let (entry, request, latency) = (self.entry, request.to_vec(), Rc::clone(&latency));
                 tasks.spawn_local(async move {
                     let mut answer = response_buffer();
                     loop {
                         let start = Instant::now();
-                        round_trip(&mut open(entry).await?, &mut answer).await?;
+                        send_request(&mut open(entry).await?, &request, &mut answer).await?;
                         latency.borrow_mut().push(start.elapsed());
                     }
                 });

@@ -12,7 +12,7 @@ use crate::quantile::LatencySamples;
 use crate::report::{BenchReport, ReportTable};
 use sealane_tests::third_party::envoy;
 
-const CONTENDERS: [Contender; 8] = [
+const CONTENDERS: [Contender; 9] = [
     Contender::Direct,
     Contender::Envoy,
     Contender::EnvoyHttp1,
@@ -21,6 +21,7 @@ const CONTENDERS: [Contender; 8] = [
     Contender::Baseline,
     Contender::Sealane,
     Contender::SealaneHttp,
+    Contender::SealaneHttpRule,
 ];
 /// The bytes in one "MB" in the reports.
 const MEGABYTE: f64 = 1e6;
@@ -58,6 +59,7 @@ pub(crate) fn add(report: &mut BenchReport, route: &BenchRoute, args: &DatapathA
     let requests = format!("Closed loop, {} clients, 1 KiB answers; CPU in us per request", args.clients);
     let paced = format!("The same open loop of {}/s; CPU in us per request", args.rate);
     let connects = "New connections, each with one request, 16 at a time; CPU in us per connection";
+    let posts = "New connections, each with one POST, 16 at a time; CPU in us per connection";
     let grpc = format!(
         "Closed loop, {} unary gRPC calls at a time, 1 KiB each way; CPU in us per call",
         args.clients
@@ -65,12 +67,14 @@ pub(crate) fn add(report: &mut BenchReport, route: &BenchRoute, args: &DatapathA
     let tables = [
         ratios(route, found, Contender::SealaneHttp),
         ratios(route, found, Contender::Sealane),
+        ratios(route, found, Contender::SealaneHttpRule),
         costs(route, found, LoadKind::Requests, &requests),
         latencies(found, args.rate),
         costs(route, found, LoadKind::Paced, &paced),
         costs(route, found, LoadKind::Upload, "One stream, client to backend; CPU in us per MB"),
         costs(route, found, LoadKind::Download, "One stream, backend to client; CPU in us per MB"),
         costs(route, found, LoadKind::Connects, connects),
+        costs(route, found, LoadKind::Posts, posts),
         costs(route, found, LoadKind::Grpc, &grpc),
         cpu_breakdown(found),
     ];
@@ -137,9 +141,11 @@ enum ComparedMetric {
     Added(f64),
 }
 
-const MEASURES: [(ComparedMetric, &str); 12] = [
+const MEASURES: [(ComparedMetric, &str); 14] = [
     (ComparedMetric::Rate(LoadKind::Connects), "new connections a second"),
     (ComparedMetric::Cost(LoadKind::Connects), "CPU per new connection"),
+    (ComparedMetric::Rate(LoadKind::Posts), "new connections a second, with POSTs"),
+    (ComparedMetric::Cost(LoadKind::Posts), "CPU per new connection, with POSTs"),
     (ComparedMetric::Rate(LoadKind::Requests), "requests a second"),
     (ComparedMetric::Cost(LoadKind::Requests), "CPU per request, closed loop"),
     (ComparedMetric::Cost(LoadKind::Paced), "CPU per request, open loop"),
@@ -154,13 +160,13 @@ const MEASURES: [(ComparedMetric, &str); 12] = [
 
 /// The performance goals for HTTP on loopback.
 const HTTP_GOALS: [(ComparedMetric, Contender, &str); 7] = [
-    (ComparedMetric::Cost(LoadKind::Requests), Contender::Haproxy, "at most 0.6"),
+    (ComparedMetric::Cost(LoadKind::Requests), Contender::Haproxy, "at most 0.45"),
     (ComparedMetric::Cost(LoadKind::Requests), Contender::EnvoyHttp1, "at most 0.25"),
     (ComparedMetric::Cost(LoadKind::Paced), Contender::Haproxy, "at most 0.9"),
     (ComparedMetric::Added(0.5), Contender::Haproxy, "at most 0.9"),
     (ComparedMetric::Added(0.99), Contender::Haproxy, "at most 0.9"),
-    (ComparedMetric::Rate(LoadKind::Connects), Contender::Haproxy, "at least 1.1"),
-    (ComparedMetric::Cost(LoadKind::Grpc), Contender::EnvoyHttp2, "at most 0.33"),
+    (ComparedMetric::Rate(LoadKind::Connects), Contender::Haproxy, "at least 1.2"),
+    (ComparedMetric::Cost(LoadKind::Grpc), Contender::EnvoyHttp2, "at most 0.30"),
 ];
 
 /// The performance goals for opaque TCP on loopback.
@@ -264,7 +270,7 @@ fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str
         | LoadKind::Services => ("requests/s", 1.0),
         LoadKind::Grpc => ("calls/s", 1.0),
         LoadKind::Upload | LoadKind::Download => ("Gbit/s", MEGABYTE),
-        LoadKind::Connects => ("connections/s", 1.0),
+        LoadKind::Connects | LoadKind::Posts => ("connections/s", 1.0),
     };
     let columns = [&["", what, "of direct"][..], route.hops, &["all proxies"]].concat();
     let mut table = ReportTable::new(caption, &columns);
@@ -293,12 +299,13 @@ fn costs(route: &BenchRoute, found: &[Repetition], load: LoadKind, caption: &str
 
 /// A table of the user time, system time and context switches of all hops.
 fn cpu_breakdown(found: &[Repetition]) -> ReportTable {
-    const ROWS: [(LoadKind, &str, f64); 6] = [
+    const ROWS: [(LoadKind, &str, f64); 7] = [
         (LoadKind::Requests, "request, closed loop", 1.0),
         (LoadKind::Paced, "request, open loop", 1.0),
         (LoadKind::Upload, "MB, client to backend", MEGABYTE),
         (LoadKind::Download, "MB, backend to client", MEGABYTE),
         (LoadKind::Connects, "new connection", 1.0),
+        (LoadKind::Posts, "new connection, with POST", 1.0),
         (LoadKind::Grpc, "gRPC call", 1.0),
     ];
     let counters: [fn(KernelUsage) -> f64; 4] = [

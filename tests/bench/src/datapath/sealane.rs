@@ -73,6 +73,8 @@ pub(crate) struct SealaneChain {
     _federation: LocalFederation,
     east: LabCluster,
     west: LabCluster,
+    /// The admin addresses of the called sidecars.
+    called_admins: Vec<SocketAddr>,
 }
 
 impl SealaneChain {
@@ -113,7 +115,8 @@ impl SealaneChain {
         east.start_pod(LocalPodSpec { meshed, ..client }).await?;
         // Replace the demo application with the benchmark's backend.
         west.pod_mut("echo-1")?.kill_app()?;
-        Ok(SealaneChain { _federation: federation, east, west })
+        let called_admins = vec![west.pod("echo-1")?.admin];
+        Ok(SealaneChain { _federation: federation, east, west, called_admins })
     }
 
     /// Waits until the running backend responds through the chain. Returns the address for clients.
@@ -150,6 +153,7 @@ impl SealaneChain {
             .start_pod(LocalPodSpec { meshed, ..LocalPodSpec::client(&name, "echo", address, 15_008) })
             .await?;
         self.west.add_endpoint("echo", &name, 8080)?;
+        self.called_admins.push(self.west.pod(&name)?.admin);
         Ok(backend)
     }
 
@@ -169,15 +173,27 @@ impl SealaneChain {
         self.east.apply(name, manifest)
     }
 
-    /// The number of requests that the caller's sidecar has counted.
-    pub(crate) async fn requests_total(&self) -> Result<u64> {
-        inspect::requests_total(self.east.pod("client")?.admin).await
+    /// Writes a manifest in the called cluster.
+    pub(crate) fn apply_at_called(&self, name: &str, manifest: &str) -> Result<()> {
+        self.west.apply(name, manifest)
     }
 
-    /// Fails unless the caller's sidecar has counted at least this many requests, which proves that it handled HTTP.
-    pub(crate) async fn check_requests_counted(&self, sent: u64) -> Result<()> {
-        let counted = self.requests_total().await?;
-        ensure!(counted >= sent.max(1), "sealane_proxy_requests_total is {counted} after {sent} requests");
+    /// Fails unless both sides have counted at least this many requests to `service`. That proves that the measured CPU time
+    /// includes HTTP handling and request metrics.
+    pub(crate) async fn check_requests_counted(&self, service: &str, sent: u64) -> Result<()> {
+        const METRIC: &str = "sealane_proxy_requests_total";
+        let calling_admins = vec![self.east.pod("client")?.admin];
+        for (direction, admins) in [("outbound", &calling_admins), ("inbound", &self.called_admins)] {
+            let mut counted = 0;
+            for admin in admins {
+                counted += inspect::metric(*admin, METRIC, &[("direction", direction), ("service", service)])
+                    .await?;
+            }
+            ensure!(
+                counted >= sent.max(1),
+                "the {direction} {METRIC} of {service} is {counted} after {sent} requests"
+            );
+        }
         Ok(())
     }
 

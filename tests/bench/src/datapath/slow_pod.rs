@@ -57,7 +57,10 @@ pub(super) async fn measure(args: &DatapathArgs, programs: &ProxyPrograms) -> Re
     });
     let result = result.await??;
     chain
-        .check_requests_counted((result.baseline.latency.len() + result.degraded.latency.len()) as u64)
+        .check_requests_counted(
+            "shop/echo",
+            (result.baseline.latency.len() + result.degraded.latency.len()) as u64,
+        )
         .await?;
     Ok(result)
 }
