@@ -192,6 +192,8 @@ pub struct CorsDecision {
     pub is_preflight: bool,
     /// The response's headers; none if the origin is not allowed.
     pub headers: Vec<(&'static str, Vec<u8>)>,
+    /// Whether `Access-Control-Expose-Headers` must name each header of the response, in place of `*`.
+    pub exposes_each_header: bool,
 }
 
 impl Cors {
@@ -203,7 +205,7 @@ impl Cors {
             request.method() == b"OPTIONS" && request.header("access-control-request-method").is_some();
         let mut headers = Vec::new();
         if !self.allow_origins.iter().any(|allowed| origin_matches(allowed, &origin)) {
-            return Some(CorsDecision { is_preflight, headers });
+            return Some(CorsDecision { is_preflight, headers, exposes_each_header: false });
         }
         // Browsers take `*` literally in requests with credentials, so repeat what was asked for.
         let list = |allowed: &[String], asked: &str| match allowed.iter().any(|entry| entry == "*") {
@@ -214,7 +216,10 @@ impl Cors {
         if self.allow_credentials {
             headers.push(("Access-Control-Allow-Credentials", b"true".to_vec()));
         }
-        headers.push(("Access-Control-Expose-Headers", self.expose_headers.join(", ").into_bytes()));
+        let expands_wildcard = self.allow_credentials && self.expose_headers.iter().any(|name| name == "*");
+        if !expands_wildcard {
+            headers.push(("Access-Control-Expose-Headers", self.expose_headers.join(", ").into_bytes()));
+        }
         if is_preflight {
             headers.extend([
                 ("Access-Control-Allow-Methods", list(&self.allow_methods, "access-control-request-method")),
@@ -223,7 +228,7 @@ impl Cors {
             ]);
         }
         headers.retain(|(_, value)| !value.is_empty());
-        Some(CorsDecision { is_preflight, headers })
+        Some(CorsDecision { is_preflight, headers, exposes_each_header: expands_wildcard && !is_preflight })
     }
 }
 

@@ -27,7 +27,7 @@ use crate::stream::{UpstreamStream, close_gracefully, is_quiet};
 use buffer::RequestBuffer;
 use client_probe::ClientProbe;
 pub(crate) use edit::RequestView;
-use edit::edit_response;
+use edit::encode_local_response;
 use request::{RequestError, RequestForwarder};
 use response::{ResponseError, ResponseForwarder};
 use sealane_balance::retry::{RetryAction, RetryLimits, RetryState, RetryTrigger, decide_request_retry};
@@ -127,7 +127,7 @@ pub(crate) async fn forward_mirror(
     let upstreams = ClientUpstreams::new(PoolClient::for_mirror());
     let mut connection = ClientConnection { client, limits, buffer, upstreams, is_reused: false };
     let Ok(Some(head)) = connection.read_head().await else { return false };
-    let after = connection.forward(head, NoFilters, &mut dispatch).await;
+    let after = connection.forward(head, NoFilters, &mut LazyPlan::default(), &mut dispatch).await;
     matches!(after, AfterRequest::KeepAlive | AfterRequest::End(ConnectionEnd::Close))
 }
 
@@ -139,9 +139,10 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, 
     let end = loop {
         let Some(head) = connection.read_head().await.transpose() else { break ConnectionEnd::Close };
         let (mut dispatch, is_head) = (dispatch(), head.as_ref().is_ok_and(|head| head.is_head));
+        let mut plan = LazyPlan::default();
         let after = match head {
             // Box the future, so that an idle connection does not keep its memory.
-            Ok(head) => Box::pin(connection.forward(head, filters(), &mut dispatch)).await,
+            Ok(head) => Box::pin(connection.forward(head, filters(), &mut plan, &mut dispatch)).await,
             Err(error) => AfterRequest::Reply(error),
         };
         let reply = match after {
@@ -150,21 +151,24 @@ async fn serve_requests<C: AsyncRead + AsyncWrite + Unpin, F: RequestFilter<D>, 
                 continue;
             }
             AfterRequest::End(end) => break end,
-            AfterRequest::Linger => String::new(),
+            AfterRequest::Linger => Vec::new(),
             AfterRequest::Reply(error) => {
                 let (status, grpc_status) = (error.status(), None);
                 report(
                     &mut dispatch,
                     RequestEvent::LocalResponse { status, grpc_status, error: Some(&error) },
                 );
-                error.to_http1(!is_head)
+                encode_local_response(
+                    LocalResponse::Error(error).to_http1(true),
+                    plan.response_edits(),
+                    is_head,
+                )
             }
         };
-        drop((dispatch, connection.buffer));
+        drop((plan, dispatch, connection.buffer));
         connection.upstreams.close();
         // The connection closes in any case, so errors and the timeout change nothing.
-        let _ =
-            Box::pin(timeout(LINGER_TIMEOUT, reply_and_linger(connection.client, reply.as_bytes()))).await;
+        let _ = Box::pin(timeout(LINGER_TIMEOUT, reply_and_linger(connection.client, &reply))).await;
         return ConnectionEnd::Close;
     };
     connection.upstreams.close();
@@ -240,14 +244,14 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         &mut self,
         head: RequestHead,
         mut filters: impl RequestFilter<D>,
+        plan: &mut LazyPlan,
         dispatch: &mut D,
     ) -> AfterRequest {
         if let Err(error) = dispatch.admit() {
             return AfterRequest::Reply(error);
         }
         let must_close = dispatch.closes_connection();
-        let mut plan = LazyPlan::default();
-        match self.run_filters(&head, &mut filters, &mut plan, dispatch).await {
+        match self.run_filters(&head, &mut filters, plan, dispatch).await {
             Ok(FilterAction::Continue) => {}
             Ok(FilterAction::Respond(response)) => {
                 let edits = plan.response_edits();
@@ -351,12 +355,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> ClientConnection<'_, C> {
         // The client of a refused CONNECT may already have sent the tunnel's first bytes.
         let keeps = body.is_done() && head.keep_alive && !head.is_http10 && !head.is_connect && !must_close;
         let length = length.ok().filter(|_| keeps);
-        let (response_head, response_body) = response.to_http1(length.is_none());
-        let mut bytes = Vec::new();
-        edit_response(response_head.as_bytes(), edits, &mut bytes);
-        if !head.is_head {
-            bytes.extend_from_slice(response_body.as_bytes());
-        }
+        let bytes = encode_local_response(response.to_http1(length.is_none()), edits, head.is_head);
         report(
             dispatch,
             RequestEvent::LocalResponse {

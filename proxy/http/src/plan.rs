@@ -4,6 +4,7 @@ use crate::error::ProxyError;
 use crate::mirror::MirrorSender;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 /// The plan of a request. It is allocated at the first edit.
 #[derive(Debug, Default)]
@@ -29,7 +30,7 @@ pub struct RequestPlan {
     pub host: Option<String>,
     /// The changes to the request's headers, in order.
     pub request_edits: Vec<HeaderEdit>,
-    /// The changes to the headers of the final response, in order. They also apply to a filter's own response.
+    /// The changes to the headers of the final response, in order. They also apply to every response of the proxy itself.
     pub response_edits: Vec<HeaderEdit>,
     /// The mirrors. Each gets the edited request.
     pub mirrors: Vec<MirrorSender>,
@@ -102,12 +103,14 @@ pub struct HeaderEdit {
     pub removes: bool,
     /// The value that is appended.
     pub value: Option<Vec<u8>>,
+    /// See [`HeaderEdit::set_to_header_names`].
+    lists_header_names: bool,
 }
 
 impl HeaderEdit {
     /// Replaces a header.
     pub fn set(name: impl Into<Cow<'static, str>>, value: impl Into<Vec<u8>>) -> Self {
-        HeaderEdit { name: name.into(), removes: true, value: Some(value.into()) }
+        HeaderEdit { name: name.into(), removes: true, value: Some(value.into()), lists_header_names: false }
     }
 
     /// Appends a header.
@@ -117,7 +120,38 @@ impl HeaderEdit {
 
     /// Removes a header.
     pub fn remove(name: impl Into<Cow<'static, str>>) -> Self {
-        HeaderEdit { name: name.into(), removes: true, value: None }
+        HeaderEdit { name: name.into(), removes: true, value: None, lists_header_names: false }
+    }
+
+    /// Replaces a response header with the names of the other headers that the response has after all edits.
+    ///
+    /// A 304 gets no list. It has only some of the headers, and its list would replace the full one in the client's cache.
+    pub fn set_to_header_names(name: impl Into<Cow<'static, str>>) -> Self {
+        HeaderEdit { lists_header_names: true, ..HeaderEdit::remove(name) }
+    }
+}
+
+/// The edit that completes a [`HeaderEdit::set_to_header_names`] among `edits`, unless a later one replaces or removes that
+/// header. `names` are those of the edited response.
+pub(crate) fn header_names_edit<'a>(
+    edits: &[HeaderEdit],
+    names: impl Iterator<Item = &'a [u8]>,
+) -> Option<HeaderEdit> {
+    let at = edits.iter().rposition(|edit| edit.lists_header_names)?;
+    let name = &edits[at].name;
+    if edits[at + 1..].iter().any(|later| later.removes && later.name.eq_ignore_ascii_case(name)) {
+        return None;
+    }
+    let names: BTreeSet<_> = names.filter(|name| !name.is_empty()).map(<[u8]>::to_ascii_lowercase).collect();
+    Some(HeaderEdit::add(name.clone(), Vec::from_iter(names).join(&b", "[..])))
+}
+
+/// Applies edits to the headers of an HTTP/2 response.
+pub(crate) fn edit_response_header_map(status: StatusCode, headers: &mut HeaderMap, edits: &[HeaderEdit]) {
+    edit_header_map(headers, edits);
+    if status != StatusCode::NOT_MODIFIED {
+        let list = header_names_edit(edits, headers.keys().map(|name| name.as_str().as_bytes()));
+        edit_header_map(headers, list.as_slice());
     }
 }
 

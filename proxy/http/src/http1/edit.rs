@@ -1,7 +1,7 @@
 //! Reads and edits a parsed HTTP/1 head for routes. Lines that no edit names keep their bytes.
 
 use crate::codec::{head, raw_headers};
-use crate::plan::{HeaderEdit, RequestPlan};
+use crate::plan::{HeaderEdit, RequestPlan, header_names_edit};
 use sealane_route::matches::{RouteRequest, join_header_lines};
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -98,11 +98,27 @@ impl RouteRequest for RequestView<'_> {
     }
 }
 
+/// The bytes of a response of the proxy itself, from its head and body. A response to HEAD has no body.
+pub(super) fn encode_local_response(parts: (String, String), edits: &[HeaderEdit], is_head: bool) -> Vec<u8> {
+    let ((head, body), mut bytes) = (parts, Vec::new());
+    edit_response(head.as_bytes(), edits, &mut bytes);
+    if !is_head {
+        bytes.extend_from_slice(body.as_bytes());
+    }
+    bytes
+}
+
 /// Appends a complete response head to `out`, with edited headers.
 pub(super) fn edit_response(bytes: &[u8], edits: &[HeaderEdit], out: &mut Vec<u8>) {
     let (status_line, headers) = head::split_start_line(bytes);
     out.extend_from_slice(status_line);
+    let start = out.len();
     edit_headers(headers, edits, out);
+    if let Some(list) = header_names_edit(edits, raw_headers(&out[start..]).map(|header| header.name))
+        && status_line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).nth(1) != Some(b"304")
+    {
+        edit_headers(&out.split_off(start), &[list], out);
+    }
 }
 
 /// `headers` ends with the head's empty line.

@@ -11,7 +11,7 @@ use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
-use crate::plan::{HeaderEdit, LazyPlan, LocalResponse, edit_header_map};
+use crate::plan::{LazyPlan, LocalResponse, edit_header_map, edit_response_header_map};
 use crate::pool::http2::{CheckoutError, StreamPermit};
 use crate::repair::carrier;
 use crate::selector::EndpointSelector;
@@ -114,10 +114,7 @@ pub(super) fn forward<'a, D: Dispatch>(
     async move {
         match exchange.run_filters().await {
             Ok(FilterAction::Continue) => {}
-            Ok(FilterAction::Respond(response)) => {
-                let plan = std::mem::take(&mut exchange.plan);
-                return exchange.send_local_response(&response, plan.response_edits());
-            }
+            Ok(FilterAction::Respond(response)) => return exchange.send_local_response(&response),
             Err(error) => return exchange.fail(error),
         }
         if let Err(error) = exchange.apply_plan() {
@@ -484,7 +481,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         let (mut head, body) = response.into_parts();
         carrier::restore_response(&mut head);
         if let Some(plan) = self.plan.0.take() {
-            edit_header_map(&mut head.headers, &plan.response_edits);
+            edit_response_header_map(head.status, &mut head.headers, &plan.response_edits);
         }
         edit_header_map(
             &mut head.headers,
@@ -596,13 +593,13 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 None => upstream_error(&error),
             },
         };
-        self.send_local_response(&LocalResponse::Error(error), &[]);
+        self.send_local_response(&LocalResponse::Error(error));
     }
 
-    fn send_local_response(&mut self, response: &LocalResponse, edits: &[HeaderEdit]) {
+    fn send_local_response(&mut self, response: &LocalResponse) {
         let error = response.error();
         let (mut response, grpc_status) = response.to_http2(self.is_grpc);
-        edit_header_map(response.headers_mut(), edits);
+        edit_response_header_map(response.status(), response.headers_mut(), self.plan.response_edits());
         report(
             &mut self.dispatch,
             RequestEvent::LocalResponse { status: response.status().as_u16(), grpc_status, error },

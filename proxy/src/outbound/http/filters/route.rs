@@ -14,7 +14,7 @@ use sealane_http::{
     FilterAction, FilterContext, FilterStage, HeaderEdit, LazyPlan, LocalResponse, ProxyError,
     ProxyErrorKind, RequestFilter, RequestPlan,
 };
-use sealane_route::filter::{Filters, HeaderModifier};
+use sealane_route::filter::{CorsDecision, Filters, HeaderModifier};
 use sealane_route::matcher::MatchedRule;
 use sealane_route::matches::RouteRequest;
 use sealane_route::policy::grpc_code;
@@ -167,22 +167,18 @@ impl RouteDecision {
         filters: &Filters<Backend>,
         request: &impl RouteRequest,
     ) {
+        let cors = filters.cors.as_ref().and_then(|cors| cors.decide(request));
+        let is_preflight = cors.as_ref().is_some_and(|cors| cors.is_preflight);
+        self.plan_response_edits(filters, cors);
         if let Some(error) = &filters.error {
             return self.reject(ProxyErrorKind::InvalidRoute, &format!("route {}: {error}", rule.route));
         }
         if let Some(modifier) = &filters.request_headers {
             self.plan().request_edits.extend(header_edits(modifier));
         }
-        if let Some(modifier) = &filters.response_headers {
-            self.plan().response_edits.extend(header_edits(modifier));
-        }
-        if let Some(cors) = filters.cors.as_ref().and_then(|cors| cors.decide(request)) {
-            let headers = cors.headers.into_iter().map(|(name, value)| HeaderEdit::set(name, value));
-            self.plan().response_edits.extend(headers.chain([HeaderEdit::add("Vary", "Origin")]));
-            if cors.is_preflight {
-                self.response = Some(LocalResponse::Empty(StatusCode::NO_CONTENT));
-                return;
-            }
+        if is_preflight {
+            self.response = Some(LocalResponse::Empty(StatusCode::NO_CONTENT));
+            return;
         }
         if let Some(redirect) = &filters.redirect {
             let status = redirect.status_code.and_then(|code| StatusCode::from_u16(code).ok());
@@ -201,6 +197,28 @@ impl RouteDecision {
         {
             self.mirrors
                 .push(snapshot.resolve_backend(routing, &mirror.backend).ok().and_then(RequestBackend::new));
+        }
+    }
+
+    fn plan_response_edits(&mut self, filters: &Filters<Backend>, cors: Option<CorsDecision>) {
+        if cors.is_some() {
+            // The application's own headers must not allow an origin, or credentials, that the filter does not allow.
+            let names = ["Access-Control-Allow-Origin", "Access-Control-Allow-Credentials"];
+            self.plan().response_edits.extend(names.map(HeaderEdit::remove));
+        }
+        if let Some(modifier) = &filters.response_headers {
+            self.plan().response_edits.extend(header_edits(modifier));
+        }
+        if let Some(cors) = cors {
+            let edits = &mut self.plan().response_edits;
+            edits.extend(cors.headers.into_iter().map(|(name, value)| HeaderEdit::set(name, value)));
+            if cors.exposes_each_header {
+                edits.push(HeaderEdit::set_to_header_names("Access-Control-Expose-Headers"));
+            }
+        }
+        if filters.cors.is_some() {
+            // A request without `Origin` needs it too, or a cache would reuse its response for cross-origin requests.
+            self.plan().response_edits.push(HeaderEdit::add("Vary", "Origin"));
         }
     }
 

@@ -3,7 +3,9 @@
 mod closed_clients;
 mod connection_state;
 mod connections;
+mod cors;
 mod endpoint_discovery;
+mod local_responses;
 mod mirrors;
 mod policies;
 mod reachability;
@@ -22,10 +24,14 @@ const PARENT: &str = "{group: multicluster.x-k8s.io, kind: ServiceImport, name: 
 const CART: &str = "{group: multicluster.x-k8s.io, kind: ServiceImport, name: cart, port: 80}";
 const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable|Content-Length: 4||busy";
 
-fn object(kind: ObjectKind, spec: &str) -> RoutingObject {
+fn unchecked_object(kind: ObjectKind, spec: &str) -> RoutingObject {
     let key = ObjectKey { kind, namespace: service().namespace, name: "test".to_owned() };
     let meta = ObjectMetadata { key, generation: 1, created: Millis(0), scope: None };
-    let object = RoutingObject::parse(meta, &serde_saphyr::from_str(&spec.replace("CART", CART)).unwrap());
+    RoutingObject::parse(meta, &serde_saphyr::from_str(&spec.replace("CART", CART)).unwrap())
+}
+
+fn object(kind: ObjectKind, spec: &str) -> RoutingObject {
+    let object = unchecked_object(kind, spec);
     assert_eq!(object.errors().next(), None);
     object
 }
