@@ -20,6 +20,7 @@ use prometheus_client::registry::Registry;
 use sealane_core::diagnostics::requests::{RequestEdge, RequestOutcome};
 use sealane_core::diagnostics::summary::ConnectionSide;
 use sealane_core::name::ServiceKey;
+use sealane_http::HeaderEdit;
 use sealane_proto::agent::v1::{ProxyWelcome, Telemetry};
 use sealane_proto::summary::v1::{Tap, TapEvents};
 use sealane_route::matches::RouteRequest;
@@ -72,9 +73,9 @@ impl RequestDetail {
         }
     }
 
-    /// The `traceparent` header for the next hop, if the request is traced.
-    pub(crate) fn traceparent(&self) -> Option<String> {
-        self.span.as_ref().map(SpanContext::traceparent)
+    /// The changes to the trace headers for the next hop, if the request is traced.
+    pub(crate) fn trace_header_edits(&self) -> Option<Vec<HeaderEdit>> {
+        self.span.as_ref().map(SpanContext::header_edits)
     }
 
     /// Records that the current attempt has ended, and that another follows.
@@ -169,11 +170,11 @@ impl RequestSinks {
         side: ConnectionSide,
         request: &impl RouteRequest,
     ) -> Option<Box<RequestDetail>> {
-        let span = self.is_tracing.load(Ordering::Relaxed).then(|| {
-            let starts_trace = || {
-                side == ConnectionSide::Calling && is_drawn(self.trace_per_million.load(Ordering::Relaxed))
-            };
-            SpanContext::new(request.header("traceparent").as_deref(), starts_trace)
+        let span = self.is_tracing.load(Ordering::Relaxed).then(|| match side {
+            ConnectionSide::Calling => {
+                SpanContext::outbound(request, || is_drawn(self.trace_per_million.load(Ordering::Relaxed)))
+            }
+            ConnectionSide::Called => SpanContext::inbound(request),
         });
         let span = span.flatten();
         (span.is_some() || self.taps.is_active() || self.is_logging.load(Ordering::Relaxed))

@@ -2,14 +2,14 @@
 
 mod route;
 mod telemetry;
-mod traceparent;
+mod trace_context;
 
 use super::dispatch::OutboundDispatch;
 use route::RouteFilter;
 use sealane_http::{FilterList, RequestFilter};
 use telemetry::TelemetryFilter;
-use traceparent::TraceparentFilter;
+use trace_context::TraceContextFilter;
 
 pub(super) fn outbound_filters() -> impl for<'a> RequestFilter<OutboundDispatch<'a>> {
-    FilterList::of(TelemetryFilter).then(RouteFilter).then(TraceparentFilter)
+    FilterList::of(TelemetryFilter).then(RouteFilter).then(TraceContextFilter)
 }

@@ -22,6 +22,7 @@ mod outliers;
 mod picking;
 mod policies;
 mod routes;
+mod trace_headers;
 mod transport;
 
 const MODES: [MultiplexMode; 2] = [MultiplexMode::Sessions, MultiplexMode::Dedicated];

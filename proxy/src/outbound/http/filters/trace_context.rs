@@ -1,13 +1,13 @@
-//! The filter that names the proxy's span in the `traceparent` header of a traced request.
+//! The filter that names the proxy's span in the trace headers of a traced request.
 
 use crate::outbound::http::dispatch::OutboundDispatch;
-use sealane_http::{FilterAction, FilterContext, FilterStage, HeaderEdit, RequestFilter};
+use sealane_http::{FilterAction, FilterContext, FilterStage, RequestFilter};
 use sealane_route::matches::RouteRequest;
 use std::task::{Context, Poll};
 
-pub(super) struct TraceparentFilter;
+pub(super) struct TraceContextFilter;
 
-impl<'a> RequestFilter<OutboundDispatch<'a>> for TraceparentFilter {
+impl<'a> RequestFilter<OutboundDispatch<'a>> for TraceContextFilter {
     const STAGE: FilterStage = FilterStage::ProxyHeaders;
 
     fn poll_request(
@@ -16,8 +16,8 @@ impl<'a> RequestFilter<OutboundDispatch<'a>> for TraceparentFilter {
         _: &mut Context<'_>,
     ) -> Poll<FilterAction> {
         let detail = context.dispatch.recorder.detail.as_ref();
-        if let Some(traceparent) = detail.and_then(|detail| detail.traceparent()) {
-            context.plan.edit().request_edits.push(HeaderEdit::set("traceparent", traceparent));
+        if let Some(edits) = detail.and_then(|detail| detail.trace_header_edits()) {
+            context.plan.edit().request_edits.extend(edits);
         }
         Poll::Ready(FilterAction::Continue)
     }
