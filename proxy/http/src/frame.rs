@@ -50,6 +50,7 @@ pub(crate) fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8
 }
 
 /// The header block in a HEADERS frame and its CONTINUATION frames; `None` if the padding or the priority does not fit.
+#[inline(always)]
 pub(crate) fn header_block(header: FrameHeader, frames: &[u8]) -> Option<Cow<'_, [u8]>> {
     let (mut first, mut rest) = frames.get(FRAME_HEADER_BYTES..)?.split_at_checked(header.length)?;
     let padding = if header.has(PADDED) { usize::from(*first.split_off_first()?) } else { 0 };

@@ -77,10 +77,14 @@ impl<R: RepairRules> BlockRepairer<R> {
     fn edit_block(&mut self, header: FrameHeader, block: &[u8]) -> Option<FrameEdit> {
         let mut room = self.max_block_bytes;
         self.rules.begin(header);
-        self.hpack.decode(block, |name, value| {
-            room = room.checked_sub(name.length + value.bytes.len() + ENTRY_OVERHEAD_BYTES)?;
-            self.rules.inspect(name.kind, value)
-        })?;
+        self.hpack.decode(
+            block,
+            #[inline(always)]
+            |name, value| {
+                room = room.checked_sub(name.length + value.bytes.len() + ENTRY_OVERHEAD_BYTES)?;
+                self.rules.inspect(name.kind, value)
+            },
+        )?;
         let needs_repair = self.rules.needs_repair();
         self.has_repaired |= needs_repair;
         if !self.has_repaired {

@@ -199,6 +199,7 @@ impl FrameRewriter {
     }
 
     /// The length of the head at the start of `bytes`. If that is more than `bytes` has, it is a lower bound.
+    #[inline(always)]
     fn head_length(&self, bytes: &[u8]) -> Result<usize, FrameError> {
         let Some(first) = FrameHeader::parse(bytes) else { return Ok(FRAME_HEADER_BYTES) };
         if first.kind == DATA {
@@ -227,6 +228,7 @@ impl FrameRewriter {
     }
 
     /// Adds to the unfinished head. Returns how many bytes it took.
+    #[cold]
     fn collect(&mut self, bytes: &[u8], edit: &mut impl FnMut(FrameHeader, &[u8]) -> FrameEdit) -> usize {
         let (mut head, mut taken) = (std::mem::take(&mut self.unfinished), 0);
         let is_kept = loop {
@@ -255,6 +257,7 @@ impl FrameRewriter {
     }
 
     /// Returns whether a complete head stays. Otherwise its replacement is in `output`.
+    #[inline(always)]
     fn end_head(&mut self, head: &[u8], edit: &mut impl FnMut(FrameHeader, &[u8]) -> FrameEdit) -> bool {
         let header = FrameHeader::parse(head).expect("a complete head begins with a frame header");
         self.heads += 1;

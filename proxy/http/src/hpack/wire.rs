@@ -15,6 +15,7 @@ impl<'a> StringLiteral<'a> {
         StringLiteral { bytes, is_huffman: false }
     }
 
+    #[inline(always)]
     fn read(bytes: &mut &'a [u8]) -> Option<Self> {
         let is_huffman = bytes.first()? & 0x80 != 0;
         let length = integer(bytes, 7)?;
@@ -26,6 +27,7 @@ impl<'a> StringLiteral<'a> {
         block.extend_from_slice(self.bytes);
     }
 
+    #[inline]
     pub(crate) fn decode(self) -> Option<Cow<'a, [u8]>> {
         if self.is_huffman { huffman::decode(self.bytes).map(Cow::Owned) } else { Some(self.bytes.into()) }
     }
@@ -52,7 +54,7 @@ pub(crate) enum Representation<'a> {
 
 impl<'a> Representation<'a> {
     /// Takes the next representation from a block; `None` if it is incomplete.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn read(block: &mut &'a [u8]) -> Option<Self> {
         let (indexing, bits) = match block.first()? {
             0x80.. => return integer(block, 7).map(Representation::Indexed),
@@ -70,6 +72,7 @@ impl<'a> Representation<'a> {
 }
 
 /// Reads an integer whose first byte has `bits` bits of it.
+#[inline(always)]
 fn integer(bytes: &mut &[u8], bits: u32) -> Option<usize> {
     let mask = (1 << bits) - 1;
     let mut value = usize::from(*bytes.split_off_first()?) & mask;

@@ -62,6 +62,7 @@ pub(crate) fn prepare_request(head: &mut Request<()>) {
 }
 
 /// The carrier that a representation is, with its value. The library never indexes a sensitive value.
+#[inline(always)]
 fn as_carrier<'a>(field: &Representation<'a>) -> Option<(Carrier, StringLiteral<'a>)> {
     let Representation::Literal { name: NameReference::Literal(name), value, indexing: Indexing::Never } =
         field

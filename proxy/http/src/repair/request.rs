@@ -87,7 +87,7 @@ impl RepairRules for RequestRules {
         self.last_stream = self.last_stream.max(header.stream);
     }
 
-    #[inline]
+    #[inline(always)]
     fn inspect(&mut self, kind: FieldKind, value: StringLiteral<'_>) -> Option<()> {
         let block = &mut self.block;
         match kind {

@@ -31,7 +31,7 @@ impl RepairRules for ResponseRules {
         *self = ResponseRules { ends_stream: header.has(END_STREAM), ..Self::default() };
     }
 
-    #[inline]
+    #[inline(always)]
     fn inspect(&mut self, kind: FieldKind, value: StringLiteral<'_>) -> Option<()> {
         match kind {
             FieldKind::Status => self.status = StatusCode::from_bytes(&value.decode()?).ok()?,
