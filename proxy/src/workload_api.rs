@@ -139,3 +139,41 @@ fn bundles(context: &ProxyContext) -> BTreeMap<String, Vec<u8>> {
     });
     bundles.filter(|(_, roots)| !roots.is_empty()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::role::tests::context;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::UnixStream;
+
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const SETTINGS: u8 = 4;
+
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
+    }
+
+    #[tokio::test]
+    async fn client_may_send_the_socket_path_as_the_authority() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("socket");
+        tokio::spawn(serve(context(Vec::new()), bind(&path).unwrap()));
+        let block = b"\x83\x86\x41\x0b/run/socket\x04\x23/SpiffeWorkloadAPI/FetchX509Bundles\x00\x12workload.spiffe.io\x04true";
+        let call = [frame(SETTINGS, 0, 0, &[]), frame(HEADERS, 4, 1, block), frame(DATA, 1, 1, &[0; 5])];
+        let mut client = UnixStream::connect(&path).await.unwrap();
+        client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        client.write_all(&call.concat()).await.unwrap();
+        // The response has a head that does not end the stream, and then a message.
+        for expected in [[HEADERS, 4], [DATA, 0]] {
+            let mut header = [0; 9];
+            while header[8] != 1 {
+                client.read_exact(&mut header).await.unwrap();
+                let length = u16::from_be_bytes([header[1], header[2]]);
+                client.read_exact(&mut vec![0; length.into()]).await.unwrap();
+            }
+            assert_eq!(header[3..5], expected);
+        }
+    }
+}
