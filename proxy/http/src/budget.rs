@@ -53,6 +53,8 @@ pub(crate) enum Purpose {
     Head,
     /// A replay copy or read-ahead, which a request can do without. These get only half of the budget.
     Optional,
+    /// An incomplete gRPC message that is held back. These get only a quarter, so that they displace no replay copy.
+    GrpcMessage,
 }
 
 /// One buffer's share of the budget, until dropped.
@@ -86,6 +88,7 @@ impl Reservation {
         let limit = match purpose {
             Purpose::Head => MAX_RESERVED_BYTES,
             Purpose::Optional => MAX_RESERVED_BYTES / 2,
+            Purpose::GrpcMessage => MAX_RESERVED_BYTES / 4,
         };
         let try_add = |sum: &AtomicUsize, limit: usize| {
             let add = |sum: usize| Some(sum + more).filter(|sum| *sum <= limit);

@@ -7,6 +7,8 @@ mod body;
 mod client_stream;
 mod edit;
 mod exchange;
+mod frame_size;
+mod grpc_message;
 mod grpc_retry;
 mod held_pings;
 mod mirror;

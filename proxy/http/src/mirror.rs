@@ -130,6 +130,13 @@ impl MirrorReceiver {
         poll_fn(|cx| self.0.poll(cx, |state| state.has_ended.then_some(()))).await;
     }
 
+    /// How many bytes wait; 0 only at the end of the request.
+    pub(crate) fn poll_backlog(&self, cx: &Context<'_>) -> Poll<usize> {
+        self.0.poll(cx, |state| {
+            Some(state.data.len()).filter(|length| *length > 0 || state.is_complete && !state.is_dropped)
+        })
+    }
+
     /// Takes up to `most` bytes; `None` at the end of the request.
     pub(crate) fn poll_data(&self, most: usize, cx: &Context<'_>) -> Poll<Option<Bytes>> {
         self.0.poll(cx, |state| match state.data.len() {

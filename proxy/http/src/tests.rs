@@ -2,7 +2,9 @@
 //!
 //! The clock is paused, so a timeout passes as soon as all tasks wait.
 
+mod data_frames;
 mod filters;
+mod grpc_messages;
 mod http1;
 mod http1_pool;
 mod http1_upgrades;

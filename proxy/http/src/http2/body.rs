@@ -1,8 +1,10 @@
 //! Forwards one direction of an HTTP/2 stream: its data and its trailers.
 //!
 //! Invariant: flow-control credit goes back to the sender only for data that was passed on, so a stream buffers at most one
-//! window.
+//! window. The exception is one incomplete gRPC message, which counts in the buffer budget.
 
+use super::frame_size::FrameSizer;
+use super::grpc_message::MessageTracker;
 use super::replay::ReplayCopy;
 use crate::dispatch::Dispatch;
 use crate::limits::PeerBucket;
@@ -15,11 +17,8 @@ use http::{HeaderMap, HeaderName, Request};
 use sealane_balance::outcome::Outcome;
 use std::task::{Context, Poll, ready};
 
-/// How much data is queued without waiting for send capacity. A new stream gets capacity only after its HEADERS frame is
-/// written, and waiting for that would cost a second write.
-const INITIAL_ALLOWANCE_BYTES: usize = 16 * 1024;
-/// The least that a frame takes from the allowance: about its overhead in the HTTP/2 library.
-const MIN_FRAME_COST: usize = 256;
+/// While data waits, credit goes back in steps of at least this size. Servers count small WINDOW_UPDATE frames as overhead.
+const MIN_CREDIT_BYTES: usize = 16 * 1024;
 /// A stream that buffers this much is counted in the proxy's memory budget.
 const TRACKED_BUFFER_BYTES: usize = 16 * 1024;
 
@@ -62,11 +61,14 @@ pub(super) struct BodyForwarder {
     has_progress: bool,
     is_request: bool,
     is_sent: bool,
-    allowance: usize,
+    sizer: FrameSizer,
+    messages: MessageTracker,
     /// All data sent so far, while a retry is possible.
     replay: Option<ReplayCopy>,
-    /// How much of the queued data was sent before, so that its credit is already returned.
+    /// How much of the queued data was sent before or held back, so that its credit is already returned.
     credited: usize,
+    /// The credit for sent data that is not returned yet.
+    pending_credit: usize,
     mirrors: Box<[MirrorSender]>,
 }
 
@@ -88,11 +90,29 @@ impl BodyForwarder {
             has_progress: false,
             is_request: false,
             is_sent: is_empty,
-            allowance: INITIAL_ALLOWANCE_BYTES,
+            sizer: FrameSizer::new(),
+            messages: MessageTracker::default(),
             replay: None,
             credited: 0,
+            pending_credit: 0,
             mirrors: Box::default(),
         }
+    }
+
+    /// Passes on only whole gRPC messages, so that [`Self::end_with`] can add a status at any time.
+    pub(super) fn hold_incomplete_messages(&mut self, peer: Option<PeerBucket>) {
+        self.messages = MessageTracker::new(peer);
+    }
+
+    /// Stops receiving, and ends the body with the proxy's own trailers after its last whole message.
+    pub(super) fn end_with(&mut self, trailers: HeaderMap) {
+        self.queue.truncate(self.sendable());
+        (self.is_received, self.trailers) = (true, Some(trailers));
+    }
+
+    /// How much of the queue is not held back.
+    fn sendable(&self) -> usize {
+        self.queue.len() - if self.is_received { 0 } else { self.messages.held() }
     }
 
     /// Whether the end of the stream was passed on. For a message without a body, its HEADERS frame does that.
@@ -141,7 +161,7 @@ impl BodyForwarder {
         self.credited += sent.len();
         sent.extend_from_slice(&self.queue);
         self.is_sent = self.is_received && sent.is_empty() && self.trailers.is_none();
-        (self.queue, self.allowance) = (sent, INITIAL_ALLOWANCE_BYTES);
+        (self.queue, self.sizer) = (sent, FrameSizer::new());
         true
     }
 
@@ -175,22 +195,23 @@ impl BodyForwarder {
     ) -> Poll<Result<(), BodyError>> {
         // Take all frames out of the HTTP/2 library, which stores small ones at a high cost.
         while let Poll::Ready(Some(data)) = self.poll_data(cx)? {
-            if self.queue.is_empty() && self.room(send, data.len()) >= data.len() {
+            self.messages.advance(&data);
+            let is_next = self.queue.is_empty() && self.messages.held() == 0;
+            if is_next && self.sizer.capacity(send, data.len()) >= data.len() {
                 self.send(send, data)?;
             } else {
                 self.queue.extend_from_slice(&data);
             }
         }
         while !self.queue.is_empty() {
-            let room = self.room(send, self.queue.len()).min(self.queue.len());
-            if room > 0 {
-                let data = self.queue.split_to(room).freeze();
-                self.send(send, data)?;
-            } else if let Poll::Ready(capacity) = send.poll_capacity(cx) {
-                capacity.and_then(Result::ok).ok_or(BodyError::Send)?;
-            } else {
-                return self.poll_budget(dispatch, cx).map(Err);
+            if self.sendable() == 0 && self.try_hold() {
+                return Poll::Pending;
             }
+            let Poll::Ready(length) = self.sizer.poll_length(send, self.sendable(), cx)? else {
+                return self.poll_budget(dispatch, cx).map(Err);
+            };
+            let data = self.queue.split_to(length).freeze();
+            self.send(send, data)?;
         }
         self.queue = BytesMut::new();
         if self.is_received && !std::mem::replace(&mut self.is_sent, true) {
@@ -226,22 +247,39 @@ impl BodyForwarder {
         }
     }
 
-    /// How many bytes may be sent now.
-    fn room(&mut self, send: &mut SendStream<Bytes>, wanted: usize) -> usize {
-        if let Some(left) = self.allowance.checked_sub(wanted.max(MIN_FRAME_COST)) {
-            self.allowance = left;
-            return wanted;
+    /// Holds the incomplete message that is alone in the queue; false if the buffer budget has no room for it.
+    fn try_hold(&mut self) -> bool {
+        if !self.messages.try_reserve() {
+            return false;
         }
-        send.reserve_capacity(wanted);
-        send.capacity()
+        if self.credited == 0 && self.queue.len() < TRACKED_BUFFER_BYTES {
+            // A few bytes must not keep the buffer of earlier messages alive.
+            self.queue = BytesMut::from(&self.queue[..]);
+        }
+        // The message may be larger than the window.
+        self.pending_credit += self.queue.len() - self.credited;
+        self.credited = self.queue.len();
+        self.return_credit();
+        true
+    }
+
+    fn return_credit(&mut self) {
+        // This fails only for a closed stream, which needs no credit.
+        let _ = self.receive.flow_control().release_capacity(std::mem::take(&mut self.pending_credit));
     }
 
     fn send(&mut self, send: &mut SendStream<Bytes>, data: Bytes) -> Result<(), BodyError> {
         self.replay.take_if(|sent| !sent.try_append(&data));
         let repeated = self.credited.min(data.len());
         self.credited -= repeated;
-        // Returning credit fails only for a closed stream, which needs none.
-        let _ = self.receive.flow_control().release_capacity(data.len() - repeated);
+        if self.credited == 0 && self.messages.release() {
+            // The rest must not keep the large buffer of the sent message alive.
+            self.queue = BytesMut::from(&self.queue[..]);
+        }
+        self.pending_credit += data.len() - repeated;
+        if self.pending_credit >= MIN_CREDIT_BYTES || self.queue.is_empty() {
+            self.return_credit();
+        }
         self.is_sent = self.is_received && self.queue.is_empty() && self.trailers.is_none();
         send.send_data(data, self.is_sent).map_err(|_| BodyError::Send)
     }

@@ -84,6 +84,21 @@ struct OpenResponse {
     body: BodyForwarder,
     send: SendStream<Bytes>,
     upstream: UpstreamRequest,
+    /// Whether the proxy ends this gRPC call with its own status, which is not sent yet.
+    has_own_status: bool,
+}
+
+impl OpenResponse {
+    /// Cancels the stream to the application, and sends the queued messages and the proxy's status as the client reads them.
+    async fn finish(self, dispatch: &mut impl Dispatch) {
+        let OpenResponse { mut body, mut send, mut upstream, .. } = self;
+        upstream.send.send_reset(Reason::CANCEL);
+        drop(upstream);
+        let sending = &mut send;
+        if let Err(BodyError::OverBudget) = poll_fn(move |cx| body.poll(sending, dispatch, cx)).await {
+            send.send_reset(Reason::ENHANCE_YOUR_CALM);
+        }
+    }
 }
 
 /// Forwards a request, with retries, and then its response.
@@ -128,6 +143,13 @@ pub(super) fn forward<'a, D: Dispatch>(
             let forwarded = poll_fn(|cx| exchange.poll_response(response, cx)).await;
             exchange.end_response(response, forwarded);
         }
+        let Some(ending) = response
+            .take_if(|response| response.has_own_status)
+            .map(|response| Box::pin(response.finish(&mut exchange.dispatch)))
+        else {
+            return;
+        };
+        ending.await;
     }
 }
 
@@ -490,9 +512,12 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         report(&mut self.dispatch, RequestEvent::Response(head.status.as_u16()));
         self.record_grpc_status(grpc_status(&head.headers));
         upstream.permit.record_response();
-        let body = BodyForwarder::response(body);
+        let mut body = BodyForwarder::response(body);
+        if self.is_grpc && is_grpc(&head.headers) {
+            body.hold_incomplete_messages(self.client.limits.peer);
+        }
         let send = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()).ok()?;
-        Some(OpenResponse { body, send, upstream })
+        Some(OpenResponse { body, send, upstream, has_own_status: false })
     }
 
     /// Ready when the response is complete, and the request is too or cannot be.
@@ -501,7 +526,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         response: &mut OpenResponse,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), ExchangeError>> {
-        let OpenResponse { body, send, upstream } = response;
+        let OpenResponse { body, send, upstream, .. } = response;
         self.check_revoked(upstream, cx)?;
         let response_error = |error| match error {
             BodyError::Receive(error) => ExchangeError::Upstream(error),
@@ -522,7 +547,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     }
 
     fn end_response(&mut self, response: &mut OpenResponse, forwarded: Result<(), ExchangeError>) {
-        let OpenResponse { body, send, upstream } = response;
+        let OpenResponse { body, send, upstream, .. } = response;
         self.record_grpc_status(body.grpc_status());
         if body.is_sent() {
             report(&mut self.dispatch, RequestEvent::ResponseEnd);
@@ -531,7 +556,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             Ok(()) => upstream.permit.record_end(),
             Err(ExchangeError::Cancelled(_)) => {}
             Err(ExchangeError::Reply(error) | ExchangeError::Unreachable(error)) => {
-                self.abort_response(send, &error, Reason::CANCEL)
+                self.abort_response(response, &error, Reason::CANCEL)
             }
             Err(ExchangeError::Revoked) => send.send_reset(Reason::CANCEL),
             Err(ExchangeError::OverBudget) => {
@@ -543,21 +568,21 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 report_broken(&mut self.dispatch, &error);
                 match reset_reason(&error) {
                     Some(reason) => send.send_reset(reason),
-                    None => self.abort_response(send, &upstream_error(&error), Reason::INTERNAL_ERROR),
+                    None => self.abort_response(response, &upstream_error(&error), Reason::INTERNAL_ERROR),
                 }
             }
         }
     }
 
     /// Ends a response that has begun: a gRPC call with the error's status, and any other with a reset.
-    fn abort_response(&mut self, send: &mut SendStream<Bytes>, error: &ProxyError, reason: Reason) {
+    fn abort_response(&mut self, response: &mut OpenResponse, error: &ProxyError, reason: Reason) {
         if !self.is_grpc {
             report(&mut self.dispatch, RequestEvent::Aborted(error));
-            return send.send_reset(reason);
+            return response.send.send_reset(reason);
         }
         report(&mut self.dispatch, RequestEvent::grpc_error(error));
-        // This fails only if the client is gone.
-        let _ = send.send_trailers(error.to_grpc_trailers());
+        response.body.end_with(error.to_grpc_trailers());
+        response.has_own_status = true;
     }
 
     fn record_grpc_status(&mut self, status: Option<u8>) {

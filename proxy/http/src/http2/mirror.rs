@@ -1,7 +1,8 @@
 //! Sends the copy of an HTTP/2 request to a mirror, in one attempt, and discards the response.
 
-use super::body::{grpc_status, sidecar_error};
+use super::body::{BodyError, grpc_status, sidecar_error};
 use super::exchange::report_broken;
+use super::frame_size::FrameSizer;
 use crate::dispatch::Dispatch;
 use crate::event::RequestEvent;
 use crate::limits::Limits;
@@ -13,9 +14,7 @@ use h2::SendStream;
 use h2::client::ResponseFuture;
 use http::Request;
 use std::future::{pending, poll_fn};
-
-/// How much data is taken from the backlog at once.
-const MAX_CHUNK_BYTES: usize = 64 * 1024;
+use std::task::{Poll, ready};
 
 /// `None` if there is no complete response.
 pub(crate) async fn forward_mirror(
@@ -53,14 +52,17 @@ pub(crate) async fn forward_mirror(
 }
 
 async fn send_body(copy: &MirrorReceiver, send: &mut SendStream<Bytes>) -> Option<()> {
-    while let Some(mut data) = poll_fn(|cx| copy.poll_data(MAX_CHUNK_BYTES, cx)).await {
-        while !data.is_empty() {
-            send.reserve_capacity(data.len());
-            match send.capacity().min(data.len()) {
-                0 => drop(poll_fn(|cx| send.poll_capacity(cx)).await?.ok()?),
-                room => send.send_data(data.split_to(room), false).ok()?,
-            }
+    let mut sizer = FrameSizer::new();
+    loop {
+        let next = poll_fn(|cx| match ready!(copy.poll_backlog(cx)) {
+            0 => Poll::Ready(Ok::<_, BodyError>(None)),
+            queued => copy.poll_data(ready!(sizer.poll_length(send, queued, cx))?, cx).map(Ok),
+        });
+        let Some(data) = next.await.ok()? else { break };
+        if copy.is_end_of_stream() {
+            return send.send_data(data, true).ok();
         }
+        send.send_data(data, false).ok()?;
     }
     match copy.take_trailers() {
         Some(trailers) => send.send_trailers(trailers).ok(),

@@ -215,6 +215,21 @@ async fn http2_outcome_is_known_when_the_response_ends() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn timeout_inside_a_grpc_message_is_deadline_exceeded() {
+    let (client, app, _) = connect(http::Version::HTTP_2);
+    let (client, mut app) = (Client::new(client).await, serve_app(app));
+    let (response, _upload) = client.post(headers(&[("content-type", "application/grpc")]));
+    let (_, _request, mut respond) = within(app.recv()).await.unwrap();
+    let head = Response::builder().header("content-type", "application/grpc").body(()).unwrap();
+    let mut send = respond.send_response(head, false).unwrap();
+    send.send_data(vec![0, 0, 0, 0, 2, 7].into(), false).unwrap();
+    let mut body = within(response).await.unwrap().into_body();
+    assert!(within(body.data()).await.is_none());
+    assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "4");
+    assert_eq!(within(std::future::poll_fn(|cx| send.poll_reset(cx))).await.unwrap(), Reason::CANCEL);
+}
+
+#[tokio::test(start_paused = true)]
 async fn refused_stream_and_sidecar_error_each_have_their_outcome() {
     for (kind, expected) in SIDECAR_ERRORS {
         let (client, app, seen) = connect(http::Version::HTTP_2);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::codec::detect::HTTP2_PREFACE;
-use crate::frame::{self, ACK, END_HEADERS, FRAME_HEADER_BYTES, FrameHeader, HEADERS, SETTINGS};
+use crate::frame::{self, ACK, DATA, END_HEADERS, FRAME_HEADER_BYTES, FrameHeader, HEADERS, SETTINGS};
 use crate::hpack::{FieldKind, HpackDecoder};
 use crate::{FilterAction, FilterContext, FilterStage, RequestFilter, RequestPlan};
 use sealane_route::matches::RouteRequest;
@@ -70,6 +70,17 @@ impl RawPeer {
             }
             assert!(matches!(header.kind, SETTINGS | WINDOW_UPDATE), "{header:?}");
         }
+    }
+
+    /// The lengths of the next DATA frames, which must have `total` bytes.
+    pub(super) async fn data_lengths(&mut self, mut total: usize) -> Vec<usize> {
+        let mut lengths = Vec::new();
+        while total > 0 {
+            let length = self.next(DATA).await.0.length;
+            total -= length;
+            lengths.push(length);
+        }
+        lengths
     }
 
     /// The next header block, in the notation of [`block`].
