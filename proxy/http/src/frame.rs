@@ -49,6 +49,16 @@ pub(crate) fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
+/// The SETTINGS_MAX_HEADER_LIST_SIZE of a frame, if it is a SETTINGS frame with that setting.
+#[inline]
+pub(crate) fn max_header_list_size(header: FrameHeader, frame: &[u8]) -> Option<u32> {
+    let (settings, _) = frame.get(FRAME_HEADER_BYTES..).filter(|_| header.kind == SETTINGS)?.as_chunks::<6>();
+    settings.iter().rev().find_map(|setting| match setting {
+        [0, 6, value @ ..] => Some(u32::from_be_bytes(*value)),
+        _ => None,
+    })
+}
+
 /// The header block in a HEADERS frame and its CONTINUATION frames; `None` if the padding or the priority does not fit.
 #[inline(always)]
 pub(crate) fn header_block(header: FrameHeader, frames: &[u8]) -> Option<Cow<'_, [u8]>> {

@@ -562,6 +562,9 @@ impl ExchangeError {
 
 fn after_error(error: ExchangeError, response: &ResponseForwarder) -> AfterRequest {
     match error {
+        // The client's connection ends as the application's did, so that the client's own retry rules apply. The framing of a
+        // truncated response shows that it is incomplete, and a reset would destroy its last bytes.
+        ExchangeError::Response(ResponseError::Closed) => AfterRequest::Linger,
         _ if response.has_begun() => AfterRequest::End(ConnectionEnd::Reset),
         ExchangeError::Request(RequestError::Invalid(error)) => {
             AfterRequest::Reply(ProxyError::invalid_request(error))
@@ -572,8 +575,6 @@ fn after_error(error: ExchangeError, response: &ResponseForwarder) -> AfterReque
         }
         ExchangeError::Timeout(error) => AfterRequest::Reply(error),
         ExchangeError::Response(ResponseError::OverBudget) => AfterRequest::Reply(budget::exhausted()),
-        // The client's connection ends as the application's did, so that the client's own retry rules apply.
-        ExchangeError::Response(ResponseError::Closed) => AfterRequest::Linger,
         ExchangeError::Response(
             ResponseError::Broken | ResponseError::ClientGone | ResponseError::Retried,
         )

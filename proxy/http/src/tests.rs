@@ -3,6 +3,7 @@
 //! The clock is paused, so a timeout passes as soon as all tasks wait.
 
 mod data_frames;
+mod early_ends;
 mod filters;
 mod grpc_messages;
 mod http1;

@@ -110,6 +110,17 @@ impl BodyForwarder {
         (self.is_received, self.trailers) = (true, Some(trailers));
     }
 
+    /// Takes the queued data that is not held back.
+    pub(super) fn take_sendable(&mut self) -> Bytes {
+        self.queue.split_to(self.sendable()).freeze()
+    }
+
+    /// Drops the queued data, and lets the sender go on.
+    pub(super) fn discard_queue(&mut self) {
+        self.pending_credit += std::mem::take(&mut self.queue).len() - std::mem::take(&mut self.credited);
+        self.return_credit();
+    }
+
     /// How much of the queue is not held back.
     fn sendable(&self) -> usize {
         self.queue.len() - if self.is_received { 0 } else { self.messages.held() }

@@ -1,5 +1,7 @@
 //! Forwards one HTTP/2 request and its response. A reset is passed on with its error code.
 
+mod response;
+
 use super::ClientConnection;
 use super::body::{BodyError, BodyForwarder, grpc_status, sidecar_error};
 use super::edit::{RequestView, check_host, edit_request};
@@ -11,8 +13,8 @@ use crate::dispatch::Dispatch;
 use crate::error::{ProxyError, ProxyErrorKind};
 use crate::event::{AttemptFailure, RequestEvent};
 use crate::filter::{FilterAction, RequestFilter};
-use crate::plan::{LazyPlan, LocalResponse, edit_header_map, edit_response_header_map};
-use crate::pool::http2::{CheckoutError, StreamPermit};
+use crate::plan::{LazyPlan, LocalResponse, edit_response_header_map};
+use crate::pool::http2::{CheckoutError, PendingCheckout, StreamPermit};
 use crate::repair::carrier;
 use crate::selector::EndpointSelector;
 use crate::steps::{self, FilterRun, or_timeout, report};
@@ -30,6 +32,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// What the pseudo-headers add to the size of a head at most, apart from their target and authority.
+const PSEUDO_HEADER_BYTES: usize = 256;
 
 /// Why a request ends without the application's complete response.
 enum ExchangeError {
@@ -79,28 +84,6 @@ struct UpstreamRequest {
     permit: StreamPermit,
 }
 
-/// A response whose head was sent to the client.
-struct OpenResponse {
-    body: BodyForwarder,
-    send: SendStream<Bytes>,
-    upstream: UpstreamRequest,
-    /// Whether the proxy ends this gRPC call with its own status, which is not sent yet.
-    has_own_status: bool,
-}
-
-impl OpenResponse {
-    /// Cancels the stream to the application, and sends the queued messages and the proxy's status as the client reads them.
-    async fn finish(self, dispatch: &mut impl Dispatch) {
-        let OpenResponse { mut body, mut send, mut upstream, .. } = self;
-        upstream.send.send_reset(Reason::CANCEL);
-        drop(upstream);
-        let sending = &mut send;
-        if let Err(BodyError::OverBudget) = poll_fn(move |cx| body.poll(sending, dispatch, cx)).await {
-            send.send_reset(Reason::ENHANCE_YOUR_CALM);
-        }
-    }
-}
-
 /// Forwards a request, with retries, and then its response.
 ///
 /// This is no `async fn`, because its future would store the arguments a second time.
@@ -139,17 +122,16 @@ pub(super) fn forward<'a, D: Dispatch>(
             Ok((upstream, response)) => exchange.begin_response(upstream, response),
             Err(error) => return exchange.fail(error),
         };
-        if let Some(response) = &mut response {
-            let forwarded = poll_fn(|cx| exchange.poll_response(response, cx)).await;
-            exchange.end_response(response, forwarded);
-        }
-        let Some(ending) = response
-            .take_if(|response| response.has_own_status)
-            .map(|response| Box::pin(response.finish(&mut exchange.dispatch)))
+        let Some(open) = &mut response else { return };
+        let forwarded = poll_fn(|cx| exchange.poll_response(open, cx)).await;
+        let abort = exchange.end_response(open, forwarded);
+        // Box the future, so that the requests that do not need it stay small.
+        let Some(aborting) =
+            abort.and_then(|abort| Some(Box::pin(response.take()?.abort(abort, &mut exchange.dispatch))))
         else {
             return;
         };
-        ending.await;
+        aborting.await;
     }
 }
 
@@ -160,7 +142,11 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 /// About the memory of a head. Each header has an overhead of 32 bytes, as in SETTINGS_MAX_HEADER_LIST_SIZE.
 fn head_size(head: &Request<()>) -> usize {
     let headers = head.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
-    headers.sum::<usize>() + head.uri().path_and_query().map_or(0, |target| target.as_str().len())
+    let authority = head.uri().authority().map_or(0, |authority| authority.as_str().len());
+    PSEUDO_HEADER_BYTES
+        + authority
+        + headers.sum::<usize>()
+        + head.uri().path_and_query().map_or(0, |target| target.as_str().len())
 }
 
 fn request_error(error: BodyError) -> ExchangeError {
@@ -202,7 +188,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
             let request = RequestView(&self.head);
             let action = run.poll(&mut self.filters, &request, &mut self.plan, &mut self.dispatch, cx);
             if action.is_pending() && !run.has_response() && reservation.is_none() {
-                reservation = Some(self.reserve_head()?);
+                reservation = Some(self.reserve_head(head_size(&self.head))?);
             }
             self.or_cancelled(action, cx)
         })
@@ -224,9 +210,9 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         Ok(())
     }
 
-    fn reserve_head(&self) -> Result<Reservation, ProxyError> {
+    fn reserve_head(&self, head_bytes: usize) -> Result<Reservation, ProxyError> {
         let mut reservation = Reservation::new(self.client.limits.peer);
-        if !reservation.try_cover(head_size(&self.head), Purpose::Head) {
+        if !reservation.try_cover(head_bytes, Purpose::Head) {
             return Err(budget::exhausted());
         }
         Ok(reservation)
@@ -234,7 +220,8 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
 
     /// Sends the request until an application answers with the head of a final response.
     async fn send_request(&mut self) -> Result<(UpstreamRequest, Response<RecvStream>), ExchangeError> {
-        let _reservation = self.reserve_head()?;
+        let head_bytes = head_size(&self.head);
+        let _reservation = self.reserve_head(head_bytes)?;
         if self.is_grpc {
             self.deadline = grpc_retry::deadline(self.head.headers());
         }
@@ -242,7 +229,7 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         loop {
             let is_retry = std::mem::replace(&mut has_tried, true);
             poll_fn(|cx| self.poll_ready(cx)).await?;
-            let mut permit = match self.checkout().await {
+            let mut permit = match self.checkout(head_bytes).await {
                 Ok(Some(permit)) => permit,
                 Ok(None) => continue,
                 Err(error) if self.retries_checkout(&error) => continue,
@@ -287,6 +274,13 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
                 Err(error) if self.retries_timeout(&error) => continue,
                 Err(error) => return Err(self.cancel(&mut upstream, error)),
             };
+            if !error.is_reset() && head_bytes > upstream.permit.max_head_bytes() {
+                let limit = upstream.permit.max_head_bytes();
+                let details = format!(
+                    "the application closed the connection after a head above its limit of {limit} bytes"
+                );
+                return Err(ProxyError::new(ProxyErrorKind::HeadTooLarge, &details).into());
+            }
             if !self.retries_failure(&error, &mut upstream.permit) {
                 return Err(ExchangeError::Upstream(error));
             }
@@ -411,16 +405,21 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
     }
 
     /// Picks an endpoint, and reserves a stream to it; `None` if the endpoint failed.
-    async fn checkout(&mut self) -> Result<Option<StreamPermit>, ExchangeError> {
+    async fn checkout(&mut self, head_bytes: usize) -> Result<Option<StreamPermit>, ExchangeError> {
         let picked = steps::pick(&mut self.dispatch)?;
-        let mut pending = None;
+        let mut pending = PendingCheckout::default();
         let checkout = poll_fn(|cx| {
             // A stream that is already reset never reaches the application.
             if let Poll::Ready(reset) = self.respond.poll_reset(cx) {
                 return Poll::Ready(Err(cancelled(reset)));
             }
-            let checkout =
-                self.client.pools.poll_checkout(self.dispatch.selector(), &picked, &mut pending, cx);
+            let checkout = self.client.pools.poll_checkout_for_head(
+                head_bytes,
+                self.dispatch.selector(),
+                &picked,
+                &mut pending,
+                cx,
+            );
             if checkout.is_pending() {
                 self.request_body.poll_blocked(&self.dispatch, cx).map_err(request_error)?;
             }
@@ -490,105 +489,6 @@ impl<F: RequestFilter<D>, D: Dispatch> Exchange<'_, F, D> {
         }
         upstream.is_stopped = true;
         Poll::Ready(Ok(()))
-    }
-
-    /// Sends the response's head; `None` if the client is gone.
-    fn begin_response(
-        &mut self,
-        upstream: UpstreamRequest,
-        response: Response<RecvStream>,
-    ) -> Option<OpenResponse> {
-        self.head = Request::default();
-        self.request_body.disable_replay();
-        let (mut head, body) = response.into_parts();
-        carrier::restore_response(&mut head);
-        if let Some(plan) = self.plan.0.take() {
-            edit_response_header_map(head.status, &mut head.headers, &plan.response_edits);
-        }
-        edit_header_map(
-            &mut head.headers,
-            self.dispatch.selector().response_edit(head.status.as_u16()).as_slice(),
-        );
-        report(&mut self.dispatch, RequestEvent::Response(head.status.as_u16()));
-        self.record_grpc_status(grpc_status(&head.headers));
-        upstream.permit.record_response();
-        let mut body = BodyForwarder::response(body);
-        if self.is_grpc && is_grpc(&head.headers) {
-            body.hold_incomplete_messages(self.client.limits.peer);
-        }
-        let send = self.respond.send_response(Response::from_parts(head, ()), body.is_sent()).ok()?;
-        Some(OpenResponse { body, send, upstream, has_own_status: false })
-    }
-
-    /// Ready when the response is complete, and the request is too or cannot be.
-    fn poll_response(
-        &mut self,
-        response: &mut OpenResponse,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(), ExchangeError>> {
-        let OpenResponse { body, send, upstream, .. } = response;
-        self.check_revoked(upstream, cx)?;
-        let response_error = |error| match error {
-            BodyError::Receive(error) => ExchangeError::Upstream(error),
-            BodyError::Send => ExchangeError::Cancelled(Reason::CANCEL),
-            BodyError::OverBudget => ExchangeError::OverBudget,
-        };
-        let is_complete =
-            body.is_sent() || body.poll(send, &self.dispatch, cx).map_err(response_error)?.is_ready();
-        if body.take_has_progress() {
-            upstream.permit.record_response();
-        }
-        // If the client is still sending at the end, dropping the stream resets it with NO_ERROR, after the response.
-        if self.poll_request_body(upstream, cx)?.is_ready() && is_complete {
-            return Poll::Ready(Ok(()));
-        }
-        let reset = send.poll_reset(cx).map(|reset| Err(cancelled(reset)));
-        or_timeout(reset, &mut self.dispatch, cx)
-    }
-
-    fn end_response(&mut self, response: &mut OpenResponse, forwarded: Result<(), ExchangeError>) {
-        let OpenResponse { body, send, upstream, .. } = response;
-        self.record_grpc_status(body.grpc_status());
-        if body.is_sent() {
-            report(&mut self.dispatch, RequestEvent::ResponseEnd);
-        }
-        match forwarded.map_err(|error| self.cancel(upstream, error)) {
-            Ok(()) => upstream.permit.record_end(),
-            Err(ExchangeError::Cancelled(_)) => {}
-            Err(ExchangeError::Reply(error) | ExchangeError::Unreachable(error)) => {
-                self.abort_response(response, &error, Reason::CANCEL)
-            }
-            Err(ExchangeError::Revoked) => send.send_reset(Reason::CANCEL),
-            Err(ExchangeError::OverBudget) => {
-                report(&mut self.dispatch, RequestEvent::Aborted(&budget::exhausted()));
-                send.send_reset(Reason::ENHANCE_YOUR_CALM);
-            }
-            Err(ExchangeError::Upstream(error)) => {
-                upstream.permit.record_end();
-                report_broken(&mut self.dispatch, &error);
-                match reset_reason(&error) {
-                    Some(reason) => send.send_reset(reason),
-                    None => self.abort_response(response, &upstream_error(&error), Reason::INTERNAL_ERROR),
-                }
-            }
-        }
-    }
-
-    /// Ends a response that has begun: a gRPC call with the error's status, and any other with a reset.
-    fn abort_response(&mut self, response: &mut OpenResponse, error: &ProxyError, reason: Reason) {
-        if !self.is_grpc {
-            report(&mut self.dispatch, RequestEvent::Aborted(error));
-            return response.send.send_reset(reason);
-        }
-        report(&mut self.dispatch, RequestEvent::grpc_error(error));
-        response.body.end_with(error.to_grpc_trailers());
-        response.has_own_status = true;
-    }
-
-    fn record_grpc_status(&mut self, status: Option<u8>) {
-        if let Some(status) = status.filter(|_| self.is_grpc) {
-            report(&mut self.dispatch, RequestEvent::GrpcStatus(status));
-        }
     }
 
     /// Ends a request that got no response.

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::SemaphorePermit;
 
 pub use client::ClientPools;
+pub(crate) use client::PendingCheckout;
 pub(crate) use connection::StreamPermit;
 pub(crate) use keepalive::PendingPongs;
 

@@ -9,6 +9,7 @@ use crate::frame::{self, FrameHeader, HEADERS};
 use crate::limits::Limits;
 use std::io;
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -17,6 +18,7 @@ pub(crate) struct AppStream<S> {
     outgoing: FrameRewriter,
     incoming: FrameRewriter,
     responses: BlockRepairer<ResponseRules>,
+    max_head_bytes: Arc<OnceLock<u32>>,
 }
 
 impl<S> AppStream<S> {
@@ -27,7 +29,13 @@ impl<S> AppStream<S> {
             outgoing: FrameRewriter::outgoing(HTTP2_PREFACE.len()),
             incoming: FrameRewriter::incoming(0, limits),
             responses: BlockRepairer::new(limits),
+            max_head_bytes: Arc::default(),
         })
+    }
+
+    /// Receives the application's SETTINGS_MAX_HEADER_LIST_SIZE, which the library ignores.
+    pub(crate) fn max_head_bytes(&self) -> Arc<OnceLock<u32>> {
+        Arc::clone(&self.max_head_bytes)
     }
 }
 
@@ -42,10 +50,14 @@ fn restore(header: FrameHeader, frames: &[u8]) -> FrameEdit {
 
 impl<S: AsyncRead + Unpin> AsyncRead for AppStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let AppStream { stream, incoming, responses, .. } = self.get_mut();
-        while !ready!(incoming.poll_read(stream, cx, into, |header, frames| responses.edit(header, frames)))?
-        {
-        }
+        let AppStream { stream, incoming, responses, max_head_bytes, .. } = self.get_mut();
+        let mut edit = |header, frames: &[u8]| {
+            if let Some(bytes) = frame::max_header_list_size(header, frames) {
+                max_head_bytes.get_or_init(|| bytes);
+            }
+            responses.edit(header, frames)
+        };
+        while !ready!(incoming.poll_read(stream, cx, into, &mut edit))? {}
         Poll::Ready(Ok(()))
     }
 }

@@ -20,11 +20,11 @@ const END_HEADERS: u8 = 4;
 /// The HPACK block of `POST http://a/`.
 const POST: &[u8] = b"\x83\x86\x84\x01\x01a";
 
-pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-pub(super) fn handshake() -> Vec<u8> {
+fn handshake() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
 }
 

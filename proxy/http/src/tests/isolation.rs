@@ -1,17 +1,14 @@
 //! HTTP/2 clients have their own upstream connections, and their pings test the servers.
 
-use super::http2::{Client, frame, handshake, serve_app};
+use super::http2::{Client, serve_app};
+use super::raw_http2::RawPeer;
 use super::*;
 use crate::AttemptFailure;
+use crate::frame::{ACK, DATA, END_STREAM, FRAME_HEADER_BYTES, FrameHeader, PING, RST_STREAM};
 use crate::http2::IsolationPermit;
 use http::HeaderMap;
 use tokio::sync::Semaphore;
 
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
 
@@ -88,22 +85,15 @@ impl EndpointSelector for Service {
     fn observe(&mut self, _: RequestEvent<'_>) {}
 }
 
-/// One end of a connection, at the level of frames.
-struct Peer(DuplexStream);
-
-impl Peer {
-    async fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        self.0.write_all(&frame(kind, flags, stream, payload)).await.unwrap();
-        settle().await;
-    }
-
+impl RawPeer {
     /// The payloads of the frames of this kind that have arrived.
     async fn take(&mut self, kind: u8) -> Vec<Vec<u8>> {
         let (mut bytes, mut payloads) = (Vec::new(), Vec::new());
-        let _ = timeout(Duration::from_millis(1), self.0.read_to_end(&mut bytes)).await;
-        while let [_, high, low, other, ..] = bytes[..] {
-            let payload = bytes.drain(..9 + usize::from(u16::from_be_bytes([high, low]))).skip(9).collect();
-            payloads.extend((other == kind).then_some(payload));
+        let _ = timeout(Duration::from_millis(1), self.stream.read_to_end(&mut bytes)).await;
+        while let Some(header) = FrameHeader::parse(&bytes) {
+            let payload =
+                bytes.drain(..FRAME_HEADER_BYTES + header.length).skip(FRAME_HEADER_BYTES).collect();
+            payloads.extend((header.kind == kind).then_some(payload));
         }
         payloads
     }
@@ -112,7 +102,7 @@ impl Peer {
     async fn pong(&mut self) -> usize {
         let pings = self.take(PING).await;
         for payload in &pings {
-            self.send(PING, 1, 0, payload).await;
+            self.send(PING, ACK, 0, payload).await;
         }
         pings.len()
     }
@@ -124,16 +114,14 @@ impl Peer {
 }
 
 /// A client with one open response from each of two servers.
-async fn two_watches() -> (Service, Peer, [Peer; 2]) {
+async fn two_watches() -> (Service, RawPeer, [RawPeer; 2]) {
     let (service, mut apps) = Service::new(2, 2);
-    let mut client = Peer(service.accept());
-    client.0.write_all(&handshake()).await.unwrap();
+    let mut client = RawPeer::client(service.accept(), 1 << 20).await;
     let mut open = async |pod: usize, stream| {
-        client.send(HEADERS, 5, stream, b"\x83\x86\x84\x01\x01a").await;
-        let mut server = Peer(apps[pod].accept().await);
-        server.0.read_exact(&mut [0; 24]).await.unwrap();
-        server.send(SETTINGS, 0, 0, &[]).await;
-        server.send(HEADERS, 4, 1, &[0x88]).await;
+        client.send_head(END_STREAM, stream, ":method=POST|:scheme=http|:authority=a|:path=/").await;
+        let mut server = RawPeer::server(&mut apps[pod], 1 << 20).await;
+        server.head().await;
+        server.send_head(0, 1, ":status=200").await;
         server
     };
     let servers = [open(0, 1).await, open(1, 3).await];
@@ -209,7 +197,7 @@ async fn frozen_server_without_streams_delays_no_ping() {
 /// Directly, the data between the pings would make the server accept all of them.
 #[tokio::test(start_paused = true)]
 async fn quiet_server_does_not_get_the_pings_that_follow_the_data_of_another() {
-    for (pause, expected) in [(Duration::ZERO, [0, 1]), (KEEPALIVE_TIME, [20, 1])] {
+    for (pause, expected) in [(Duration::from_millis(1), [0, 1]), (KEEPALIVE_TIME, [20, 1])] {
         let (_service, mut client, [mut busy, mut quiet]) = two_watches().await;
         let mut pings = [0, 0];
         sleep(KEEPALIVE_TIME).await;

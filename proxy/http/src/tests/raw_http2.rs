@@ -40,7 +40,10 @@ impl RawPeer {
     }
 
     pub(super) async fn server(app: &mut TestApp, window: u32) -> Self {
-        let mut stream = app.accept().await;
+        RawPeer::accept(app.accept().await, window).await
+    }
+
+    pub(super) async fn accept(mut stream: DuplexStream, window: u32) -> Self {
         stream.read_exact(&mut [0; HTTP2_PREFACE.len()]).await.unwrap();
         RawPeer::new(stream, window).await
     }

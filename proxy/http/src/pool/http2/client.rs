@@ -25,6 +25,14 @@ pub struct ClientPools {
     pools: Mutex<Vec<(Weak<ConnectionPool>, Arc<Http2Pool>)>>,
 }
 
+/// The state of a request's checkout between polls.
+#[derive(Default)]
+pub(crate) struct PendingCheckout {
+    opening: Option<PendingConnection>,
+    /// The pools of a request that needs a connection for itself.
+    single_use: Option<Box<ClientPools>>,
+}
+
 impl fmt::Debug for ClientPools {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClientPools").finish_non_exhaustive()
@@ -84,6 +92,28 @@ impl ClientPools {
                 Checkout::Pending(opening) => *pending = Some(opening),
             }
         }
+    }
+
+    /// Like [`Self::poll_checkout`], but a head above the server's announced limit gets a connection for itself. Some servers
+    /// accept such a head, and others close the connection with all its streams. The client cannot know the limit.
+    pub(crate) fn poll_checkout_for_head<S: EndpointSelector>(
+        &self,
+        head_bytes: usize,
+        selector: &S,
+        picked: &(Arc<ConnectionPool>, S::Endpoint),
+        PendingCheckout { opening, single_use }: &mut PendingCheckout,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<StreamPermit, CheckoutError>> {
+        if single_use.is_none() {
+            let permit = ready!(self.poll_checkout(selector, picked, opening, cx))?;
+            if head_bytes <= permit.max_head_bytes() {
+                return Poll::Ready(Ok(permit));
+            }
+            *opening = None;
+        }
+        single_use
+            .get_or_insert_with(|| Box::new(Self::isolated(self.limits)))
+            .poll_checkout(selector, picked, opening, cx)
     }
 
     /// Finds an endpoint that accepts an HTTP/2 connection, and keeps that connection for the client's requests.

@@ -76,6 +76,7 @@ pub(crate) struct Http2Connection {
     stream: SharedStream,
     streams: AtomicUsize,
     max_streams: usize,
+    max_head_bytes: usize,
     /// `None` for a shared connection, which gets no pings.
     pinger: Option<Pinger>,
     /// How many streams the proxy has reset.
@@ -100,11 +101,11 @@ pub(super) async fn handshake(
     pings: Option<Arc<ClientPings>>,
 ) -> Result<(Arc<Http2Connection>, ConnectionDriver), CheckoutError> {
     let stream = SharedStream(Arc::new(Mutex::new(stream)));
+    let repaired = AppStream::boxed(stream.clone(), limits);
+    let max_head_bytes = repaired.max_head_bytes();
     let handshake = async {
-        let (requests, mut connection) = settings::client(limits)
-            .handshake(BatchedStream::new(AppStream::boxed(stream.clone(), limits)))
-            .await
-            .ok()?;
+        let (requests, mut connection) =
+            settings::client(limits).handshake(BatchedStream::new(repaired)).await.ok()?;
         let max_streams = poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
             Poll::Ready(_) => Poll::Ready(None),
             Poll::Pending if connection.max_concurrent_send_streams() == 0 => Poll::Pending,
@@ -124,6 +125,7 @@ pub(super) async fn handshake(
         stream: stream.clone(),
         streams: AtomicUsize::new(0),
         max_streams: max_streams.min(MAX_UPSTREAM_STREAMS as usize),
+        max_head_bytes: max_head_bytes.get().map_or(usize::MAX, |bytes| *bytes as usize),
         pinger: pings.clone().zip(connection.ping_pong()).map(|(pings, sender)| Pinger::new(pings, sender)),
         resets: AtomicUsize::new(0),
         round_trip,
@@ -231,6 +233,11 @@ impl StreamPermit {
     /// Whether the stream is open, and the application has not answered the client's last ping.
     pub(crate) fn is_unresponsive(&self) -> bool {
         self.is_open && self.connection.pinger.as_ref().is_some_and(Pinger::is_unresponsive)
+    }
+
+    /// The application's SETTINGS_MAX_HEADER_LIST_SIZE.
+    pub(crate) fn max_head_bytes(&self) -> usize {
+        self.connection.max_head_bytes
     }
 
     pub(crate) fn round_trip(&self) -> Duration {

@@ -294,9 +294,9 @@ async fn ambiguous_response_is_repaired() {
     }
 }
 
-/// Case 18: a truncated response resets the client's connection.
+/// Case 18: a truncated response ends the client's connection as the application ended its own.
 #[tokio::test]
-async fn truncated_response_resets_the_client() {
+async fn truncated_response_ends_the_connection_in_the_same_way() {
     // The flag says whether the application resets its connection or closes it.
     let responses = [
         ("HTTP/1.1 200 OK|Transfer-Encoding: chunked||2|ok|", false),
@@ -311,10 +311,11 @@ async fn truncated_response_resets_the_client() {
             let mut server = app.exchange(&mut client, GET, response).await;
             if reset {
                 server.reset();
+                client.expect_reset().await;
             } else {
                 server.half_close().await;
+                client.expect_eof().await;
             }
-            client.expect_reset().await;
         }
     }
 }
