@@ -27,6 +27,12 @@ jobs:
         with:
           go-version-file: tests/tools/go.mod
           cache: false
+      # The differential tests install their programs with micromamba, and with the runner's pip, npm, Maven and apt-get.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Update the package lists
+        run: sudo apt-get update
       - name: Install the toolchains
         run: |
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy

@@ -5,6 +5,7 @@ mod applications;
 mod capture;
 mod completion;
 mod convert;
+mod differential;
 mod failures;
 mod federation_root;
 mod foreign;
