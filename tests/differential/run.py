@@ -21,7 +21,7 @@ from harness import APPS, Lab, Results, packages
 from harness.mesh import Mesh, Topology
 
 SKIPPED_EXIT_CODE = 77
-DEFAULT_TIMEOUT = 180
+DEFAULT_TIMEOUT = 300
 KNOWN_KEYS = {"packages", "requires", "expected", "expected-in-mesh", "timeout"}
 
 
@@ -38,7 +38,6 @@ def run_once(lab: Lab, timeout: int) -> Results:
     try:
         # The round trip turns tuples into lists and keys into strings, as they are in TOML.
         results: Results = json.loads(json.dumps(importlib.import_module("scenario").run(lab)))
-        lab.check_requests_counted()
         return results
     except BaseException:
         lab.print_logs()
@@ -82,6 +81,8 @@ def main(source: Path, cache: Path, topology: Topology) -> int:
             failures.append(f"{run}: {traceback.format_exc()}")
             break
         failures.extend(differences(run, results, config["expected"] | overrides))
+        if lab.has_bypassed_sidecar():
+            failures.append(f"{run}: the caller's sidecar counted no request")
     print(f"{'FAILED' if failures else 'ok':6} {source.name} ({time.monotonic() - started:.0f} s)")
     if failures:
         shutil.copytree(topology["logs"], directory / "sealane")

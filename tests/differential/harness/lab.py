@@ -11,7 +11,7 @@ from .client import is_listening
 from .mesh import Mesh, Topology
 from .process import Command, Environment, Process, environment
 from .service import Pod, Service
-from .wait import wait_until
+from .wait import eventually, wait_until
 
 HTTP_PORT_NAMES = ("http", "http2", "grpc")
 CLIENT_TIMEOUT = 600
@@ -70,7 +70,9 @@ class Lab:
             check=False,
         )
         if check and result.returncode != 0:
-            raise ChildProcessError(f"{command[0]} exited with {result.returncode}:\n{result.stdout[-2000:]}{result.stderr[-2000:]}")
+            raise ChildProcessError(
+                f"{command[0]} exited with {result.returncode}:\n{result.stdout[-2000:]}{result.stderr[-2000:]}"
+            )
         return result
 
     def run_json(self, command: Command, env: Environment | None = None, stdin: str = "") -> Any:
@@ -84,11 +86,12 @@ class Lab:
         copy.write_text(text)
         return copy
 
-    def check_requests_counted(self) -> None:
-        """Fails if the clients of the mesh run bypassed the sidecar's HTTP proxy."""
+    def has_bypassed_sidecar(self) -> bool:
+        """Whether this is a mesh run with an HTTP service, and the caller's sidecar has counted no request."""
         mesh = self.mesh
-        if mesh and any(service.protocol in HTTP_PORT_NAMES for service in self._services):
-            wait_until("the caller's sidecar has counted a request", lambda: mesh.metric("sealane_proxy_requests_total"), 10)
+        if not mesh or not any(service.protocol in HTTP_PORT_NAMES for service in self._services):
+            return False
+        return not eventually(lambda: mesh.metric("sealane_proxy_requests_total"), 10)
 
     def print_logs(self) -> None:
         for process in self._processes:

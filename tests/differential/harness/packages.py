@@ -28,7 +28,9 @@ def _run(directory: Path, *command: str | Path) -> str:
 
 def _conda(root: Path, specs: list[str]) -> None:
     root.rmdir()  # micromamba refuses an existing folder
-    _run(root.parent, "micromamba", "create", "--yes", "--prefix", root, "--override-channels", "--channel", "conda-forge", *specs)
+    _run(
+        root.parent, "micromamba", "create", "--yes", "--prefix", root, "--override-channels", "--channel", "conda-forge", *specs
+    )
 
 
 def _pypi(root: Path, specs: list[str]) -> None:

@@ -14,7 +14,7 @@ from .wait import wait_until
 
 STARTUP_TIMEOUT = 300.0
 PRE_STOP_DELAY = 1.0
-"""The time between a pod's withdrawal and its SIGTERM, for clients that have just picked its address."""
+"""The default time between a pod's withdrawal and its SIGTERM, for clients that have just picked its address."""
 
 
 @dataclass
@@ -41,6 +41,7 @@ class Service:
     readiness_probe: Callable[[Pod], object] | None
     mesh: Mesh | None
     sidecar_address: str
+    pre_stop: Callable[[], object] = field(default=lambda: time.sleep(PRE_STOP_DELAY))
     _turns: "itertools.count[int]" = field(default_factory=itertools.count)
 
     def addresses(self) -> list[str]:
@@ -63,7 +64,7 @@ class Service:
     def stop(self, pod: Pod) -> None:
         pod.is_ready = False
         self._publish()
-        time.sleep(PRE_STOP_DELAY)
+        self.pre_stop()
         pod.process.signal(signal.SIGTERM)
         pod.process.wait()
 
