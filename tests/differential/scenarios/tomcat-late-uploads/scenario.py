@@ -4,11 +4,13 @@ import node_http2
 import tomcat
 from harness import Lab, Results, count
 
-UPLOAD = {"headers": {":method": "POST", ":path": "/read-late"}, "size": 3_000_000}
-
 
 def run(lab: Lab) -> Results:
     # With one pod, the uploads of a client compete for one connection window in the mesh too.
     service = tomcat.deploy(lab, pods=1)
-    rounds = [node_http2.send(lab, [service.address()], [UPLOAD] * 3) for _ in range(8)]
-    return {"responses": count(response for responses in rounds for response in responses)}
+
+    def upload(streams: int, size: int) -> dict[str, int]:
+        requests = [{"headers": {":method": "POST", ":path": "/read-late"}, "size": size}] * streams
+        return count(response for _ in range(3) for response in node_http2.send(lab, [service.address()], requests))
+
+    return {"one_byte_above_window": upload(12, 65_536), "large": upload(3, 3_000_000)}
